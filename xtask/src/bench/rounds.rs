@@ -189,77 +189,77 @@ impl Life {
     }
 }
 
-/// Measures all entrants in all rounds, except for what the store has already.
+/// Measures all teams in all rounds, except for what the store has already. The members of a team run at the same time and
+/// take turns in every cell: what a machine has left for them may change from one minute to the next.
 ///
-/// `end_round` measures what is to be held against them in the same minutes.
+/// `end_cell` measures what is to be held against them in the same minutes.
 pub(crate) fn run(
     options: &Options,
     ground: &Ground,
-    entrants: &[Entrant],
+    teams: &[&[Entrant]],
     store: &Store,
-    mut end_round: impl FnMut(u32) -> Outcome,
+    mut end_cell: impl FnMut(u32, Cell) -> Outcome,
 ) -> Result<Vec<Entry>, XtaskError> {
     let mut entries = Vec::new();
     for round in 0..options.rounds() {
-        for position in turn(entrants.len(), round) {
-            let entrant = &entrants[position];
-            let (known, missing) = split(options, entrant, round, store)?;
-            entries.extend(known);
-            if missing.is_empty() {
-                continue;
+        for position in turn(teams.len(), round) {
+            let team = teams[position];
+            let mut lives: Vec<Option<Life>> = team.iter().map(|_| None).collect();
+            for (number, &cell) in (0..).zip(&team[0].cells) {
+                for place in turn(team.len(), round + number) {
+                    let contender = team[place].contender;
+                    let name = file_name(contender, cell, round);
+                    let stored: Option<Entry> = store.read(&name)?;
+                    let records = options.records(cell);
+                    // Another number of records is another measurement.
+                    if let Some(entry) =
+                        stored.filter(|entry| entry.found.produced_records == records)
+                    {
+                        entries.push(entry);
+                        continue;
+                    }
+                    let life = match &mut lives[place] {
+                        Some(life) => life,
+                        none => {
+                            output::heading(&format!(
+                                "round {} of {}: {}",
+                                round + 1,
+                                options.rounds(),
+                                contender.name()
+                            ));
+                            none.insert(ground.start(contender)?)
+                        }
+                    };
+                    life.create(contender, cell)?;
+                    // Nobody waits for what another one left to be written.
+                    rustix::fs::sync();
+                    let entry = Entry {
+                        commit: store.commit().to_owned(),
+                        server: ground.server.clone(),
+                        contender,
+                        round,
+                        cell,
+                        start_ms: life.start_ms,
+                        found: life.measure(cell, records)?,
+                    };
+                    output::line(&entry.row());
+                    store.write(&name, &entry)?;
+                    entries.push(entry);
+                }
+                end_cell(round, cell)?;
             }
-            output::heading(&format!(
-                "round {} of {}: {}",
-                round + 1,
-                options.rounds(),
-                entrant.contender.name()
-            ));
-            let mut life = ground.start(entrant.contender)?;
-            for cell in missing {
-                life.create(entrant.contender, cell)?;
-                let entry = Entry {
-                    commit: store.commit().to_owned(),
-                    server: ground.server.clone(),
-                    contender: entrant.contender,
-                    round,
-                    cell,
-                    start_ms: life.start_ms,
-                    found: life.measure(cell, options.records(cell))?,
-                };
-                output::line(&entry.row());
-                store.write(&file_name(entrant.contender, cell, round), &entry)?;
-                entries.push(entry);
+            for mut life in lives.into_iter().flatten() {
+                life.cluster.stop()?;
             }
-            life.cluster.stop()?;
         }
-        end_round(round)?;
     }
     Ok(entries)
 }
 
-/// Whoever goes second finds a disk that was just busy, so they take turns at that as well.
+/// Whoever goes second finds a machine that was just busy, so they take turns at that as well.
 pub(crate) fn turn(entrants: usize, round: u32) -> impl Iterator<Item = usize> {
     let first = round as usize % entrants.max(1);
     (0..entrants).map(move |place| (first + place) % entrants)
-}
-
-/// What is stored of this round, and the cells that are not.
-fn split(
-    options: &Options,
-    entrant: &Entrant,
-    round: u32,
-    store: &Store,
-) -> Result<(Vec<Entry>, Vec<Cell>), XtaskError> {
-    let (mut known, mut missing) = (Vec::new(), Vec::new());
-    for &cell in &entrant.cells {
-        let stored: Option<Entry> = store.read(&file_name(entrant.contender, cell, round))?;
-        // Another number of records is another measurement.
-        match stored.filter(|entry| entry.found.produced_records == options.records(cell)) {
-            Some(entry) => known.push(entry),
-            None => missing.push(cell),
-        }
-    }
-    Ok((known, missing))
 }
 
 fn file_name(contender: Contender, cell: Cell, round: u32) -> String {

@@ -1,4 +1,4 @@
-//! One Chronik node next to one Apache Kafka node: same disk, same tools, one broker at a time, in turn.
+//! One Chronik node next to one Apache Kafka node: same disk, same tools. Both run, and are driven in turn in every cell.
 
 use chronik_local::Store;
 use chronik_local::contender::{Contender, Kind};
@@ -8,7 +8,7 @@ use super::ceiling;
 use super::cell::{Cell, Measurement, median};
 use super::rounds::{self, Entrant, Entry};
 use super::store;
-use super::table::{self, median_of};
+use super::table::{self, median_of, of, ratio_of};
 use super::tools::Produced;
 use super::verdict::{self, Check, THROUGHPUT_CELL};
 use crate::error::XtaskError;
@@ -65,8 +65,9 @@ pub(crate) fn run(options: &Options) -> Outcome {
         cells: cells.clone(),
     });
     let mut ceilings = Vec::new();
-    let entries = rounds::run(options, &options.ground()?, &entrants, &store, |round| {
-        if cells.contains(&THROUGHPUT_CELL) {
+    let ground = options.ground()?;
+    let entries = rounds::run(options, &ground, &[&entrants], &store, |round, cell| {
+        if cell == THROUGHPUT_CELL {
             ceilings.push(tool_alone(options, round, &store)?);
         }
         Ok(())
@@ -74,7 +75,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     table::print(&entries, &entrants, &cells);
     let mut checks = check(&entries, &cells);
     if !ceilings.is_empty() {
-        checks.insert(0, throughput(&entries, median(ceilings.into_iter())));
+        checks.insert(0, throughput(&entries, &ceilings));
     }
     store.write("checks", &checks)?;
     verdict::conclude(&checks)
@@ -97,15 +98,14 @@ fn tool_alone(options: &rounds::Options, round: u32, store: &Store) -> Result<f6
     Ok(rate)
 }
 
-/// Enough more than Kafka, or as much as the tool can send.
-fn throughput(entries: &[Entry], ceiling: f64) -> Check {
+/// Enough more than Kafka, or as much as the tool can send: `ceilings` has that for each round.
+fn throughput(entries: &[Entry], ceilings: &[f64]) -> Check {
     let cell = THROUGHPUT_CELL;
-    let rate = |contender| {
-        median_of(entries, contender, cell, |found| {
-            found.produce.records_per_second
-        })
-    };
-    let (ratio, share) = (rate(CHRONIK) / rate(KAFKA), rate(CHRONIK) / ceiling);
+    let rate = |found: &Measurement| found.produce.records_per_second;
+    let ratio = ratio_of(entries, CHRONIK, KAFKA, cell, rate);
+    let rates = of(entries, CHRONIK, cell).map(|entry| rate(&entry.found));
+    let share = median(rates.zip(ceilings).map(|(rate, ceiling)| rate / ceiling));
+    let ceiling = median(ceilings.iter().copied());
     Check {
         requirement: format!(
             "throughput at {} >= {THROUGHPUT_MIN} x, or {CEILING_SHARE_MIN} of the tool's ceiling",
@@ -118,7 +118,7 @@ fn throughput(entries: &[Entry], ceiling: f64) -> Check {
 
 fn check(entries: &[Entry], cells: &[Cell]) -> Vec<Check> {
     let ratio = |cell: Cell, value: &dyn Fn(&Measurement) -> f64| {
-        median_of(entries, CHRONIK, cell, value) / median_of(entries, KAFKA, cell, value)
+        ratio_of(entries, CHRONIK, KAFKA, cell, value)
     };
     let of_lives = |contender: Contender, value: &dyn Fn(&Entry) -> f64| {
         let entries = entries.iter();

@@ -84,3 +84,17 @@ pub(crate) fn median_of(
 ) -> f64 {
     median(of(entries, contender, cell).map(|entry| value(&entry.found)))
 }
+
+/// The median over all rounds of what one contender needs or reaches in a cell, over what another one does.
+pub(crate) fn ratio_of(
+    entries: &[Entry],
+    contender: Contender,
+    other: Contender,
+    cell: Cell,
+    value: impl Fn(&Measurement) -> f64,
+) -> f64 {
+    median(of(entries, contender, cell).filter_map(|entry| {
+        let other = of(entries, other, cell).find(|other| other.round == entry.round)?;
+        Some(value(&entry.found) / value(&other.found))
+    }))
+}

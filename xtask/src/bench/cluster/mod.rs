@@ -47,7 +47,9 @@ pub(crate) fn run(options: &Options) -> Outcome {
     let cells = options.rounds.cells(&usual_cells());
     let ground = options.rounds.ground()?;
     let entrants = entrants(&cells);
-    let entries = rounds::run(&options.rounds, &ground, &entrants, &store, |_| Ok(()))?;
+    // Three nodes that only watch each other would already cost the others something.
+    let teams: Vec<&[Entrant]> = entrants.iter().map(std::slice::from_ref).collect();
+    let entries = rounds::run(&options.rounds, &ground, &teams, &store, |_, _| Ok(()))?;
     let steady = steady::run(options, &ground, &entries, &cells, &store)?;
     table::print(&entries, &entrants, &cells);
     steady::print(&steady);
