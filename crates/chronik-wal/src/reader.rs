@@ -2,12 +2,12 @@
 //! only and keeps their segments from being used again; every record is checked against
 //! what was asked for.
 
+use std::hint::black_box;
 use std::io;
 use std::ops::ControlFlow;
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use chronik_fault::{Fault, Planted};
 
 use crate::convoy::{Convoy, Reach};
@@ -16,7 +16,7 @@ use crate::frame::{RECORD_HEADER_BYTES, read_record};
 use crate::index::From;
 use crate::limits::{READ_GAP_BYTES, READ_MAX_BYTES};
 use crate::options::Options;
-use crate::record::{GroupUid, Kind, Row};
+use crate::record::{GroupUid, Kind, Row, SELF_CHECKED_PREFIX_BYTES};
 use crate::segment::Segment;
 use crate::window::{Visit, Windows};
 
@@ -25,6 +25,9 @@ const ROWS_AT_ONCE: u64 = 256;
 
 /// What an erased entry takes of a limit.
 const ERASED_COST_BYTES: u64 = 64;
+
+/// What a processor takes from memory at once.
+const CACHE_LINE_BYTES: usize = 64;
 
 /// What to read, and a hold on the segments that contain it.
 #[derive(Debug, Clone, Default)]
@@ -233,7 +236,10 @@ fn read_bytes(
     for part in &plan.parts {
         let mut rows = RowCursor::entering(part, from)?;
         let mut skips = skips_at_roll && !entries.is_empty();
-        loop {
+        // All rows before any bytes: a long run in two halves would be two short pieces, each with a window around it.
+        let mut wanted = Vec::new();
+        let mut is_full = false;
+        while !is_full {
             let mut chunk = rows.next_chunk()?;
             if chunk.is_empty() {
                 break;
@@ -256,18 +262,20 @@ fn read_bytes(
                 .count()
                 .min(count_near(&chunk));
             // Progress is worth more than the limit: the first entry always fits.
-            let fits = if entries.is_empty() {
+            let fits = if entries.is_empty() && wanted.is_empty() {
                 fits.max(1).min(offered)
             } else {
                 fits
             };
             chunk.truncate(fits);
             taken += chunk.iter().map(cost_of).sum::<u64>();
-            entries.reserve(chunk.len());
-            read_entries(windows, plan.group, part.segment(), &chunk, &mut entries)?;
-            if fits < offered {
-                return Ok(entries);
-            }
+            wanted.append(&mut chunk);
+            is_full = fits < offered;
+        }
+        entries.reserve(wanted.len());
+        read_entries(windows, plan.group, part.segment(), &wanted, &mut entries)?;
+        if is_full {
+            break;
         }
     }
     Ok(entries)
@@ -493,6 +501,7 @@ fn read_stored(
         let end = end_of(left);
         u64::from(right.position) >= end && u64::from(right.position) - end <= READ_GAP_BYTES
     };
+    let mut records = Vec::with_capacity(rows.len());
     for neighbours in rows.chunk_by(near) {
         let mut rest = neighbours;
         while let Some(first) = rest.first() {
@@ -503,59 +512,85 @@ fn read_stored(
                 .count()
                 .max(1);
             let (now, later) = rest.split_at(together);
-            read_run(windows, group, segment, now, entries)?;
+            read_run(windows, segment, now, &mut records)?;
             rest = later;
         }
+    }
+    warm_headers(&records);
+    for (row, record) in rows.iter().zip(records) {
+        entries.push(checked(group, segment, row, record)?);
     }
     Ok(())
 }
 
+/// Adds one record for each row, with its header.
 fn read_run(
     windows: &mut Visit<'_>,
-    group: GroupUid,
     segment: &Segment,
     rows: &[Row],
-    entries: &mut Vec<StoredEntry>,
+    records: &mut Vec<Bytes>,
 ) -> Result<(), ReadError> {
-    let (Some(first), Some(last)) = (rows.first(), rows.last()) else {
+    let Some((last, others)) = rows.split_last() else {
         return Ok(());
     };
-    let (start, end) = (u64::from(first.position), end_of(last));
-    let path = || -> PathBuf { segment.path().to_owned() };
+    let (start, end) = (u64::from(rows[0].position), end_of(last));
     let failed = |source| ReadError::Io {
-        path: path(),
+        path: segment.path().to_owned(),
         position: start,
         source,
     };
-    let run = match windows.piece(segment, start, end).map_err(failed)? {
+    let mut run = match windows.piece(segment, start, end).map_err(failed)? {
         Some(run) => run,
         None => read_alone(segment, start, end).map_err(failed)?,
     };
-    for row in rows {
-        let from = usize_of(u64::from(row.position) - start);
-        let corrupt = |reason| ReadError::Corrupt {
-            path: path(),
-            position: u64::from(row.position),
-            reason,
-        };
-        let (header, stored) = read_record(&run[from..], segment.salt()).map_err(corrupt)?;
-        let expected = (Kind::Entry, group, row.index, row.term, row.len);
-        if (
-            header.kind,
-            header.group,
-            header.index,
-            header.term,
-            header.len,
-        ) != expected
-        {
-            return Err(corrupt("another record than the index says"));
-        }
-        entries.push(StoredEntry {
-            row: *row,
-            bytes: run.slice_ref(stored),
-        });
-    }
+    let place =
+        |row: &Row| usize_of(u64::from(row.position) - start)..usize_of(end_of(row) - start);
+    records.extend(others.iter().map(|row| run.slice(place(row))));
+    run.advance(place(last).start);
+    records.push(run);
     Ok(())
+}
+
+/// What comes from the disk is in no processor's cache. A loop that does nothing else waits for the memory of many
+/// headers at once; the checks would wait for one after the other.
+fn warm_headers(records: &[Bytes]) {
+    let mut sum = 0;
+    for record in records {
+        for at in (0..=RECORD_HEADER_BYTES + SELF_CHECKED_PREFIX_BYTES).step_by(CACHE_LINE_BYTES) {
+            sum ^= record.get(at).unwrap_or(&0);
+        }
+    }
+    black_box(sum);
+}
+
+/// The entry in a record, if it is sound and the one that the row stands for.
+fn checked(
+    group: GroupUid,
+    segment: &Segment,
+    row: &Row,
+    mut record: Bytes,
+) -> Result<StoredEntry, ReadError> {
+    let corrupt = |reason| ReadError::Corrupt {
+        path: segment.path().to_owned(),
+        position: u64::from(row.position),
+        reason,
+    };
+    let (header, _) = read_record(&record, segment.salt()).map_err(corrupt)?;
+    let found = (
+        header.kind,
+        header.group,
+        header.index,
+        header.term,
+        header.len,
+    );
+    if found != (Kind::Entry, group, row.index, row.term, row.len) {
+        return Err(corrupt("another record than the index says"));
+    }
+    record.advance(RECORD_HEADER_BYTES);
+    Ok(StoredEntry {
+        row: *row,
+        bytes: record,
+    })
 }
 
 /// Reads through the page cache, which others may have filled.

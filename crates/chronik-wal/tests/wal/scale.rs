@@ -1,7 +1,7 @@
-//! Many groups with little in each: a node must come back with all of them, in little memory.
+//! What size costs: many groups come back in little memory, and a long log is read from the disk once.
 
 use bytes::Bytes;
-use chronik_wal::{Kind, Options, Record};
+use chronik_wal::{From, Kind, Options, Record};
 
 use crate::support::{Log, create, entry, recover, tiny_options};
 
@@ -51,6 +51,40 @@ fn ten_thousand_groups_come_back() {
         assert_eq!(log.read_all(group).len(), 4);
     }
     log.close();
+}
+
+#[test]
+fn a_group_that_fills_its_segments_is_read_once() {
+    const ENTRIES: u64 = 8_000;
+    const ENTRY_BYTES: usize = 4_000;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let options = Options {
+        segment_bytes: 32 << 20,
+        frame_max: 4 << 20,
+        pool_segments: 0,
+        ..tiny_options(dir.path())
+    };
+    let mut log = Log::open(&options).expect("an empty directory");
+    log.append(vec![create(1)]);
+    let batch = |index| entry(1, index, 1, index - 1, vec![7; ENTRY_BYTES]);
+    log.append((1..=ENTRIES).map(batch).collect());
+    log.append((ENTRIES + 1..=ENTRIES + 500).map(batch).collect());
+    log.wait(|log| log.index.row(1, 1).is_none());
+
+    let (before, mut offset) = (read_bytes(), 0);
+    while offset < ENTRIES {
+        offset += log.read(1, From::Offset(offset), 1 << 20).len() as u64;
+    }
+    let (read, wanted) = (read_bytes() - before, offset * ENTRY_BYTES as u64);
+    assert!(read < wanted + wanted / 10, "{read} bytes for {wanted}");
+    log.close();
+}
+
+/// What this thread has got from files.
+fn read_bytes() -> u64 {
+    let io = std::fs::read_to_string("/proc/thread-self/io").expect("Linux says it");
+    let count = io.lines().find_map(|line| line.strip_prefix("rchar: "));
+    count.expect("it is counted").parse().expect("a number")
 }
 
 fn resident_bytes() -> u64 {
