@@ -17,6 +17,8 @@ use super::dispatch;
 
 /// What the length prefix counts at least: API key, version and correlation id.
 const SMALLEST_FRAME_BYTES: usize = 8;
+/// Length and API key, which say how much room a frame gets.
+const ANNOUNCEMENT_BYTES: usize = 6;
 /// Small requests are collected here; several arrive in one read.
 const INTAKE_BYTES: usize = 4 << 10;
 /// What a frame's buffer starts with on a connection that has not yet sent a larger one.
@@ -104,24 +106,23 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if self.partial.is_none() {
                 self.partial = self.announced()?;
             }
+            if let Some(partial) = &mut self.partial {
+                partial.grow(&self.budget, self.largest_frame_bytes).await?;
+                partial.fill_from(&mut self.intake);
+                if partial.is_complete() {
+                    return Ok(self.partial.take().map(|partial| self.finish(partial)));
+                }
+                if partial.room_bytes() == 0 {
+                    continue;
+                }
+            }
             let received = match &mut self.partial {
-                None => {
+                Some(partial) if partial.room_bytes() >= INTAKE_BYTES => {
+                    partial.read(&mut self.source, &mut self.intake).await?
+                }
+                _ => {
                     self.intake.reserve(INTAKE_BYTES - self.intake.len());
                     self.source.read_buf(&mut self.intake).await?
-                }
-                Some(partial) => {
-                    partial.grow(&self.budget, self.largest_frame_bytes).await?;
-                    partial.fill_from(&mut self.intake);
-                    if partial.is_complete() {
-                        return Ok(self.partial.take().map(|partial| self.finish(partial)));
-                    }
-                    if partial.bytes.len() == partial.granted_bytes {
-                        continue;
-                    }
-                    let room = partial.granted_bytes - partial.bytes.len();
-                    self.source
-                        .read_buf(&mut (&mut partial.bytes).limit(room))
-                        .await?
                 }
             };
             if received == 0 {
@@ -137,7 +138,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Reads length and API key once both are there, because the key decides how long a frame may be.
     fn announced(&mut self) -> Result<Option<Partial>, FrameError> {
-        let Some((prefix, _)) = self.intake.split_first_chunk::<6>() else {
+        let Some((prefix, _)) = self.intake.split_first_chunk::<ANNOUNCEMENT_BYTES>() else {
             return Ok(None);
         };
         let [a, b, c, d, key @ ..] = *prefix;
@@ -201,9 +202,13 @@ impl Partial {
         self.bytes.len() == self.len
     }
 
+    fn room_bytes(&self) -> usize {
+        self.granted_bytes - self.bytes.len()
+    }
+
     /// Makes room for more bytes: at once as much as this connection has proven to send, then step by step.
     async fn grow(&mut self, budget: &Budget, proven_bytes: usize) -> Result<(), FrameError> {
-        if self.bytes.len() < self.granted_bytes {
+        if self.room_bytes() > 0 || self.is_complete() {
             return Ok(());
         }
         let target = self
@@ -214,13 +219,27 @@ impl Partial {
             Some(held) => held.join(share),
             none => *none = Some(share),
         }
-        self.bytes.reserve_exact_for(target);
+        self.bytes.reserve_exact_for(target + ANNOUNCEMENT_BYTES);
         self.granted_bytes = target;
         Ok(())
     }
 
+    /// Asks for a little more than is granted, which goes to the empty `intake`. So the read that ends a frame also says
+    /// how long the next one is, or that there is none, and nobody has to ask again.
+    async fn read(
+        &mut self,
+        source: &mut (impl AsyncRead + Unpin),
+        intake: &mut BytesMut,
+    ) -> io::Result<usize> {
+        let room = self.room_bytes() + ANNOUNCEMENT_BYTES;
+        let received = source.read_buf(&mut (&mut self.bytes).limit(room)).await?;
+        intake.put_slice(self.bytes.get(self.granted_bytes..).unwrap_or_default());
+        self.bytes.truncate(self.granted_bytes);
+        Ok(received)
+    }
+
     fn fill_from(&mut self, intake: &mut BytesMut) {
-        let count = intake.len().min(self.granted_bytes - self.bytes.len());
+        let count = intake.len().min(self.room_bytes());
         self.bytes.put_slice(&intake[..count]);
         intake.advance(count);
     }
@@ -245,7 +264,38 @@ impl ReserveExact for BytesMut {
 mod tests {
     //! Frames are cut right whatever the chunks, and a liar's length costs nothing.
 
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+
+    use proptest::prelude::*;
+    use tokio::io::ReadBuf;
+
     use super::*;
+
+    /// Gives at most so many bytes at a time, and counts how often it is asked.
+    struct Trickle<'a> {
+        bytes: &'a [u8],
+        step_bytes: usize,
+        reads: usize,
+    }
+
+    impl AsyncRead for Trickle<'_> {
+        fn poll_read(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            target: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
+            let count = self
+                .bytes
+                .len()
+                .min(self.step_bytes)
+                .min(target.remaining());
+            target.put_slice(&self.bytes[..count]);
+            self.bytes.advance(count);
+            self.reads += 1;
+            Poll::Ready(Ok(()))
+        }
+    }
 
     fn limits() -> FrameLimits {
         FrameLimits {
@@ -263,8 +313,8 @@ mod tests {
         bytes
     }
 
-    async fn read_all(bytes: &[u8]) -> Result<Vec<usize>, FrameError> {
-        let mut reader = FrameReader::new(bytes, limits(), Budget::new(4 << 20));
+    async fn read_all(source: impl AsyncRead + Unpin) -> Result<Vec<usize>, FrameError> {
+        let mut reader = FrameReader::new(source, limits(), Budget::new(4 << 20));
         let mut lengths = Vec::new();
         while let Some(frame) = reader.next().await? {
             assert!(
@@ -278,11 +328,40 @@ mod tests {
         Ok(lengths)
     }
 
+    /// How many reads it takes until frames of these sizes have come out as they went in, and their end is seen.
+    fn reads_for(sizes: &[usize], step_bytes: usize) -> usize {
+        let bytes: Vec<u8> = sizes.iter().flat_map(|len| framed(0, *len)).collect();
+        let mut source = Trickle {
+            bytes: &bytes,
+            step_bytes,
+            reads: 0,
+        };
+        let lengths = read_all(&mut source).now_or_never().expect("all is there");
+        assert_eq!(lengths.unwrap(), sizes);
+        source.reads
+    }
+
+    #[test]
+    fn a_long_frame_takes_one_read_and_short_ones_share_theirs() {
+        assert_eq!(reads_for(&[16_000; 10], usize::MAX), 1 + 10 + 1);
+        assert_eq!(reads_for(&[96; 400], usize::MAX), 10 + 1);
+    }
+
+    proptest! {
+        #[test]
+        fn frames_are_cut_right_however_they_arrive(
+            sizes in prop::collection::vec(prop_oneof![8_usize..20, 4_080_usize..8_200, 65_525_usize..65_550], 1..6),
+            step_bytes in prop_oneof![1_usize..16, 16_usize..100_000],
+        ) {
+            reads_for(&sizes, step_bytes);
+        }
+    }
+
     #[tokio::test]
     async fn frames_of_all_sizes_are_cut_in_order() {
         let sizes = [8, 9, 100, 4090, 4096, 5000, 70_000, 1 << 20, 8, 300_000, 12];
         let bytes: Vec<u8> = sizes.iter().flat_map(|len| framed(0, *len)).collect();
-        assert_eq!(read_all(&bytes).await.unwrap(), sizes);
+        assert_eq!(read_all(&bytes[..]).await.unwrap(), sizes);
     }
 
     #[tokio::test]
@@ -297,7 +376,7 @@ mod tests {
         ] {
             let mut bytes = i32::to_be_bytes(len).to_vec();
             bytes.extend(i16::to_be_bytes(key));
-            let refused = read_all(&bytes).await.unwrap_err();
+            let refused = read_all(&bytes[..]).await.unwrap_err();
             assert!(
                 matches!(
                     refused,
