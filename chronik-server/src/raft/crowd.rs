@@ -60,12 +60,19 @@ impl Crowd {
         }
     }
 
+    /// Nothing is left to do: sleeps through the first requests, which would only wake this thread to wait for the others.
+    pub(super) fn expect<T>(&self, inbox: &mut Inbox<T>, at_most: Duration) {
+        let away = self.usual.saturating_sub(self.unanswered());
+        if away > 1 {
+            inbox.linger(away, self.patience_left().min(at_most));
+        }
+    }
+
     /// A request is here: waits for those that usually come with it.
     pub(super) fn gather<T>(&mut self, inbox: &mut Inbox<T>) {
         let here = self.unanswered() + 1;
         if here < self.usual {
-            let left = self.patience.saturating_sub(self.answered_at.elapsed());
-            self.usual -= inbox.linger(self.usual - here, left);
+            self.usual -= inbox.linger(self.usual - here, self.patience_left());
         }
     }
 
@@ -96,6 +103,10 @@ impl Crowd {
         self.patience = self.most_patience.min(wait * TURNS_OF_PATIENCE);
         self.turns = turns;
         self.learn_at = self.answered_at + LEARN_EVERY;
+    }
+
+    fn patience_left(&self) -> Duration {
+        self.patience.saturating_sub(self.answered_at.elapsed())
     }
 
     fn unanswered(&self) -> usize {
@@ -151,6 +162,21 @@ mod tests {
         let _unanswered = [crowd.join(), crowd.join()];
         // All three are here with this one.
         crowd.gather(&mut inbox);
+    }
+
+    #[test]
+    fn after_their_answers_all_are_expected_back() {
+        let (sender, mut inbox) = inbox(8);
+        let mut crowd = crowd(LONG);
+        // The log's notice, which pressed, ends the cycle that answers them.
+        sender.try_send(0).expect("there is room");
+        while inbox.try_recv().is_ok() {}
+        answer_at_once(&mut crowd, 2);
+        thread::scope(|scope| {
+            scope.spawn(|| [1, 2].map(|request| sender.try_send_gently(request)));
+            crowd.expect(&mut inbox, LONG);
+            assert_eq!([inbox.try_recv(), inbox.try_recv()], [Ok(1), Ok(2)]);
+        });
     }
 
     #[test]

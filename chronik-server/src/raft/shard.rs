@@ -125,6 +125,8 @@ impl Shard {
     pub(super) fn run(mut self) {
         self.settle();
         let stop = loop {
+            let patience = self.patience();
+            self.crowd.expect(&mut self.inbox, patience);
             match self.inbox.recv_timeout(self.patience()) {
                 Ok(event) => {
                     if matches!(event, Event::Append(_)) {

@@ -158,6 +158,8 @@ impl<T> Inbox<T> {
         }
         let queue = self.shared.lock();
         if queue.waiting.all.is_empty() {
+            // Whatever pressed has been seen to.
+            self.taken.presses = false;
             return Err(match queue.senders {
                 0 => TryRecvError::Disconnected,
                 _ => TryRecvError::Empty,
