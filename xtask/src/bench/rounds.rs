@@ -204,56 +204,74 @@ pub(crate) fn run(
     for round in 0..options.rounds() {
         for position in turn(teams.len(), round) {
             let team = teams[position];
-            let mut lives: Vec<Option<Life>> = team.iter().map(|_| None).collect();
-            for (number, &cell) in (0..).zip(&team[0].cells) {
-                for place in turn(team.len(), round + number) {
-                    let contender = team[place].contender;
-                    let name = file_name(contender, cell, round);
-                    let stored: Option<Entry> = store.read(&name)?;
-                    let records = options.records(cell);
-                    // Another number of records is another measurement.
-                    if let Some(entry) =
-                        stored.filter(|entry| entry.found.produced_records == records)
-                    {
-                        entries.push(entry);
-                        continue;
-                    }
-                    let life = match &mut lives[place] {
-                        Some(life) => life,
-                        none => {
-                            output::heading(&format!(
-                                "round {} of {}: {}",
-                                round + 1,
-                                options.rounds(),
-                                contender.name()
-                            ));
-                            none.insert(ground.start(contender)?)
-                        }
-                    };
-                    life.create(contender, cell)?;
-                    // Nobody waits for what another one left to be written.
-                    rustix::fs::sync();
-                    let entry = Entry {
-                        commit: store.commit().to_owned(),
-                        server: ground.server.clone(),
-                        contender,
-                        round,
-                        cell,
-                        start_ms: life.start_ms,
-                        found: life.measure(cell, records)?,
-                    };
-                    output::line(&entry.row());
-                    store.write(&name, &entry)?;
-                    entries.push(entry);
+            let cells = &team[0].cells;
+            assert!(team.iter().all(|entrant| entrant.cells == *cells));
+            let member = |entrant: &Entrant| Member {
+                contender: entrant.contender,
+                round,
+                life: None,
+            };
+            let mut members: Vec<Member> = team.iter().map(member).collect();
+            for (number, &cell) in (0..).zip(cells) {
+                for place in turn(members.len(), round + number) {
+                    entries.push(members[place].entry(cell, options, ground, store)?);
                 }
                 end_cell(round, cell)?;
             }
-            for mut life in lives.into_iter().flatten() {
+            for mut life in members.into_iter().filter_map(|member| member.life) {
                 life.cluster.stop()?;
             }
         }
     }
     Ok(entries)
+}
+
+/// A contender in one round. It is started for the first cell that is not stored.
+struct Member {
+    contender: Contender,
+    round: u32,
+    life: Option<Life>,
+}
+
+impl Member {
+    fn entry(
+        &mut self,
+        cell: Cell,
+        options: &Options,
+        ground: &Ground,
+        store: &Store,
+    ) -> Result<Entry, XtaskError> {
+        let (contender, round) = (self.contender, self.round);
+        let (name, records) = (file_name(contender, cell, round), options.records(cell));
+        let stored: Option<Entry> = store.read(&name)?;
+        // Another number of records is another measurement.
+        if let Some(entry) = stored.filter(|entry| entry.found.produced_records == records) {
+            return Ok(entry);
+        }
+        let life = match &mut self.life {
+            Some(life) => life,
+            none => {
+                let (rounds, who) = (options.rounds(), contender.name());
+                output::heading(&format!("round {} of {rounds}: {who}", round + 1));
+                none.insert(ground.start(contender)?)
+            }
+        };
+        life.create(contender, cell)?;
+        // Nobody waits for what another one left to be written.
+        rustix::fs::sync();
+        let entry = Entry {
+            commit: store.commit().to_owned(),
+            server: ground.server.clone(),
+            contender,
+            round,
+            cell,
+            start_ms: life.start_ms,
+            found: life.measure(cell, records)?,
+        };
+        output::line(&entry.row());
+        store.write(&name, &entry)?;
+        Ok(entry)
+    }
 }
 
 /// Whoever goes second finds a machine that was just busy, so they take turns at that as well.
