@@ -86,9 +86,9 @@ pub use reader::{Plan, Reader, StoredEntry};
 pub use record::{
     Durable, GroupUid, Kind, Record, Row, SELF_CHECKED_PREFIX_BYTES, Task, Trim, flags,
 };
-#[doc(hidden)]
-pub use recovery::fuzz_segment;
 pub use recovery::{Recovered, RecoveredGroup, Visitor, open};
+#[doc(hidden)]
+pub use recovery::{fuzz_script, fuzz_segment};
 pub use rewrite::{Rewrite, RewriteOrder, Rewritten};
 pub use sealed::Place;
 pub use segment::Segment;

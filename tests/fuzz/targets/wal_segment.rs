@@ -6,4 +6,5 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
     let _ = chronik_wal::fuzz_segment(bytes);
+    let _ = chronik_wal::fuzz_script(bytes);
 });

@@ -3,14 +3,20 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
 use super::Visitor;
 use super::files::Found;
 use super::replay::Replay;
 use crate::checkpoint::Checkpoint;
+use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, RecordHeader, write_record};
 use crate::limits::BLOCK_BYTES;
-use crate::record::{GroupUid, Row};
+use crate::record::{GroupUid, Kind, Record, Row};
 use crate::scan::Scan;
 use crate::segment::SegmentHeader;
+
+/// So many records of a script fit into a block, whatever it says of them.
+const RECORDS_PER_FRAME: usize = 4;
 
 /// Recovers one segment from arbitrary bytes, as a fuzz target: it must neither panic nor
 /// take memory that the bytes do not justify. Returns how many entries it accepted.
@@ -55,16 +61,73 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
     visitor.0
 }
 
+/// The same behind the checksums, which no fuzzer guesses: writes a sound segment as the script says, then damages it.
+/// Three bytes say where and how, and every eight after them are a record.
+#[doc(hidden)]
+pub fn fuzz_script(script: &[u8]) -> usize {
+    let Some((&[high, low, flipped], script)) = script.split_first_chunk() else {
+        return 0;
+    };
+    let frames: Vec<Vec<Record>> = (script.as_chunks().0.chunks(RECORDS_PER_FRAME))
+        .map(|frame| frame.iter().filter_map(record_of).collect())
+        .collect();
+    let mut bytes = segment_of(1, &frames);
+    let place = usize::from(u16::from_be_bytes([high, low])) % bytes.len();
+    bytes[place] ^= flipped;
+    fuzz_segment(&bytes)
+}
+
+fn record_of(&[kind, group, term, index, offset, count, flags, len]: &[u8; 8]) -> Option<Record> {
+    // Numbers lie at both ends of what they can be.
+    let number = |byte: u8| i64::from(byte.cast_signed()).cast_unsigned();
+    let body = Bytes::from(vec![len; len.into()]);
+    Some(Record {
+        term: number(term),
+        index: number(index),
+        base_offset: number(offset),
+        record_count: count.into(),
+        flags,
+        ..Record::new(Kind::from_byte(kind)?, group.into(), body)
+    })
+}
+
+/// A sound segment with one frame in each block.
+fn segment_of(first_lsn: u64, frames: &[Vec<Record>]) -> Vec<u8> {
+    let header = SegmentHeader {
+        node_uuid: [0; 16],
+        number: 1,
+        salt: 7,
+        first_lsn,
+        segment_bytes: 0,
+    };
+    let mut bytes = vec![0; BLOCK_BYTES * (frames.len() + 1)];
+    header.write(&mut bytes);
+    let pages = bytes[BLOCK_BYTES..].chunks_mut(BLOCK_BYTES);
+    for ((lsn, records), page) in (first_lsn..).zip(frames).zip(pages) {
+        let mut filled = FRAME_HEADER_BYTES;
+        for record in records {
+            let header = RecordHeader::of(record, lsn);
+            filled += write_record(&header, 7, &[], &record.body, &mut page[filled..]);
+        }
+        let body = filled - FRAME_HEADER_BYTES;
+        let (records, body_bytes) = (records.len() as u32, body as u32);
+        FrameHeader {
+            lsn,
+            records,
+            body_bytes,
+        }
+        .write(7, page);
+    }
+    bytes
+}
+
 #[cfg(test)]
 mod tests {
     //! Valid frames with arbitrary columns: checksums keep chance out, not a strange writer.
 
-    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, RecordHeader, write_record};
-    use crate::record::{Kind, Record};
 
     fn record() -> impl Strategy<Value = Record> {
         let number = || prop_oneof![4 => 0..5_u64, 1 => any::<u64>()];
@@ -91,34 +154,23 @@ mod tests {
         )
     }
 
+    #[test]
+    fn a_script_gets_as_far_as_entries_unless_they_are_damaged() {
+        let create = [Kind::GroupCreate as u8, 1, 0, 0, 0, 0, 0, 0];
+        let entry = [Kind::Entry as u8, 1, 1, 1, 0, 1, 0, 255];
+        let script = |flipped| [&[17, 0, flipped][..], &create, &entry].concat();
+        assert_eq!(fuzz_script(&script(0)), 1);
+        assert_eq!(fuzz_script(&script(1)), 0);
+    }
+
     proptest! {
         #[test]
         fn strange_columns_do_no_harm(
             frames in proptest::collection::vec(proptest::collection::vec(record(), 1..6), 1..20),
             first_lsn in prop_oneof![Just(1_u64), any::<u64>()],
         ) {
-            let header = SegmentHeader {
-                node_uuid: [0; 16],
-                number: 1,
-                salt: 7,
-                first_lsn,
-                segment_bytes: 0,
-            };
-            let mut bytes = vec![0; BLOCK_BYTES * (frames.len() + 1)];
-            header.write(&mut bytes);
-            let pages = bytes[BLOCK_BYTES..].chunks_mut(BLOCK_BYTES);
-            for ((lsn, records), page) in (first_lsn..).zip(&frames).zip(pages) {
-                let mut filled = FRAME_HEADER_BYTES;
-                for record in records {
-                    let header = RecordHeader::of(record, lsn);
-                    filled += write_record(&header, 7, &[], &record.body, &mut page[filled..]);
-                }
-                let body = filled - FRAME_HEADER_BYTES;
-                let (records, body_bytes) = (records.len() as u32, body as u32);
-                FrameHeader { lsn, records, body_bytes }.write(7, page);
-            }
             // Only that it returns is of interest.
-            fuzz_segment(&bytes);
+            fuzz_segment(&segment_of(first_lsn, &frames));
         }
     }
 }

@@ -29,7 +29,7 @@ use self::files::list_segments;
 use self::replay::Replay;
 use self::start::Parts;
 
-pub use self::fuzz::fuzz_segment;
+pub use self::fuzz::{fuzz_script, fuzz_segment};
 
 /// What the owner of the records contributes to recovery.
 pub trait Visitor {
