@@ -1,11 +1,10 @@
 //! One client's connection: reads on without waiting for answers, and answers in the order of the requests.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesOrdered;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
@@ -15,6 +14,7 @@ use crate::metrics::{Closing, Direction, Operation};
 use super::call::Call;
 use super::dispatch::{self, CloseReason, Outcome, Refused, Reply};
 use super::frame::{Frame, FrameError, FrameReader};
+use super::in_flight::InFlight;
 use super::outbox::Outbox;
 use super::turn::Turns;
 use super::{Door, PATROLS_PER_TIMEOUT, stopped};
@@ -104,15 +104,17 @@ pub(super) async fn serve(
     door: Arc<Door>,
     (source, mut target): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
     peer: SocketAddr,
-    mut stopping: watch::Receiver<bool>,
+    stopping: watch::Receiver<bool>,
 ) -> Result<Closing, Ended> {
     let mut reader = FrameReader::new(source, door.limits.frame.clone(), door.requests.clone());
     let mut line = Line::new(door, peer);
     let mut patrol = patrol_every(line.door.limits.patrol_interval());
+    let mut watched = stopping.clone();
+    let mut stop = pin!(stopped(&mut watched));
     loop {
         tokio::select! {
             biased;
-            Some(outcome) = line.in_flight.next(), if line.may_finish() => line.finish(outcome)?,
+            outcome = line.in_flight.next(), if line.may_finish() => line.finish(outcome)?,
             written = line.outbox.write_some(&mut target), if !line.outbox.is_empty() => {
                 line.sent(written.map_err(Ended::Write)?);
             }
@@ -120,7 +122,7 @@ pub(super) async fn serve(
                 Some(frame) => line.begin(frame)?,
                 None => patrol = line.no_more_requests(),
             },
-            () = stopped(&mut stopping), if line.reading => patrol = line.no_more_requests(),
+            () = &mut stop, if line.reading => patrol = line.no_more_requests(),
             _ = patrol.tick() => line.patrol(reader.deadline())?,
         }
         if line.is_done() {
@@ -143,7 +145,7 @@ fn patrol_every(period: Duration) -> Interval {
 struct Line {
     door: Arc<Door>,
     peer: SocketAddr,
-    in_flight: FuturesOrdered<Reply>,
+    in_flight: InFlight<Reply>,
     outbox: Outbox,
     turns: Turns,
     reading: bool,
@@ -153,11 +155,10 @@ struct Line {
 
 impl Line {
     fn new(door: Arc<Door>, peer: SocketAddr) -> Self {
-        let in_flight = FuturesOrdered::new();
         Line {
             door,
             peer,
-            in_flight,
+            in_flight: InFlight::new(),
             outbox: Outbox::new(),
             turns: Turns::new(),
             reading: true,
@@ -201,7 +202,7 @@ impl Line {
             _share: frame.share,
         };
         self.in_flight
-            .push_back(dispatch::start(call, body, &mut self.turns));
+            .push(dispatch::start(call, body, &mut self.turns));
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! The clients' door: Kafka's protocol. Nothing here knows a term or a log index.
 //!
-//! A frame's way: [`listener`] (permits), `connection` (order), `frame` (bounds), `dispatch` (decode, one table),
+//! A frame's way: [`listener`] (permits), `connection`, `in_flight` (order), `frame` (bounds), `dispatch` (decode, one table),
 //! `api/<name>` (the decisions), `crate::broker` (the domain), and back through `error_code` and `outbox`.
 
 mod api;
@@ -11,6 +11,7 @@ pub mod dispatch;
 mod error_code;
 pub mod frame;
 mod header;
+mod in_flight;
 pub mod listener;
 mod outbox;
 mod response;

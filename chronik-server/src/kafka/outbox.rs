@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::response::{Hold, Response};
 
-/// Chunks that one system call takes.
-const SLICES_PER_WRITE: usize = 64;
+/// Chunks that one system call takes: of the usual batches of 16 KiB, more than a socket has room for.
+const SLICES_PER_WRITE: usize = 128;
 
 /// Chunks in the order in which they leave.
 #[derive(Debug)]
