@@ -20,6 +20,8 @@ pub struct Convoy {
 struct Member {
     /// Of the newest entry it got, in bytes since the log began.
     place: u64,
+    /// Of the same entry, in its group.
+    index: u64,
     turn: u64,
 }
 
@@ -52,9 +54,9 @@ impl Convoy {
         self.places.sort_unstable();
     }
 
-    /// Whether the client got something of this group lately.
-    pub(crate) fn knows(&self, group: GroupUid) -> bool {
-        self.members.contains_key(&group)
+    /// The newest entry that the client got of this group, if it got one lately.
+    pub(crate) fn index_of(&self, group: GroupUid) -> Option<u64> {
+        self.members.get(&group).map(|member| member.index)
     }
 
     /// How many of a group's rows may be read now: those that still lie within the windows' reach of the last member.
@@ -76,8 +78,8 @@ impl Convoy {
     /// Notes how far a group got, for the turns to come.
     pub(crate) fn note(&mut self, group: GroupUid, newest: &Row, reach: Reach) {
         if let Some(place) = reach.place(newest) {
-            let turn = self.turn;
-            self.members.insert(group, Member { place, turn });
+            let (index, turn) = (newest.index, self.turn);
+            self.members.insert(group, Member { place, index, turn });
         }
     }
 }

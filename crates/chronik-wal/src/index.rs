@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 
 use crate::ledger::share;
 use crate::notice::SegmentChange;
-use crate::reader::{Part, Pick, Plan};
+use crate::plan::{Part, Pick, Plan};
 use crate::record::{GroupUid, Row, Trim};
 use crate::sealed::Place;
 use crate::segment::Segment;
@@ -217,6 +217,7 @@ impl Index {
             first_row: u64::from(span.place_row) + (span.first_index - span.place_index),
             first_index: span.first_index,
             last_index: span.last_index,
+            bytes: span.bytes,
         })
     }
 

@@ -22,6 +22,10 @@ pub(crate) const fn blocks_up(bytes: usize) -> usize {
     bytes.next_multiple_of(BLOCK_BYTES)
 }
 
+pub(crate) fn usize_of(number: u64) -> usize {
+    usize::try_from(number).expect("positions in memory have 64 bits")
+}
+
 /// Zeroed memory that starts on a block boundary, as direct I/O demands, and that the kernel may back with huge pages:
 /// then it is pinned and copied at a fraction of the price.
 #[derive(Debug)]

@@ -28,7 +28,8 @@
 //! | `appender` | the WAL thread: frames, syncs, rolls; the only one that appends |
 //! | `helper`, `jobs`, `pool`, `defrag`, `rewrite` | the low-priority thread: pre-writing, sealing, checkpoints, recycling, sorted copies, whole or of what their owner leaves |
 //! | `ledger` | every group's newest state, and what is alive in which segment |
-//! | `index`, `reader`, `window`, `convoy` | the owner's side: rows and spans, plans, blocking reads, memory for them, and what keeps a client's groups close enough to share it |
+//! | `index`, `plan`, `cursor` | the owner's side: rows and spans, and which of them are wanted |
+//! | `reader`, `window`, `convoy` | blocking reads, memory for them, and what keeps a client's groups close enough to share it |
 //! | `recovery`, `scan` | from files to a ledger and an index; torn ends and damage |
 //!
 //! # What the owner promises
@@ -54,6 +55,7 @@
 mod appender;
 mod checkpoint;
 mod convoy;
+mod cursor;
 mod defrag;
 mod error;
 mod frame;
@@ -65,6 +67,7 @@ mod ledger;
 mod limits;
 mod notice;
 mod options;
+mod plan;
 mod pool;
 mod reader;
 mod record;
@@ -82,7 +85,8 @@ pub use error::{OpenError, ReadError, Refused, RefusedReason, WalError};
 pub use index::{Extent, From, Index, Retention, SealedPiece};
 pub use notice::{Notice, SegmentChange};
 pub use options::{IoMode, Options};
-pub use reader::{Plan, Reader, StoredEntry};
+pub use plan::Plan;
+pub use reader::{Reader, StoredEntry};
 pub use record::{
     Durable, GroupUid, Kind, Record, Row, SELF_CHECKED_PREFIX_BYTES, Task, Trim, flags,
 };

@@ -2,15 +2,16 @@
 //! mostly read together, so what the neighbours of a piece need comes with it, from the disk in one read past the
 //! page cache, and whoever reads gets a share of that memory instead of a copy.
 
+use std::cmp::Reverse;
 use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
+use std::io::{self, IoSliceMut};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
-use crate::io::AlignedBuffer;
+use crate::io::{AlignedBuffer, usize_of};
 use crate::limits::{BLOCK_BYTES, READ_MAX_BYTES, WINDOW_BYTES};
 use crate::segment::Segment;
 
@@ -23,6 +24,9 @@ const WINDOW: u64 = WINDOW_BYTES as u64;
 
 /// A piece this long is read alone: most of what comes with it would be of its own group.
 const LONG_PIECE_BYTES: u64 = WINDOW / 4;
+
+/// Windows that one read fills. Sleeping and waking for it cost more than its length does, but a sync may wait behind it.
+const WINDOWS_PER_READ: usize = 4;
 
 /// A window pays if at least one in so many of its bytes was given out when it goes. A third is usual with three replicas,
 /// because each node leads a third of what it holds; and small pieces cost forty times as much for each byte if they are
@@ -61,11 +65,18 @@ struct Window {
 }
 
 /// Which bytes a window has: those of a segment, in one of its lives, from here on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     segment: u32,
     salt: u32,
     start: u64,
+}
+
+/// A window that pieces lie in, up to `end`.
+struct Need<'a> {
+    segment: &'a Segment,
+    place: Place,
+    end: u64,
 }
 
 /// Memory that no window uses at present.
@@ -91,6 +102,8 @@ struct Share(Arc<Lent>);
 #[derive(Debug)]
 pub(crate) struct Visit<'a> {
     windows: &'a Windows,
+    /// Windows that must not make room before their pieces are given out.
+    awaited: Vec<Arc<Lent>>,
     last: Option<Stay>,
 }
 
@@ -131,8 +144,36 @@ impl Windows {
     pub(crate) fn visit(&self) -> Visit<'_> {
         Visit {
             windows: self,
+            awaited: Vec::new(),
             last: None,
         }
+    }
+
+    /// For somebody who knows the pieces: none of their windows makes room for another one, and those that are missing
+    /// come in few reads.
+    pub(crate) fn visit_for<'a>(
+        &self,
+        pieces: impl Iterator<Item = (&'a Segment, Range<u64>)>,
+    ) -> Visit<'_> {
+        let mut visit = self.visit();
+        let mut missing = Vec::new();
+        for need in needs(pieces) {
+            match self.find(need.place, need.end) {
+                Some(memory) => visit.awaited.push(memory),
+                None => missing.push(need),
+            }
+        }
+        let reads = missing
+            .chunk_by(|left, right| left.place.next() == right.place)
+            .flat_map(|neighbours| neighbours.chunks(WINDOWS_PER_READ));
+        for read in reads.take_while(|_| self.has_credit()) {
+            // What cannot be read is told to whoever asks for its piece.
+            match self.open(read[0].segment, read[0].place, read.len()) {
+                Ok(opened) if !opened.is_empty() => visit.awaited.extend(opened),
+                _ => break,
+            }
+        }
+        visit
     }
 
     fn find(&self, place: Place, end: u64) -> Option<Arc<Lent>> {
@@ -148,13 +189,30 @@ impl Windows {
         Some(Arc::clone(&window.memory))
     }
 
-    /// Reads blocks into memory of the pool, if there is some.
-    fn load(&self, segment: &Segment, from: u64, to: u64) -> io::Result<Option<Arc<Lent>>> {
-        let Some(mut lent) = self.lend() else {
-            return Ok(None);
-        };
-        lent.fill(segment.window_file(self.direct)?, from, to)?;
-        Ok(Some(Arc::new(lent)))
+    /// Loads and keeps so many windows from `place` on, or as many as there is memory for.
+    fn open(
+        &self,
+        segment: &Segment,
+        mut place: Place,
+        count: usize,
+    ) -> io::Result<Vec<Arc<Lent>>> {
+        let to = (place.start + count as u64 * WINDOW).min(segment.written());
+        let loaded = self.load(segment, place.start, to)?;
+        for memory in &loaded {
+            self.keep(place, Arc::clone(memory));
+            place = place.next();
+        }
+        Ok(loaded)
+    }
+
+    /// Reads blocks into memory of the pool, as far as there is some.
+    fn load(&self, segment: &Segment, from: u64, to: u64) -> io::Result<Vec<Arc<Lent>>> {
+        let starts = (from..to).step_by(WINDOW_BYTES);
+        let mut lent: Vec<Lent> = starts
+            .map_while(|start| self.lend(usize_of(WINDOW.min(to - start))))
+            .collect();
+        fill(&mut lent, segment.window_file(self.direct)?, from)?;
+        Ok(lent.into_iter().map(Arc::new).collect())
     }
 
     fn keep(&self, place: Place, memory: Arc<Lent>) {
@@ -171,7 +229,7 @@ impl Windows {
     }
 
     /// Memory for one more window: unused, new, or of the window that was left alone for longest.
-    fn lend(&self) -> Option<Lent> {
+    fn lend(&self, len: usize) -> Option<Lent> {
         let buffer = self.pool.take(self.most_windows).or_else(|| {
             let evicted = self.evict()?;
             self.note(&evicted);
@@ -180,7 +238,7 @@ impl Windows {
         })?;
         Some(Lent {
             buffer: Some(buffer),
-            len: 0,
+            len,
             given_bytes: AtomicUsize::new(0),
             pool: Arc::clone(&self.pool),
         })
@@ -209,8 +267,12 @@ impl Windows {
         self.credit.store(changed, Ordering::Relaxed);
     }
 
-    fn is_worth_it(&self) -> bool {
+    fn has_credit(&self) -> bool {
         self.credit.load(Ordering::Relaxed) > 0
+    }
+
+    fn is_worth_it(&self) -> bool {
+        self.has_credit()
             || self
                 .refused
                 .fetch_add(1, Ordering::Relaxed)
@@ -231,7 +293,7 @@ impl Visit<'_> {
         }
         if end - start >= LONG_PIECE_BYTES {
             let (from, to) = (start - start % BLOCK, end.next_multiple_of(BLOCK));
-            let memory = self.windows.load(segment, from, to)?;
+            let memory = self.windows.load(segment, from, to)?.pop();
             return Ok(memory.and_then(|memory| part(&memory.share(), start - from, end - from)));
         }
         // A piece that ends in the next window is put together from both.
@@ -274,18 +336,10 @@ impl Visit<'_> {
 
     fn enter(&self, segment: &Segment, place: Place, end: u64) -> io::Result<Option<Stay>> {
         let memory = match self.windows.find(place, end) {
-            Some(memory) => memory,
-            None if !self.windows.is_worth_it() => return Ok(None),
-            None => {
-                let to = (place.start + WINDOW).min(segment.written());
-                let Some(memory) = self.windows.load(segment, place.start, to)? else {
-                    return Ok(None);
-                };
-                self.windows.keep(place, Arc::clone(&memory));
-                memory
-            }
+            None if self.windows.is_worth_it() => self.windows.open(segment, place, 1)?.pop(),
+            found => found,
         };
-        Ok(Some(Stay {
+        Ok(memory.map(|memory| Stay {
             place,
             bytes: memory.share(),
             memory,
@@ -300,6 +354,11 @@ impl Place {
             salt: segment.salt(),
             start,
         }
+    }
+
+    fn next(self) -> Self {
+        let start = self.start + WINDOW;
+        Self { start, ..self }
     }
 }
 
@@ -323,19 +382,9 @@ impl Lent {
         Bytes::from_owner(Share(Arc::clone(self)))
     }
 
-    /// Fills the memory from the file, until `to` or the end of the file.
-    fn fill(&mut self, file: &File, from: u64, to: u64) -> io::Result<()> {
+    fn target(&mut self) -> IoSliceMut<'_> {
         let buffer = self.buffer.as_mut().expect("it is lent until the drop");
-        let target = &mut buffer.bytes_mut()[..usize_of(to - from)];
-        while self.len < target.len() {
-            match file.read_at(&mut target[self.len..], from + self.len as u64) {
-                Ok(0) => break,
-                Ok(count) => self.len += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+        IoSliceMut::new(&mut buffer.bytes_mut()[..self.len])
     }
 }
 
@@ -352,6 +401,59 @@ impl Drop for Lent {
     }
 }
 
+/// How far a piece can be given out as it lies in memory: a short one that goes on in the next window is copied.
+pub(crate) fn uncopied_end(Range { start, end }: Range<u64>) -> u64 {
+    match end - start >= LONG_PIECE_BYTES {
+        true => end,
+        false => end.min(start - start % WINDOW + WINDOW),
+    }
+}
+
+/// The windows of these pieces, each once and in the order of the log.
+fn needs<'a>(pieces: impl Iterator<Item = (&'a Segment, Range<u64>)>) -> Vec<Need<'a>> {
+    let mut needs: Vec<Need<'a>> = Vec::new();
+    for (segment, Range { start, end }) in pieces {
+        if end > segment.written() || end - start >= LONG_PIECE_BYTES {
+            continue;
+        }
+        for from in (start - start % WINDOW..end).step_by(WINDOW_BYTES) {
+            let (place, end) = (Place::of(segment, from), end.min(from + WINDOW));
+            match needs.last_mut().filter(|need| need.place == place) {
+                Some(need) => need.end = need.end.max(end),
+                None => needs.push(Need {
+                    segment,
+                    place,
+                    end,
+                }),
+            }
+        }
+    }
+    needs.sort_unstable_by_key(|need| (need.place, Reverse(need.end)));
+    needs.dedup_by_key(|need| need.place);
+    needs
+}
+
+/// Fills one memory after the other from the file, and shortens those that it does not reach the end of.
+fn fill(lent: &mut [Lent], file: &File, from: u64) -> io::Result<()> {
+    let mut targets: Vec<IoSliceMut<'_>> = lent.iter_mut().map(Lent::target).collect();
+    let mut unfilled = &mut targets[..];
+    let mut filled_bytes = 0;
+    while !unfilled.is_empty() {
+        let position = from + filled_bytes as u64;
+        let count = rustix::io::retry_on_intr(|| rustix::io::preadv(file, unfilled, position))?;
+        if count == 0 {
+            break;
+        }
+        filled_bytes += count;
+        IoSliceMut::advance_slices(&mut unfilled, count);
+    }
+    for memory in lent {
+        memory.len = memory.len.min(filled_bytes);
+        filled_bytes -= memory.len;
+    }
+    Ok(())
+}
+
 /// Nothing if the file ended before.
 fn part(bytes: &Bytes, from: u64, to: u64) -> Option<Bytes> {
     let (from, to) = (usize_of(from), usize_of(to));
@@ -362,8 +464,4 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex
         .lock()
         .expect("nothing panics while it holds the lock")
-}
-
-fn usize_of(number: u64) -> usize {
-    usize::try_from(number).expect("positions in memory have 64 bits")
 }

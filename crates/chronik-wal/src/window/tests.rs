@@ -1,6 +1,7 @@
 //! Pieces are what the file holds, memory is bounded and comes back, and what may still change is not kept.
 
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 
 use proptest::prelude::*;
 use tempfile::{NamedTempFile, tempdir};
@@ -92,6 +93,26 @@ fn memory_is_bounded_and_comes_back() {
 }
 
 #[test]
+fn a_window_that_is_awaited_makes_no_room_for_another() {
+    let (segment, file, bytes) = segment_of(2048);
+    segment.grew_to(u64::MAX);
+    let windows = Windows::new(false, 3 * WINDOW_BYTES);
+    for start in [0, WINDOW] {
+        get(&windows, &segment, start, start + 100).unwrap();
+    }
+    // The window that was left alone for longest is needed last, and must not be read again.
+    file.as_file().write_all_at(&[0; 100], 0).expect("written");
+    let starts = [2 * WINDOW, 3 * WINDOW, 0];
+    let pieces = starts.map(|start| (&segment, start..start + 100));
+    let mut visit = windows.visit_for(pieces.into_iter());
+    file.as_file().set_len(0).expect("truncated");
+    for start in starts {
+        let piece = visit.piece(&segment, start, start + 100).unwrap();
+        assert_eq!(piece.unwrap(), bytes[start as usize..][..100]);
+    }
+}
+
+#[test]
 fn without_neighbours_pieces_are_read_alone() {
     let (segment, _file, _bytes) = segment_of(4096);
     segment.grew_to(u64::MAX);
@@ -116,6 +137,11 @@ fn a_file_that_ends_early_is_left_to_the_reader() {
     segment.grew_to(u64::MAX);
     let windows = Windows::new(false, 4 * WINDOW_BYTES);
     assert!(get(&windows, &segment, 8000, 9000).is_none());
+    let pieces = [8000..9000, WINDOW..WINDOW + 100];
+    let mut visit = windows.visit_for(pieces.iter().map(|piece| (&segment, piece.clone())));
+    for Range { start, end } in pieces {
+        assert_eq!(visit.piece(&segment, start, end).unwrap(), None);
+    }
 }
 
 #[test]
@@ -136,11 +162,13 @@ proptest! {
     fn every_piece_is_what_the_file_holds(
         pieces in prop::collection::vec((0_u64..3 << 20, 1_u64..1 << 20), 1..40),
         budget_windows in 0_usize..4,
+        known in 0_usize..10,
     ) {
         let (segment, _file, bytes) = segment_of(1024);
         segment.grew_to(bytes.len() as u64);
         let windows = Windows::new(false, budget_windows * WINDOW_BYTES);
-        let mut visit = windows.visit();
+        let known = pieces.iter().take(known);
+        let mut visit = windows.visit_for(known.map(|&(start, len)| (&segment, start..start + len)));
         let mut held = Vec::new();
         for (start, len) in pieces {
             if let Some(piece) = visit.piece(&segment, start, start + len).unwrap() {

@@ -1,0 +1,142 @@
+//! Walks over the rows of a part of a plan in chunks, without having all of them in memory.
+
+use crate::error::ReadError;
+use crate::index::From;
+use crate::io::usize_of;
+use crate::plan::Part;
+use crate::record::Row;
+
+/// Rows that are read at once from an index file. Fewer than the least cost as much.
+const CHUNK_ROWS_MIN: u64 = 16;
+const CHUNK_ROWS_MAX: u64 = 1024;
+
+/// Gives chunks of rows, none of them empty.
+pub(crate) struct RowCursor<'a> {
+    part: &'a Part,
+    chunk_rows: u64,
+    /// How many rows of the part were read or skipped.
+    done: u64,
+    /// The last of those, which the search brought along.
+    ahead: Vec<Row>,
+}
+
+impl<'a> RowCursor<'a> {
+    pub(crate) fn for_all(part: &'a Part) -> Self {
+        Self {
+            part,
+            chunk_rows: CHUNK_ROWS_MAX,
+            done: 0,
+            ahead: Vec::new(),
+        }
+    }
+
+    /// The first chunk has a few more rows than entries of so many bytes usually have.
+    pub(crate) fn for_bytes(part: &'a Part, wanted_bytes: u64) -> Self {
+        let mut cursor = Self::for_all(part);
+        if let Part::Sealed { bytes, .. } = part {
+            let usual = wanted_bytes / (bytes / cursor.len()).max(1);
+            cursor.chunk_rows = usual.saturating_add(CHUNK_ROWS_MIN).min(CHUNK_ROWS_MAX);
+        }
+        cursor
+    }
+
+    /// Skips the rows before `from`, without a search if the others begin soon after `likely_index`.
+    pub(crate) fn seek(&mut self, from: From, likely_index: Option<u64>) -> Result<(), ReadError> {
+        let Part::Sealed { first_index, .. } = *self.part else {
+            return Ok(());
+        };
+        let offset = match from {
+            From::Offset(offset) => offset,
+            From::Index(index) => {
+                self.done = index.saturating_sub(first_index);
+                return Ok(());
+            }
+        };
+        if let Some(index) = likely_index {
+            self.read_ahead(index.saturating_sub(first_index), offset)?;
+            if self
+                .ahead
+                .first()
+                .is_some_and(|row| row.base_offset <= offset)
+            {
+                return Ok(());
+            }
+        }
+        // One row at a time, until what is left is read at once.
+        let (mut before, mut after) = (0, self.len());
+        while after - before > self.chunk_rows {
+            let middle = before + (after - before) / 2;
+            match self.rows(middle, 1)?[0].next_offset() <= offset {
+                true => before = middle + 1,
+                false => after = middle,
+            }
+        }
+        self.read_ahead(before, offset)
+    }
+
+    /// Reads the chunk after so many rows, and keeps what ends after `offset`.
+    fn read_ahead(&mut self, skipped: u64, offset: u64) -> Result<(), ReadError> {
+        self.done = skipped;
+        self.ahead = self.read_on()?;
+        let passed = self
+            .ahead
+            .partition_point(|row| row.next_offset() <= offset);
+        self.ahead.drain(..passed);
+        Ok(())
+    }
+
+    fn read_on(&mut self) -> Result<Vec<Row>, ReadError> {
+        let count = self.len().saturating_sub(self.done).min(self.chunk_rows);
+        if count == 0 {
+            return Ok(Vec::new());
+        }
+        let rows = self.rows(self.done, usize_of(count))?;
+        self.done += count;
+        // Who asks for more has met entries that are smaller than usual.
+        self.chunk_rows = (2 * self.chunk_rows).min(CHUNK_ROWS_MAX);
+        Ok(rows)
+    }
+
+    fn len(&self) -> u64 {
+        match self.part {
+            Part::Rows { rows, .. } => rows.len() as u64,
+            Part::Sealed {
+                first_index,
+                last_index,
+                ..
+            } => last_index - first_index + 1,
+        }
+    }
+
+    fn rows(&self, skipped: u64, count: usize) -> Result<Vec<Row>, ReadError> {
+        match self.part {
+            Part::Rows { rows, .. } => Ok(rows[usize_of(skipped)..][..count].to_vec()),
+            Part::Sealed {
+                segment,
+                first_row,
+                first_index,
+                ..
+            } => {
+                let (row, index) = (first_row + skipped, first_index + skipped);
+                let file = segment.rows_file();
+                file.and_then(|file| file.rows(segment.short_number(), row, index, count))
+                    .map_err(|source| ReadError::Io {
+                        path: segment.rows_path(),
+                        position: row,
+                        source,
+                    })
+            }
+        }
+    }
+}
+
+impl Iterator for RowCursor<'_> {
+    type Item = Result<Vec<Row>, ReadError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if !self.ahead.is_empty() {
+            return Some(Ok(std::mem::take(&mut self.ahead)));
+        }
+        (self.done < self.len()).then(|| self.read_on())
+    }
+}
