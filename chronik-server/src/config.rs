@@ -124,7 +124,7 @@ config_table! {
     wal: Wal {
         /// Size of one segment file; segments written with another size stay readable.
         segment_size: Size = "128MiB", range "8MiB" to "2GiB", change Restart;
-        /// Segment files kept written in advance, so that a new one costs no allocation while records wait.
+        /// Segment files kept written in advance, so that a new one costs no allocation while records wait. While syncs are large, which gain nothing from it, one is enough.
         pool_segments: u32 = "2", range "0" to "64", change Restart;
         /// How segments are written: `direct` past the page cache, `buffered` through it, `auto` direct wherever it works.
         io: IoMode = "auto", change Restart;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::checkpoint::Checkpoint;
 use crate::defrag::{CopyError, Defrag, DefragOrder};
+use crate::demand::Demand;
 use crate::error::WalError;
 use crate::io::{has_no_files_left, is_disk_full, replace_file, sync_directory};
 use crate::jobs::TakenJobs;
@@ -28,8 +29,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// worth waiting for before another is pre-written.
 const RECYCLING_GRACE: Duration = Duration::from_secs(2);
 
-/// The growth of the log is measured over at least this long.
-const DEMAND_WINDOW: Duration = Duration::from_millis(100);
+/// How often pre-writing that does not pay is thought over.
+const RECONSIDER: Duration = Duration::from_millis(500);
 
 /// What the helper is asked to do.
 #[derive(Debug)]
@@ -125,7 +126,7 @@ impl<W: Fn()> Helper<W> {
             layout,
             direct,
             pool,
-            demand: Demand::new(),
+            demand: Demand::new(Instant::now()),
             counters,
             jobs,
             reports,
@@ -216,6 +217,13 @@ impl<W: Fn()> Helper<W> {
             || self.wants_warm_windows()
     }
 
+    /// Whether it pays or not, a reserve is needed, and a whole spare is what shows that a full disk has room again.
+    fn should_prewrite(&self) -> bool {
+        let is_needed = self.pool.is_empty() || self.counters.is_disk_full();
+        (self.prewriting.is_some() || self.pool.wants_more())
+            && (is_needed || self.demand.prewriting_pays())
+    }
+
     fn wants_warm_windows(&self) -> bool {
         self.has_sealed && self.windows.has_unmade()
     }
@@ -226,6 +234,7 @@ impl<W: Fn()> Helper<W> {
 
     /// A small piece of what is not urgent, then a pause that keeps the rate.
     fn step(&mut self) -> Result<(), WalError> {
+        self.demand.update(Instant::now(), self.counters.written());
         let pause = if self.has_waiting_writes() {
             self.seal_waiting()?;
             self.save_checkpoint()?;
@@ -244,7 +253,7 @@ impl<W: Fn()> Helper<W> {
                 true => Duration::ZERO,
                 false => self.go_on_without_space()?,
             }
-        } else if self.prewriting.is_some() || self.pool.wants_more() {
+        } else if self.should_prewrite() {
             self.prewrite_step()?
         } else if self.wants_warm_windows() {
             self.windows.make_one();
@@ -252,7 +261,7 @@ impl<W: Fn()> Helper<W> {
         } else if self.defrag.is_some() {
             self.defrag_step()?
         } else {
-            Duration::ZERO
+            RECONSIDER
         };
         self.due = self.has_background_work().then(|| Instant::now() + pause);
         Ok(())
@@ -370,7 +379,6 @@ impl<W: Fn()> Helper<W> {
             }
             Err(source) => return Err(failed("pre-write", self.pool.directory(), source)),
         }
-        self.demand.update(&self.counters);
         Ok(pace(
             HELPER_STEP_BYTES as u64,
             self.demand.prewrite_bytes_per_s(),
@@ -432,40 +440,6 @@ impl<W: Fn()> Helper<W> {
         };
         self.report(Report::DefragAbandoned { unreadable });
         Ok(())
-    }
-}
-
-/// How fast the log grows: who pre-writes slower than that never fills the pool.
-struct Demand {
-    seen_bytes: u64,
-    seen_at: Instant,
-    bytes_per_s: u64,
-}
-
-impl Demand {
-    fn new() -> Self {
-        Self {
-            seen_bytes: 0,
-            seen_at: Instant::now(),
-            bytes_per_s: 0,
-        }
-    }
-
-    fn update(&mut self, counters: &Counters) {
-        let took = self.seen_at.elapsed();
-        if took < DEMAND_WINDOW {
-            return;
-        }
-        let written = counters.written_bytes();
-        let grown = written.saturating_sub(self.seen_bytes);
-        let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        self.bytes_per_s = grown.saturating_mul(1000) / took_ms;
-        self.seen_bytes = written;
-        self.seen_at = Instant::now();
-    }
-
-    fn prewrite_bytes_per_s(&self) -> u64 {
-        PREWRITE_BYTES_PER_S.max(self.bytes_per_s.saturating_mul(5) / 4)
     }
 }
 

@@ -26,7 +26,7 @@
 //! |---|---|
 //! | `frame`, `segment`, `sealed`, `checkpoint` | the bytes on disk: frames and records, first pages, index files, group states |
 //! | `appender` | the WAL thread: frames, syncs, rolls; the only one that appends |
-//! | `helper`, `jobs`, `pool`, `defrag`, `rewrite` | the low-priority thread: pre-writing, sealing, checkpoints, recycling, sorted copies, whole or of what their owner leaves |
+//! | `helper`, `jobs`, `pool`, `demand`, `defrag`, `rewrite` | the low-priority thread: pre-writing, sealing, checkpoints, recycling, sorted copies, whole or of what their owner leaves |
 //! | `ledger` | every group's newest state, and what is alive in which segment |
 //! | `index`, `plan`, `cursor` | the owner's side: rows and spans, and which of them are wanted |
 //! | `reader`, `window`, `convoy` | blocking reads, memory for them, and what keeps a client's groups close enough to share it |
@@ -57,6 +57,7 @@ mod checkpoint;
 mod convoy;
 mod cursor;
 mod defrag;
+mod demand;
 mod error;
 mod frame;
 mod helper;

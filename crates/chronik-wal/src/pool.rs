@@ -105,6 +105,10 @@ impl Pool {
         self.ready < self.wanted
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ready == 0
+    }
+
     /// Whether there is one besides the reserve.
     pub(crate) fn has_spare(&self) -> bool {
         self.ready > 1

@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::demand::Written;
+
 /// A moment's view of the counters.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -112,8 +114,11 @@ impl Counters {
         Self::set(&self.durable_lsn, lsn);
     }
 
-    pub(crate) fn written_bytes(&self) -> u64 {
-        self.frame_bytes.load(Ordering::Relaxed)
+    pub(crate) fn written(&self) -> Written {
+        Written {
+            frames: self.frames.load(Ordering::Relaxed),
+            bytes: self.frame_bytes.load(Ordering::Relaxed),
+        }
     }
 
     pub(crate) fn rolled(&self) {

@@ -1,13 +1,14 @@
 //! The plain ways of the data: append, read, reopen, seal, checkpoint, recycle, move.
 
 use std::os::unix::fs::FileExt;
+use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_wal::{
     Convoy, From, IoMode, Kind, Options, Record, RefusedReason, Retention, Task, Trim,
 };
 
-use crate::support::{Log, create, entry, tiny_options, trim};
+use crate::support::{Log, PATIENCE, create, entry, tiny_options, trim};
 
 fn bodies(entries: &[chronik_wal::StoredEntry]) -> Vec<String> {
     entries
@@ -192,6 +193,70 @@ fn a_client_gets_its_groups_in_step_from_the_first_request_on() {
         // Each pair takes a block of 4 KiB.
         assert!(got[0].abs_diff(got[1]) <= 8, "{got:?}");
     }
+    log.close();
+}
+
+#[test]
+fn a_client_gets_what_it_asks_for_whether_it_goes_on_or_jumps() {
+    const ENTRIES: u64 = 600;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let options = Options {
+        segment_bytes: 8 << 20,
+        frame_max: 1 << 20,
+        ..tiny_options(dir.path())
+    };
+    let mut log = Log::open(&options).expect("an empty directory");
+    log.append(vec![create(1), create(2)]);
+    // Stretches of small and of large entries: the mean size says little, and some lie in two windows.
+    let len_of = |offset: u64| [30, 9_000, 40_000][offset as usize / 50 % 3];
+    let body = |offset: u64| vec![offset as u8; len_of(offset)];
+    for first in (0..ENTRIES).step_by(10) {
+        let both = |offset| [1, 2].map(|group| entry(group, offset + 1, 1, offset, body(offset)));
+        log.append((first..first + 10).flat_map(both).collect());
+    }
+    log.wait(|log| log.writer.stats().segments_sealed >= 2);
+    log.checkpoint(vec![]);
+    let (mut convoy, mut offset) = (Convoy::default(), 0);
+    let jumps = [0, 0, 1, 0, ENTRIES - 3, 0, 137].into_iter().cycle();
+    for (jump, max_bytes) in jumps.zip([1, 2_000, 100_000, 1 << 20].repeat(100)) {
+        offset = (offset + jump) % ENTRIES;
+        let plan = log.index.plan(1, From::Offset(offset), max_bytes);
+        let read = log.reader.read_together(&[plan], &mut convoy).remove(0);
+        let entries = read.expect("durable entries can be read");
+        for entry in &entries {
+            assert_eq!(entry.row.base_offset, offset);
+            assert!(entry.bytes == body(offset));
+            offset += 1;
+        }
+        let bytes: usize = entries.iter().map(|entry| entry.bytes.len()).sum();
+        assert!(bytes <= max_bytes || entries.len() == 1);
+        assert!(bytes + len_of(offset) > max_bytes || offset == ENTRIES);
+    }
+    log.close();
+}
+
+#[test]
+fn the_pool_is_filled_again_when_frames_are_small_again() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let options = Options {
+        segment_bytes: 4 << 20,
+        frame_max: 1 << 20,
+        pool_segments: 2,
+        ..tiny_options(dir.path())
+    };
+    let mut log = Log::open(&options).expect("an empty directory");
+    log.append(vec![create(1)]);
+    let next = |index, len| vec![entry(1, index, 1, index - 1, vec![1; len])];
+    for index in 1..=130 {
+        log.append(next(index, 300 << 10));
+    }
+    // No notice tells of a spare.
+    let deadline = Instant::now() + PATIENCE;
+    let mut patiently = (131..).take_while(|_| Instant::now() < deadline);
+    assert!(patiently.any(|index| {
+        log.append(next(index, 100));
+        log.writer.stats().pool == 2
+    }));
     log.close();
 }
 

@@ -14,7 +14,7 @@ use chronik_wal::{
 pub(crate) const NODE: [u8; 16] = *b"a node for tests";
 
 /// Longer than anything here takes; only a hang gets there.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) fn tiny_options(dir: &Path) -> Options {
     Options {

@@ -1,0 +1,88 @@
+//! What the way the log is written asks of pre-writing: how fast it has to be, and whether it pays at all.
+
+use std::time::{Duration, Instant};
+
+use crate::limits::PREWRITE_BYTES_PER_S;
+
+/// The growth of the log is measured over at least this long.
+const RATE_WINDOW: Duration = Duration::from_millis(100);
+
+/// The size of frames is the mean of at least so many.
+const SIZE_WINDOW_FRAMES: u64 = 64;
+
+/// Pre-writing saves each frame the file system's bookkeeping, and costs it its own bytes a second time. From here on
+/// those keep the disk busy for longer.
+const LARGE_FRAME_BYTES: u64 = 256 << 10;
+
+/// What this process has written to the log.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Written {
+    pub(crate) frames: u64,
+    pub(crate) bytes: u64,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Demand {
+    bytes_per_s: u64,
+    rate_since: (Instant, Written),
+    frame_bytes: u64,
+    size_since: Written,
+}
+
+impl Demand {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            bytes_per_s: 0,
+            rate_since: (now, Written::default()),
+            frame_bytes: 0,
+            size_since: Written::default(),
+        }
+    }
+
+    pub(crate) fn update(&mut self, now: Instant, written: Written) {
+        let (then, before) = self.rate_since;
+        if now - then >= RATE_WINDOW {
+            let took_ms = u64::try_from((now - then).as_millis()).unwrap_or(u64::MAX);
+            self.bytes_per_s = (written.bytes - before.bytes).saturating_mul(1000) / took_ms;
+            self.rate_since = (now, written);
+        }
+        let frames = written.frames - self.size_since.frames;
+        if frames >= SIZE_WINDOW_FRAMES {
+            self.frame_bytes = (written.bytes - self.size_since.bytes) / frames;
+            self.size_since = written;
+        }
+    }
+
+    /// Who pre-writes slower than the log grows never fills the pool.
+    pub(crate) fn prewrite_bytes_per_s(&self) -> u64 {
+        PREWRITE_BYTES_PER_S.max(self.bytes_per_s.saturating_mul(5) / 4)
+    }
+
+    /// Frames grow when the disk is what limits the log, which then gets all of it.
+    pub(crate) fn prewriting_pays(&self) -> bool {
+        self.frame_bytes < LARGE_FRAME_BYTES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prewriting_pauses_from_large_frames_until_small_ones() {
+        let (mut now, mut written) = (Instant::now(), Written::default());
+        let mut demand = Demand::new(now);
+        let mut pays_after = |frames: u64, frame_bytes: u64| {
+            now += Duration::from_secs(1);
+            written.frames += frames;
+            written.bytes += frames * frame_bytes;
+            demand.update(now, written);
+            demand.prewriting_pays()
+        };
+        assert!(pays_after(3, 1 << 20), "a few say nothing");
+        assert!(!pays_after(300, 1 << 20));
+        assert!(!pays_after(0, 0), "nor does silence");
+        assert!(pays_after(300, 4 << 10));
+    }
+}
