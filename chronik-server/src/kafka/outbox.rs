@@ -97,11 +97,9 @@ impl Outbox {
     }
 
     fn let_go(&mut self) {
-        let written_chunks = self.written_chunks;
-        while self
-            .holds
-            .pop_front_if(|(last_chunk, _)| *last_chunk <= written_chunks)
-            .is_some()
-        {}
+        let is_written = |(last_chunk, _): &mut (u64, Hold)| *last_chunk <= self.written_chunks;
+        while let Some((_, hold)) = self.holds.pop_front_if(is_written) {
+            hold.turn.finish();
+        }
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct Response {
 /// What an answer with records keeps until it is written: its connection's turn, and its part of the node's memory.
 #[derive(Debug)]
 pub(super) struct Hold {
-    pub(super) _turn: Turn,
+    pub(super) turn: Turn,
     pub(super) _share: Option<Share>,
 }
 

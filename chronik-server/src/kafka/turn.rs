@@ -60,6 +60,18 @@ impl Turns {
     }
 }
 
+impl Turn {
+    /// The answer is written. The next fetch waits for what is read ahead for it, or it would read the same.
+    pub(super) fn finish(mut self) {
+        if let Some(ahead) = self.convoy.take_ahead() {
+            tokio::task::spawn_blocking(move || {
+                ahead.run();
+                drop(self);
+            });
+        }
+    }
+}
+
 impl Drop for Turn {
     fn drop(&mut self) {
         let next = self.next.take().expect("a turn ends once");

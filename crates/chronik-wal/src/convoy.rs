@@ -6,6 +6,7 @@ use std::collections::HashMap;
 
 use crate::limits::SORTED_BIT;
 use crate::record::{GroupUid, Row};
+use crate::window::{Pace, ReadAhead};
 
 /// Where one client is in the log with each group that it reads. It begins empty and is kept between the client's requests.
 #[derive(Debug, Default)]
@@ -14,6 +15,8 @@ pub struct Convoy {
     members: HashMap<GroupUid, Member>,
     /// The members' places when this turn began, the last one in the log first.
     places: Vec<(u64, GroupUid)>,
+    pub(crate) pace: Pace,
+    pub(crate) ahead: Option<ReadAhead>,
 }
 
 #[derive(Debug)]
@@ -42,6 +45,11 @@ impl Reach {
 }
 
 impl Convoy {
+    /// What is worth reading before the client's next request.
+    pub fn take_ahead(&mut self) -> Option<ReadAhead> {
+        self.ahead.take()
+    }
+
     /// Begins with each request. Who was left out for two rounds is not waited for any more.
     pub(crate) fn next_turn(&mut self) {
         self.turn += 1;

@@ -29,7 +29,7 @@
 //! | `helper`, `jobs`, `pool`, `demand`, `defrag`, `rewrite` | the low-priority thread: pre-writing, sealing, checkpoints, recycling, sorted copies, whole or of what their owner leaves |
 //! | `ledger` | every group's newest state, and what is alive in which segment |
 //! | `index`, `plan`, `cursor` | the owner's side: rows and spans, and which of them are wanted |
-//! | `reader`, `window`, `convoy` | blocking reads, memory for them, and what keeps a client's groups close enough to share it |
+//! | `reader`, `window`, `convoy` | blocking reads, memory for them that is filled ahead of a client, and what keeps a client's groups close enough to share it |
 //! | `recovery`, `scan` | from files to a ledger and an index; torn ends and damage |
 //!
 //! # What the owner promises
@@ -98,4 +98,5 @@ pub use rewrite::{Rewrite, RewriteOrder, Rewritten};
 pub use sealed::Place;
 pub use segment::Segment;
 pub use stats::Stats;
+pub use window::ReadAhead;
 pub use writer::Writer;

@@ -68,7 +68,7 @@ impl Default for Pick {
 /// The rows of one segment that are to be read.
 #[derive(Debug)]
 pub(crate) struct Chosen<'a> {
-    pub(crate) segment: &'a Segment,
+    pub(crate) segment: &'a Arc<Segment>,
     pub(crate) rows: Vec<Row>,
 }
 
@@ -156,7 +156,7 @@ impl Plan {
         &self,
         offset: u64,
         ts: i64,
-    ) -> Result<Option<(&Segment, Row)>, ReadError> {
+    ) -> Result<Option<(&Arc<Segment>, Row)>, ReadError> {
         let has_it = |row: &Row| has_records_after(row, offset) && row.max_ts >= ts;
         for part in &self.parts {
             for chunk in RowCursor::for_all(part) {
@@ -168,8 +168,8 @@ impl Plan {
         Ok(None)
     }
 
-    fn newest(&self, offset: u64) -> Result<Option<(&Segment, Row)>, ReadError> {
-        let mut newest: Option<(&Segment, Row)> = None;
+    fn newest(&self, offset: u64) -> Result<Option<(&Arc<Segment>, Row)>, ReadError> {
+        let mut newest: Option<(&Arc<Segment>, Row)> = None;
         for part in &self.parts {
             for chunk in RowCursor::for_all(part) {
                 for row in chunk? {
@@ -185,7 +185,7 @@ impl Plan {
 }
 
 impl Part {
-    pub(crate) fn segment(&self) -> &Segment {
+    pub(crate) fn segment(&self) -> &Arc<Segment> {
         match self {
             Part::Rows { segment, .. } | Part::Sealed { segment, .. } => segment,
         }

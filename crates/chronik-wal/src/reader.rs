@@ -76,12 +76,15 @@ impl Reader {
         }
         convoy.next_turn();
         let chosen: Vec<_> = plans.iter().map(|plan| self.choose(plan, convoy)).collect();
-        let pieces = chosen
-            .iter()
-            .flatten()
-            .flatten()
-            .flat_map(|chosen| runs(&chosen.rows).map(|run| (chosen.segment, stretch_of(run))));
+        let pieces = chosen.iter().flatten().flatten().flat_map(|chosen| {
+            runs(&chosen.rows).map(|run| (chosen.segment.as_ref(), stretch_of(run)))
+        });
         let mut windows = self.windows.visit_for(pieces);
+        let stops = chosen.iter().flatten().filter_map(|chosen| {
+            let Chosen { segment, rows } = chosen.last()?;
+            Some((*segment, end_of(rows.last()?)))
+        });
+        convoy.ahead = convoy.pace.step(&self.windows, &windows, stops);
         let both = plans.iter().zip(chosen);
         both.map(|(plan, chosen)| read_chosen(&mut windows, plan.group, &chosen?))
             .collect()

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -15,8 +15,12 @@ use crate::io::{AlignedBuffer, usize_of};
 use crate::limits::{BLOCK_BYTES, READ_MAX_BYTES, WINDOW_BYTES};
 use crate::segment::Segment;
 
+mod ahead;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use ahead::Pace;
+pub use ahead::ReadAhead;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -48,6 +52,7 @@ pub(crate) struct Windows {
     pool: Arc<Pool>,
     credit: AtomicU32,
     refused: AtomicUsize,
+    visits: AtomicU64,
 }
 
 /// What can be given out, and in which order it was last used.
@@ -102,8 +107,11 @@ struct Share(Arc<Lent>);
 #[derive(Debug)]
 pub(crate) struct Visit<'a> {
     windows: &'a Windows,
+    number: u64,
+    /// Where the pieces lie that were known in advance, in the order of the log.
+    places: Vec<Place>,
     /// Windows that must not make room before their pieces are given out.
-    awaited: Vec<Arc<Lent>>,
+    _awaited: Vec<Arc<Lent>>,
     last: Option<Stay>,
 }
 
@@ -124,6 +132,7 @@ impl Windows {
             pool: Arc::default(),
             credit: AtomicU32::new(MOST_CREDIT),
             refused: AtomicUsize::new(0),
+            visits: AtomicU64::new(0),
         }
     }
 
@@ -142,11 +151,7 @@ impl Windows {
 
     /// For somebody who reads several pieces.
     pub(crate) fn visit(&self) -> Visit<'_> {
-        Visit {
-            windows: self,
-            awaited: Vec::new(),
-            last: None,
-        }
+        self.visit_for(std::iter::empty())
     }
 
     /// For somebody who knows the pieces: none of their windows makes room for another one, and those that are missing
@@ -155,11 +160,22 @@ impl Windows {
         &self,
         pieces: impl Iterator<Item = (&'a Segment, Range<u64>)>,
     ) -> Visit<'_> {
-        let mut visit = self.visit();
-        let mut missing = Vec::new();
-        for need in needs(pieces) {
+        let needs = needs(pieces);
+        Visit {
+            windows: self,
+            number: self.visits.fetch_add(1, Ordering::Relaxed) + 1,
+            places: needs.iter().map(|need| need.place).collect(),
+            _awaited: self.gather(needs.into_iter()),
+            last: None,
+        }
+    }
+
+    /// Holds the windows that are there, and then loads as many of the others as there is memory for.
+    fn gather<'a>(&self, needs: impl Iterator<Item = Need<'a>>) -> Vec<Arc<Lent>> {
+        let (mut gathered, mut missing) = (Vec::new(), Vec::new());
+        for need in needs {
             match self.find(need.place, need.end) {
-                Some(memory) => visit.awaited.push(memory),
+                Some(memory) => gathered.push(memory),
                 None => missing.push(need),
             }
         }
@@ -169,11 +185,11 @@ impl Windows {
         for read in reads.take_while(|_| self.has_credit()) {
             // What cannot be read is told to whoever asks for its piece.
             match self.open(read[0].segment, read[0].place, read.len()) {
-                Ok(opened) if !opened.is_empty() => visit.awaited.extend(opened),
+                Ok(opened) if !opened.is_empty() => gathered.extend(opened),
                 _ => break,
             }
         }
-        visit
+        gathered
     }
 
     fn find(&self, place: Place, end: u64) -> Option<Arc<Lent>> {
@@ -256,6 +272,10 @@ impl Windows {
 
     fn note(&self, evicted: &Window) {
         let given_bytes = evicted.memory.given_bytes.load(Ordering::Relaxed);
+        // It was read ahead in vain, which says nothing about how pieces lie.
+        if given_bytes == 0 {
+            return;
+        }
         let paid = given_bytes >= evicted.memory.len / PAYING_SHARE;
         let credit = self.credit.load(Ordering::Relaxed);
         let changed = if paid {
@@ -316,8 +336,8 @@ impl Visit<'_> {
         if start == end {
             return Ok(Some(Bytes::new()));
         }
-        let from = start - start % WINDOW;
-        let place = Place::of(segment, from);
+        let place = Place::of(segment, start);
+        let from = place.start;
         let stays = |stay: &Stay| stay.place == place && end - from <= stay.bytes.len() as u64;
         if !self.last.as_ref().is_some_and(stays) {
             // Or its memory could not be used again for the next one.
@@ -348,11 +368,12 @@ impl Visit<'_> {
 }
 
 impl Place {
-    fn of(segment: &Segment, start: u64) -> Self {
+    /// Of the window that has this byte.
+    fn of(segment: &Segment, position: u64) -> Self {
         Self {
             segment: segment.short_number(),
             salt: segment.salt(),
-            start,
+            start: position - position % WINDOW,
         }
     }
 

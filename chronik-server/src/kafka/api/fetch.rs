@@ -66,7 +66,7 @@ pub(in crate::kafka) async fn handle(call: Call, request: FetchRequest, mut turn
         &endpoints,
     );
     response.hold = Some(Hold {
-        _turn: turn,
+        turn,
         _share: share,
     });
     Outcome::Respond(response)

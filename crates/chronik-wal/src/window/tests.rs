@@ -157,6 +157,95 @@ fn direct_reads_give_the_same_bytes() {
     );
 }
 
+/// Somebody who reads a sealed segment of eight windows.
+struct Client {
+    windows: Arc<Windows>,
+    segment: Arc<Segment>,
+    pace: Pace,
+    _file: NamedTempFile,
+}
+
+impl Client {
+    fn new(budget_windows: usize) -> Self {
+        let (segment, file, _) = segment_of(4096);
+        segment.grew_to(u64::MAX);
+        Self {
+            windows: Arc::new(Windows::new(false, budget_windows * WINDOW_BYTES)),
+            segment: Arc::new(segment),
+            pace: Pace::default(),
+            _file: file,
+        }
+    }
+
+    /// One request, for a piece of another group in each of these windows.
+    fn ask(&mut self, windows: &[u64]) -> Option<ReadAhead> {
+        let ends = windows.iter().map(|window| window * WINDOW + 100);
+        let pieces = ends.clone().map(|end| (&*self.segment, end - 100..end));
+        let visit = self.windows.visit_for(pieces);
+        let stops = ends.map(|end| (&self.segment, end));
+        self.pace.step(&self.windows, &visit, stops)
+    }
+
+    fn loaded(&self) -> Vec<u64> {
+        let held = lock(&self.windows.held);
+        let starts = held.windows.iter().map(|window| window.place.start);
+        let mut loaded: Vec<_> = starts.map(|start| start / WINDOW).collect();
+        loaded.sort_unstable();
+        loaded
+    }
+}
+
+#[test]
+fn as_much_is_read_ahead_as_the_last_request_got_on() {
+    let mut client = Client::new(5);
+    assert!(client.ask(&[0]).is_none());
+    client.ask(&[1, 2]).unwrap().run();
+    assert_eq!(client.loaded(), [0, 1, 2, 3, 4]);
+    client.ask(&[3, 4]).unwrap().run();
+    client.ask(&[5, 6]).unwrap().run();
+    assert_eq!(client.loaded(), [3, 4, 5, 6, 7], "the file ends");
+}
+
+#[test]
+fn what_may_still_change_is_not_read_ahead() {
+    let mut client = Client::new(8);
+    client.segment.grew_to(4 * WINDOW + BLOCK);
+    client.ask(&[0]);
+    client.ask(&[1, 2]).unwrap().run();
+    assert_eq!(client.loaded(), [0, 1, 2, 3]);
+}
+
+#[test]
+fn reading_ahead_spares_the_windows_that_groups_go_on_in() {
+    let mut client = Client::new(3);
+    client.ask(&[0]);
+    client.ask(&[1, 2]).unwrap().run();
+    assert_eq!(client.loaded(), [1, 2, 3]);
+}
+
+#[test]
+fn nothing_is_read_ahead_of_a_client_that_jumps_or_has_company() {
+    let mut client = Client::new(8);
+    client.ask(&[0]);
+    assert!(client.ask(&[2]).is_none(), "forth");
+    assert!(client.ask(&[1]).is_none(), "back");
+    client.windows.visit();
+    assert!(client.ask(&[2]).is_none(), "company before the request");
+    let ahead = client.ask(&[3]).unwrap();
+    client.windows.visit();
+    ahead.run();
+    assert_eq!(client.loaded(), [0, 1, 2, 3], "company after it");
+}
+
+#[test]
+fn an_answer_that_is_not_taken_holds_no_segment() {
+    let mut client = Client::new(8);
+    client.ask(&[0]);
+    let ahead = client.ask(&[1]).unwrap();
+    assert!(Arc::into_inner(client.segment).is_some());
+    ahead.run();
+}
+
 proptest! {
     #[test]
     fn every_piece_is_what_the_file_holds(

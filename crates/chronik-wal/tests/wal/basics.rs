@@ -217,6 +217,7 @@ fn a_client_gets_what_it_asks_for_whether_it_goes_on_or_jumps() {
     log.wait(|log| log.writer.stats().segments_sealed >= 2);
     log.checkpoint(vec![]);
     let (mut convoy, mut offset) = (Convoy::default(), 0);
+    let mut reads_ahead = 0;
     let jumps = [0, 0, 1, 0, ENTRIES - 3, 0, 137].into_iter().cycle();
     for (jump, max_bytes) in jumps.zip([1, 2_000, 100_000, 1 << 20].repeat(100)) {
         offset = (offset + jump) % ENTRIES;
@@ -231,7 +232,12 @@ fn a_client_gets_what_it_asks_for_whether_it_goes_on_or_jumps() {
         let bytes: usize = entries.iter().map(|entry| entry.bytes.len()).sum();
         assert!(bytes <= max_bytes || entries.len() == 1);
         assert!(bytes + len_of(offset) > max_bytes || offset == ENTRIES);
+        if let Some(ahead) = convoy.take_ahead() {
+            ahead.run();
+            reads_ahead += 1;
+        }
     }
+    assert!(reads_ahead > 0);
     log.close();
 }
 

@@ -1,0 +1,91 @@
+//! Reading ahead: while a client works through an answer, the disk would have nothing to do. One that goes through the log
+//! window by window will get as far with its next request as it did with the last. This only loads windows, so a wrong
+//! guess costs a read and changes no answer.
+
+use std::fs::File;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use super::{Need, Place, Visit, WINDOW, Windows, lock};
+use crate::segment::Segment;
+
+/// How far a client's last request got.
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    visit: u64,
+    front: Option<Place>,
+}
+
+/// Windows that a client is likely to need next.
+#[derive(Debug)]
+pub struct ReadAhead {
+    windows: Arc<Windows>,
+    /// A client that does not take its answer must not keep a segment from being used again.
+    segment: Weak<Segment>,
+    visit: u64,
+    /// The client's groups go on in these. What is to be read begins at their end.
+    unfinished: Range<Place>,
+    count: usize,
+}
+
+impl Pace {
+    /// Notes a request's visit. `stops` are the positions in their segments up to which its groups were read.
+    pub(crate) fn step<'a>(
+        &mut self,
+        windows: &Arc<Windows>,
+        visit: &Visit<'_>,
+        stops: impl Iterator<Item = (&'a Arc<Segment>, u64)> + Clone,
+    ) -> Option<ReadAhead> {
+        let count = self.advance(visit)?;
+        let front = self.front?;
+        let mut stops = stops.map(|(segment, stop)| (Place::of(segment, stop), segment));
+        let rear = stops.clone().map(|(place, _)| place).min()?;
+        let (_, segment) = stops.find(|(place, _)| place.segment == front.segment)?;
+        Some(ReadAhead {
+            windows: Arc::clone(windows),
+            segment: Arc::downgrade(segment),
+            visit: visit.number,
+            unfinished: rear..front.next(),
+            count,
+        })
+    }
+
+    /// By how many windows the client got on, if it left out none and has them all to itself. Several readers keep the
+    /// disk busy anyway, and would take each other's windows before they were used.
+    fn advance(&mut self, visit: &Visit<'_>) -> Option<usize> {
+        let is_alone = std::mem::replace(&mut self.visit, visit.number) + 1 == visit.number;
+        let before = std::mem::replace(&mut self.front, visit.places.last().copied())?;
+        let new = &visit.places[visit.places.partition_point(|place| *place <= before)..];
+        let mut steps = std::iter::once(&before).chain(new).zip(new);
+        let is_straight = steps.all(|(from, to)| from.next() == *to || to.start == 0);
+        (is_alone && is_straight && !new.is_empty()).then_some(new.len())
+    }
+}
+
+impl ReadAhead {
+    /// Call it where blocking is allowed, and when the answer has let go of its windows.
+    pub fn run(self) {
+        let windows = &self.windows;
+        let is_alone = windows.visits.load(Ordering::Relaxed) == self.visit;
+        let Some(segment) = self.segment.upgrade().filter(|_| is_alone) else {
+            return;
+        };
+        // What cannot be read is told when it is asked for.
+        let Ok(file) = segment.window_file(windows.direct).and_then(File::metadata) else {
+            return;
+        };
+        let end = segment.written().min(file.len());
+        let _spared: Vec<_> = (lock(&windows.held).windows.iter())
+            .filter(|window| self.unfinished.contains(&window.place))
+            .map(|window| Arc::clone(&window.memory))
+            .collect();
+        let places = std::iter::successors(Some(self.unfinished.end), |place| Some(place.next()));
+        let needs = places.take(self.count).map(|place| Need {
+            segment: &segment,
+            place,
+            end: place.start + WINDOW,
+        });
+        windows.gather(needs.take_while(|need| need.end <= end));
+    }
+}
