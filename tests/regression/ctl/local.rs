@@ -1,12 +1,16 @@
 //! Clusters that the tool starts itself.
 
 use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
+use chronik_local::{process_exists, terminate};
 use serde_json::Value;
 
 use super::{Ended, command, run};
-use crate::support::test_dir;
+use crate::support::{server, test_dir};
 
 /// The usual ports of a cluster are this machine's: one test at a time has them.
 static PORTS: Mutex<()> = Mutex::new(());
@@ -85,6 +89,30 @@ fn a_newcomer_has_a_cluster_in_one_line_and_a_second_one_changes_nothing() {
         .path()
         .join(".local/share/chronik/clusters/local/node-1/chronik-server.log");
     assert!(fs::read_to_string(log).unwrap().contains("listening"));
+}
+
+#[test]
+fn the_last_line_of_up_stops_its_nodes_wherever_they_are_and_whatever_they_are_called() {
+    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let dir = test_dir();
+    symlink(server(), dir.path().join("candidate")).unwrap();
+    let typed = |line: &str| {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", line]).current_dir(dir.path()).env_clear();
+        shell.env("HOME", dir.path());
+        run(shell.env("PATH", server().parent().unwrap()), &dir)
+    };
+    let up = typed(r#"chronikctl cluster up --nodes 1 --dir "Ann's nodes" --program ./candidate"#);
+    assert_eq!(up.code, 0, "{up:?}");
+    let noted = fs::read(dir.path().join("Ann's nodes/cluster.json")).unwrap();
+    let noted: Value = serde_json::from_slice(&noted).unwrap();
+    let pid = u32::try_from(noted["nodes"][0]["pid"].as_u64().unwrap()).unwrap();
+    let down = typed(up.stdout.lines().last().unwrap());
+    if process_exists(pid) {
+        terminate(pid, Duration::from_secs(60)).unwrap();
+        panic!("the node still runs: {up:?} {down:?}");
+    }
+    assert_eq!(down.code, 0, "{down:?}");
 }
 
 fn fits_its_schema(ended: &Ended, ctl: &impl Fn(&[&str]) -> Ended) {

@@ -75,18 +75,13 @@ pub(super) fn stop(pids: &[u32]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What to type to do something with the cluster of this name.
-pub(super) fn command(verb: &str, name: &str) -> String {
-    match name {
-        USUAL_NAME => format!("chronikctl cluster {verb}"),
-        _ => format!("chronikctl cluster {verb} --name {name}"),
-    }
-}
-
 /// The server's program: the one that is named, or beside this program, or on the PATH.
 pub(crate) fn server_program(session: &Session, named: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(program) = named {
-        return Ok(program.to_owned());
+        // Nodes start in folders of their own.
+        return std::path::absolute(program).map_err(|error| {
+            Failure::usage(format!("cannot find {}: {error}", program.display()))
+        });
     }
     let own = std::env::current_exe().ok();
     let beside = own.as_deref().and_then(Path::parent).map(Path::to_path_buf);
@@ -108,12 +103,24 @@ impl Place {
         self.dir.clone().unwrap_or_else(named)
     }
 
+    /// What to type to do something with the cluster there.
+    pub(super) fn command(&self, verb: &str) -> String {
+        let mut words = vec![format!("chronikctl cluster {verb}")];
+        if self.name != USUAL_NAME {
+            words.push(format!("--name {}", quoted(&self.name)));
+        }
+        if let Some(dir) = &self.dir {
+            words.push(format!("--dir {}", quoted(&dir.to_string_lossy())));
+        }
+        words.join(" ")
+    }
+
     /// The cluster that was started there.
     pub(super) fn cluster(&self, session: &Session) -> Result<LocalCluster, Failure> {
         let directory = self.directory(session);
         LocalCluster::read(&directory).ok_or_else(|| {
             let message = format!("there is no cluster in {}", directory.display());
-            Failure::new(Code::NotFound, message).hint(command("up", &self.name))
+            Failure::new(Code::NotFound, message).hint(self.command("up"))
         })
     }
 }
@@ -139,7 +146,7 @@ impl LocalCluster {
         let text = fs::read_to_string(file(directory)).ok()?;
         let mut cluster: LocalCluster = serde_json::from_str(&text).ok()?;
         for node in &mut cluster.nodes {
-            node.pid = node.pid.filter(|pid| is_server(*pid));
+            node.pid = node.pid.filter(|pid| is_node(*pid, &node.data()));
         }
         Some(cluster)
     }
@@ -189,8 +196,19 @@ fn file(directory: &Path) -> PathBuf {
     directory.join("cluster.json")
 }
 
-/// After a reboot the number may belong to somebody else. Versions may have names that go on, and the kernel cuts them.
-fn is_server(pid: u32) -> bool {
-    let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-    name.starts_with("chronik-server") && process_exists(pid)
+/// After a reboot the number may belong to somebody else, and a server's program may have any name: a node is known by the
+/// folder that it was given.
+fn is_node(pid: u32, data: &Path) -> bool {
+    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let mut words = line.split(|byte| *byte == 0);
+    words.any(|word| word == data.as_os_str().as_encoded_bytes()) && process_exists(pid)
+}
+
+/// As one word of a shell.
+fn quoted(text: &str) -> String {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
+    match text.chars().all(is_plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
 }

@@ -9,7 +9,7 @@ use chronik_admin::Code;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::local::{self, Place};
+use super::local::Place;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Format, ReaderGone, print};
 use crate::session::Session;
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         .collect();
     if let (Some(node), true) = (args.node, logs.is_empty()) {
         let message = format!("cluster {} has no node {node}", cluster.name);
-        let hint = local::command("up", &cluster.name);
+        let hint = args.place.command("up");
         return Err(Failure::new(Code::NotFound, message).hint(hint));
     }
     for log in &mut logs {

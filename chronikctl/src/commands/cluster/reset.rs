@@ -33,7 +33,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let own = Session::new(settings);
     let running: Vec<u32> = cluster.nodes.iter().filter_map(|node| node.pid).collect();
     let mut plan = Plan::new(&own, "", format!("reset cluster {}", cluster.name));
-    let up = local::command("up", &cluster.name);
+    let up = args.place.command("up");
     plan.look_with.clone_from(&up);
     plan.change(format!("stop {}", plural(running.len() as u64, "node")));
     for node in &cluster.nodes {

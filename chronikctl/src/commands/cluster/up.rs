@@ -89,11 +89,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     }
     tokio::select! {
         biased;
-        _ = interrupts.recv() => return Err(give_up(&mut cluster, &started)?),
-        ready = await_all(&cluster, &launches, args.within) => ready?,
+        _ = interrupts.recv() => {
+            return Err(give_up(&mut cluster, &started)?.hint(args.place.command("up")));
+        }
+        ready = await_all(&cluster, &launches, args) => ready?,
     }
     remember(session, &cluster)?;
-    Ok(told(&cluster, started.len()))
+    Ok(told(&cluster, &args.place, started.len()))
 }
 
 /// Whoever interrupts a start wants no cluster: what it started ends, and what ran before goes on.
@@ -109,18 +111,18 @@ fn give_up(cluster: &mut LocalCluster, started: &[u32]) -> Result<Failure, Failu
         plural(started.len() as u64, "node"),
         cluster.directory.display()
     );
-    Ok(Failure::interrupted(message).hint(local::command("up", &cluster.name)))
+    Ok(Failure::interrupted(message))
 }
 
 async fn await_all(
     cluster: &LocalCluster,
     launches: &[Launch],
-    within: Duration,
+    args: &Args,
 ) -> Result<(), Failure> {
-    let deadline = Instant::now() + within;
+    let deadline = Instant::now() + args.within;
     for (node, launch) in cluster.nodes.iter().zip(launches) {
         let ready = await_ready(node, launch, deadline).await;
-        ready.map_err(|failure| failure.hint(local::command("down", &cluster.name)))?;
+        ready.map_err(|failure| failure.hint(args.place.command("down")))?;
     }
     Ok(())
 }
@@ -221,7 +223,7 @@ fn remember(session: &Session, cluster: &LocalCluster) -> Result<(), Failure> {
     known.write(file)
 }
 
-fn told(cluster: &LocalCluster, started: usize) -> Answer {
+fn told(cluster: &LocalCluster, place: &Place, started: usize) -> Answer {
     let name = &cluster.name;
     let headline = match started {
         0 => format!("cluster {name} is up already"),
@@ -237,7 +239,7 @@ fn told(cluster: &LocalCluster, started: usize) -> Answer {
         format!("chronikctl -c {name} status"),
         format!("echo hello | chronikctl -c {name} produce greetings"),
         format!("chronikctl -c {name} consume greetings"),
-        local::command("down", name),
+        place.command("down"),
     ];
     answer.footers = next.into_iter().map(|line| (Tone::Plain, line)).collect();
     answer
