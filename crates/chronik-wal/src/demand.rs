@@ -1,8 +1,9 @@
-//! What the way the log is written asks of pre-writing: how fast it has to be, and whether it pays at all.
+//! What the way the log is written asks of pre-writing: how fast it has to be, in which steps, and whether it pays at all.
 
 use std::time::{Duration, Instant};
 
-use crate::limits::PREWRITE_BYTES_PER_S;
+use crate::io::{blocks_up, usize_of};
+use crate::limits::{HELPER_STEP_BYTES, PREWRITE_BYTES_PER_S};
 
 /// The growth of the log is measured over at least this long.
 const RATE_WINDOW: Duration = Duration::from_millis(100);
@@ -13,6 +14,12 @@ const SIZE_WINDOW_FRAMES: u64 = 64;
 /// Pre-writing saves each frame the file system's bookkeeping, and costs it its own bytes a second time. From here on
 /// those keep the disk busy for longer.
 const LARGE_FRAME_BYTES: u64 = 256 << 10;
+
+/// Shorter steps cost more processor time, and make no sync faster.
+const LEAST_STEP_BYTES: usize = 512 << 10;
+
+/// So many steps a second keep up with the log, also on a disk that takes its time for each.
+const STEPS_PER_S: u64 = 32;
 
 /// What this process has written to the log.
 #[derive(Debug, Clone, Copy, Default)]
@@ -59,6 +66,17 @@ impl Demand {
         PREWRITE_BYTES_PER_S.max(self.bytes_per_s.saturating_mul(5) / 4)
     }
 
+    /// A sync of the log waits for the step before it, so steps are no longer than they have to be. While the log rests
+    /// nobody waits.
+    pub(crate) fn step_bytes(&self) -> usize {
+        match self.bytes_per_s {
+            0 => HELPER_STEP_BYTES,
+            rate => {
+                blocks_up(usize_of(rate / STEPS_PER_S)).clamp(LEAST_STEP_BYTES, HELPER_STEP_BYTES)
+            }
+        }
+    }
+
     /// Frames grow when the disk is what limits the log, which then gets all of it.
     pub(crate) fn prewriting_pays(&self) -> bool {
         self.frame_bytes < LARGE_FRAME_BYTES
@@ -68,6 +86,20 @@ impl Demand {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn steps_are_whole_blocks_and_short_while_the_log_grows_slowly() {
+        let step_at = |bytes: u64| {
+            let now = Instant::now();
+            let mut demand = Demand::new(now);
+            demand.update(now + Duration::from_secs(1), Written { frames: 0, bytes });
+            demand.step_bytes()
+        };
+        assert_eq!(step_at(0), HELPER_STEP_BYTES);
+        assert_eq!(step_at(4096), LEAST_STEP_BYTES);
+        assert_eq!(step_at(33_500_000), 1 << 20);
+        assert_eq!(step_at(1 << 30), HELPER_STEP_BYTES);
+    }
 
     #[test]
     fn prewriting_pauses_from_large_frames_until_small_ones() {

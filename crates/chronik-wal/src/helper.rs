@@ -363,7 +363,8 @@ impl<W: Fn()> Helper<W> {
                 Err(source) => return Err(failed("pre-write", self.pool.directory(), source)),
             },
         };
-        match self.pool.prewrite(&mut prewriting) {
+        let step_bytes = self.demand.step_bytes();
+        match self.pool.prewrite(&mut prewriting, step_bytes) {
             Ok(false) => self.prewriting = Some(prewriting),
             Ok(true) => {
                 let path = self
@@ -379,10 +380,7 @@ impl<W: Fn()> Helper<W> {
             }
             Err(source) => return Err(failed("pre-write", self.pool.directory(), source)),
         }
-        Ok(pace(
-            HELPER_STEP_BYTES as u64,
-            self.demand.prewrite_bytes_per_s(),
-        ))
+        Ok(pace(step_bytes as u64, self.demand.prewrite_bytes_per_s()))
     }
 
     /// There are no blocks for a spare segment. A copy that has its space already may free some.

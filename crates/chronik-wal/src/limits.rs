@@ -28,7 +28,7 @@ pub(crate) const LINGER_PAUSE_FRAMES: u32 = 15;
 /// How long a full disk is left alone before the next attempt.
 pub(crate) const DISK_FULL_RETRY_MS: u64 = 200;
 
-/// Bytes the helper writes at once, and how many per second it may. Pre-writing is faster
+/// The most that the helper writes at once, and how much per second it may. Pre-writing is faster
 /// while the log itself grows faster.
 pub(crate) const HELPER_STEP_BYTES: usize = 2 << 20;
 pub(crate) const PREWRITE_BYTES_PER_S: u64 = 64 << 20;

@@ -156,14 +156,18 @@ impl Pool {
     }
 
     /// Writes a little; `true` when everything is written.
-    pub(crate) fn prewrite(&mut self, prewriting: &mut Prewriting) -> io::Result<bool> {
+    pub(crate) fn prewrite(
+        &mut self,
+        prewriting: &mut Prewriting,
+        step_bytes: usize,
+    ) -> io::Result<bool> {
         let zeros = self.zeros.get_or_insert_with(|| {
             let mut zeros = AlignedBuffer::new(HELPER_STEP_BYTES);
             // Memory that was never touched is many small pages of nothing, each of which is pinned for each write.
             zeros.touch();
             zeros
         });
-        prewriting.write(zeros.bytes())
+        prewriting.write(&zeros.bytes()[..step_bytes])
     }
 
     /// Makes a pre-written segment a spare.

@@ -157,6 +157,8 @@ impl Window {
             self.seconds,
             self.file_name(),
         );
+        // What a build or the other cluster left to be written would stop every sync in the window.
+        rustix::fs::sync();
         let result = loader.load(&arguments, &store.dir().join("loads"))?;
         self.parse(&result, store.commit())
             .ok_or_else(|| XtaskError::Unreadable {
