@@ -24,6 +24,8 @@ pub(crate) struct Measurement {
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
     pub(crate) p999_ms: f64,
+    /// For how long the producer could make no records, because the brokers had not acknowledged earlier ones.
+    pub(crate) held_up_seconds: f64,
     /// Given to the disk by the brokers while the producer ran.
     pub(crate) written_bytes: u64,
     /// The peaks since the brokers started.
@@ -81,6 +83,11 @@ impl Measurement {
     pub(crate) fn processors_taken(&self) -> Option<f64> {
         let shares = [&self.produce, &self.consume].map(|phase| phase.processors_taken);
         shares.into_iter().flatten().reduce(f64::max)
+    }
+
+    /// The share of its time in which the producer waited for the brokers.
+    pub(crate) fn held_up(&self) -> f64 {
+        self.held_up_seconds * self.produce.records_per_second / self.produced_records as f64
     }
 
     /// What the disk took for a byte of record values, all replicas together.

@@ -183,6 +183,7 @@ impl Life {
             p50_ms: produced.p50_ms,
             p99_ms: produced.p99_ms,
             p999_ms: produced.p999_ms,
+            held_up_seconds: produced.held_up_seconds,
             written_bytes: between.written_bytes - before.written_bytes,
             resident_peak_bytes: after.resident_peak_bytes,
         })

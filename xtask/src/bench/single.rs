@@ -106,13 +106,18 @@ fn throughput(entries: &[Entry], ceilings: &[f64]) -> Check {
     let rates = of(entries, CHRONIK, cell).map(|entry| rate(&entry.found));
     let share = median(rates.zip(ceilings).map(|(rate, ceiling)| rate / ceiling));
     let ceiling = median(ceilings.iter().copied());
+    let held_up = |contender| median_of(entries, contender, cell, Measurement::held_up) * 100.0;
     Check {
         requirement: format!(
             "throughput at {} >= {THROUGHPUT_MIN} x, or {CEILING_SHARE_MIN} of the tool's ceiling",
             cell.name()
         ),
         is_met: ratio >= THROUGHPUT_MIN || share >= CEILING_SHARE_MIN,
-        detail: format!("{ratio:.2} x, {share:.2} of {ceiling:.0} records/s"),
+        detail: format!(
+            "{ratio:.2} x, {share:.2} of {ceiling:.0} records/s; the tool waited {:.1} % of its time for Chronik, {:.1} % for Kafka",
+            held_up(CHRONIK),
+            held_up(KAFKA)
+        ),
     }
 }
 

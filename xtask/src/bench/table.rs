@@ -18,7 +18,7 @@ impl Entry {
             None => "-".to_owned(),
         };
         format!(
-            "{:<16} {:<22} {:>10.0} {:>6.1} {:>7.0} {:>7.0} {:>8.0} {:>9.2} {:>8.2} {:>13.2} {:>11.0} {:>6.1} {:>9.2} {:>8.0} {:>7}   {} / {}",
+            "{:<16} {:<22} {:>10.0} {:>6.1} {:>7.0} {:>7.0} {:>8.0} {:>9.2} {:>8.2} {:>13.2} {:>10.1} {:>11.0} {:>6.1} {:>9.2} {:>8.0} {:>7}   {} / {}",
             self.contender.name(),
             self.cell.name(),
             produce.records_per_second,
@@ -29,6 +29,7 @@ impl Entry {
             produce.cpu_seconds_per_gigabyte(),
             found.written_per_byte(),
             produce.client_cores(),
+            found.held_up() * 100.0,
             consume.records_per_second,
             consume.megabytes_per_second(self.cell.record_bytes),
             consume.cpu_seconds_per_gigabyte(),
@@ -44,7 +45,7 @@ impl Entry {
 pub(crate) fn print(entries: &[Entry], entrants: &[Entrant], cells: &[Cell]) {
     output::heading("all rounds (brokers summed)");
     output::line(
-        "broker           cell                    produce/s   MB/s  p50 ms  p99 ms p99.9 ms  CPU s/GB  written  client cores   \
+        "broker           cell                    produce/s   MB/s  p50 ms  p99 ms p99.9 ms  CPU s/GB  written  client cores  % held up   \
          consume/s   MB/s  CPU s/GB  RSS MiB % taken   read back / produced",
     );
     for &cell in cells {

@@ -15,6 +15,9 @@ use crate::error::XtaskError;
 /// How long the consumer waits for the next record before it gives up.
 const CONSUME_TIMEOUT_MS: u32 = 30_000;
 
+/// The only place where a producer without a fixed rate waits for acknowledgements, until it has made its last record.
+const BUFFER_WAIT_NS: &str = "producer-metrics:bufferpool-wait-time-ns-total:";
+
 /// What the producer reports.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Produced {
@@ -23,6 +26,8 @@ pub(super) struct Produced {
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
     pub(super) p999_ms: f64,
+    /// For how long it could make no records, because its buffer was full of unacknowledged ones.
+    pub(super) held_up_seconds: f64,
 }
 
 /// What the consumer reports.
@@ -78,7 +83,8 @@ pub(super) fn produce(
     tool.args(["--bootstrap-server", bootstrap, "--topic", &cell.topic()])
         .args(["--num-records", &records.to_string()])
         .args(["--record-size", &cell.record_bytes.to_string()])
-        .args(["--throughput", "-1", "--command-property", "acks=all"]);
+        .args(["--throughput", "-1", "--command-property", "acks=all"])
+        .arg("--print-metrics");
     let (output, cost) = timed("kafka-producer-perf-test", &mut tool)?;
     Ok((parse_producer(&output)?, cost))
 }
@@ -142,12 +148,17 @@ fn parse_producer(output: &str) -> Result<Produced, XtaskError> {
                 .find_map(|part| part.split_once(words))
                 .and_then(|(number, _)| number.trim().parse().ok())
         };
+        let waited = output
+            .lines()
+            .find(|line| line.starts_with(BUFFER_WAIT_NS))?;
+        let waited_ns: f64 = waited.split_whitespace().last()?.parse().ok()?;
         Some(Produced {
             records: number_before(" records sent")? as u64,
             records_per_second: number_before(" records/sec")?,
             p50_ms: number_before(" ms 50th")?,
             p99_ms: number_before(" ms 99th")?,
             p999_ms: number_before(" ms 99.9th")?,
+            held_up_seconds: waited_ns / 1e9,
         })
     };
     parse().ok_or_else(|| XtaskError::Unreadable {
@@ -181,16 +192,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_producers_last_line_is_understood() {
+    fn the_producers_summary_is_understood() {
         let output = "\
 12000 records sent, 2399.5 records/sec (2.34 MB/sec), 3.0 ms avg latency, 300.0 ms max latency.
 20000 records sent, 4166.66 records/sec (4.07 MB/sec), 12.31 ms avg latency, 301.00 ms max latency, 9 ms 50th, 40 ms 95th, 77 ms 99th, 80 ms 99.9th.
+
+producer-metrics:bufferpool-wait-ratio:{client-id=perf-producer-client}         : 0.043
+producer-metrics:bufferpool-wait-time-ns-total:{client-id=perf-producer-client} : 1500000000.000
 ";
         let produced = parse_producer(output).unwrap();
         assert_eq!(produced.records, 20_000);
         assert_eq!(produced.records_per_second, 4166.66);
         assert_eq!((produced.p50_ms, produced.p99_ms), (9.0, 77.0));
         assert_eq!(produced.p999_ms, 80.0);
+        assert_eq!(produced.held_up_seconds, 1.5);
     }
 
     #[test]
