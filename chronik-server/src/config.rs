@@ -124,8 +124,8 @@ config_table! {
     wal: Wal {
         /// Size of one segment file; segments written with another size stay readable.
         segment_size: Size = "128MiB", range "8MiB" to "2GiB", change Restart;
-        /// Segment files kept written in advance, so that a new one costs no allocation while records wait. While syncs are large, which gain nothing from it, one is enough.
-        pool_segments: u32 = "2", range "0" to "64", change Restart;
+        /// Segment files kept written in advance, so that a new one costs no allocation while records wait. While syncs are large, which gain nothing from it, one is enough. The last one is the reserve for a full disk.
+        pool_segments: u32 = "2", range "1" to "64", change Restart;
         /// How segments are written: `direct` past the page cache, `buffered` through it, `auto` direct wherever it works.
         io: IoMode = "auto", change Restart;
         /// Largest frame, which is the most that one sync makes durable.
@@ -156,7 +156,7 @@ config_table! {
 
     /// Removal of old records.
     retention: Retention {
-        /// Time between two looks for records that topics no longer keep.
+        /// Time between two looks for records that topics no longer keep; at most 2 seconds while the disk is full.
         check_interval: Duration = "5m", range "100ms" to "1h", change Restart;
     }
 

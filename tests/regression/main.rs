@@ -24,6 +24,7 @@ mod corners;
 mod ctl;
 mod docs_fresh;
 mod followers;
+mod full_disk;
 mod groups;
 mod hostile;
 mod kills;

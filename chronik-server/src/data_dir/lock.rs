@@ -44,7 +44,15 @@ impl Lock {
             Err(errno) => return Err(failed("lock")(errno.into())),
         }
         // Only a help for people: the lock itself is the system's.
-        leave_pid(&mut file).map_err(failed("write the process number to"))?;
+        match leave_pid(&mut file) {
+            // A node must start on a full disk to be able to free it.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+                ) => {}
+            left => left.map_err(failed("write the process number to"))?,
+        }
         Ok(Self { _file: file })
     }
 }

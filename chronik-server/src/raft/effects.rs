@@ -71,7 +71,12 @@ impl Shard {
                 tasks.into_iter().for_each(|task| self.durable(task));
             }
             Notice::Segment(change) => {
-                self.upkeep.checkpoint_soon |= matches!(change, SegmentChange::Opened(_));
+                self.upkeep.checkpoint_soon |= match change {
+                    SegmentChange::Opened(_) => true,
+                    // The checkpoint frees the sources of the copy.
+                    SegmentChange::Moved { .. } => self.disk_full,
+                    _ => false,
+                };
                 self.index.apply(change);
             }
             Notice::Checkpointed { .. } => self.checkpointed(),

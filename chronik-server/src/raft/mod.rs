@@ -25,6 +25,7 @@ mod membership;
 mod meta;
 mod peers;
 mod reads;
+mod record_budget;
 mod records;
 mod recovery;
 mod replica;

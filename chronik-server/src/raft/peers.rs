@@ -105,7 +105,7 @@ impl Shard {
         }
     }
 
-    fn deliver(&mut self, group: GroupUid, message: Message) {
+    fn deliver(&mut self, group: GroupUid, mut message: Message) {
         let Some(replica) = self.replicas.get_mut(&group) else {
             self.hold(group, message);
             return;
@@ -119,6 +119,8 @@ impl Shard {
                 replica.suspect(leader);
             }
         }
+        self.record_budget
+            .admit_append(replica.group(), &mut message);
         replica.step(message);
         self.touch(group);
         if lacks_entries {

@@ -214,6 +214,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         starting: HashSet::new(),
         has_served: false,
         disk_full: false,
+        record_budget: Default::default(),
         metrics: start.metrics,
     };
     for group in groups {

@@ -31,6 +31,7 @@ use super::health::{Health, SyncWatch};
 use super::history::History;
 use super::meta::Proposals;
 use super::peers::{Held, Job};
+use super::record_budget::RecordBudget;
 use super::records::{Ticket, Told};
 use super::recovery::Belong;
 use super::replica::Replica;
@@ -112,6 +113,7 @@ pub(super) struct Shard {
     /// Every group of the last run had a leader once, and the cluster knew this node.
     pub(super) has_served: bool,
     pub(super) disk_full: bool,
+    pub(super) record_budget: RecordBudget,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -247,7 +249,14 @@ impl Shard {
     }
 
     fn append(&mut self, append: Append, request: Option<Unanswered>) {
-        if self.disk_full {
+        let (bytes, most) = (append.batch.len(), self.settings.max_batch_bytes);
+        if bytes > most as usize {
+            let _ = append
+                .reply
+                .send(Err(AppendError::TooLarge { bytes, most }));
+            return;
+        }
+        if !self.record_budget.admit_batch(bytes) {
             let answer = match self.settings.planted.is(Fault::FullDiskAcked) {
                 true => Ok(Appended {
                     base_offset: -1,
@@ -256,13 +265,6 @@ impl Shard {
                 false => Err(AppendError::DiskFull),
             };
             let _ = append.reply.send(answer);
-            return;
-        }
-        let (bytes, most) = (append.batch.len(), self.settings.max_batch_bytes);
-        if bytes > most as usize {
-            let _ = append
-                .reply
-                .send(Err(AppendError::TooLarge { bytes, most }));
             return;
         }
         let Some(replica) = self.replicas.get_mut(&append.group) else {

@@ -27,7 +27,7 @@ pub(super) struct Upkeep {
     pub(super) checkpoint_soon: bool,
     checkpoint_running: bool,
     checkpoint_due: Instant,
-    retention_due: Instant,
+    retention_checked: Instant,
     retention_interval: Duration,
     /// How far the running checkpoint holds the catalog.
     catalog_running: u64,
@@ -36,6 +36,7 @@ pub(super) struct Upkeep {
 }
 
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
+const FULL_DISK_RETENTION_EVERY: Duration = Duration::from_secs(2);
 const MEMBERS_EVERY: Duration = Duration::from_millis(500);
 const BALANCE_EVERY: Duration = Duration::from_secs(2);
 /// A group that rests gets one tick of so many.
@@ -53,7 +54,7 @@ impl Upkeep {
             checkpoint_soon: false,
             checkpoint_running: false,
             checkpoint_due: now + CHECKPOINT_EVERY,
-            retention_due: now + retention_interval,
+            retention_checked: now,
             retention_interval,
             catalog_running: 0,
             members_due: now + MEMBERS_EVERY,
@@ -78,8 +79,15 @@ impl Shard {
         if self.upkeep.checkpoint_soon || now >= self.upkeep.checkpoint_due {
             self.checkpoint(now);
         }
-        if now >= self.upkeep.retention_due {
-            self.upkeep.retention_due = now + self.upkeep.retention_interval;
+        let retention_interval = match self.disk_full {
+            true => self
+                .upkeep
+                .retention_interval
+                .min(FULL_DISK_RETENTION_EVERY),
+            false => self.upkeep.retention_interval,
+        };
+        if now >= self.upkeep.retention_checked + retention_interval {
+            self.upkeep.retention_checked = now;
             self.retain();
         }
         if now >= self.compaction.due {
@@ -208,8 +216,9 @@ impl Shard {
 
     fn checkpoint(&mut self, now: Instant) {
         self.upkeep.checkpoint_due = now + CHECKPOINT_EVERY;
-        let idle =
-            !self.upkeep.checkpoint_soon && !self.replicas.values().any(|replica| replica.dirty);
+        let idle = !self.upkeep.checkpoint_soon
+            && !self.writer.wants_checkpoint()
+            && !self.replicas.values().any(|replica| replica.dirty);
         // States are as of everything that was submitted: what waits here would be missing in the log.
         if idle || self.upkeep.checkpoint_running || !self.tasks.is_empty() {
             return;
@@ -270,7 +279,11 @@ impl Shard {
     }
 
     fn retain_group(&mut self, group: GroupUid, bytes: Option<u64>, oldest_ts: Option<i64>) {
-        let Some(replica) = self.replicas.get(&group).filter(|replica| replica.serves()) else {
+        // On a full disk every replica trims its own log: the leader's trim entry may be behind records for which
+        // followers have no room. The topic's config must be current, though.
+        let trims_alone = self.disk_full && self.has_current_catalog();
+        let replica = self.replicas.get(&group);
+        let Some(replica) = replica.filter(|replica| replica.serves() || trims_alone) else {
             return;
         };
         let State::Records(records) = &replica.state else {
@@ -283,12 +296,24 @@ impl Shard {
             below_offset: None,
             limit_index: replica.group().trimmable(),
         };
-        if let Some(trim) = self.index.offset_to_keep(group.0, retention)
-            && trim.offset as i64 > start_offset
-        {
-            let offset = trim.offset as i64;
+        let Some(trim) = self.index.offset_to_keep(group.0, retention) else {
+            return;
+        };
+        let offset = trim.offset as i64;
+        if replica.serves() && offset > start_offset {
             self.order(group, Ticket::Nobody, Control::Trim { offset });
         }
+        if trims_alone {
+            self.trim_storage(group, offset);
+        }
+    }
+
+    /// Whether the metadata group has a leader, and this node has applied an entry of that leader's term.
+    fn has_current_catalog(&self) -> bool {
+        self.meta().is_some_and(|meta| {
+            let leadership = meta.group.leadership();
+            leadership.leader != 0 && meta.group.term_of(meta.applied) == Some(leadership.term)
+        })
     }
 
     fn order(&mut self, group: GroupUid, ticket: Ticket, control: Control) {
@@ -353,9 +378,13 @@ impl Shard {
 
     /// What is left on a full disk is for trimming, so nothing may be taken once it is known to be full.
     pub(super) fn watch_disk(&mut self) {
+        let room = self.writer.room_for_records();
+        self.record_budget.renew(room, !self.tasks.is_empty());
         let is_full = self.writer.is_disk_full();
         if is_full != self.disk_full {
             self.disk_full = is_full;
+            // More segments are worth defragmenting on a full disk.
+            self.upkeep.checkpoint_soon |= is_full;
             match is_full {
                 true => {
                     warn!(

@@ -265,7 +265,11 @@ impl Defrag {
             .and_then(|()| replace_file(&segment.rows_path(), &rows))
             .and_then(|()| std::fs::rename(&self.path, segment.path()))
             .and_then(|()| sync_directory(&self.order.layout.sorted));
-        named.map_err(|error| CopyError::Target(failed("finish", &self.path, error)))?;
+        named.map_err(|error| {
+            // On a full disk it would keep the space that the next attempt needs.
+            let _ = remove_if_there(&self.path);
+            CopyError::Target(failed("finish", &self.path, error))
+        })?;
         Ok(Report::Moved {
             target: Arc::new(segment),
             sources: self

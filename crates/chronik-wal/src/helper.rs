@@ -12,7 +12,7 @@ use crate::checkpoint::Checkpoint;
 use crate::defrag::{CopyError, Defrag, DefragOrder};
 use crate::demand::Demand;
 use crate::error::WalError;
-use crate::io::{has_no_files_left, is_disk_full, replace_file, sync_directory};
+use crate::io::{free_bytes, has_no_files_left, is_disk_full, replace_file, sync_directory};
 use crate::jobs::TakenJobs;
 use crate::limits::{DEFRAG_BYTES_PER_S, HELPER_STEP_BYTES, PREWRITE_BYTES_PER_S, WINDOW_BYTES};
 use crate::pool::{Pool, Prewriting};
@@ -194,7 +194,10 @@ impl<W: Fn()> Helper<W> {
             }
             Job::SpareTaken => {
                 self.pool.taken();
-                if self.pool.has_spare() && self.prewriting.is_none() && self.due.is_none() {
+                if self.pool.is_empty() {
+                    // That was the reserve: find out at once whether the disk is full.
+                    self.due = Some(Instant::now());
+                } else if self.pool.has_spare() && self.prewriting.is_none() && self.due.is_none() {
                     self.due = Some(Instant::now() + RECYCLING_GRACE);
                 }
             }
@@ -217,11 +220,10 @@ impl<W: Fn()> Helper<W> {
             || self.wants_warm_windows()
     }
 
-    /// Whether it pays or not, a reserve is needed, and a whole spare is what shows that a full disk has room again.
+    /// Whether it pays or not, one spare is needed as the reserve.
     fn should_prewrite(&self) -> bool {
-        let is_needed = self.pool.is_empty() || self.counters.is_disk_full();
         (self.prewriting.is_some() || self.pool.wants_more())
-            && (is_needed || self.demand.prewriting_pays())
+            && (self.pool.is_empty() || self.demand.prewriting_pays())
     }
 
     fn wants_warm_windows(&self) -> bool {
@@ -247,9 +249,8 @@ impl<W: Fn()> Helper<W> {
             self.recycle_one()?;
             Duration::ZERO
         } else if !self.pool.has_ballast() {
-            let loaded = self.pool.load_ballast().is_ok();
-            self.counters.set_disk_full(!loaded);
-            match loaded {
+            // A running copy still needs the ballast's space for its index file.
+            match self.defrag.is_none() && self.pool.load_ballast().is_ok() {
                 true => Duration::ZERO,
                 false => self.go_on_without_space()?,
             }
@@ -263,8 +264,16 @@ impl<W: Fn()> Helper<W> {
         } else {
             RECONSIDER
         };
+        self.check_reserve();
         self.due = self.has_background_work().then(|| Instant::now() + pause);
         Ok(())
+    }
+
+    /// A disk counts as full until the whole reserve is back.
+    fn check_reserve(&self) {
+        if self.counters.is_disk_full() && self.pool.has_reserve() && !self.has_waiting_writes() {
+            self.counters.set_disk_full(false);
+        }
     }
 
     fn seal_waiting(&mut self) -> Result<(), WalError> {
@@ -350,7 +359,7 @@ impl<W: Fn()> Helper<W> {
         if let Some(path) = spare {
             self.report(Report::SpareReady { path });
         }
-        self.counters.set_disk_full(false);
+        self.check_reserve();
         Ok(())
     }
 
@@ -371,7 +380,6 @@ impl<W: Fn()> Helper<W> {
                     .pool
                     .finish(prewriting)
                     .map_err(|source| failed("pre-write", self.pool.directory(), source))?;
-                self.counters.set_disk_full(false);
                 self.report(Report::SpareReady { path });
             }
             Err(error) if is_disk_full(&error) => {
@@ -385,7 +393,9 @@ impl<W: Fn()> Helper<W> {
 
     /// There are no blocks for a spare segment. A copy that has its space already may free some.
     fn go_on_without_space(&mut self) -> Result<Duration, WalError> {
-        self.counters.set_disk_full(true);
+        if !self.pool.has_reserve() {
+            self.counters.set_disk_full(true);
+        }
         match self.defrag.is_some() {
             true => self.defrag_step(),
             false => Ok(RETRY),
@@ -393,6 +403,12 @@ impl<W: Fn()> Helper<W> {
     }
 
     fn start_defrag(&mut self, order: DefragOrder) -> Result<(), WalError> {
+        // Twice its length is enough for a copy and its index file. A rewrite may free nothing, so it gets no help.
+        let lacks_space = free_bytes(&self.layout.log) < 2 * order.capacity;
+        if lacks_space && order.rewrite.is_none() {
+            self.counters.set_disk_full(true);
+            self.pool.drop_ballast();
+        }
         match Defrag::start(order, self.direct) {
             Ok(defrag) => self.defrag = Some(defrag),
             Err(error) => self.defrag_failed(error)?,

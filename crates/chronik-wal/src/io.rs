@@ -127,9 +127,14 @@ pub(crate) fn probe_direct(directory: &Path) -> bool {
     let written = create_reserved(&path, BLOCK_BYTES as u64)
         .and_then(|()| open_write(&path, true))
         .and_then(|file| file.write_all_at(AlignedBuffer::new(BLOCK_BYTES).bytes(), 0));
+    let is_direct = match written {
+        // A full disk takes no write of any kind: that the file can be opened has to do.
+        Err(error) if is_disk_full(&error) => open_write(&path, true).is_ok(),
+        written => written.is_ok(),
+    };
     // A probe that stays behind is truncated by the next one.
     let _ = std::fs::remove_file(&path);
-    written.is_ok()
+    is_direct
 }
 
 /// Makes the names in a directory durable.
@@ -141,8 +146,11 @@ pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
 pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let file = create(&temporary)?;
-    file.write_all_at(bytes, 0)?;
-    file.sync_data()?;
+    if let Err(error) = file.write_all_at(bytes, 0).and_then(|()| file.sync_data()) {
+        // On a full disk, the part that was written would keep a smaller file from being written.
+        let _ = std::fs::remove_file(&temporary);
+        return Err(error);
+    }
     std::fs::rename(&temporary, path)?;
     sync_directory(path.parent().expect("files of the log are in a directory"))
 }
@@ -155,6 +163,14 @@ pub(crate) fn drop_cache(file: &File) -> io::Result<()> {
 /// Keeps the kernel from reading ahead into blocks that are not written yet.
 pub(crate) fn no_readahead(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, Advice::Random)?)
+}
+
+/// Free space on the file system of `directory`; unlimited if the file system does not tell.
+pub(crate) fn free_bytes(directory: &Path) -> u64 {
+    match rustix::fs::statvfs(directory) {
+        Ok(space) if space.f_blocks > 0 => space.f_bavail.saturating_mul(space.f_frsize),
+        _ => u64::MAX,
+    }
 }
 
 /// Whether an error says that there is no space left.

@@ -357,10 +357,11 @@ impl Ledger {
             .collect()
     }
 
-    /// Sealed segments whose live share is below one half, oldest first, while what is
+    /// Sealed segments whose live share is below `live_percent`, oldest first, while what is
     /// alive in them fits into `capacity` bytes.
     pub(crate) fn sparse_segments(
         &self,
+        live_percent: u64,
         capacity: u64,
         most: usize,
         is_readable: impl Fn(u32) -> bool,
@@ -368,8 +369,8 @@ impl Ledger {
         let mut room = capacity;
         let mut sparse = Vec::new();
         for used in self.segments.values() {
-            let wanted =
-                used.sealed && used.live_spans > 0 && used.live_bytes * 2 < used.written_bytes;
+            let is_sparse = used.live_bytes * 100 < used.written_bytes * live_percent;
+            let wanted = used.sealed && used.live_spans > 0 && is_sparse;
             let number = used.segment.short_number();
             let fits = used.live_bytes <= room && sparse.len() < most;
             if wanted && fits && is_readable(number) {

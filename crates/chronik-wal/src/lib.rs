@@ -43,8 +43,9 @@
 //!   notices.
 //! - After [`Notice::Failed`] the process stops. The kernel may report a lost write only
 //!   once, so a retry could acknowledge what is gone.
-//! - While [`Stats::disk_full`] is set, repeatable writes are refused: the space that is
-//!   left is for trimming, without which nothing is ever freed.
+//! - Repeatable writes stay within [`Writer::room_for_records`]: the rest of the space is
+//!   for trimming, without which nothing is ever freed.
+//! - A checkpoint is asked for soon while [`Writer::wants_checkpoint`], even if no group changed.
 //!
 //! # Files
 //!

@@ -44,6 +44,13 @@ pub(crate) const READ_MAX_BYTES: u64 = (WINDOW_BYTES - 2 * BLOCK_BYTES) as u64;
 /// A sorted segment replaces at most this many sources.
 pub(crate) const DEFRAG_SOURCES: usize = 16;
 
+/// A segment is defragmented when less than this share of it is alive.
+pub(crate) const SPARSE_PERCENT: u64 = 50;
+
+/// The same on a full disk, where a smaller gain is worth a copy. No copy is longer than this share of a segment, so
+/// that it fits into the space of the ballast together with its index file and a checkpoint.
+pub(crate) const SPARSE_PERCENT_WHEN_FULL: u64 = 75;
+
 /// Smallest segment: a header and a few frames.
 pub(crate) const SEGMENT_MIN_BYTES: u64 = 16 * BLOCK_BYTES as u64;
 

@@ -13,10 +13,9 @@ use crate::limits::HELPER_STEP_BYTES;
 /// Recycled segments that are kept beyond the wanted number.
 const SURPLUS: usize = 2;
 
-/// Space that is given back when the disk is full, so that a checkpoint, which lets
-/// segments go, can still be written.
+/// A file as long as a segment that is deleted when the disk is full. It makes room for what
+/// frees segments: a checkpoint, and a copy of the live entries of sparse segments.
 const BALLAST_NAME: &str = "ballast";
-const BALLAST_BYTES_MAX: u64 = 8 << 20;
 
 /// The helper's view of the pool directory.
 #[derive(Debug)]
@@ -88,8 +87,7 @@ impl Pool {
 
     /// Takes the ballast on board; nothing is lost if there is no space for it.
     pub(crate) fn load_ballast(&self) -> io::Result<()> {
-        let bytes = BALLAST_BYTES_MAX.min(self.segment_bytes / 4);
-        let loaded = create_reserved(&self.ballast(), bytes);
+        let loaded = create_reserved(&self.ballast(), self.segment_bytes);
         if loaded.is_err() {
             self.drop_ballast();
         }
@@ -99,6 +97,11 @@ impl Pool {
     /// Gives the ballast's space back; `false` if it was gone already.
     pub(crate) fn drop_ballast(&self) -> bool {
         std::fs::remove_file(self.ballast()).is_ok()
+    }
+
+    /// Whether the log has what it needs to free a full disk: the ballast and a spare segment.
+    pub(crate) fn has_reserve(&self) -> bool {
+        self.ready >= self.wanted.min(1) && self.has_ballast()
     }
 
     pub(crate) fn wants_more(&self) -> bool {
@@ -126,7 +129,8 @@ impl Pool {
 
     /// Takes a dead segment out of the log; the caller syncs the log's directory.
     pub(crate) fn take_in(&mut self, path: &Path) -> io::Result<Option<PathBuf>> {
-        if self.ready >= self.wanted + SURPLUS {
+        // The ballast gets the space first: the next copy needs it.
+        if self.ready >= self.wanted + SURPLUS || !self.has_ballast() {
             remove_if_there(path)?;
             return Ok(None);
         }

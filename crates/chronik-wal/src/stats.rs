@@ -60,7 +60,13 @@ pub(crate) struct Counters {
     pub(crate) defragmented_bytes: AtomicU64,
     pub(crate) durable_lsn: AtomicU64,
     pub(crate) checkpoint_lsn: AtomicU64,
+    /// What the log can still write without touching its reserve.
+    pub(crate) room_bytes: AtomicU64,
+    /// What is submitted and not yet written.
+    queued_bytes: AtomicU64,
+    /// Only the helper changes it.
     disk_full: AtomicBool,
+    wants_checkpoint: AtomicBool,
     /// Set before the WAL thread is told: a full queue must not keep it from ending.
     closing: AtomicBool,
     sync_max_us: AtomicU64,
@@ -85,7 +91,11 @@ impl Default for Counters {
             defragmented_bytes: AtomicU64::default(),
             durable_lsn: AtomicU64::default(),
             checkpoint_lsn: AtomicU64::default(),
+            room_bytes: AtomicU64::default(),
+            queued_bytes: AtomicU64::default(),
             disk_full: AtomicBool::default(),
+            // The last process may have stopped before it had freed everything.
+            wants_checkpoint: AtomicBool::new(true),
             closing: AtomicBool::default(),
             sync_max_us: AtomicU64::default(),
             sync_total_us: AtomicU64::default(),
@@ -144,6 +154,29 @@ impl Counters {
 
     pub(crate) fn set_disk_full(&self, full: bool) {
         self.disk_full.store(full, Ordering::Relaxed);
+    }
+
+    pub(crate) fn queue_bytes(&self, bytes: usize) {
+        Self::add(&self.queued_bytes, bytes as u64);
+    }
+
+    pub(crate) fn unqueue_bytes(&self, bytes: usize) {
+        self.queued_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn unclaimed_room(&self) -> u64 {
+        let queued = self.queued_bytes.load(Ordering::Relaxed);
+        self.room_bytes
+            .load(Ordering::Relaxed)
+            .saturating_sub(queued)
+    }
+
+    pub(crate) fn wants_checkpoint(&self) -> bool {
+        self.wants_checkpoint.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_wants_checkpoint(&self, wants: bool) {
+        self.wants_checkpoint.store(wants, Ordering::Relaxed);
     }
 
     pub(crate) fn synced(&self, took: Duration) {

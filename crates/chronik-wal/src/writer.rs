@@ -44,7 +44,14 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
                 returned: tasks,
             });
         }
+        let records = tasks.iter().flat_map(|task| &task.records);
+        let bytes = records
+            .map(|record| record_bytes(record.stored_len()))
+            .sum();
+        // Counted before, so that the WAL thread never counts down first.
+        self.counters.queue_bytes(bytes);
         self.send(Command::Submit(tasks))
+            .inspect_err(|_| self.counters.unqueue_bytes(bytes))
             .map_err(|(reason, command)| match command {
                 Command::Submit(returned) => Refused { reason, returned },
                 _ => unreachable!("a refused command is the one that was sent"),
@@ -85,6 +92,19 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
     /// Whether no further segment can be had: [`Stats::disk_full`], cheap enough to ask before every write.
     pub fn is_disk_full(&self) -> bool {
         self.counters.is_disk_full()
+    }
+
+    /// How many bytes of repeatable writes may be submitted now without touching the reserve; none on a full disk.
+    pub fn room_for_records(&self) -> u64 {
+        match self.is_disk_full() {
+            true => 0,
+            false => self.counters.unclaimed_room(),
+        }
+    }
+
+    /// Whether a checkpoint may free space although no group has changed since the last one.
+    pub fn wants_checkpoint(&self) -> bool {
+        self.counters.wants_checkpoint()
     }
 
     /// The counters now.

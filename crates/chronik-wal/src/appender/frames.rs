@@ -34,6 +34,9 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         }
         if frame.records > 0 {
             self.write_and_sync(&frame)?;
+            self.measure_room();
+            self.counters
+                .unqueue_bytes(frame.filled - FRAME_HEADER_BYTES);
         }
         if !frame.done.is_empty() {
             (self.sink)(Notice::Durable(frame.done));
@@ -41,7 +44,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         Ok(true)
     }
 
-    fn room(&self) -> usize {
+    pub(super) fn room(&self) -> usize {
         let left = self.options.segment_bytes - self.active.position;
         usize::try_from(left).expect("a segment is below 2 GiB")
     }

@@ -12,10 +12,13 @@ use crate::defrag::DefragOrder;
 use crate::error::WalError;
 use crate::helper::{Job, Report, SealOrder, failed, remove_if_there};
 use crate::io::{
-    AlignedBuffer, create_reserved, is_disk_full, open_write, random_salt, sync_directory,
+    AlignedBuffer, create_reserved, free_bytes, is_disk_full, open_write, random_salt,
+    sync_directory,
 };
 use crate::ledger::Span;
-use crate::limits::{BLOCK_BYTES, DEFRAG_SOURCES, SORTED_BIT};
+use crate::limits::{
+    BLOCK_BYTES, DEFRAG_SOURCES, SORTED_BIT, SPARSE_PERCENT, SPARSE_PERCENT_WHEN_FULL,
+};
 use crate::notice::{Notice, SegmentChange};
 use crate::options::Options;
 use crate::record::GroupUid;
@@ -62,10 +65,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         } else {
             let fresh = self.enter(number, None);
             match fresh {
-                Err(error) if is_disk_full(&error) => {
-                    self.counters.set_disk_full(true);
-                    self.enter_spare(number)
-                }
+                Err(error) if is_disk_full(&error) => self.enter_spare(number),
                 fresh => fresh,
             }
         };
@@ -120,6 +120,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         for (uid, state) in states {
             self.ledger.set_state(uid, state);
         }
+        self.counters.set_wants_checkpoint(false);
         let lsn = self.next_lsn - 1;
         let groups = self
             .ledger
@@ -165,9 +166,14 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
             return;
         }
         let is_readable = |segment: u32| !self.state.unreadable.contains(&segment);
+        let live_percent = match self.counters.is_disk_full() {
+            true => SPARSE_PERCENT_WHEN_FULL,
+            false => SPARSE_PERCENT,
+        };
+        let capacity = self.options.segment_bytes * SPARSE_PERCENT_WHEN_FULL / 100;
         let sparse =
             self.ledger
-                .sparse_segments(self.options.segment_bytes, DEFRAG_SOURCES, is_readable);
+                .sparse_segments(live_percent, capacity, DEFRAG_SOURCES, is_readable);
         if sparse.is_empty() {
             return;
         }
@@ -223,6 +229,13 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
     }
 
     pub(super) fn take_report(&mut self, report: Report) -> Result<(), WalError> {
+        // Only a checkpoint lets dead segments go and starts the next copy.
+        if matches!(
+            report,
+            Report::Sealed { .. } | Report::Moved { .. } | Report::DefragAbandoned { .. }
+        ) {
+            self.counters.set_wants_checkpoint(true);
+        }
         match report {
             Report::Sealed { segment, places } => {
                 if let Some(used) = self.ledger.segment_mut(segment) {
@@ -309,6 +322,20 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         Counters::set(&self.counters.segments_sealed, sealed);
         Counters::set(&self.counters.segments_sorted, sorted);
         Counters::set(&self.counters.pool, self.spares.len() as u64);
+        self.measure_room();
+    }
+
+    /// Publishes how much more the log can write before only half a segment is left.
+    pub(super) fn measure_room(&self) {
+        let segment_bytes = self.options.segment_bytes;
+        let segments = self.spares.len() as u64 + free_bytes(&self.layout.log) / segment_bytes;
+        let room = segments
+            .saturating_mul(segment_bytes)
+            .saturating_add(self.room() as u64);
+        Counters::set(
+            &self.counters.room_bytes,
+            room.saturating_sub(segment_bytes / 2),
+        );
     }
 }
 

@@ -1,0 +1,230 @@
+//! Disks that fill under replication: deleting a topic or shortening its retention frees them again.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use chronik_local::{Cluster, probe, wait};
+
+use crate::ctl::{command, run};
+use crate::storage::load_into;
+use crate::support::{TestDir, counter, drive, patient, test_dir};
+
+const ALL: [usize; 3] = [1, 2, 3];
+const FULL: &str = "chronik_wal_disk_full";
+const BOUND: Duration = Duration::from_secs(120);
+/// How long a producer retries while it is refused.
+const REFUSAL_MS: u32 = 3_000;
+/// Records of 1 KiB.
+const MIB: usize = 1024;
+
+#[test]
+fn a_full_follower_applies_a_topic_deletion_after_a_restart() {
+    let mut nodes = Nodes::with_small_disks(&[3]);
+    nodes.fill(1, &[("filler", 4 * MIB)]);
+    // More than the reserve holds.
+    nodes.produce("filler", 12 * MIB);
+    nodes.produce("kept", 10);
+    nodes.restart(&[3]);
+    nodes.ctl(&["topic", "delete", "filler", "--yes"]);
+    nodes.await_recovery();
+    assert_eq!(nodes.count("kept"), 10);
+    nodes.finish();
+}
+
+/// The leader's trim entry is behind records that the follower has no room for, and the follower is too close to the
+/// leader to get a snapshot.
+#[test]
+fn a_full_follower_applies_shorter_retention() {
+    let nodes = Nodes::with_small_disks(&[3]);
+    nodes.fill(1, &[("filler", 2 * MIB)]);
+    nodes.produce("filler", 2 * MIB);
+    nodes.retain_bytes("filler", 6 << 20);
+    nodes.await_recovery();
+    nodes.finish();
+}
+
+/// Every segment holds records of both topics, so none is freed unless its live records are copied first.
+#[test]
+fn deleting_a_topic_frees_full_disks_whose_segments_it_shares() {
+    let nodes = Nodes::with_small_disks(&ALL);
+    let acknowledged = nodes.fill(2, &[("kept", MIB), ("filler", MIB * 3 / 4)]);
+    nodes.ctl(&["topic", "delete", "filler", "--yes"]);
+    nodes.await_recovery();
+    assert!(nodes.count("kept") >= acknowledged[0]);
+    nodes.finish();
+}
+
+#[test]
+fn shorter_retention_frees_full_disks_after_a_restart() {
+    let mut nodes = Nodes::with_small_disks(&ALL);
+    nodes.produce("kept", 10);
+    nodes.fill(2, &[("filler", 4 * MIB)]);
+    nodes.restart(&ALL);
+    nodes.retain_bytes("filler", 1 << 20);
+    nodes.await_recovery();
+    assert_eq!(nodes.count("kept"), 10);
+    nodes.finish();
+}
+
+/// Three nodes with the topics `kept`, `filler` and `probe`, each with one partition and three replicas.
+struct Nodes {
+    cluster: Cluster,
+    disks: Vec<SmallDisk>,
+    dir: TestDir,
+}
+
+impl Nodes {
+    fn with_small_disks(small: &[usize]) -> Nodes {
+        let dir = test_dir();
+        let options = patient(&dir)
+            .with("wal.segment_size", "8MiB")
+            .with("wal.pool_segments", "1")
+            .with("replica.lag_max_time", "2s");
+        let mut cluster = options.cluster(ALL.len()).unwrap();
+        let mount = |id: &usize| SmallDisk::mount(cluster.node(*id).data_dir());
+        let disks = small.iter().map(mount).collect();
+        cluster.start().unwrap();
+        let nodes = Nodes {
+            cluster,
+            disks,
+            dir,
+        };
+        for topic in ["kept", "filler", "probe"] {
+            nodes.ctl(&["topic", "create", topic, "-p", "1", "-r", "3", "--yes"]);
+        }
+        nodes
+    }
+
+    /// Produces to these topics in turn until `count` disks are full. Returns the acknowledged records of each topic.
+    fn fill(&self, count: usize, portions: &[(&str, usize)]) -> Vec<usize> {
+        let mut acknowledged = vec![0; portions.len()];
+        let filled = wait::until("full disks", BOUND, || {
+            for ((topic, records), sum) in portions.iter().zip(&mut acknowledged) {
+                *sum += self.try_produce(topic, *records, REFUSAL_MS).unwrap_or(0);
+            }
+            (self.full_nodes() >= count).then_some(())
+        });
+        filled.unwrap();
+        acknowledged
+    }
+
+    fn full_nodes(&self) -> usize {
+        let is_full = |id: &&usize| counter(self.cluster.node(**id), FULL) == 1;
+        ALL.iter().filter(is_full).count()
+    }
+
+    /// Kills the nodes and starts them again on disks without a free byte.
+    fn restart(&mut self, ids: &[usize]) {
+        for id in ids {
+            self.cluster.node_mut(*id).kill().unwrap();
+        }
+        self.disks.iter().for_each(SmallDisk::use_up);
+        self.cluster.spawn(ids).unwrap();
+        self.cluster.await_listening(ids).unwrap();
+    }
+
+    /// Waits until no disk is full, every replica has caught up, and a write is acknowledged.
+    fn await_recovery(&self) {
+        let admin = self.cluster.node(1).admin_address().unwrap();
+        let mut health = String::new();
+        let recovered = wait::until("a healthy cluster", BOUND, || {
+            let path = "/v1/cluster/health?max_lag_entries=0";
+            health = probe::http_ok(admin, path)?;
+            let health: serde_json::Value = serde_json::from_str(&health).unwrap();
+            // How much of the disk is used does not matter here, as long as the node accepts records.
+            let mut reasons = health["reasons"].as_array().unwrap().iter();
+            let is_in_sync = reasons.all(|reason| reason["code"] == "DISK_FULL");
+            (is_in_sync && self.full_nodes() == 0).then_some(())
+        });
+        let full = self.full_nodes();
+        recovered.unwrap_or_else(|late| panic!("{late}: {full} disks are full: {health}"));
+        self.produce("probe", 10);
+    }
+
+    fn retain_bytes(&self, topic: &str, bytes: u64) {
+        let setting = format!("retention.bytes={bytes}");
+        self.ctl(&["config", "set", "--topic", topic, &setting, "--yes"]);
+    }
+
+    /// Runs `chronikctl` once the metadata group has a leader.
+    fn ctl(&self, arguments: &[&str]) {
+        let admin = self.cluster.node(1).admin_address().unwrap().to_string();
+        for arguments in [&["wait", "leader", "meta"], arguments] {
+            let mut ctl = command(&self.dir);
+            ctl.args(["--admin", &admin, "--server", &self.cluster.bootstrap()]);
+            let ended = run(ctl.args(arguments), &self.dir);
+            assert_eq!(ended.code, 0, "{ended:?}");
+        }
+    }
+
+    fn produce(&self, topic: &str, records: usize) {
+        let bound_ms = u32::try_from(BOUND.as_millis()).unwrap();
+        self.try_produce(topic, records, bound_ms).unwrap();
+    }
+
+    fn try_produce(&self, topic: &str, records: usize, timeout_ms: u32) -> Result<usize, String> {
+        let bootstrap = self.cluster.bootstrap();
+        load_into(&bootstrap, self.dir.path(), topic, records, timeout_ms)
+    }
+
+    fn count(&self, topic: &str) -> usize {
+        let mut kcat = Command::new("kcat");
+        kcat.args(["-b", &self.cluster.bootstrap(), "-C", "-t", topic]);
+        drive("kcat", kcat.args(["-e", "-q", "-f", "."]))
+            .matches('.')
+            .count()
+    }
+
+    fn finish(mut self) {
+        self.cluster.stop().unwrap();
+        let errors = self.cluster.unannounced_errors(&[]).unwrap();
+        assert!(errors.is_empty(), "{}", errors.join("\n"));
+    }
+}
+
+/// A file system of 60 MiB that outlives restarts of a node. A child process keeps it mounted in a namespace of its own
+/// until its standard input is closed.
+struct SmallDisk {
+    holder: Child,
+    root: PathBuf,
+}
+
+impl SmallDisk {
+    /// Makes `data_dir` a link to a directory on the new file system.
+    fn mount(data_dir: &Path) -> SmallDisk {
+        let mount_point = data_dir.with_file_name("disk");
+        fs::create_dir_all(&mount_point).unwrap();
+        let script = "mount -t tmpfs -o size=60m none \"$0\" && echo mounted && exec cat";
+        let mut holder = Command::new("unshare")
+            .args(["--user", "--map-root-user", "--mount", "sh", "-c", script])
+            .arg(&mount_point)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut said = BufReader::new(holder.stdout.take().unwrap()).lines();
+        assert_eq!(said.next().unwrap().unwrap(), "mounted");
+        let root = format!("/proc/{}/root{}", holder.id(), mount_point.display());
+        let root = PathBuf::from(root);
+        fs::create_dir(root.join("data")).unwrap();
+        symlink(root.join("data"), data_dir).unwrap();
+        SmallDisk { holder, root }
+    }
+
+    /// Takes the space that is too small for a segment.
+    fn use_up(&self) {
+        let refused = fs::write(self.root.join("other"), vec![0; 60 << 20]).unwrap_err();
+        assert_eq!(refused.kind(), std::io::ErrorKind::StorageFull);
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // Waiting closes its standard input.
+        let _ = self.holder.wait();
+    }
+}
