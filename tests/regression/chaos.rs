@@ -34,9 +34,21 @@ step = [
 ]
 "#;
 
+/// The only node comes back empty and calls itself healthy.
+const WIPED_ALONE: &str = r#"
+name = "wiped-alone"
+duration = "2m"
+cluster = { nodes = 1, partitions = 1, rf = 1, min_isr = 1 }
+workload = { rate = 100, assign = 0 }
+step = [ { at = "2s", fault = "wipe", target = "n1" } ]
+expect = { recover_max = "1s", final_max = "1s" }
+"#;
+
 const BOUND: Duration = Duration::from_secs(60);
 /// Nothing was found, and the run is no proof.
 const INCONCLUSIVE: i32 = 4;
+/// A promise was broken.
+const SAFETY: i32 = 5;
 
 #[test]
 fn nothing_acknowledged_is_lost_by_kills() {
@@ -48,6 +60,24 @@ fn nothing_acknowledged_is_lost_by_power_cuts() {
     if can_break_disks() {
         passes(&["run", "power-loss-all", "--duration", "18s"]);
     }
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_when_every_node_is_wiped_at_readiness() {
+    passes(&["run", "wipe-at-readiness", "--duration", "8s"]);
+}
+
+#[test]
+fn a_healthy_cluster_that_cannot_return_an_acknowledged_record_is_reported() {
+    let dir = test_dir();
+    let file = dir.path().join("wiped-alone.toml");
+    fs::write(&file, WIPED_ALONE).unwrap();
+    let mut tool = Command::new(chaos());
+    tool.arg("run").arg(&file).arg("--server").arg(server());
+    let output = tool.arg("--out").arg(dir.path()).output().unwrap();
+    let said = said(&output);
+    assert_eq!(output.status.code(), Some(SAFETY), "{said}");
+    assert!(said.contains("healthy-but-unreadable"), "{said}");
 }
 
 #[test]

@@ -117,10 +117,11 @@ fn forever_on(choice: &mut Choice, victim: u64) {
     choice.lasts = SCHEDULE;
 }
 
-/// Every fault but three with whom it may hit, how long and how often.
+/// The faults that may come by chance, with whom they may hit, how long and how often.
 ///
 /// Clocks need a special build, draining needs more nodes than replicas. Bits that flip in the newest frame look like a
 /// frame that was never finished, so what only this node and one that is away held may be gone: no fault for chance.
+/// Wipes, rollbacks and duplicate ids are harmless only while the other nodes are up.
 const CHOICES: [(Fault, &str, u64, u32); 27] = [
     (Fault::Kill, "one", 1_000, 4),
     (Fault::Kill, "leader(any)", 500, 4),

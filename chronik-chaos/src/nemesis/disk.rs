@@ -1,26 +1,33 @@
-//! Faults of a node's disk: full, slow, dead, altered.
+//! Faults of a node's disk: full, slow, dead.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use super::{Active, Hold, NemesisFault, Proof, World};
+use super::{Active, Hold, NemesisFault, Proof, World, filler};
 use crate::contain::{Controller, Group, Promise};
 use crate::disk::Layers;
+use crate::scenario::Filler;
 
 const BALLAST: &str = ".ballast";
 const PROBE: &str = ".probe";
 /// Few enough that a commit waits for its turn.
 const OPERATIONS_PER_SECOND: u64 = 20;
-const BITS: u32 = 8;
-/// A node that finds its log altered refuses or serves within this.
-const START_BOUND: Duration = Duration::from_secs(60);
+/// What the ballast leaves for a topic to fill: a few segments.
+const TOPIC_BYTES: u64 = 40 << 20;
 
 pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+    if active.with.filler == Some(Filler::Topic) {
+        for number in &active.victims.nodes {
+            let dir = disk_of(world, active, *number)?.mount_point();
+            fill_leaving(dir, TOPIC_BYTES).map_err(Active::node_fault("the ballast", *number))?;
+        }
+        active.proof = Some(filler::fill(world, &active.victims.nodes));
+        return Ok(());
+    }
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
         let dir = disk_of(world, active, *number)?.mount_point().to_owned();
@@ -45,13 +52,15 @@ pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
 }
 
 pub(super) fn empty(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisFault> {
+    let has_topic = active.with.filler == Some(Filler::Topic);
+    let proof = has_topic.then(|| filler::delete(world, &active.victims.nodes));
     for number in &active.victims.nodes {
         let dir = disk_of(world, active, *number)?.mount_point().to_owned();
         fs::remove_file(dir.join(BALLAST)).map_err(Active::node_fault("the ballast", *number))?;
         let _ = fs::remove_file(dir.join(PROBE));
         restart_if_gone(world, *number)?;
     }
-    Ok(None)
+    Ok(proof)
 }
 
 pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
@@ -141,100 +150,6 @@ pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), Nemesis
     Ok(())
 }
 
-/// Stops, flips, starts. A node may repair or refuse; if it refuses, it gets its bits back.
-pub(super) fn corrupt(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
-    let mut proofs = Vec::new();
-    for number in active.victims.nodes.clone() {
-        let dir = world.target.node(number).dir();
-        let dir = dir.map(|dir| dir.join("data")).unwrap_or_default();
-        world.target.node(number).stop()?;
-        let flipped = flip_bits(world, &dir, active.with.count.unwrap_or(BITS))
-            .map_err(Active::node_fault("the altered file", number))?;
-        let node = world.target.node(number);
-        node.start(world.network.as_ref())?;
-        let served = node.await_serving(world.network.as_ref(), START_BOUND);
-        proofs.push(match served {
-            Ok(()) => format!("n{number}: {} and it serves", flipped.says),
-            Err(_) => {
-                node.kill()?;
-                flipped
-                    .restore()
-                    .map_err(Active::node_fault("the altered file", number))?;
-                node.start(world.network.as_ref())?;
-                format!("n{number}: {} and it refused", flipped.says)
-            }
-        });
-    }
-    active.proof = Some(Ok(proofs.join(", ")));
-    Ok(())
-}
-
-/// What was changed, and how it was.
-struct Flipped {
-    path: PathBuf,
-    original: Vec<(u64, u8)>,
-    says: String,
-}
-
-impl Flipped {
-    fn restore(&self) -> io::Result<()> {
-        let file = OpenOptions::new().write(true).open(&self.path)?;
-        for (at, byte) in self.original.iter().rev() {
-            file.write_all_at(&[*byte], *at)?;
-        }
-        file.sync_all()
-    }
-}
-
-fn flip_bits(world: &mut World, dir: &Path, bits: u32) -> io::Result<Flipped> {
-    let mut files = Vec::new();
-    collect_files(dir, &mut files)?;
-    files.sort();
-    // The largest ones hold the log.
-    files.sort_by_key(|(len, _)| std::cmp::Reverse(*len));
-    files.truncate(2);
-    let (len, path) = world
-        .chance
-        .pick(&files)
-        .cloned()
-        .ok_or(io::ErrorKind::NotFound)?;
-    let file = OpenOptions::new().read(true).write(true).open(&path)?;
-    let mut original = Vec::new();
-    // The first part of a segment is written first.
-    let reach = len.min(1 << 20);
-    for _ in 0..bits {
-        let at = world.chance.below(reach);
-        let mut byte = [0];
-        file.read_exact_at(&mut byte, at)?;
-        original.push((at, byte[0]));
-        file.write_all_at(&[byte[0] ^ (1 << world.chance.below(8))], at)?;
-    }
-    file.sync_all()?;
-    let name = path
-        .file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned();
-    Ok(Flipped {
-        says: format!("{bits} bits of {name} flipped"),
-        path,
-        original,
-    })
-}
-
-fn collect_files(dir: &Path, files: &mut Vec<(u64, PathBuf)>) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let kind = entry.metadata()?;
-        if kind.is_dir() {
-            collect_files(&entry.path(), files)?;
-        } else if kind.len() >= 4096 && !entry.file_name().to_string_lossy().starts_with('.') {
-            files.push((kind.len(), entry.path()));
-        }
-    }
-    Ok(())
-}
-
 fn disk_of<'a>(
     world: &'a mut World,
     active: &Active,
@@ -280,6 +195,18 @@ fn fill_up(dir: &Path) -> io::Result<u64> {
         }
     }
     Ok(filled)
+}
+
+fn fill_leaving(dir: &Path, free_bytes: u64) -> io::Result<()> {
+    let space = statvfs(dir)?;
+    let bytes = (space.f_bavail * space.f_frsize).saturating_sub(free_bytes);
+    let ballast = File::create(dir.join(BALLAST))?;
+    Ok(fallocate(
+        &ballast,
+        FallocateFlags::empty(),
+        0,
+        bytes.max(1),
+    )?)
 }
 
 fn write_probe(dir: &Path) -> io::Result<()> {

@@ -2,11 +2,14 @@
 
 mod churn;
 mod clock;
+mod corrupt;
 mod disk;
 mod drain;
+mod filler;
 mod hang;
 mod limits;
 mod link;
+mod operator;
 mod power;
 mod process;
 mod storm;
@@ -15,6 +18,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use chronik_check::history::Invariant;
 use chronik_local::{LocalError, process_exists};
 
 use crate::contain::{Group, UndoLog};
@@ -32,6 +36,10 @@ pub(crate) struct World {
     /// Tells this run's control groups from another run's.
     pub(crate) run_name: String,
     pub(crate) chance: Stream,
+    /// Broken promises that faults saw themselves, until they are in the history.
+    pub(crate) violations: Vec<Invariant>,
+    /// What faults waited for in vain.
+    pub(crate) missed_gates: Vec<String>,
 }
 
 /// Whom a fault hits, resolved.
@@ -63,6 +71,8 @@ enum Hold {
     Clocks(Vec<(u32, clock::Moving)>),
     Churn(churn::Churn),
     Threads(Vec<hang::HeldThread>),
+    /// Nodes that run with damaged files.
+    Damaged(Vec<u32>),
 }
 
 /// `Ok` says what shows the effect, `Err` why there seems to be none.
@@ -93,6 +103,10 @@ impl World {
         with: &Parameters,
         lasts: Option<Duration>,
     ) -> Result<Active, NemesisFault> {
+        if fault.needs_chronik(with) && !self.target.kind.is_chronik() {
+            let what = "Chronik nodes that this tool started";
+            return Err(NemesisFault::Needs { fault, what });
+        }
         let victims = self.within_reach(fault, victims);
         let mut nodes = victims.nodes.iter();
         if let Some(what) = nodes.find_map(|node| self.target.node(*node).lacks(fault)) {
@@ -128,7 +142,10 @@ impl World {
             Fault::SlowDisk => disk::slow(self, &mut active)?,
             Fault::DeadDisk => disk::kill(self, &mut active)?,
             Fault::HungDisk => hang::begin(self, &mut active)?,
-            Fault::CorruptAtRest => disk::corrupt(self, &mut active)?,
+            Fault::CorruptAtRest => corrupt::damage(self, &mut active)?,
+            Fault::Wipe => operator::wipe(self, &mut active)?,
+            Fault::Rollback => operator::take_copy(self, &mut active)?,
+            Fault::DuplicateId => operator::duplicate_id(self, &mut active)?,
             Fault::Cpu => limits::cpu(self, &mut active)?,
             Fault::Memory => limits::memory(self, &mut active)?,
             Fault::Files => limits::files(self, &mut active)?,
@@ -144,7 +161,7 @@ impl World {
         let early = active.proof.clone();
         let late = match active.fault {
             Fault::Kill | Fault::Stop => process::start_again(self, &active)?,
-            Fault::Restart => None,
+            Fault::Restart | Fault::Wipe | Fault::DuplicateId => None,
             Fault::Pause => process::resume(self, &active)?,
             Fault::Partition
             | Fault::Delay
@@ -158,7 +175,8 @@ impl World {
             Fault::SlowDisk | Fault::Cpu | Fault::Memory => limits::lift(self, &active)?,
             Fault::DeadDisk => disk::revive(self, &active)?,
             Fault::HungDisk => hang::end(active),
-            Fault::CorruptAtRest => None,
+            Fault::CorruptAtRest => corrupt::replace_disk(self, &active)?,
+            Fault::Rollback => operator::roll_back(self, &active)?,
             Fault::Files => limits::lift_files(&active)?,
             Fault::Drain => drain::end(self, &active)?,
             Fault::Churn => churn::end(active)?,
@@ -187,6 +205,22 @@ impl World {
             Some(network) => network.hosts[0].enter(|| work(self)),
             None => work(self),
         }
+    }
+
+    fn report_violation(&mut self, node: u32, kind: &str, text: String) {
+        self.violations.push(Invariant {
+            node: Some(node),
+            kind: kind.into(),
+            text,
+        });
+    }
+
+    /// Notes that the cluster did not recover. Returns the text, which is also why the fault has no proof.
+    fn miss_gate(&mut self, text: &str) -> String {
+        // The error of a process that died goes on with the end of its log.
+        let text = text.lines().next().unwrap_or_default().to_owned();
+        self.missed_gates.push(text.clone());
+        text
     }
 
     /// A node that is down cannot be killed again, and its disk may be away.

@@ -76,17 +76,13 @@ impl Driver<'_> {
         }
         let acked_at_start = self.progress.acked();
         let at_ns = self.journal.clock.now_ns();
-        let active = self.stage.world.inject(
-            planned.fault,
-            victims,
-            &planned.with,
-            planned.lasts.map(|lasts| lasts.0),
-        )?;
-        // What is acknowledged while a fault is still being brought does not count. These two are over once they are
-        // brought.
-        let acked_before = match planned.fault {
-            Fault::Restart | Fault::CorruptAtRest => acked_at_start,
-            _ => self.progress.acked(),
+        let lasts = planned.lasts.map(|lasts| lasts.0);
+        let active =
+            self.change_world(|world| world.inject(planned.fault, victims, &planned.with, lasts))?;
+        // What is acknowledged while a fault is still being brought does not count, unless that is all of the fault.
+        let acked_before = match planned.fault.is_instant() {
+            true => acked_at_start,
+            false => self.progress.acked(),
         };
         let injection = Injection {
             id: planned.id,
@@ -118,8 +114,7 @@ impl Driver<'_> {
         let ends_ns = injection
             .lasts
             .map(|lasts| self.journal.clock.now_ns() + lasts.ns());
-        // A restart is over when it is done; nothing lasts.
-        let ends_ns = if injection.fault == Fault::Restart {
+        let ends_ns = if injection.fault.is_instant() {
             Some(0)
         } else {
             ends_ns
@@ -128,25 +123,46 @@ impl Driver<'_> {
         self.write(&[])
     }
 
+    /// Brings or heals a fault, and writes down the violations that it saw.
+    fn change_world<T>(&mut self, change: impl FnOnce(&mut World) -> T) -> T {
+        self.progress.note_fault_change();
+        let changed = change(&mut self.stage.world);
+        self.progress.note_fault_change();
+        for violation in self.stage.world.violations.drain(..) {
+            self.journal.record(0, Action::Invariant(violation));
+        }
+        changed
+    }
+
     /// Whether a fault that lasts keeps another one from being brought to the same node or taken back there.
     fn stands_in_the_way(&self, fault: Fault, node: u32) -> bool {
         use Fault::{
             CorruptAtRest, Cpu, DeadDisk, DiskFull, Files, HungDisk, Memory, Pause, PowerLoss,
-            Restart, SlowDisk, Stop,
+            Restart, Rollback, SlowDisk, Stop, Wipe,
         };
         self.active.iter().any(|(lasting, _, _)| {
             let is_in_the_way = match lasting.fault {
                 // Who is frozen does not stop in order.
                 Pause | HungDisk => {
-                    matches!(fault, Stop | Restart | CorruptAtRest | Pause | HungDisk)
+                    matches!(
+                        fault,
+                        Stop | Restart | CorruptAtRest | Rollback | Pause | HungDisk
+                    )
                 }
                 // What cannot be written cannot show a power cut, or how slow it is, and nobody starts on it.
                 DeadDisk | DiskFull => matches!(
                     fault,
-                    DeadDisk | DiskFull | PowerLoss | CorruptAtRest | SlowDisk | Restart
+                    DeadDisk
+                        | DiskFull
+                        | PowerLoss
+                        | CorruptAtRest
+                        | SlowDisk
+                        | Restart
+                        | Rollback
+                        | Wipe
                 ),
-                // The second of two limits would take the first one for how it was before.
-                Files | Memory | Cpu | SlowDisk => fault == lasting.fault,
+                // The second of two limits or copies would take the first one for how it was before.
+                Files | Memory | Cpu | SlowDisk | Rollback => fault == lasting.fault,
                 _ => false,
             };
             is_in_the_way && lasting.nodes.contains(&node)
@@ -230,7 +246,7 @@ impl Driver<'_> {
     fn heal(&mut self, place: usize) -> Result<(), RunFault> {
         let (mut injection, active, _) = self.active.remove(place);
         let acked = self.progress.acked();
-        match self.stage.world.heal(active)? {
+        match self.change_world(|world| world.heal(active))? {
             Ok(proof) => injection.proof = Some(proof),
             Err(doubt) => injection.doubt = Some(doubt),
         }

@@ -213,6 +213,8 @@ impl Stage {
                 undo: crate::contain::UndoLog::of(run_dir),
                 run_name,
                 chance: Stream::new(plan.seed, "nemesis"),
+                violations: Vec::new(),
+                missed_gates: Vec::new(),
             },
         })
     }
@@ -256,6 +258,7 @@ impl Stage {
         let clients = Clients {
             journal: journal.clone(),
             bootstrap: Arc::clone(&self.bootstrap),
+            admin: self.world.target.admin_addresses(),
             contract: plan.target.contract(),
             run: run_number(plan.seed),
             seed: plan.seed,
@@ -340,6 +343,7 @@ impl Stage {
             load_end_ns,
             unreached: finals.unreached,
             behind,
+            missed_by_faults: std::mem::take(&mut self.world.missed_gates),
             late_ms: u64::try_from(late.as_millis()).unwrap_or(u64::MAX),
             final_records: finals.read_records,
         })
@@ -373,14 +377,14 @@ impl Stage {
                 );
             }
             // Apache Kafka logs errors about every peer that is away; ours may only when a disk fails.
-            if self.world.target.kind.name() != "chronik" {
+            if !self.world.target.kind.is_chronik() {
                 continue;
             }
             let has_disk_fault = injections.iter().any(|injection| {
-                use Fault::{CorruptAtRest, DeadDisk, DiskFull, Memory, PowerLoss};
+                use Fault::{CorruptAtRest, DeadDisk, DiskFull, Memory, PowerLoss, Rollback};
                 let is_of_disk = matches!(
                     injection.fault,
-                    DeadDisk | DiskFull | PowerLoss | CorruptAtRest | Memory
+                    DeadDisk | DiskFull | PowerLoss | CorruptAtRest | Memory | Rollback
                 );
                 is_of_disk && injection.nodes.contains(&number)
             });

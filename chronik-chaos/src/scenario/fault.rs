@@ -49,11 +49,14 @@ faults! {
     Bandwidth "bandwidth" "passes so many bytes a second",
     Storm "storm" "many connections to a node that come, say nothing and go with a reset",
     PowerLoss "power_loss" "what the drive had not confirmed is gone, then a start",
-    DiskFull "disk_full" "no byte is free on the node's file system",
+    DiskFull "disk_full" "the node's file system fills, with a file or with a topic",
     SlowDisk "slow_disk" "so many writes a second",
     DeadDisk "dead_disk" "every write fails with an I/O error",
     HungDisk "hung_disk" "no write comes back, and none fails",
-    CorruptAtRest "corrupt_at_rest" "stops, flips bits in a data file, starts",
+    CorruptAtRest "corrupt_at_rest" "stops, flips bits in a data file, starts; a wipe when it heals",
+    Wipe "wipe" "SIGKILL and a start without data, node by node as soon as /readyz is 200",
+    Rollback "rollback" "copies the data directory, and puts the old copy back when it heals",
+    DuplicateId "duplicate_id" "a second process with the node's id and an empty directory",
     Cpu "cpu" "a part of one processor",
     Memory "memory" "a limit a little above what the node uses",
     Files "files" "no further file or connection can be opened",
@@ -90,6 +93,32 @@ pub(crate) struct Parameters {
     /// Connections of a storm, bits of a corruption.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) count: Option<u32>,
+    /// Where a corruption is; one of the largest files without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) file: Option<DataFile>,
+    /// What fills a disk; a file without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) filler: Option<Filler>,
+}
+
+/// A kind of file in a Chronik node's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DataFile {
+    /// A sealed segment.
+    Segment,
+    /// The index file of a sealed segment.
+    Index,
+}
+
+/// What takes the space of a full disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Filler {
+    /// A file next to the node's data, which is removed when the fault heals.
+    File,
+    /// A replicated topic, which is deleted when the fault heals.
+    Topic,
 }
 
 impl Parameters {
@@ -112,6 +141,18 @@ impl Fault {
     pub(crate) fn needs_layers(self) -> bool {
         use Fault::{DeadDisk, DiskFull, PowerLoss, SlowDisk};
         matches!(self, PowerLoss | DiskFull | SlowDisk | DeadDisk)
+    }
+
+    /// Whether it is over once it has been brought.
+    pub(crate) fn is_instant(self) -> bool {
+        matches!(self, Fault::Restart | Fault::Wipe | Fault::DuplicateId)
+    }
+
+    /// Whether it relies on Chronik's admin port or files.
+    pub(crate) fn needs_chronik(self, with: &Parameters) -> bool {
+        matches!(self, Fault::Wipe | Fault::Rollback | Fault::DuplicateId)
+            || with.file.is_some()
+            || with.filler == Some(Filler::Topic)
     }
 
     pub(crate) fn check_target(self, target: &str) -> Result<(), SelectorFault> {

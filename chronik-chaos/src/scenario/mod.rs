@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use builtin::BUILTIN;
-pub(crate) use fault::{Fault, Parameters};
+pub(crate) use fault::{DataFile, Fault, Filler, Parameters};
 pub(crate) use selector::{Cluster, Cut, NodeSet};
 
 use crate::span::Span;

@@ -1,5 +1,6 @@
 //! The cluster under test: real processes, each on a host and, where a scenario asks for it, a disk of its own.
 
+pub(crate) mod admin;
 mod attach;
 mod chronik;
 mod kafka;
@@ -54,6 +55,10 @@ impl TargetKind {
             TargetKind::Kafka { .. } => "kafka",
             TargetKind::Attached(_) => "attached",
         }
+    }
+
+    pub(crate) fn is_chronik(&self) -> bool {
+        matches!(self, TargetKind::Chronik { .. })
     }
 
     /// Whether nodes may have clocks of their own: a server that was built to be broken has words for that.
@@ -249,6 +254,12 @@ impl Target {
 
     pub(crate) fn bootstrap(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.kafka).collect()
+    }
+
+    /// The admin ports of Chronik nodes; other targets have none.
+    pub(crate) fn admin_addresses(&self) -> Vec<SocketAddr> {
+        let nodes = self.nodes.iter().filter(|_| self.kind.is_chronik());
+        nodes.map(|node| node.admin).collect()
     }
 }
 

@@ -1,11 +1,13 @@
 //! One node: its command line, its process, its disk, and whether it is meant to run.
 
+use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::time::Duration;
 
-use chronik_local::{Launch, LocalError, Process, probe, wait};
+use chronik_local::{Launch, LocalError, Process, free_port, probe, wait};
 use rustix::process::Signal;
 
 use super::Addresses;
@@ -22,6 +24,7 @@ const STOP_BOUND: Duration = Duration::from_secs(60);
 pub(crate) struct Node {
     pub(crate) number: u32,
     pub(crate) kafka: SocketAddr,
+    peer: SocketAddr,
     pub(crate) admin: SocketAddr,
     pub(crate) disk: Option<Layers>,
     control: Control,
@@ -51,6 +54,7 @@ impl Node {
         Node {
             number,
             kafka: addresses.kafka,
+            peer: addresses.peer,
             admin: addresses.admin,
             disk,
             control: Control::Ours {
@@ -65,6 +69,7 @@ impl Node {
         Node {
             number,
             kafka,
+            peer: kafka,
             admin: kafka,
             disk: None,
             control: Control::Theirs(foreign),
@@ -103,6 +108,54 @@ impl Node {
         }
     }
 
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.dir()
+            .expect("faults of files need a node that this tool started")
+            .join("data")
+    }
+
+    /// A node with the same id and settings on the same host, with an empty directory and ports of its own.
+    pub(crate) fn duplicate(&self) -> Result<Node, LocalError> {
+        let Control::Ours { launch, .. } = &self.control else {
+            unreachable!("only a node that this tool started is duplicated");
+        };
+        let free =
+            |address: SocketAddr| free_port().map(|port| SocketAddr::new(address.ip(), port));
+        let addresses = Addresses {
+            kafka: free(self.kafka)?,
+            peer: free(self.peer)?,
+            admin: free(self.admin)?,
+        };
+        // The node's own entry in `cluster.peers` changes with its address.
+        let data_dir = launch.working_dir.join("duplicate");
+        let changes = [
+            (self.kafka.to_string(), addresses.kafka.to_string()),
+            (self.peer.to_string(), addresses.peer.to_string()),
+            (self.admin.to_string(), addresses.admin.to_string()),
+            (
+                self.data_dir().display().to_string(),
+                data_dir.display().to_string(),
+            ),
+        ];
+        let change = |text: String| {
+            changes
+                .iter()
+                .fold(text, |text, (from, to)| text.replace(from, to))
+        };
+        let mut second = Launch::clone(launch);
+        for arg in &mut second.args {
+            *arg = change(arg.to_string_lossy().into_owned()).into();
+        }
+        for (_, value) in &mut second.environment {
+            *value = change(value.clone());
+        }
+        second.log = data_dir.with_extension("log");
+        // An earlier duplicate may have left them.
+        let _ = fs::remove_dir_all(&data_dir);
+        let _ = fs::remove_file(&second.log);
+        Ok(Node::ours(self.number, second, addresses, None))
+    }
+
     pub(crate) fn pid(&self) -> Option<u32> {
         match &self.control {
             Control::Ours { process, .. } => process.as_ref().map(Process::pid),
@@ -132,17 +185,30 @@ impl Node {
         network: Option<&Network>,
         bound: Duration,
     ) -> Result<(), LocalError> {
-        let (address, number) = (self.kafka, self.number as usize);
+        let address = self.kafka;
+        let serves = move || probe::serves_kafka(address);
+        self.await_condition(network, "the first answered request", bound, serves)
+    }
+
+    /// Waits on the node's host until `is_met`; fails if the process ends before.
+    pub(crate) fn await_condition(
+        &mut self,
+        network: Option<&Network>,
+        condition: &'static str,
+        bound: Duration,
+        is_met: impl Fn() -> bool + Sync,
+    ) -> Result<(), LocalError> {
+        let number = self.number as usize;
         let mut status_of = || match &mut self.control {
             Control::Ours { process, .. } => process.as_mut().map(Process::exit_status),
             Control::Theirs(_) => Some(None),
         };
         let mut look = || {
-            wait::until("the first answered request", bound, || {
+            wait::until(condition, bound, || {
                 match status_of() {
                     // It was stopped meanwhile.
                     None => Some(None),
-                    _ if probe::serves_kafka(address) => Some(None),
+                    _ if is_met() => Some(None),
                     Some(status) => status.map(Some),
                 }
             })
@@ -154,7 +220,7 @@ impl Node {
         match (outcome?, &self.control) {
             (Some(status), Control::Ours { launch, .. }) => Err(LocalError::Died {
                 name: launch.name.clone(),
-                condition: "the first answered request",
+                condition,
                 status,
                 log: launch.log.clone(),
                 tail: launch.log_tail(),
@@ -207,13 +273,13 @@ impl Node {
     }
 
     /// An end that no fault of ours brought.
-    pub(crate) fn unexpected_end(&mut self) -> Option<String> {
+    pub(crate) fn unexpected_end(&mut self) -> Option<ExitStatus> {
         let Control::Ours { process, .. } = &mut self.control else {
             return None;
         };
         let status = process.as_mut()?.exit_status()?;
         *process = None;
-        Some(status.to_string())
+        Some(status)
     }
 
     pub(crate) fn hold(&mut self) {

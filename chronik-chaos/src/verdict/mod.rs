@@ -36,6 +36,9 @@ pub(crate) struct Facts {
     /// Replicas that did not have everything in the end.
     #[serde(default)]
     pub(crate) behind: Vec<String>,
+    /// Recoveries that a fault waited for in vain.
+    #[serde(default)]
+    pub(crate) missed_by_faults: Vec<String>,
     /// How late the tool itself was at worst.
     #[serde(default)]
     pub(crate) late_ms: u64,
@@ -325,7 +328,7 @@ fn missed_times(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<Stri
 
 /// What is wrong whatever time it took.
 fn missed_gates(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<String> {
-    let mut missed = facts.behind.clone();
+    let mut missed = [facts.behind.as_slice(), &facts.missed_by_faults].concat();
     if facts.recovered_ns.is_none() {
         let bound = expect.recover_max;
         missed.push(format!(

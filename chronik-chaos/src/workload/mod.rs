@@ -4,6 +4,7 @@ mod asker;
 mod auditor;
 mod black_box;
 mod finals;
+mod health;
 mod member;
 mod producer;
 mod replicas;
@@ -24,6 +25,7 @@ use chronik_check::history::Name;
 
 pub(crate) use black_box::{Library, install as install_black_boxes};
 pub(crate) use finals::read_finally;
+pub(crate) use health::{HEALTHY_BUT_UNREADABLE, ReadOutcome, read_at};
 pub(crate) use replicas::read_replicas;
 pub(crate) use router::{cluster_view, replicas_on};
 
@@ -58,6 +60,8 @@ pub(crate) fn remove_topic(addresses: &[SocketAddr]) -> bool {
 pub(crate) struct Clients {
     pub(crate) journal: Journal,
     pub(crate) bootstrap: Arc<Vec<SocketAddr>>,
+    /// Where to ask for the cluster's health; empty unless the nodes are Chronik's.
+    pub(crate) admin: Vec<SocketAddr>,
     pub(crate) contract: Contract,
     pub(crate) run: u64,
     pub(crate) seed: u64,
@@ -77,6 +81,8 @@ pub(crate) struct Progress {
     /// When the group last began a commit that was acknowledged.
     committed_ns: AtomicU64,
     pub(crate) read_records: AtomicU64,
+    /// Grows whenever a fault begins or ends.
+    fault_changes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -108,6 +114,7 @@ impl Progress {
                 .collect(),
             committed_ns: AtomicU64::new(0),
             read_records: AtomicU64::new(0),
+            fault_changes: AtomicU64::new(0),
         }
     }
 
@@ -131,6 +138,14 @@ impl Progress {
     /// Whether the group has committed something since.
     pub(crate) fn has_committed_after(&self, time_ns: u64) -> bool {
         self.committed_ns.load(Ordering::Relaxed) > time_ns
+    }
+
+    pub(crate) fn note_fault_change(&self) {
+        self.fault_changes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn fault_changes(&self) -> u64 {
+        self.fault_changes.load(Ordering::Relaxed)
     }
 
     fn producers_stop(&self) -> bool {
@@ -188,6 +203,11 @@ impl Load {
                 load.readers
                     .push(spawn("asker", network, move || work.run())?);
             }
+        }
+        if !load.clients.admin.is_empty() {
+            let work = health::HealthCheck::new(load.clients.clone());
+            load.readers
+                .push(spawn("health", network, move || work.run())?);
         }
         let orderly = (0..workload.group).map(|_| Manner::Orderly);
         for manner in orderly.chain((0..workload.zombies).map(|_| Manner::Zombie)) {

@@ -1,0 +1,237 @@
+//! Damage at rest: bits flip in a file of a stopped node. It may refuse to start or to read, and must never serve them.
+
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chronik_local::wait;
+
+use super::operator::{BOUND, await_health, join_proofs, wipe_node};
+use super::{Active, Hold, NemesisFault, Proof, World};
+use crate::scenario::{DataFile, Parameters};
+use crate::wire::{Connection, error_code, metadata};
+use crate::workload::{HEALTHY_BUT_UNREADABLE, ReadOutcome, TOPIC, read_at};
+
+const BITS: u32 = 8;
+/// A node that finds its log altered refuses or serves within this.
+const START_BOUND: Duration = Duration::from_secs(60);
+const CALL_BOUND: Duration = Duration::from_secs(3);
+
+/// Stops, flips, starts. A node that refuses to start gets its bits back.
+pub(super) fn damage(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+    let mut proofs = Vec::new();
+    let mut damaged = Vec::new();
+    for number in active.victims.nodes.clone() {
+        let dir = world.target.node(number).data_dir();
+        let has_candidate = || list_candidates(&dir, active.with.file).ok()?.pop();
+        if let Err(late) = wait::until("a file to damage", BOUND, has_candidate) {
+            proofs.push(Err(format!("n{number}: {late}")));
+            continue;
+        }
+        world.target.node(number).stop()?;
+        let flipped = flip_bits(world, &dir, &active.with)
+            .map_err(Active::node_fault("the altered file", number))?;
+        let node = world.target.node(number);
+        node.start(world.network.as_ref())?;
+        let served = node.await_serving(world.network.as_ref(), START_BOUND);
+        proofs.push(Ok(match served {
+            Ok(()) => {
+                damaged.push(number);
+                format!("n{number}: {} and it serves", flipped.says)
+            }
+            Err(_) => {
+                node.kill()?;
+                flipped
+                    .restore()
+                    .map_err(Active::node_fault("the altered file", number))?;
+                node.start(world.network.as_ref())?;
+                format!("n{number}: {} and it refused", flipped.says)
+            }
+        }));
+    }
+    active.hold = Hold::Damaged(damaged);
+    active.proof = Some(join_proofs(proofs));
+    Ok(())
+}
+
+/// Makes each damaged Chronik node read all its records, judges what it does, and wipes it: nothing else repairs it.
+pub(super) fn replace_disk(
+    world: &mut World,
+    active: &Active,
+) -> Result<Option<Proof>, NemesisFault> {
+    let Hold::Damaged(damaged) = &active.hold else {
+        return Ok(None);
+    };
+    if damaged.is_empty() || !world.target.kind.is_chronik() {
+        return Ok(None);
+    }
+    let mut proofs = Vec::new();
+    for number in damaged {
+        if !world.target.node(*number).is_running() {
+            proofs.push(Err(format!("n{number} is down and keeps its damage")));
+            continue;
+        }
+        proofs.push(judge_reads(world, *number, active.with.file));
+        if world.target.nodes.len() > 1 {
+            proofs.push(wipe_node(world, *number)?);
+        }
+    }
+    Ok(Some(join_proofs(proofs)))
+}
+
+fn judge_reads(world: &mut World, number: u32, file: Option<DataFile>) -> Proof {
+    let address = world.target.node(number).kafka;
+    let found = world.at_clients(|_| find_damage(address, number));
+    match found.map_err(|late| format!("n{number}: {late}"))? {
+        // Bits that flip just anywhere may hit padding.
+        None if file.is_none() => Ok("no record was hit".to_owned()),
+        None => Err(format!("n{number} returns all records intact")),
+        Some((place, ReadOutcome::Wrong(what))) => {
+            let text = format!("it returns damaged data at {place}: {what}");
+            world.report_violation(number, "damage-served", text.clone());
+            Ok(text)
+        }
+        Some((place, _)) => {
+            let text = format!("it refuses to read {place}");
+            match await_health(world, |reasons| !reasons.is_empty()) {
+                Ok(reasons) => Ok(format!("{text}, health says {reasons}")),
+                Err(reasons) if reasons.is_empty() => {
+                    world.report_violation(number, HEALTHY_BUT_UNREADABLE, text.clone());
+                    Ok(text)
+                }
+                Err(silence) => Err(format!("{text}, health gives {silence}")),
+            }
+        }
+    }
+}
+
+/// Reads the node's own replicas to their ends. Returns the first read that meets damage, and where.
+fn find_damage(
+    address: SocketAddr,
+    node: u32,
+) -> Result<Option<(String, ReadOutcome)>, wait::TimedOut> {
+    let open = || Connection::open(address, CALL_BOUND).ok();
+    let view = wait::until("the topic's metadata", BOUND, || {
+        let view = metadata(&mut open()?, TOPIC, CALL_BOUND).ok()?;
+        (!view.partitions.is_empty()).then_some(view)
+    })?;
+    let partitions = view.partitions.iter();
+    for partition in partitions.filter(|partition| partition.replicas.contains(&node.cast_signed()))
+    {
+        let (index, mut offset) = (partition.index, 0);
+        let found = wait::until("the end of a partition", BOUND, || {
+            let mut connection = open()?;
+            loop {
+                match read_at(&mut connection, index, offset) {
+                    // Under load the end moves on, so one read that reaches it is enough.
+                    ReadOutcome::Records {
+                        is_at_end: true, ..
+                    } => return Some(None),
+                    ReadOutcome::Records { next, .. } => offset = next,
+                    found @ (ReadOutcome::Wrong(_)
+                    | ReadOutcome::Refused(error_code::KAFKA_STORAGE_ERROR)) => {
+                        return Some(Some(found));
+                    }
+                    // A replica that has just started serves nothing until it has heard from its leader.
+                    ReadOutcome::Empty | ReadOutcome::Refused(_) | ReadOutcome::NoAnswer => {
+                        return None;
+                    }
+                }
+            }
+        })?;
+        if let Some(found) = found {
+            return Ok(Some((
+                format!("{TOPIC}/{index} from offset {offset}"),
+                found,
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// What was changed, and how it was.
+struct Flipped {
+    path: PathBuf,
+    original: Vec<(u64, u8)>,
+    says: String,
+}
+
+impl Flipped {
+    fn restore(&self) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(&self.path)?;
+        for (at, byte) in self.original.iter().rev() {
+            file.write_all_at(&[*byte], *at)?;
+        }
+        file.sync_all()
+    }
+}
+
+/// The files that may be damaged, with their lengths.
+fn list_candidates(dir: &Path, kind: Option<DataFile>) -> io::Result<Vec<(u64, PathBuf)>> {
+    let mut files = Vec::new();
+    collect_files(dir, &mut files)?;
+    files.sort();
+    let has_extension =
+        |path: &Path, wanted: &str| path.extension().is_some_and(|found| found == wanted);
+    match kind {
+        Some(DataFile::Segment) => files
+            .retain(|(_, path)| has_extension(path, "seg") && path.with_extension("idx").exists()),
+        Some(DataFile::Index) => files.retain(|(_, path)| has_extension(path, "idx")),
+        None => {
+            // The largest ones hold the log.
+            files.sort_by_key(|(len, _)| std::cmp::Reverse(*len));
+            files.truncate(2);
+        }
+    }
+    Ok(files)
+}
+
+fn flip_bits(world: &mut World, dir: &Path, with: &Parameters) -> io::Result<Flipped> {
+    let files = list_candidates(dir, with.file)?;
+    let (len, path) = world
+        .chance
+        .pick(&files)
+        .cloned()
+        .ok_or(io::ErrorKind::NotFound)?;
+    let file = OpenOptions::new().read(true).write(true).open(&path)?;
+    let mut original = Vec::new();
+    // The first part of a segment is written first. Damage in the header of a file is found at the start already, so
+    // the kinds that are asked for by name get it further back.
+    let reach = len.min(1 << 20);
+    let from = if with.file.is_some() { reach / 2 } else { 0 };
+    let bits = with.count.unwrap_or(BITS);
+    for _ in 0..bits {
+        let at = from + world.chance.below(reach - from);
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, at)?;
+        original.push((at, byte[0]));
+        file.write_all_at(&[byte[0] ^ (1 << world.chance.below(8))], at)?;
+    }
+    file.sync_all()?;
+    let name = path
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned();
+    Ok(Flipped {
+        says: format!("{bits} bits of {name} flipped"),
+        path,
+        original,
+    })
+}
+
+fn collect_files(dir: &Path, files: &mut Vec<(u64, PathBuf)>) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let kind = entry.metadata()?;
+        if kind.is_dir() {
+            collect_files(&entry.path(), files)?;
+        } else if kind.len() >= 4096 && !entry.file_name().to_string_lossy().starts_with('.') {
+            files.push((kind.len(), entry.path()));
+        }
+    }
+    Ok(())
+}

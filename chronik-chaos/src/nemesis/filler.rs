@@ -1,0 +1,102 @@
+//! A disk that replication fills with the records of a second topic, and that only the deletion of that topic frees.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use chronik_local::wait;
+
+use super::operator::{BOUND, await_health};
+use super::{Proof, World};
+use crate::target::admin::read_metric;
+use crate::wire::{
+    Connection, Sequence, create_topic, delete_topic, error_code, metadata, produce,
+};
+
+const TOPIC: &str = "chaos-filler";
+const RECORD_BYTES: usize = 512 << 10;
+/// Records that follow once the disks are full: more than the reserve of one segment would hold.
+const EXTRA_RECORDS: usize = 24;
+const CALL_BOUND: Duration = Duration::from_secs(5);
+
+/// Produces until these nodes say that their disks are full, and then some more.
+pub(super) fn fill(world: &World, victims: &[u32]) -> Proof {
+    let bootstrap = world.target.bootstrap();
+    let replicas = i16::try_from(bootstrap.len()).expect("a cluster has few nodes");
+    world.at_clients(|world| {
+        call_any(&bootstrap, error_code::TOPIC_ALREADY_EXISTS, |connection| {
+            create_topic(connection, TOPIC, 1, replicas, &[], CALL_BOUND).ok()
+        })
+        .map_err(|late| format!("`{TOPIC}` was not created: {late}"))?;
+        let mut records = 0;
+        wait::until("full disks", BOUND, || {
+            records += usize::from(produce_record(&bootstrap).is_some());
+            all_report(world, victims, 1).then_some(())
+        })
+        .map_err(|late| late.to_string())?;
+        records += (0..EXTRA_RECORDS)
+            .filter_map(|_| produce_record(&bootstrap))
+            .count();
+        let mib = (records * RECORD_BYTES) >> 20;
+        Ok(format!("{mib} MiB of `{TOPIC}` filled the disk"))
+    })
+}
+
+/// Deletes the topic, and waits until the nodes have freed its space and caught up.
+pub(super) fn delete(world: &mut World, victims: &[u32]) -> Proof {
+    let bootstrap = world.target.bootstrap();
+    let freed = world.at_clients(|world| {
+        call_any(
+            &bootstrap,
+            error_code::UNKNOWN_TOPIC_OR_PARTITION,
+            |connection| delete_topic(connection, TOPIC, CALL_BOUND).ok(),
+        )?;
+        wait::until("free space", BOUND, || {
+            all_report(world, victims, 0).then_some(())
+        })
+    });
+    // The ballast still takes most of the disk.
+    let is_in_sync = |reasons: &[String]| reasons.iter().all(|reason| reason == "DISK_FULL");
+    freed
+        .map_err(|late| late.to_string())
+        .and_then(|()| await_health(world, is_in_sync))
+        .map(|_| "its deletion freed the space, and all replicas are in sync".to_owned())
+        .map_err(|why| world.miss_gate(&format!("no recovery after `{TOPIC}` was deleted: {why}")))
+}
+
+fn all_report(world: &World, nodes: &[u32], disk_full: u64) -> bool {
+    let admins = world.target.admin_addresses();
+    let reported = |node: &u32| read_metric(admins[*node as usize - 1], "chronik_wal_disk_full");
+    nodes.iter().all(|node| reported(node) == Some(disk_full))
+}
+
+/// Repeats a request on one node after the other until it succeeds; `done` says that an earlier attempt did.
+fn call_any(
+    bootstrap: &[SocketAddr],
+    done: i16,
+    call: impl Fn(&mut Connection) -> Option<i16>,
+) -> Result<(), wait::TimedOut> {
+    let mut addresses = bootstrap.iter().cycle();
+    wait::until("a node that takes the request", BOUND, || {
+        let code = call(&mut Connection::open(*addresses.next()?, CALL_BOUND).ok()?)?;
+        (code == error_code::NONE || code == done).then_some(())
+    })
+}
+
+fn produce_record(bootstrap: &[SocketAddr]) -> Option<()> {
+    let open = |address: &SocketAddr| Connection::open(*address, CALL_BOUND).ok();
+    let view = metadata(&mut bootstrap.iter().find_map(open)?, TOPIC, CALL_BOUND).ok()?;
+    let leader = view.partitions.first()?.leader;
+    let broker = view.brokers.iter().find(|broker| broker.id == leader)?;
+    let mut connection = open(&broker.address()?)?;
+    let (values, bounds) = ([vec![0; RECORD_BYTES]], (CALL_BOUND, CALL_BOUND));
+    let answer = produce(
+        &mut connection,
+        (TOPIC, 0),
+        &values,
+        Sequence::NONE,
+        -1,
+        bounds,
+        -1,
+    );
+    (answer.ok()?.error == error_code::NONE).then_some(())
+}

@@ -1,0 +1,29 @@
+//! What a Chronik node says on its admin port. `None` means that it did not answer.
+
+use std::net::SocketAddr;
+
+use chronik_local::probe;
+use serde_json::Value;
+
+pub(crate) fn is_ready(admin: SocketAddr) -> bool {
+    probe::http_ok(admin, "/readyz").is_some()
+}
+
+/// The codes of the reasons why the cluster is not healthy; empty if it is.
+pub(crate) fn health_reasons(admin: SocketAddr) -> Option<Vec<String>> {
+    let body = probe::http_ok(admin, "/v1/cluster/health")?;
+    let health: Value = serde_json::from_str(&body).ok()?;
+    if health["healthy"].as_bool()? {
+        return Some(Vec::new());
+    }
+    let reasons = health["reasons"].as_array()?.iter();
+    reasons
+        .map(|reason| reason["code"].as_str().map(str::to_owned))
+        .collect()
+}
+
+pub(crate) fn read_metric(admin: SocketAddr, series: &str) -> Option<u64> {
+    let page = probe::http_ok(admin, "/metrics")?;
+    let mut lines = page.lines();
+    lines.find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}

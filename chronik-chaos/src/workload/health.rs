@@ -1,0 +1,224 @@
+//! Checks that the cluster does not call itself healthy while an acknowledged record cannot be read.
+//!
+//! The check reads every partition from its leader, from offset 0 to the last acknowledged record, again and again. A
+//! failed read and a health report are never simultaneous, so one pair proves nothing: the record must stay unreadable,
+//! and the cluster healthy, at every look for [`LASTS`], while no fault begins or ends.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use chronik_check::history::{Action, Invariant};
+
+use super::auditor::{FETCH_BOUND, FETCH_WAIT};
+use super::router::Router;
+use super::{Clients, TOPIC, rest};
+use crate::seed::Stream;
+use crate::target::admin::health_reasons;
+use crate::wire::{Connection, error_code, fetch};
+
+/// The name of the invariant in histories and reports.
+pub(crate) const HEALTHY_BUT_UNREADABLE: &str = "healthy-but-unreadable";
+/// Longer than a change of leaders takes.
+const LASTS: Duration = Duration::from_secs(3);
+const LOOKS_MIN: u32 = 3;
+/// Together they keep the check from becoming the load.
+const PAUSE: Duration = Duration::from_millis(100);
+const FETCH_BYTES: i32 = 256 << 10;
+
+/// What a node answers when it is asked for the record at one offset.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ReadOutcome {
+    /// Intact records without a gap, up to this offset.
+    Records { next: u64, is_at_end: bool },
+    /// No error and no record.
+    Empty,
+    /// A Kafka error code.
+    Refused(i16),
+    /// Bytes that were never written there.
+    Wrong(String),
+    /// It says nothing about the record: the client may be cut off, or the machine slow.
+    NoAnswer,
+}
+
+pub(crate) fn read_at(connection: &mut Connection, partition: i32, offset: u64) -> ReadOutcome {
+    let place = (TOPIC, partition);
+    let Ok(fetched) = fetch(
+        connection,
+        place,
+        offset,
+        FETCH_BYTES,
+        FETCH_WAIT,
+        FETCH_BOUND,
+    ) else {
+        return ReadOutcome::NoAnswer;
+    };
+    if fetched.error != error_code::NONE {
+        return ReadOutcome::Refused(fetched.error);
+    }
+    let records = match fetched.records() {
+        Ok(records) => records,
+        Err(fault) => return ReadOutcome::Wrong(fault.to_string()),
+    };
+    let mut next = offset;
+    // A broker sends whole batches, from the one that holds the offset.
+    let offsets = records.iter().map(|record| record.offset.cast_unsigned());
+    for found in offsets.skip_while(|found| *found < offset) {
+        if found != next {
+            return ReadOutcome::Wrong(format!("offset {found} instead of {next}"));
+        }
+        next += 1;
+    }
+    let is_at_end = next.cast_signed() >= fetched.high_watermark;
+    match next > offset {
+        true => ReadOutcome::Records { next, is_at_end },
+        false => ReadOutcome::Empty,
+    }
+}
+
+/// The thread that checks the invariant.
+#[derive(Debug)]
+pub(super) struct HealthCheck {
+    clients: Clients,
+    partitions: Vec<Sweep>,
+}
+
+/// How far one partition has been read.
+#[derive(Debug)]
+struct Sweep {
+    partition: i32,
+    router: Router,
+    offset: u64,
+}
+
+impl HealthCheck {
+    pub(super) fn new(clients: Clients) -> HealthCheck {
+        let sweep = |partition: i32| {
+            let chance = Stream::new(clients.seed, &format!("health {partition}"));
+            Sweep {
+                partition,
+                router: Router::new(clients.bootstrap.clone(), partition, chance),
+                offset: 0,
+            }
+        };
+        let partitions = (0..clients.partitions.cast_signed()).map(sweep).collect();
+        HealthCheck {
+            clients,
+            partitions,
+        }
+    }
+
+    pub(super) fn run(mut self) {
+        let clients = &self.clients;
+        while !clients.progress.readers_stop() {
+            for sweep in &mut self.partitions {
+                if let Some(text) = check_partition(clients, sweep) {
+                    let violation = Invariant {
+                        node: None,
+                        kind: HEALTHY_BUT_UNREADABLE.into(),
+                        text,
+                    };
+                    return clients.journal.record(0, Action::Invariant(violation));
+                }
+            }
+        }
+    }
+}
+
+/// Reads on in one partition. Stays with a record that cannot be read for as long as the cluster is healthy.
+fn check_partition(clients: &Clients, sweep: &mut Sweep) -> Option<String> {
+    let progress = &clients.progress;
+    let mut streak = Streak::default();
+    while !progress.readers_stop() {
+        rest(PAUSE);
+        let fault_changes = progress.fault_changes();
+        let acked_end = &progress.of(sweep.partition).acked_end;
+        let failure = sweep.read_next(acked_end.load(Ordering::Relaxed))?;
+        if !is_healthy(&clients.admin) {
+            return None;
+        }
+        if streak.extend(clients.journal.clock.elapsed(), fault_changes) {
+            let (name, offset) = (clients.name_of(sweep.partition), sweep.offset);
+            return Some(format!(
+                "for {LASTS:?} the cluster was healthy and acknowledged offset {offset} of {name} could not be read: {failure}"
+            ));
+        }
+    }
+    None
+}
+
+/// By the first node that answers.
+fn is_healthy(admin: &[SocketAddr]) -> bool {
+    let reasons = admin.iter().copied().find_map(health_reasons);
+    reasons.is_some_and(|reasons| reasons.is_empty())
+}
+
+impl Sweep {
+    /// Reads the next acknowledged records; says why if the cluster answers and does not return them.
+    fn read_next(&mut self, acked_end: u64) -> Option<String> {
+        if acked_end == 0 {
+            return None;
+        }
+        if self.offset >= acked_end {
+            self.offset = 0;
+        }
+        let Some(connected) = self.router.connect() else {
+            let is_gone = self.router.says_no_such_partition();
+            return is_gone.then(|| "no node knows the partition".to_owned());
+        };
+        let (node, connection) = connected.ok()?;
+        let failure = match read_at(connection, self.partition, self.offset) {
+            ReadOutcome::Records { next, .. } => {
+                self.offset = next;
+                return None;
+            }
+            ReadOutcome::NoAnswer => None,
+            ReadOutcome::Empty => Some(format!("n{node} returns no record")),
+            ReadOutcome::Refused(code) => Some(format!("n{node} returns error {code}")),
+            ReadOutcome::Wrong(what) => Some(format!("n{node} returns damaged data: {what}")),
+        };
+        self.router.forget();
+        failure
+    }
+}
+
+/// Consecutive looks at which the read failed and the cluster was healthy.
+#[derive(Debug, Default)]
+struct Streak {
+    since: Duration,
+    fault_changes: u64,
+    looks: u32,
+}
+
+impl Streak {
+    /// Counts a look, and says whether the streak is a violation now.
+    fn extend(&mut self, now: Duration, fault_changes: u64) -> bool {
+        if self.looks == 0 || self.fault_changes != fault_changes {
+            *self = Streak {
+                since: now,
+                fault_changes,
+                looks: 0,
+            };
+        }
+        self.looks += 1;
+        self.looks >= LOOKS_MIN && now - self.since >= LASTS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_violation_needs_time_several_looks_and_no_fault_in_between() {
+        let is_violation = |looks: &[(u64, u64)]| {
+            let mut streak = Streak::default();
+            let mut looks = looks.iter();
+            looks.any(|(second, faults)| streak.extend(Duration::from_secs(*second), *faults))
+        };
+        assert!(is_violation(&[(7, 2), (8, 2), (10, 2)]));
+        assert!(!is_violation(&[(7, 2), (7, 2), (8, 2), (9, 2)]));
+        assert!(!is_violation(&[(7, 2), (60, 2)]));
+        assert!(!is_violation(&[(7, 2), (8, 2), (9, 3), (10, 3), (11, 3)]));
+    }
+}
