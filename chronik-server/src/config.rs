@@ -80,6 +80,8 @@ config_table! {
         auto_create: bool = "true", change Restart;
         /// Partitions of a topic that is created automatically, or whose creator leaves the choice to the server.
         default_partitions: u32 = "4", range "1" to "10000", change Restart;
+        /// Whether a new topic that asks for 2 replicas gets 3 if the cluster has 3 nodes that are not drained: under Raft, 2 replicas tolerate no failure. Explicit assignments are never changed.
+        raise_replication_factor: bool = "true", change Restart;
     }
 
     /// Consumer groups.

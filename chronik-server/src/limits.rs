@@ -12,6 +12,17 @@ pub const RUNTIME_WORKERS: usize = 2;
 /// Threads that wait for files.
 pub const RUNTIME_BLOCKING_THREADS: usize = 4;
 
+/// Decompressed size up to which a batch counts as small. No client's default settings make larger ones.
+pub const SMALL_BATCH_BYTES: usize = 2 << 20;
+/// Decompressed size beyond which a batch is refused.
+pub const LARGE_BATCH_BYTES: usize = 128 << 20;
+/// Threads that decompress small batches.
+pub const SMALL_BATCH_THREADS: usize = 2;
+/// Threads that decompress large batches.
+pub const LARGE_BATCH_THREADS: usize = 1;
+/// Produce and ListOffsets each have their own. They come on top of the threads that wait for files.
+pub const DECOMPRESSION_THREADS: usize = 2 * (SMALL_BATCH_THREADS + LARGE_BATCH_THREADS);
+
 /// The largest request that carries no records; group members and topic lists are far smaller.
 pub const CONTROL_FRAME_BYTES: usize = 16 << 20;
 /// Requests of one connection that are read and not yet answered.
@@ -105,3 +116,5 @@ const _: () = assert!(ADMIN_BUFFER_BYTES >= 8 << 10);
 const _: () = assert!(ADMIN_HEADER_TIMEOUT.as_secs() < ADMIN_CONNECTION_LIFETIME.as_secs());
 // Reading files must not starve: one thread recovers the log while others answer.
 const _: () = assert!(RUNTIME_BLOCKING_THREADS > 1);
+// These limits also serve as zstd window sizes.
+const _: () = assert!(SMALL_BATCH_BYTES.is_power_of_two() && LARGE_BATCH_BYTES.is_power_of_two());

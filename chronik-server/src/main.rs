@@ -147,7 +147,7 @@ fn text_of(document: Document) -> String {
 fn runtime() -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(limits::RUNTIME_WORKERS)
-        .max_blocking_threads(limits::RUNTIME_BLOCKING_THREADS)
+        .max_blocking_threads(limits::RUNTIME_BLOCKING_THREADS + limits::DECOMPRESSION_THREADS)
         .thread_name("chronik-worker")
         .enable_all()
         .build()

@@ -1,15 +1,20 @@
-//! Looks inside a stored batch, in bounded memory: to find a record by its timestamp, and for compaction.
+//! Looks inside a record batch, in bounded memory: to validate it, to find a record by its timestamp, and for compaction.
 
-use std::io::{self, BufReader, Read, Write};
+mod frames;
+mod reader;
+mod validate;
+
+use std::io::{self, BufRead, BufReader, Read, Write};
 
 use chronik_core::partition::batch::{BatchError, BatchHeader, Compression, HEADER_LEN};
 
-/// What one batch may unfold to before the search is given up.
-const UNFOLDED_LIMIT_BYTES: u64 = 128 << 20;
-/// The largest block that must be unfolded as a whole.
-const BLOCK_LIMIT_BYTES: usize = 16 << 20;
-/// The largest window that a zstd frame may ask for.
-const ZSTD_WINDOW_LIMIT_BYTES: u64 = 8 << 20;
+use crate::limits::LARGE_BATCH_BYTES;
+use frames::{Lz4, Zstd};
+use reader::RecordReader;
+pub use validate::{InvalidBatch, RecordRules, validate};
+
+/// The most that a decoder holds at once: one snappy block, or one zstd window.
+const DECODER_BUFFER_BYTES: usize = 64 << 20;
 const READ_BUFFER_BYTES: usize = 8 << 10;
 /// In front of blocks with lengths; without it, snappy data is one block.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
@@ -21,12 +26,22 @@ const XERIAL_HEADER_BYTES: usize = 16;
 pub enum RecordsError {
     #[error(transparent)]
     Batch(#[from] BatchError),
-    #[error("the records do not unfold: {0}")]
-    Unfold(#[from] io::Error),
+    #[error("cannot decompress the record batch: {0}")]
+    Unfold(#[source] io::Error),
     #[error("a record's {0} is malformed")]
     Malformed(&'static str),
-    #[error("the batch asks for more memory than it is worth: {0} bytes")]
-    Greedy(u64),
+    #[error("the record count in the batch header does not match the records")]
+    Count,
+    #[error("decompressing the record batch takes more than {0} bytes; send smaller batches")]
+    Greedy(usize),
+}
+
+impl From<io::Error> for RecordsError {
+    /// Decoders can only return I/O errors, so they wrap ours in one.
+    #[cold]
+    fn from(error: io::Error) -> Self {
+        error.downcast().unwrap_or_else(RecordsError::Unfold)
+    }
 }
 
 /// What ListOffsets needs of a record.
@@ -36,96 +51,48 @@ pub struct RecordHead {
     pub timestamp_ms: i64,
 }
 
-/// The records of one batch, in order.
-pub struct Records<'a> {
-    header: BatchHeader,
-    source: BufReader<io::Take<Box<dyn Read + 'a>>>,
-    left: i32,
-}
-
-/// The first record of a batch, from `start` on, that is not older than `target_ms`.
+/// The first record of a batch, from `start` on, that is not older than `target_ms`. If no record of the batch has a
+/// timestamp, all count as written at the append time, which [`validate`] put into the header.
 pub fn first_at_or_after(
     batch: &[u8],
     start: i64,
     target_ms: i64,
+    limit_bytes: usize,
 ) -> Result<Option<RecordHead>, RecordsError> {
     let header = BatchHeader::read(batch)?;
+    let by_append_time = (header.max_timestamp >= target_ms).then_some(RecordHead {
+        offset: header.base_offset.max(start),
+        timestamp_ms: header.max_timestamp,
+    });
     if header.is_log_append_time() {
-        let first = RecordHead {
-            offset: header.base_offset.max(start),
-            timestamp_ms: header.max_timestamp,
-        };
-        return Ok((first.timestamp_ms >= target_ms).then_some(first));
+        return Ok(by_append_time);
     }
-    let mut records = Records::of(batch)?;
-    while let Some(record) = records.next_head()? {
-        if record.offset >= start && record.timestamp_ms >= target_ms {
-            return Ok(Some(record));
+    let mut records = read_compressed(&header, batch, limit_bytes)?;
+    let mut has_timestamps = false;
+    while let Some(record) = records.next_record()? {
+        let offset = header.base_offset.wrapping_add(record.offset_delta.into());
+        let timestamp_ms = record.timestamp_ms;
+        if offset >= start && timestamp_ms >= target_ms {
+            return Ok(Some(RecordHead {
+                offset,
+                timestamp_ms,
+            }));
         }
+        has_timestamps |= timestamp_ms >= 0;
     }
-    Ok(None)
+    Ok(by_append_time.filter(|_| !has_timestamps))
 }
 
-impl<'a> Records<'a> {
-    pub fn of(batch: &'a [u8]) -> Result<Records<'a>, RecordsError> {
-        let header = BatchHeader::read(batch)?;
-        let folded = &batch[HEADER_LEN..header.len()];
-        let unfolded = unfold(header.compression()?, folded)?.take(UNFOLDED_LIMIT_BYTES);
-        let source = BufReader::with_capacity(READ_BUFFER_BYTES, unfolded);
-        Ok(Records {
-            header,
-            source,
-            left: header.record_count,
-        })
-    }
-
-    /// The next record's place and time; the rest of it is passed over.
-    pub fn next_head(&mut self) -> Result<Option<RecordHead>, RecordsError> {
-        if self.left <= 0 {
-            return Ok(None);
-        }
-        self.left -= 1;
-        let len = u64::try_from(self.varint()?.0).map_err(|_| RecordsError::Malformed("length"))?;
-        let _attributes = self.byte()?;
-        let (timestamp_delta, timestamp_bytes) = self.varint()?;
-        let (offset_delta, offset_bytes) = self.varint()?;
-        let rest = len
-            .checked_sub(1 + timestamp_bytes + offset_bytes)
-            .ok_or(RecordsError::Malformed("length"))?;
-        self.pass(rest)?;
-        Ok(Some(RecordHead {
-            offset: self.header.base_offset.wrapping_add(offset_delta),
-            timestamp_ms: self.header.base_timestamp.wrapping_add(timestamp_delta),
-        }))
-    }
-
-    /// A zigzag number and how many bytes it took.
-    fn varint(&mut self) -> Result<(i64, u64), RecordsError> {
-        let mut value = 0u64;
-        for count in 0..10 {
-            let byte = self.byte()?;
-            value |= u64::from(byte & 0x7f) << (7 * count);
-            if byte & 0x80 == 0 {
-                return Ok(((value >> 1) as i64 ^ -((value & 1) as i64), count + 1));
-            }
-        }
-        Err(RecordsError::Malformed("number"))
-    }
-
-    fn byte(&mut self) -> Result<u8, RecordsError> {
-        let mut byte = [0];
-        self.source.read_exact(&mut byte)?;
-        Ok(byte[0])
-    }
-
-    fn pass(&mut self, len: u64) -> Result<(), RecordsError> {
-        let passed = io::copy(&mut self.source.by_ref().take(len), &mut io::sink())?;
-        if passed == len {
-            Ok(())
-        } else {
-            Err(io::Error::from(io::ErrorKind::UnexpectedEof).into())
-        }
-    }
+/// The records of a batch in any codec.
+fn read_compressed<'a>(
+    header: &BatchHeader,
+    batch: &'a [u8],
+    limit_bytes: usize,
+) -> Result<RecordReader<impl BufRead + use<'a>>, RecordsError> {
+    let compressed = &batch[HEADER_LEN..header.len()];
+    let source = unfold(header.compression()?, compressed, limit_bytes)?;
+    let source = BufReader::with_capacity(READ_BUFFER_BYTES, source);
+    Ok(RecordReader::new(header, source))
 }
 
 /// All records of a batch without their compression, as long as they are not too large.
@@ -133,12 +100,8 @@ pub fn unfolded(batch: &[u8]) -> Result<Vec<u8>, RecordsError> {
     let header = BatchHeader::read(batch)?;
     let folded = &batch[HEADER_LEN..header.len()];
     let mut records = Vec::new();
-    let mut source = unfold(header.compression()?, folded)?.take(UNFOLDED_LIMIT_BYTES);
-    source.read_to_end(&mut records)?;
-    match source.limit() {
-        0 => Err(RecordsError::Greedy(UNFOLDED_LIMIT_BYTES)),
-        _ => Ok(records),
-    }
+    unfold(header.compression()?, folded, LARGE_BATCH_BYTES)?.read_to_end(&mut records)?;
+    Ok(records)
 }
 
 /// Compresses records again. Of zstd there is only a decoder here: `None`, and they stay as they are.
@@ -176,33 +139,55 @@ fn fold_snappy(records: &[u8]) -> Vec<u8> {
     out
 }
 
-/// What was compressed, as a stream: who reads it decides how much of it there may be.
-pub(crate) fn unfold<'a>(
+/// What was compressed, as a stream that fails with [`RecordsError::Greedy`] beyond `limit_bytes`, a power of two.
+pub(crate) fn unfold(
     compression: Compression,
-    folded: &'a [u8],
-) -> Result<Box<dyn Read + 'a>, RecordsError> {
-    Ok(match compression {
+    folded: &[u8],
+    limit_bytes: usize,
+) -> Result<impl Read, RecordsError> {
+    let buffer_bytes = limit_bytes.min(DECODER_BUFFER_BYTES);
+    let decoder: Box<dyn Read> = match compression {
         Compression::None => Box::new(folded),
-        Compression::Gzip => Box::new(flate2::read::MultiGzDecoder::new(folded)),
-        Compression::Snappy => Box::new(Snappy::new(folded)),
-        Compression::Lz4 => Box::new(lz4_flex::frame::FrameDecoder::new(folded)),
-        Compression::Zstd => {
-            check_zstd_window(folded)?;
-            let decoder = ruzstd::decoding::StreamingDecoder::new(folded);
-            Box::new(decoder.map_err(io::Error::other)?)
-        }
+        Compression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(folded)),
+        Compression::Snappy => Box::new(Snappy::new(folded, buffer_bytes)),
+        Compression::Lz4 => Box::new(Lz4::new(folded)?),
+        Compression::Zstd => Box::new(Zstd::new(folded, buffer_bytes)?),
+    };
+    Ok(Limited {
+        decoder,
+        limit_bytes,
+        read_bytes: 0,
     })
+}
+
+/// Unlike `Read::take`, it tells the limit from the end of the data.
+struct Limited<R> {
+    decoder: R,
+    limit_bytes: usize,
+    read_bytes: usize,
+}
+
+impl<R: Read> Read for Limited<R> {
+    fn read(&mut self, target: &mut [u8]) -> io::Result<usize> {
+        let len = self.decoder.read(target)?;
+        self.read_bytes += len;
+        if self.read_bytes > self.limit_bytes {
+            return Err(io::Error::other(RecordsError::Greedy(self.limit_bytes)));
+        }
+        Ok(len)
+    }
 }
 
 /// Snappy blocks, either framed as the Java library does it or one alone.
 struct Snappy<'a> {
     folded: &'a [u8],
     framed: bool,
+    max_block_bytes: usize,
     block: io::Cursor<Vec<u8>>,
 }
 
 impl<'a> Snappy<'a> {
-    fn new(folded: &'a [u8]) -> Self {
+    fn new(folded: &'a [u8], max_block_bytes: usize) -> Self {
         let framed = folded.len() >= XERIAL_HEADER_BYTES && folded.starts_with(XERIAL_MAGIC);
         let folded = if framed {
             &folded[XERIAL_HEADER_BYTES..]
@@ -212,6 +197,7 @@ impl<'a> Snappy<'a> {
         Snappy {
             folded,
             framed,
+            max_block_bytes,
             block: io::Cursor::default(),
         }
     }
@@ -229,8 +215,8 @@ impl<'a> Snappy<'a> {
             std::mem::take(&mut self.folded)
         };
         let len = snap::raw::decompress_len(folded).map_err(io::Error::other)?;
-        if len > BLOCK_LIMIT_BYTES {
-            return Err(io::Error::other(RecordsError::Greedy(len as u64)));
+        if len > self.max_block_bytes {
+            return Err(io::Error::other(RecordsError::Greedy(self.max_block_bytes)));
         }
         let block = snap::raw::Decoder::new()
             .decompress_vec(folded)
@@ -250,43 +236,6 @@ impl Read for Snappy<'_> {
             self.next_block()?;
         }
     }
-}
-
-/// Reads the window size out of a zstd frame header (RFC 8878, section 3.1.1.1), because the decoder reserves it.
-fn check_zstd_window(folded: &[u8]) -> Result<(), RecordsError> {
-    let &[_, _, _, _, descriptor, first, ref rest @ ..] = folded else {
-        return Err(RecordsError::Malformed("zstd frame"));
-    };
-    let single_segment = descriptor & 0x20 != 0;
-    let window = if single_segment {
-        content_size(descriptor, first, rest).ok_or(RecordsError::Malformed("zstd frame"))?
-    } else {
-        let base = 1u64 << (10 + (first >> 3));
-        base + base / 8 * u64::from(first & 7)
-    };
-    if window > ZSTD_WINDOW_LIMIT_BYTES {
-        Err(RecordsError::Greedy(window))
-    } else {
-        Ok(())
-    }
-}
-
-/// In a single segment the content itself is the window; its size follows the dictionary id.
-fn content_size(descriptor: u8, first: u8, rest: &[u8]) -> Option<u64> {
-    let dictionary_bytes = [0, 1, 2, 4][usize::from(descriptor & 3)];
-    let size_bytes = [1, 2, 4, 8][usize::from(descriptor >> 6)];
-    let fields = std::iter::once(first).chain(rest.iter().copied());
-    let mut size = [0; 8];
-    let mut found = 0;
-    for (slot, byte) in size
-        .iter_mut()
-        .zip(fields.skip(dictionary_bytes).take(size_bytes))
-    {
-        *slot = byte;
-        found += 1;
-    }
-    let size = u64::from_le_bytes(size);
-    (found == size_bytes).then_some(if size_bytes == 2 { size + 256 } else { size })
 }
 
 #[cfg(test)]

@@ -582,6 +582,7 @@ fn broker_settings(config: &Config, listening: &Addresses, boot: u64) -> broker:
         auto_create_topics: config.topic.auto_create,
         default_partitions: config.topic.default_partitions,
         default_replication_factor: config.cluster.replication_factor().into(),
+        raise_replication_factor: config.topic.raise_replication_factor,
         min_insync_replicas: config.cluster.in_sync_minimum().into(),
         offsets_partitions: config.group.offsets_partitions,
     }

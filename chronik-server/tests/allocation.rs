@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::BytesMut;
 use chronik_server::kafka::{dispatch, frame};
+use chronik_server::limits::{LARGE_BATCH_BYTES, SMALL_BATCH_BYTES};
 use chronik_server::records;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -172,9 +173,14 @@ fn bombs() {
         batch[22] = codec;
         batch[57..61].copy_from_slice(&i32::MAX.to_be_bytes());
         batch.extend(folded);
-        let peak = ALLOCATOR.peak_of(|| records::first_at_or_after(&batch, 0, i64::MAX));
-        let allowed = FACTOR * batch.len() + SLACK_BYTES;
-        assert!(peak <= allowed, "codec {codec}: {peak} of {allowed} bytes");
+        // A decoder holds at most half of the larger limit.
+        for (limit, allowed) in [
+            (SMALL_BATCH_BYTES, SLACK_BYTES),
+            (LARGE_BATCH_BYTES, LARGE_BATCH_BYTES / 2 + SLACK_BYTES),
+        ] {
+            let peak = ALLOCATOR.peak_of(|| records::first_at_or_after(&batch, 0, i64::MAX, limit));
+            assert!(peak <= allowed, "codec {codec}: {peak} of {allowed} bytes");
+        }
     }
 }
 

@@ -349,6 +349,7 @@ impl Three {
         } else {
             ChronikOptions::new(server(), dir.path())
                 .with("group.initial_rebalance_delay", "0ms")
+                .with("topic.raise_replication_factor", "false")
                 .cluster(ALL.len())
         };
         Self {

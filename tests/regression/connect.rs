@@ -57,20 +57,28 @@ fn connect_copies_a_file_through_a_topic_and_goes_on_after_a_restart() {
 }
 
 /// A worker in a process of its own, killed when the test ends.
-struct Worker {
+pub(crate) struct Worker {
     child: Child,
     log: std::path::PathBuf,
 }
 
 impl Worker {
     fn start(properties: &Path, dir: &Path) -> Worker {
+        Worker::run("connect-file", "cli.ConnectDistributed", properties, dir)
+    }
+
+    pub(crate) fn start_mirror_maker(properties: &Path, dir: &Path) -> Worker {
+        Worker::run("connect-mirror", "mirror.MirrorMaker", properties, dir)
+    }
+
+    fn run(connectors: &str, main_class: &str, properties: &Path, dir: &Path) -> Worker {
         let version = kafka::VERSION;
         let artifacts = [
             ("org.apache.kafka", "connect-runtime", version),
-            ("org.apache.kafka", "connect-file", version),
+            ("org.apache.kafka", connectors, version),
             ("org.slf4j", "slf4j-simple", "1.7.36"),
         ];
-        let jars = maven::class_path(&format!("connect-{version}"), &artifacts);
+        let jars = maven::class_path(&format!("{connectors}-{version}"), &artifacts);
         let jars = jars.unwrap_or_else(|failed| panic!("{failed}"));
         let log = dir.join("connect.log");
         let output = fs::OpenOptions::new()
@@ -80,7 +88,7 @@ impl Worker {
             .unwrap();
         let child = Command::new("java")
             .args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", &jars])
-            .arg("org.apache.kafka.connect.cli.ConnectDistributed")
+            .arg(format!("org.apache.kafka.connect.{main_class}"))
             .arg(properties)
             .stdin(Stdio::null())
             .stdout(output.try_clone().unwrap())
@@ -91,7 +99,7 @@ impl Worker {
     }
 
     /// The end of what it said.
-    fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(40)..].join("\n")

@@ -259,12 +259,12 @@ pub(crate) fn batch_of(producer: u64, value: &[u8]) -> Vec<u8> {
     batch
 }
 
-fn seal(batch: &mut [u8]) {
+pub(crate) fn seal(batch: &mut [u8]) {
     let checksum = crc32c::crc32c(&batch[21..]);
     batch[17..21].copy_from_slice(&checksum.to_be_bytes());
 }
 
-fn varint(out: &mut Vec<u8>, value: i64) {
+pub(crate) fn varint(out: &mut Vec<u8>, value: i64) {
     let mut value = ((value << 1) ^ (value >> 63)) as u64;
     while value >= 0x80 {
         out.push(value as u8 | 0x80);

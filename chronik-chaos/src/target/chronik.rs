@@ -33,6 +33,7 @@ pub(super) fn launch(
                 "cluster.default_replication_factor",
                 &cluster.rf.to_string(),
             )
+            .with("topic.raise_replication_factor", "false")
             .with("cluster.min_insync_replicas", &cluster.min_isr.to_string());
     }
     for (key, value) in &cluster.settings {

@@ -33,12 +33,7 @@ impl Appends {
         acks: Acks,
         now_ms: i64,
     ) -> Result<PendingAppend, AppendError> {
-        if bytes.len() > config.max_message_bytes as usize {
-            return Err(AppendError::TooLarge {
-                bytes: bytes.len(),
-                most: config.max_message_bytes,
-            });
-        }
+        check_batch_size(config, bytes.len())?;
         if config.log_append_time {
             batch::stamp(&mut bytes, now_ms);
             header.max_timestamp = now_ms;
@@ -59,6 +54,15 @@ impl PendingAppend {
     /// The answer. Without one (the node is stopping) the fate of the batch is unknown.
     pub async fn wait(self) -> Result<Appended, AppendError> {
         self.reply.await.unwrap_or(Err(AppendError::Unknown))
+    }
+}
+
+/// Enforces the topic's `max.message.bytes`.
+pub fn check_batch_size(config: &LogConfig, bytes: usize) -> Result<(), AppendError> {
+    let most = config.max_message_bytes;
+    match bytes <= most as usize {
+        true => Ok(()),
+        false => Err(AppendError::TooLarge { bytes, most }),
     }
 }
 

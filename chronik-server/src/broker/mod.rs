@@ -25,7 +25,7 @@ pub use crate::raft::event::{
     AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, ProposeError, Quorum,
     QuorumMember, ReadError, ReadPartition, Sought, Source, TrimError,
 };
-pub use append::{Appends, PendingAppend, all_replicas};
+pub use append::{Appends, PendingAppend, all_replicas, check_batch_size};
 pub use chronik_core::partition::Acks;
 pub use chronik_wal::Convoy;
 pub use fetch::{FetchLimits, Fetched};
@@ -50,6 +50,7 @@ pub struct Settings {
     pub auto_create_topics: bool,
     pub default_partitions: u32,
     pub default_replication_factor: u32,
+    pub raise_replication_factor: bool,
     pub min_insync_replicas: u32,
     pub offsets_partitions: u32,
 }

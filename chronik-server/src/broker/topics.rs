@@ -8,6 +8,7 @@ use chronik_core::catalog::topic_config::{self, ConfigRefused, Row};
 use chronik_core::catalog::{Command, NewTopic, Outcome, Refused, Topic, TopicOutcome};
 use chronik_core::ids::{NodeId, TopicId};
 use chronik_core::plan::placement;
+use tracing::{info, warn};
 
 use super::{Broker, ProposeError, View};
 
@@ -121,7 +122,42 @@ impl Broker {
                 },
             });
         }
+        for (spec, result) in specs.iter().zip(&results) {
+            if let Ok(topic) = result {
+                self.log_deviations(spec, topic);
+            }
+        }
         results
+    }
+
+    /// The explanation for a topic that got more `replicas` per partition than it asked for.
+    pub fn raised_factor_notice(&self, spec: &TopicSpec, replicas: usize) -> Option<String> {
+        let requested = self.requested_factor(spec);
+        (spec.assignments.is_empty() && replicas > requested as usize).then(|| {
+            format!(
+                "replication factor raised from {requested} to {replicas}: under Raft, {requested} replicas tolerate \
+                 no node failure (see topic.raise_replication_factor)"
+            )
+        })
+    }
+
+    fn requested_factor(&self, spec: &TopicSpec) -> u32 {
+        spec.replication_factor
+            .unwrap_or(self.settings.default_replication_factor)
+    }
+
+    /// Logs where a new topic differs from what was requested.
+    fn log_deviations(&self, spec: &TopicSpec, topic: &Topic) {
+        let replicas = topic
+            .partitions
+            .first()
+            .map_or(0, |first| first.replicas.len());
+        if let Some(notice) = self.raised_factor_notice(spec, replicas) {
+            info!(topic = spec.name, "{notice}");
+        }
+        for (key, value) in &spec.configs {
+            log_config_warning(&spec.name, key, value);
+        }
     }
 
     /// Deletes topics; each has its own result.
@@ -200,6 +236,11 @@ impl Broker {
         changes: Vec<(String, Option<String>)>,
         timeout: Duration,
     ) -> Result<Result<(), Refused>, ProposeError> {
+        if let Some(known) = self.topic_by_id(topic) {
+            for (key, value) in &changes {
+                log_config_warning(&known.name, key, value.as_deref().unwrap_or_default());
+            }
+        }
         self.propose_plain(Command::SetConfigs { topic, changes }, timeout)
             .await
     }
@@ -241,10 +282,11 @@ impl Broker {
         if count == 0 || count > MAX_PARTITIONS {
             return Err(CreateRefused::Partitions(count));
         }
-        let factor = spec
-            .replication_factor
-            .unwrap_or(self.settings.default_replication_factor);
         let catalog = &view.catalog;
+        let mut factor = self.requested_factor(spec);
+        if self.settings.raise_replication_factor {
+            factor = placement::fault_tolerant_factor(catalog, factor);
+        }
         if catalog.nodes.is_empty() {
             // This node does not know its cluster yet.
             return Err(ProposeError::NotLeader(None).into());
@@ -255,6 +297,12 @@ impl Broker {
             wanted: factor,
             nodes: catalog.nodes.keys().filter(gets_some).count(),
         })
+    }
+}
+
+fn log_config_warning(topic: &str, key: &str, value: &str) {
+    if let Some(warning) = topic_config::warning(key, value) {
+        warn!(topic, "{warning}");
     }
 }
 

@@ -2,9 +2,12 @@
 
 use std::fmt::Write as _;
 
+use chronik_core::catalog::topic_config;
+
 use super::SECTIONS;
 use super::definition::{Definition, Section, find};
 use super::value::Literal;
+use crate::broker::MIN_INSYNC_REPLICAS;
 
 /// The reference, as Markdown.
 pub fn reference() -> String {
@@ -15,6 +18,15 @@ pub fn reference() -> String {
         for definition in section.definitions {
             let _ = writeln!(text, "{}", reference_row(definition));
         }
+    }
+    text.push_str(TOPIC_CONFIGS_HEAD);
+    for row in topic_config::ROWS {
+        let default = match (row.name, row.default) {
+            (MIN_INSYNC_REPLICAS, _) => String::from("as `cluster.min_insync_replicas`"),
+            (_, "") => String::from("none"),
+            (_, default) => format!("`{default}`"),
+        };
+        let _ = writeln!(text, "| `{}` | {default} | {} |", row.name, row.sentence);
     }
     text
 }
@@ -60,6 +72,19 @@ in the file and separated by commas elsewhere. An unknown key in a file or flag 
 our prefix is a warning. `chronik-server config check` says whether a configuration is valid.
 
 A change takes effect at the next start. Keys marked *birth* are fixed when the data is first written.
+";
+
+const TOPIC_CONFIGS_HEAD: &str = "
+## Topic configs
+
+Set these per topic with Kafka's admin API or `chronikctl topic create | alter`. They are the topic configs of Apache
+Kafka 4.3. Those marked \"No effect\" are stored and described, and change nothing.
+
+To mirror a topic that has `remote.storage.enable=true`, add that key to MirrorMaker's `config.properties.exclude`.
+Otherwise its creation is refused, and the first record creates it with the defaults below (see `topic.auto_create`).
+
+| key | default | meaning |
+|---|---|---|
 ";
 
 const DEFAULT_FILE_HEAD: &str = "\

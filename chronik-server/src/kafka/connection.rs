@@ -118,6 +118,7 @@ pub(super) async fn serve(
             written = line.outbox.write_some(&mut target), if !line.outbox.is_empty() => {
                 line.sent(written.map_err(Ended::Write)?);
             }
+            () = line.turns.resume_reading(), if line.turns.is_reading_paused() => {}
             frame = reader.next(), if line.may_read() => match frame? {
                 Some(frame) => line.begin(frame)?,
                 None => patrol = line.no_more_requests(),
@@ -174,6 +175,7 @@ impl Line {
 
     fn may_read(&self) -> bool {
         self.reading
+            && !self.turns.is_reading_paused()
             && self.in_flight.len() < self.door.limits.connection.in_flight
             && self.outbox.waiting_bytes() < self.door.limits.connection.outbox_bytes
     }

@@ -96,8 +96,8 @@ macro_rules! apis {
             }
         }
 
-        /// Begins to serve a request. A produce is handed over before this returns, and a fetch has queued up: that keeps
-        /// arrival order.
+        /// Begins to serve a request. Before this returns, a produce is handed over or has paused its connection, and a
+        /// fetch has queued up: that keeps arrival order.
         pub(super) fn start(call: Call, body: Body, turns: &mut Turns) -> Reply {
             let commit = matches!(body, Body::OffsetCommit(_)).then(|| turns.commit());
             let committed = matches!(body, Body::OffsetFetch(_)).then(|| turns.committed());
@@ -105,7 +105,7 @@ macro_rules! apis {
                 Body::Metadata(_) if api::metadata::is_better_asked_elsewhere(&call) => {
                     Box::pin(std::future::ready(Outcome::Close(CloseReason::CutOff)))
                 }
-                Body::Produce(request) => api::produce::start(call, request),
+                Body::Produce(request) => api::produce::start(call, request, turns),
                 Body::Fetch(request) => {
                     let turn = turns.queue();
                     Box::pin(async move { api::fetch::handle(call, request, turn.await).await })

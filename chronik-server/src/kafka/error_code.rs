@@ -8,6 +8,7 @@ use chronik_core::partition::producers::SequenceRefused;
 use crate::broker::{
     AppendError, CreateRefused, ExtendRefused, GroupError, ProposeError, ReadError, TrimError,
 };
+use crate::records::{InvalidBatch, RecordsError};
 
 /// Kafka's error codes, as far as this node answers them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -36,6 +37,7 @@ pub(crate) enum ErrorCode {
     InvalidSessionTimeout = 26,
     RebalanceInProgress = 27,
     InvalidCommitOffsetSize = 28,
+    InvalidTimestamp = 32,
     UnsupportedVersion = 35,
     TopicAlreadyExists = 36,
     InvalidPartitions = 37,
@@ -86,6 +88,16 @@ impl From<&BatchError> for ErrorCode {
                 ErrorCode::InvalidRecord
             }
             BatchError::Compression(_) => ErrorCode::UnsupportedCompressionType,
+        }
+    }
+}
+
+impl From<&InvalidBatch> for ErrorCode {
+    fn from(error: &InvalidBatch) -> Self {
+        match error {
+            InvalidBatch::Records(RecordsError::Greedy(_)) => ErrorCode::MessageTooLarge,
+            InvalidBatch::Records(_) | InvalidBatch::MissingKey(_) => ErrorCode::InvalidRecord,
+            InvalidBatch::Timestamp(_) | InvalidBatch::TimestampType => ErrorCode::InvalidTimestamp,
         }
     }
 }

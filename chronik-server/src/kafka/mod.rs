@@ -7,6 +7,7 @@ mod api;
 mod budget;
 mod call;
 pub mod connection;
+mod decompression;
 pub mod dispatch;
 mod error_code;
 pub mod frame;
@@ -35,6 +36,7 @@ use crate::broker::coordinator::CoordinatorHandle;
 use crate::metrics::Metrics;
 use budget::Budget;
 use connection::ConnectionLimits;
+use decompression::Decompression;
 use frame::FrameLimits;
 
 /// A timeout is at most this part of its length late.
@@ -50,6 +52,9 @@ pub struct Door {
     requests: Budget,
     /// Records on their way to clients that may be slow to take them.
     answers: Budget,
+    produce_decompression: Decompression,
+    /// Separate, because one ListOffsets request queues a job for each of its partitions at once.
+    lookup_decompression: Decompression,
     metrics: Arc<Metrics>,
 }
 
@@ -80,6 +85,8 @@ impl Door {
             limits,
             requests,
             answers,
+            produce_decompression: Decompression::new(),
+            lookup_decompression: Decompression::new(),
             metrics,
         }
     }

@@ -1,6 +1,6 @@
 //! What requests of one connection wait for each other for. One answer with records is made at a time: the turn goes from
 //! fetch to fetch, and with it what the connection knows of where its client reads. And whoever asks for a group's offsets
-//! sees what the same client committed before.
+//! sees what the same client committed before. No request is read while a produce request is being decompressed.
 
 use tokio::sync::{oneshot, watch};
 
@@ -12,6 +12,8 @@ pub(super) struct Turns {
     last: oneshot::Receiver<Convoy>,
     /// Each closes when its commit is carried out.
     commits: Vec<watch::Receiver<()>>,
+    /// Closes when the connection may read requests again.
+    pause: Option<oneshot::Receiver<()>>,
 }
 
 /// Is held until the answer is written, and goes to the next fetch then.
@@ -26,7 +28,30 @@ impl Turns {
     pub(super) fn new() -> Self {
         let (_, last) = oneshot::channel();
         let commits = Vec::new();
-        Self { last, commits }
+        Self {
+            last,
+            commits,
+            pause: None,
+        }
+    }
+
+    /// The connection reads no further request until the result is dropped.
+    pub(super) fn pause_reading(&mut self) -> oneshot::Sender<()> {
+        let (guard, pause) = oneshot::channel();
+        self.pause = Some(pause);
+        guard
+    }
+
+    pub(super) fn is_reading_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    /// Waits for the end of the pause. Cancel safe.
+    pub(super) async fn resume_reading(&mut self) {
+        if let Some(pause) = &mut self.pause {
+            _ = pause.await;
+        }
+        self.pause = None;
     }
 
     /// Is to be dropped when the commit is carried out.

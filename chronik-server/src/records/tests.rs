@@ -5,6 +5,7 @@ use std::io::Write;
 use proptest::prelude::*;
 
 use super::*;
+use crate::limits::SMALL_BATCH_BYTES;
 
 /// Records with the given timestamps (relative to 1000), as a client encodes them.
 fn batch(compression: u8, timestamps: &[i64], fold: impl Fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
@@ -104,7 +105,7 @@ fn the_first_record_that_is_late_enough_is_found_in_every_codec() {
     for (codec, fold) in codecs {
         let batch = batch(codec, &timestamps, fold);
         let find = |target| {
-            first_at_or_after(&batch, 0, target)
+            first_at_or_after(&batch, 0, target, LARGE_BATCH_BYTES)
                 .unwrap()
                 .map(|r| (r.offset, r.timestamp_ms))
         };
@@ -124,24 +125,30 @@ fn the_leaders_time_needs_no_unfolding() {
         offset: 100,
         timestamp_ms: 5000,
     };
-    assert_eq!(first_at_or_after(&batch, 0, 5000).unwrap(), Some(first));
-    assert_eq!(first_at_or_after(&batch, 0, 5001).unwrap(), None);
+    assert_eq!(
+        first_at_or_after(&batch, 0, 5000, LARGE_BATCH_BYTES).unwrap(),
+        Some(first)
+    );
+    assert_eq!(
+        first_at_or_after(&batch, 0, 5001, LARGE_BATCH_BYTES).unwrap(),
+        None
+    );
 }
 
 #[test]
 fn greedy_blocks_and_windows_are_refused() {
     let mut claims_2_gib = vec![0xff, 0xff, 0xff, 0xff, 0x07];
     claims_2_gib.extend([0; 20]);
-    assert!(first_at_or_after(&header(2, 1, &claims_2_gib), 0, 0).is_err());
+    assert!(first_at_or_after(&header(2, 1, &claims_2_gib), 0, 0, LARGE_BATCH_BYTES).is_err());
     let window_of_2_gib = [0x28, 0xb5, 0x2f, 0xfd, 0x00, 21 << 3, 0, 0, 0, 0];
-    let refused = first_at_or_after(&header(4, 1, &window_of_2_gib), 0, 0);
+    let refused = first_at_or_after(&header(4, 1, &window_of_2_gib), 0, 0, LARGE_BATCH_BYTES);
     assert!(
         matches!(refused, Err(RecordsError::Greedy(_))),
         "{refused:?}"
     );
     let segment_of_4_gib = [0x28, 0xb5, 0x2f, 0xfd, 0xa0, 0xff, 0xff, 0xff, 0xff, 0];
     assert!(matches!(
-        first_at_or_after(&header(4, 1, &segment_of_4_gib), 0, 0),
+        first_at_or_after(&header(4, 1, &segment_of_4_gib), 0, 0, LARGE_BATCH_BYTES),
         Err(RecordsError::Greedy(_))
     ));
 }
@@ -149,21 +156,123 @@ fn greedy_blocks_and_windows_are_refused() {
 #[test]
 fn a_bomb_is_given_up() {
     let bomb = gzip(&vec![0x80; 200 << 20]);
-    assert!(first_at_or_after(&header(1, i32::MAX, &bomb), 0, i64::MAX).is_err());
+    assert!(
+        first_at_or_after(&header(1, i32::MAX, &bomb), 0, i64::MAX, LARGE_BATCH_BYTES).is_err()
+    );
     // One record that claims all of it.
     let mut long = Vec::new();
     zigzag(&mut long, 1 << 40);
     long.resize(190 << 20, 0);
-    assert!(first_at_or_after(&header(1, 1, &gzip(&long)), 0, i64::MAX).is_err());
+    assert!(
+        first_at_or_after(&header(1, 1, &gzip(&long)), 0, i64::MAX, LARGE_BATCH_BYTES).is_err()
+    );
+}
+
+type Compress = fn(&[u8]) -> Vec<u8>;
+const CODECS: [(u8, Compress); 5] = [(1, gzip), (2, snappy), (2, xerial), (3, lz4), (4, zstd)];
+
+fn validated(mut batch: Vec<u8>, limit_bytes: usize) -> Result<BatchHeader, InvalidBatch> {
+    let rules = RecordRules {
+        requires_key: false,
+        log_append_time: false,
+        earliest_timestamp_ms: i64::MIN,
+        latest_timestamp_ms: i64::MAX,
+        now_ms: 7_000,
+    };
+    let mut header = BatchHeader::read(&batch).unwrap();
+    validate(&mut header, &mut batch, &rules, limit_bytes)?;
+    assert_eq!(BatchHeader::check(&batch), Ok(header));
+    Ok(header)
+}
+
+#[test]
+fn validation_computes_the_max_timestamp_in_every_codec() {
+    for (codec, compress) in CODECS {
+        for (deltas, expected) in [
+            ([3, 9, 2], 1009),
+            ([-1001, 4, -1001], 1004),
+            ([-1001; 3], 7_000),
+        ] {
+            let header = validated(batch(codec, &deltas, compress), SMALL_BATCH_BYTES).unwrap();
+            assert_eq!(header.max_timestamp, expected, "codec {codec}");
+        }
+    }
+}
+
+#[test]
+fn a_compressed_stream_must_end_where_the_batch_ends() {
+    for (codec, compress) in CODECS {
+        let extended = batch(codec, &[1, 2], |records| {
+            [compress(records), vec![0; 3]].concat()
+        });
+        assert!(
+            validated(extended, SMALL_BATCH_BYTES).is_err(),
+            "codec {codec}"
+        );
+        for missing in 1..=8 {
+            let truncated = batch(codec, &[1, 2], |records| {
+                let compressed = compress(records);
+                compressed[..compressed.len() - missing].to_vec()
+            });
+            assert!(
+                validated(truncated, SMALL_BATCH_BYTES).is_err(),
+                "codec {codec}, {missing} missing"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_limit_is_told_from_malformed_data_in_every_codec() {
+    for (codec, compress) in CODECS {
+        let batch = batch(codec, &[0; 1000], compress);
+        assert!(validated(batch.clone(), 512 << 10).is_ok(), "codec {codec}");
+        let refused = validated(batch, 256 << 10);
+        let is_over_limit = matches!(refused, Err(InvalidBatch::Records(RecordsError::Greedy(_))));
+        assert!(is_over_limit, "codec {codec}: {refused:?}");
+    }
+}
+
+#[test]
+fn zstd_may_have_large_windows_and_several_frames_but_no_wrong_checksum() {
+    let window_of_128_mib = batch(4, &[1, 2], |records| {
+        let mut frame = zstd(records);
+        frame[5] = 17 << 3;
+        frame
+    });
+    assert!(validated(window_of_128_mib, SMALL_BATCH_BYTES).is_ok());
+    let frames = batch(4, &[1, 2], |records| {
+        records.chunks(100).flat_map(zstd).collect()
+    });
+    assert!(validated(frames, SMALL_BATCH_BYTES).is_ok());
+    let mut wrong_checksum = batch(4, &[1, 2], zstd);
+    *wrong_checksum.last_mut().unwrap() ^= 1;
+    assert!(validated(wrong_checksum, SMALL_BATCH_BYTES).is_err());
 }
 
 proptest! {
+    /// What validation accepts, an independent decoder reads to the last record.
+    #[test]
+    fn accepted_records_can_be_decoded(at: prop::sample::Index, byte: u8) {
+        let mut batch = batch(0, &[0, 1, 2], <[u8]>::to_vec);
+        // The fields in front of each record's value.
+        let position = at.index(3 * 9);
+        let record_len = (batch.len() - HEADER_LEN) / 3;
+        batch[HEADER_LEN + position / 9 * record_len + position % 9] = byte;
+        if let Ok(header) = validated(batch.clone(), SMALL_BATCH_BYTES) {
+            let stored = chronik_core::partition::batch::assemble(&header, &batch[HEADER_LEN..]);
+            let decoded = kafka_protocol::records::RecordBatchDecoder::decode(&mut bytes::Bytes::from(stored)).unwrap();
+            let offsets: Vec<i64> = decoded.records.iter().map(|record| record.offset).collect();
+            prop_assert_eq!(offsets, [100, 101, 102]);
+        }
+    }
+
     #[test]
     fn arbitrary_records_never_panic(codec in 0u8..5, count: i32, bytes: Vec<u8>) {
         let batch = header(codec, count.max(1), &bytes);
         let mut seen = 0;
-        if let Ok(mut records) = Records::of(&batch) {
-            while let Ok(Some(_)) = records.next_head() {
+        if let Ok(mut records) = read_compressed(&BatchHeader::read(&batch).unwrap(), &batch, SMALL_BATCH_BYTES) {
+            while let Ok(Some(_)) = records.next_record() {
                 seen += 1;
             }
         }
@@ -180,6 +289,6 @@ proptest! {
         batch.truncate(records.start + cut.index(records.len()) + 1);
         let len = batch.len() as i32 - 12;
         batch[8..12].copy_from_slice(&len.to_be_bytes());
-        let _ = first_at_or_after(&batch, 0, i64::MAX);
+        let _ = first_at_or_after(&batch, 0, i64::MAX, LARGE_BATCH_BYTES);
     }
 }

@@ -391,7 +391,7 @@ fn block(input: &mut impl Read, written: &mut Written) -> Result<(u8, Vec<u8>), 
         2 => Compression::Zstd,
         other => return Err(damaged(format!("a block of the unknown codec {other}"))),
     };
-    let unfolded = records::unfold(compression, &stored);
+    let unfolded = records::unfold(compression, &stored, BLOCK_BYTES_MAX);
     let unfolded = unfolded.map_err(|error| damaged(error.to_string()))?;
     let mut plain = Vec::new();
     let mut bounded = unfolded.take(plain_len as u64 + 1);

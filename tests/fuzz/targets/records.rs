@@ -1,8 +1,10 @@
-//! The records inside a batch, in all codecs: the first byte of the input picks one.
+//! The records inside a batch, in all codecs: the first byte of the input picks one, and the record count.
 
 #![no_main]
 
-use chronik_server::records;
+use chronik_core::partition::BatchHeader;
+use chronik_server::limits::SMALL_BATCH_BYTES;
+use chronik_server::records::{self, RecordRules};
 use libfuzzer_sys::fuzz_target;
 
 const HEADER_LEN: usize = 61;
@@ -16,7 +18,20 @@ fuzz_target!(|bytes: &[u8]| {
     batch[8..12].copy_from_slice(&len.to_be_bytes());
     batch[16] = 2;
     batch[22] = codec % 5;
-    batch[57..61].copy_from_slice(&1_000_000i32.to_be_bytes());
+    batch[57..61].copy_from_slice(&i32::from(codec / 5 + 1).to_be_bytes());
     batch.extend_from_slice(folded);
-    let _ = records::first_at_or_after(&batch, 0, i64::MAX);
+    let _ = records::first_at_or_after(&batch, 0, i64::MAX, SMALL_BATCH_BYTES);
+    let rules = RecordRules {
+        requires_key: true,
+        log_append_time: false,
+        earliest_timestamp_ms: -1000,
+        latest_timestamp_ms: 1000,
+        now_ms: 0,
+    };
+    let mut header = BatchHeader::read(&batch).expect("the header is ours");
+    if records::validate(&mut header, &mut batch, &rules, SMALL_BATCH_BYTES).is_ok() {
+        // Compaction has its own parser, which must read whatever is accepted.
+        let bytes = records::unfolded(&batch).expect("it was decompressed before");
+        assert!(chronik_core::compaction::records(&header, &bytes).all(|record| record.is_ok()));
+    }
 });

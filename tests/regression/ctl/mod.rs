@@ -54,6 +54,7 @@ impl Three {
         let dir = test_dir();
         let cluster = patient(&dir)
             .with("group.initial_rebalance_delay", "0ms")
+            .with("topic.raise_replication_factor", "false")
             .cluster_with_later(ALL.len(), later);
         Three::of(cluster.expect("three nodes"), dir)
     }

@@ -51,6 +51,8 @@ impl Nodes {
             ChronikOptions::new(&self.server, dir)
                 .with("topic.auto_create", auto_create)
                 .with("topic.default_partitions", "4")
+                // The suites check that a topic has the replicas that they asked for.
+                .with("topic.raise_replication_factor", "false")
                 .with("group.initial_rebalance_delay", "0ms")
         };
         let kafka = || {

@@ -59,12 +59,19 @@ pub(in crate::kafka) async fn handle(
             .collect(),
         false => create(call, &specs, request.timeout_ms).await,
     }
-    .into_iter();
+    .into_iter()
+    .zip(&specs);
     let results = names.into_iter().map(|(name, accepted)| {
-        result(
-            name,
-            accepted.and_then(|()| made.next().expect("one result per specification")),
-        )
+        let mut notice = None;
+        let created = accepted.and_then(|()| {
+            let (created, spec) = made.next().expect("one result per specification");
+            let shape = created?;
+            notice = call
+                .broker()
+                .raised_factor_notice(spec, shape.replication_factor);
+            Ok(shape)
+        });
+        result(name, created, notice)
     });
     CreateTopicsResponse::default().with_topics(results.collect())
 }
@@ -219,10 +226,12 @@ fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<Creatab
     ROWS.iter().map(entry).collect()
 }
 
-fn result(name: TopicName, created: Created) -> CreatableTopicResult {
+/// `notice` goes into the message field of a successful result.
+fn result(name: TopicName, created: Created, notice: Option<String>) -> CreatableTopicResult {
     let result = CreatableTopicResult::default().with_name(name);
     match created {
         Ok(shape) => result
+            .with_error_message(notice.as_deref().map(text))
             .with_topic_id(uuid(shape.id))
             .with_num_partitions(shape.partitions as i32)
             .with_replication_factor(shape.replication_factor as i16)

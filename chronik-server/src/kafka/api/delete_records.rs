@@ -55,7 +55,8 @@ async fn trim(
         .and_then(|(index, topic)| topic.partitions.get(index));
     let group = partition.ok_or(ErrorCode::UnknownTopicOrPartition)?.group;
     // Whoever keeps the newest value of each key for ever does not want it to go this way.
-    if topic.is_some_and(|topic| !LogConfig::of(topic, 0).deletes) {
+    let config = topic.map(|topic| LogConfig::of(topic, 0));
+    if config.is_some_and(|config| config.compaction.is_some() && !config.deletes) {
         return Err(ErrorCode::PolicyViolation);
     }
     if asked.offset < HIGH_WATERMARK {

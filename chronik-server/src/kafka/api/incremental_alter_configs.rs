@@ -21,12 +21,10 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-const THROTTLES: [&str; 5] = [
+const THROTTLES: [&str; 3] = [
     "leader.replication.throttled.rate",
     "follower.replication.throttled.rate",
     "replica.alter.log.dirs.io.max.bytes.per.second",
-    "leader.replication.throttled.replicas",
-    "follower.replication.throttled.replicas",
 ];
 
 pub(in crate::kafka) async fn handle(
@@ -97,12 +95,13 @@ fn lifts_throttle(config: &AlterableConfig) -> bool {
 
 fn edit(topic: &Topic, config: &AlterableConfig, changes: &mut Changes) -> Result<(), Refusal> {
     let name: &str = &config.name;
-    let row = topic_config::row(name)
-        .map_err(|refused| (ErrorCode::InvalidConfig, refused.to_string()))?;
+    // Unknown keys included: MirrorMaker deletes every key that has its default on the source, whichever version that is.
     if config.config_operation == DELETE {
         changes.insert(name.to_owned(), None);
         return Ok(());
     }
+    let row = topic_config::row(name)
+        .map_err(|refused| (ErrorCode::InvalidConfig, refused.to_string()))?;
     let Some(value) = config.value.as_deref() else {
         return Err((ErrorCode::InvalidRequest, format!("{name} has no value")));
     };

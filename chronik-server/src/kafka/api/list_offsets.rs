@@ -12,10 +12,11 @@ use kafka_protocol::messages::list_offsets_response::{
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use tracing::debug;
 
-use crate::broker::{Bounds, Broker, ReadError};
+use crate::broker::{Bounds, ReadError};
 use crate::kafka::call::Call;
+use crate::kafka::decompression::Lane;
 use crate::kafka::error_code::ErrorCode;
-use crate::records::{self, RecordHead};
+use crate::records::{self, RecordHead, RecordsError};
 
 /// Timestamps that stand for a place instead of a time.
 const LATEST: i64 = -1;
@@ -121,7 +122,7 @@ async fn locate(
                 epoch: epoch.unwrap_or(bounds.epoch),
             })
         }
-        MAX_TIMESTAMP => at_time(broker, group, expected_epoch, None)
+        MAX_TIMESTAMP => at_time(call, group, expected_epoch, None)
             .await
             .map_err(error),
         LATEST_TIERED => broker
@@ -129,7 +130,7 @@ async fn locate(
             .await
             .map(|_| NOWHERE)
             .map_err(error),
-        timestamp @ 0.. => at_time(broker, group, expected_epoch, Some(timestamp))
+        timestamp @ 0.. => at_time(call, group, expected_epoch, Some(timestamp))
             .await
             .map_err(error),
         _ => Err(ErrorCode::UnsupportedVersion),
@@ -148,14 +149,15 @@ fn first_version(timestamp: i64) -> i16 {
 
 /// The first record at or after a time, or the first of the latest time.
 async fn at_time(
-    broker: &Broker,
+    call: &Call,
     group: GroupUid,
     expected_epoch: Option<i32>,
     timestamp_ms: Option<i64>,
 ) -> Result<Place, ReadError> {
     let mut from = 0;
     loop {
-        let found = broker
+        let found = call
+            .broker()
             .batch_at(group, expected_epoch, from, timestamp_ms)
             .await?;
         let Some(bytes) = found.batch else {
@@ -166,7 +168,7 @@ async fn at_time(
         let first = batch::each(&bytes).flatten().next();
         let was_cut =
             first.is_some_and(|(header, _)| header.base_offset < found.bounds.start_offset);
-        if let Some(place) = look_inside(found.bounds, bytes, timestamp_ms).await {
+        if let Some(place) = look_inside(call, found.bounds, bytes, timestamp_ms).await {
             return Ok(place);
         }
         match end {
@@ -177,14 +179,28 @@ async fn at_time(
     }
 }
 
-/// Finds the record itself. Decompression is bounded, but it is work for a thread that may block.
-async fn look_inside(bounds: Bounds, bytes: Bytes, timestamp_ms: Option<i64>) -> Option<Place> {
-    let search = move || match timestamp_ms {
-        Some(timestamp_ms) => first_record(&bytes, timestamp_ms, bounds),
-        None => newest_record(&bytes, bounds),
+/// Finds the record itself, on the decompression threads.
+async fn look_inside(
+    call: &Call,
+    bounds: Bounds,
+    bytes: Bytes,
+    timestamp_ms: Option<i64>,
+) -> Option<Place> {
+    let newest = || {
+        readable(&bytes, bounds)
+            .map(|(header, _)| header.max_timestamp)
+            .max()
     };
-    let searched = tokio::task::spawn_blocking(search).await;
-    searched.expect("searching a batch does not panic")
+    let timestamp_ms = timestamp_ms.or_else(newest)?;
+    let mut lane = Lane::for_size(bytes.len());
+    loop {
+        let bytes = bytes.clone();
+        let search = move || first_record(&bytes, timestamp_ms, bounds, lane);
+        match call.door.lookup_decompression.run(lane, search).await {
+            Ok(place) => return place,
+            Err(larger) => lane = larger,
+        }
+    }
 }
 
 /// What a client may read of these batches.
@@ -195,16 +211,23 @@ fn readable(bytes: &[u8], bounds: Bounds) -> impl Iterator<Item = (BatchHeader, 
     })
 }
 
-fn newest_record(bytes: &[u8], bounds: Bounds) -> Option<Place> {
-    let latest = readable(bytes, bounds).map(|(header, _)| header.max_timestamp);
-    first_record(bytes, latest.max()?, bounds)
-}
-
-fn first_record(bytes: &[u8], timestamp_ms: i64, bounds: Bounds) -> Option<Place> {
+/// Fails with the lane that a batch needs if it is too large for this one.
+fn first_record(
+    bytes: &[u8],
+    timestamp_ms: i64,
+    bounds: Bounds,
+    lane: Lane,
+) -> Result<Option<Place>, Lane> {
     let is_newer = |(header, _): &(BatchHeader, &[u8])| header.max_timestamp >= timestamp_ms;
     for (header, batch) in readable(bytes, bounds).filter(is_newer) {
-        let head = match records::first_at_or_after(batch, bounds.start_offset, timestamp_ms) {
+        let head = match records::first_at_or_after(
+            batch,
+            bounds.start_offset,
+            timestamp_ms,
+            lane.limit_bytes(),
+        ) {
             Ok(head) => head,
+            Err(RecordsError::Greedy(_)) if lane == Lane::Small => return Err(Lane::Large),
             Err(error) => {
                 // Its checksum is right, so the producer wrote it this way. Its start is early enough in any case.
                 debug!(%error, base_offset = header.base_offset, "cannot look inside a batch");
@@ -219,14 +242,14 @@ fn first_record(bytes: &[u8], timestamp_ms: i64, bounds: Bounds) -> Option<Place
             timestamp_ms,
         }) = head
         {
-            return Some(Place {
+            return Ok(Some(Place {
                 offset,
                 timestamp_ms,
                 epoch: header.leader_epoch,
-            });
+            }));
         }
     }
-    None
+    Ok(None)
 }
 
 fn row(version: i16, index: i32, place: Result<Place, ErrorCode>) -> ListOffsetsPartitionResponse {

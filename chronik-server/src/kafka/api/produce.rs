@@ -1,10 +1,10 @@
 //! Produce: checks every batch once, hands all of them over in arrival order, and answers when they are safe.
 
-mod keys;
 mod request;
 mod response;
 #[cfg(test)]
 mod tests;
+mod validation;
 
 use std::time::Duration;
 
@@ -16,49 +16,71 @@ use chronik_core::partition::batch::Compression;
 use tokio::time::{Instant, timeout_at};
 
 use super::redirect;
-use crate::broker::{Acks, AppendError, Appended, Appends, PendingAppend, all_replicas};
+use crate::broker::{
+    Acks, AppendError, Appended, Appends, PendingAppend, all_replicas, check_batch_size,
+};
 use crate::clock::wall_ms;
 use crate::kafka::call::Call;
 use crate::kafka::dispatch::{CloseReason, Outcome, Reply};
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::turn::Turns;
 use crate::metrics::{Operation, ProducePhase};
 pub(in crate::kafka) use request::ProduceRequest;
 use request::{PartitionData, TopicData};
 use response::{PartitionAnswer, TopicAnswer};
+use validation::{Batch, Row};
 
 /// Clients before this version cannot read zstd.
 const ZSTD_FROM: i16 = 7;
 const NO_ACK: i16 = 0;
 const ALL: i16 = -1;
 
-/// Everything until the hand-over happens in this call, so that requests of a connection keep their order.
-pub(in crate::kafka) fn start(call: Call, request: ProduceRequest) -> Reply {
+/// Requests of a connection reach the log in their order: either the batches are handed over within this call, or the
+/// connection reads no further request until they are.
+pub(in crate::kafka) fn start(call: Call, request: ProduceRequest, turns: &mut Turns) -> Reply {
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.max(0) as u64);
     let acks = request.acks;
-    let topics = hand_over(&call, request);
+    let now_ms = wall_ms();
+    let (topics, mut rows) = check_headers(&call, request);
+    if validation::is_cheap(&rows) {
+        validation::validate_inline(&mut rows, now_ms);
+        let progress = hand_over(&call, rows, now_ms);
+        return Box::pin(respond(call, acks, topics, progress, deadline));
+    }
+    let pause = turns.pause_reading();
+    Box::pin(async move {
+        let rows =
+            validation::validate_off_thread(&call.door.produce_decompression, rows, now_ms).await;
+        let progress = hand_over(&call, rows, wall_ms());
+        drop(pause);
+        respond(call, acks, topics, progress, deadline).await
+    })
+}
+
+async fn respond(
+    call: Call,
+    acks: i16,
+    topics: Vec<TopicRows>,
+    progress: Vec<Progress>,
+    deadline: Instant,
+) -> Outcome {
+    let answers = settle(&call, topics, progress, deadline).await;
     let latency = &call.door.metrics().produce.latency;
     latency
-        .at(ProducePhase::Check)
+        .at(ProducePhase::Total)
         .observe(call.arrived_at.elapsed());
-    Box::pin(async move {
-        let answers = settle(&call, topics, deadline).await;
-        let latency = &call.door.metrics().produce.latency;
-        latency
-            .at(ProducePhase::Total)
-            .observe(call.arrived_at.elapsed());
-        if acks != NO_ACK {
-            let endpoints = redirect::endpoints_of(&call, answers.iter().flat_map(leader_hints));
-            return Outcome::Respond(response::encode(&call.header, &answers, &endpoints));
-        }
-        match answers
-            .iter()
-            .flat_map(|topic| &topic.partitions)
-            .all(|row| row.error == ErrorCode::None)
-        {
-            true => Outcome::Silent,
-            false => Outcome::Close(CloseReason::UnansweredFailure),
-        }
-    })
+    if acks != NO_ACK {
+        let endpoints = redirect::endpoints_of(&call, answers.iter().flat_map(leader_hints));
+        return Outcome::Respond(response::encode(&call.header, &answers, &endpoints));
+    }
+    match answers
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .all(|row| row.error == ErrorCode::None)
+    {
+        true => Outcome::Silent,
+        false => Outcome::Close(CloseReason::UnansweredFailure),
+    }
 }
 
 /// A partition on the way to its answer.
@@ -76,46 +98,80 @@ struct Pending {
     append: PendingAppend,
 }
 
-type TopicProgress = (Box<str>, Vec<Progress>);
+/// The name of a topic and how many consecutive rows of the request belong to it.
+type TopicRows = (Box<str>, usize);
 
 /// What holds for the whole request.
 struct Terms {
     refusal: Option<(ErrorCode, &'static str)>,
     version: i16,
     acks: i16,
-    now_ms: i64,
-    min_insync_replicas: u32,
 }
 
-fn hand_over(call: &Call, request: ProduceRequest) -> Vec<TopicProgress> {
+/// Checks everything but the records themselves.
+fn check_headers(call: &Call, request: ProduceRequest) -> (Vec<TopicRows>, Vec<Row>) {
     let broker = call.broker();
     let terms = Terms {
         refusal: refusal(&request),
         version: call.version(),
         acks: request.acks,
-        now_ms: wall_ms(),
-        min_insync_replicas: broker.settings().min_insync_replicas,
     };
-    let mut appends = Appends::default();
-    let progress = |TopicData { name, partitions }| {
+    let min_insync_replicas = broker.settings().min_insync_replicas;
+    let mut topics = Vec::with_capacity(request.topics.len());
+    let mut rows = Vec::new();
+    for TopicData { name, partitions } in request.topics {
         let topic = broker.topic(&name);
         let topic = topic
             .as_ref()
-            .map(|topic| (topic, LogConfig::of(topic, terms.min_insync_replicas)));
-        let rows = partitions.into_iter().map(|data| match &topic {
+            .map(|topic| (topic, LogConfig::of(topic, min_insync_replicas)));
+        topics.push((name, partitions.len()));
+        rows.extend(partitions.into_iter().map(|data| match &topic {
             Some((topic, _)) if topic.internal => {
                 let message = "the broker alone writes to this topic".to_owned();
                 refuse(data.index, ErrorCode::InvalidTopic, Some(message))
             }
-            Some((topic, config)) => terms.judge(topic, config, data, &mut appends),
+            Some((topic, config)) => terms.judge(topic, config, data),
             None => refuse(data.index, ErrorCode::UnknownTopicOrPartition, None),
-        });
-        let rows = rows.collect();
-        (name, rows)
-    };
-    let topics = request.topics.into_iter().map(progress).collect();
-    broker.append(appends);
-    topics
+        }));
+    }
+    (topics, rows)
+}
+
+fn hand_over(call: &Call, rows: Vec<Row>, now_ms: i64) -> Vec<Progress> {
+    let mut appends = Appends::default();
+    let progress = rows.into_iter().map(|row| match row {
+        Ok(batch) => push_batch(&mut appends, batch, now_ms),
+        Err(answer) => Progress::Refused(answer),
+    });
+    let progress = progress.collect();
+    call.broker().append(appends);
+    let latency = &call.door.metrics().produce.latency;
+    latency
+        .at(ProducePhase::Check)
+        .observe(call.arrived_at.elapsed());
+    progress
+}
+
+fn push_batch(appends: &mut Appends, batch: Batch, now_ms: i64) -> Progress {
+    let Batch {
+        index,
+        group,
+        acks,
+        config,
+        header,
+        bytes,
+    } = batch;
+    let len = bytes.len() as u64;
+    match appends.push(group, &config, header, bytes, acks, now_ms) {
+        Ok(append) => Progress::Pending(Pending {
+            index,
+            log_append_time_ms: if config.log_append_time { now_ms } else { -1 },
+            records: header.record_count as u64,
+            bytes: len,
+            append,
+        }),
+        Err(error) => Progress::Refused(failed(index, &error)),
+    }
 }
 
 fn refusal(request: &ProduceRequest) -> Option<(ErrorCode, &'static str)> {
@@ -127,13 +183,7 @@ fn refusal(request: &ProduceRequest) -> Option<(ErrorCode, &'static str)> {
 }
 
 impl Terms {
-    fn judge(
-        &self,
-        topic: &Topic,
-        config: &LogConfig,
-        data: PartitionData,
-        appends: &mut Appends,
-    ) -> Progress {
+    fn judge(&self, topic: &Topic, config: &LogConfig, data: PartitionData) -> Row {
         let PartitionData { index, records } = data;
         if let Some((error, message)) = self.refusal {
             return refuse(index, error, Some(message.to_owned()));
@@ -144,42 +194,23 @@ impl Terms {
         else {
             return refuse(index, ErrorCode::UnknownTopicOrPartition, None);
         };
-        let (header, batch) = match self.check(records) {
+        let (header, bytes) = match self.check(records) {
             Ok(checked) => checked,
             Err((error, message)) => return refuse(index, error, Some(message)),
         };
-        if config.compaction.is_some()
-            && let Err(bad_records) = keys::check(&header, &batch)
-        {
-            let message = "records of a compacted topic have keys".to_owned();
-            return Progress::Refused(PartitionAnswer {
-                bad_records,
-                ..PartitionAnswer::failed(index, ErrorCode::InvalidRecord, Some(message))
-            });
-        }
-        let log_append_time_ms = if config.log_append_time {
-            self.now_ms
-        } else {
-            -1
-        };
-        let (records, bytes) = (header.record_count as u64, batch.len() as u64);
+        check_batch_size(config, bytes.len()).map_err(|error| failed(index, &error))?;
         let acks = match self.acks {
             ALL => all_replicas(config, partition.replicas.len()),
             _ => Acks::Leader,
         };
-        match appends.push(partition.group, config, header, batch, acks, self.now_ms) {
-            Ok(append) => {
-                let pending = Pending {
-                    index,
-                    log_append_time_ms,
-                    records,
-                    bytes,
-                    append,
-                };
-                Progress::Pending(pending)
-            }
-            Err(error) => refuse(index, (&error).into(), Some(error.to_string())),
-        }
+        Ok(Batch {
+            index,
+            group: partition.group,
+            acks,
+            config: *config,
+            header,
+            bytes,
+        })
     }
 
     fn check(
@@ -207,15 +238,21 @@ impl Terms {
     }
 }
 
-fn refuse(index: i32, error: ErrorCode, message: Option<String>) -> Progress {
-    Progress::Refused(PartitionAnswer::failed(index, error, message))
+fn refuse(index: i32, error: ErrorCode, message: Option<String>) -> Row {
+    Err(PartitionAnswer::failed(index, error, message))
 }
 
-async fn settle(call: &Call, topics: Vec<TopicProgress>, deadline: Instant) -> Vec<TopicAnswer> {
+async fn settle(
+    call: &Call,
+    topics: Vec<TopicRows>,
+    progress: Vec<Progress>,
+    deadline: Instant,
+) -> Vec<TopicAnswer> {
     let mut answers = Vec::with_capacity(topics.len());
-    for (name, rows) in topics {
-        let mut partitions = Vec::with_capacity(rows.len());
-        for row in rows {
+    let mut rows = progress.into_iter();
+    for (name, count) in topics {
+        let mut partitions = Vec::with_capacity(count);
+        for row in rows.by_ref().take(count) {
             let answer = match row {
                 Progress::Refused(answer) => answer,
                 Progress::Pending(pending) => pending.settle(call, deadline).await,

@@ -31,9 +31,10 @@ const WRITES_MIN: f64 = 200.0;
 
 /// Everything that is wrong, or good to know.
 pub(super) fn examine(evidence: &Evidence) -> Vec<Cause> {
-    let looks: [fn(&Evidence) -> Vec<Cause>; 10] = [
+    let looks: [fn(&Evidence) -> Vec<Cause>; 11] = [
         about_nodes,
         about_groups,
+        find_two_replica_partitions,
         contradictions,
         about_elections,
         about_clocks,
@@ -126,6 +127,29 @@ fn about_groups(of: &Evidence) -> Vec<Cause> {
             .next(format!("chronikctl explain partition {first}"))
     };
     by_problem.into_iter().map(cause).collect()
+}
+
+/// Partitions that stop when either of their two nodes does, although the cluster has a node for a third replica.
+fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
+    // A group has one view for each of its replicas; only the names of partitions contain a slash.
+    let has_two = |group: &&RaftGroup| group.views.len() == 2 && group.name.contains('/');
+    let found: Vec<&RaftGroup> = of.raft.groups.iter().filter(has_two).collect();
+    let Some(first) = found.first().filter(|_| of.view.nodes.len() > 2) else {
+        return Vec::new();
+    };
+    let count = plural(found.len() as u64, "partition");
+    let message =
+        format!("{count} with 2 replicas: under Raft, 2 replicas tolerate no node failure");
+    let examples = found.iter().take(MOST_EXAMPLES).map(|group| {
+        let (one, other) = (group.views[0].node_id, group.views[1].node_id);
+        format!("{}: on nodes {one} and {other}", group.name)
+    });
+    let next = format!("chronikctl raft member add NODE --group {}", first.name);
+    vec![
+        Cause::new("TWO_REPLICAS", message)
+            .with(examples)
+            .next(next),
+    ]
 }
 
 /// What cannot be, whichever node is right.

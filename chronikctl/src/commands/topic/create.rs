@@ -8,7 +8,7 @@ use crate::cli::Consent;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, text, topic_name};
 use crate::mutate;
-use crate::output::{Answer, plural};
+use crate::output::{Answer, Tone, plural};
 use crate::session::Session;
 use crate::verify::what_is_missing;
 
@@ -35,7 +35,7 @@ const CREATE_TOPICS: i16 = 5;
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let (mut kafka, mut plan) = begin(session, "create", &args.topics).await?;
     let cluster_id = plan.cluster_id.clone();
-    let planned = create(&mut kafka, args, true).await?;
+    let (planned, notices) = create(&mut kafka, args, true).await?;
     // What the cluster refuses alone ends with the cluster's own reason; of several, each has its own.
     if let [(_, Err(refused))] = planned.as_slice() {
         return Err(refused.clone());
@@ -46,25 +46,44 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
             Err(refused) => format!("nothing: {}", refused.error.message),
         });
     }
+    notices.into_iter().for_each(|notice| plan.change(notice));
     let act = async {
-        let ordered = create(&mut kafka, args, false).await?;
+        let (ordered, notices) = create(&mut kafka, args, false).await?;
         let lacks = |topic: &_| what_is_missing(topic, args.partitions);
         let created = verified(&mut kafka, ordered, lacks).await?;
-        Ok(items(&cluster_id, "topic", "created", created))
+        let mut answer = items(&cluster_id, "topic", "created", created);
+        answer
+            .footers
+            .extend(notices.into_iter().map(|notice| (Tone::Warn, notice)));
+        Ok(answer)
     };
     mutate::carry_out(session, &args.consent, plan, act).await
 }
 
-async fn create(kafka: &mut Kafka, args: &Args, is_dry_run: bool) -> Result<Outcomes, Failure> {
+/// Also returns a line for each topic that gets another replication factor than was requested.
+async fn create(
+    kafka: &mut Kafka,
+    args: &Args,
+    is_dry_run: bool,
+) -> Result<(Outcomes, Vec<String>), Failure> {
     let request = request(kafka, args, is_dry_run);
     let answer = kafka.steer(CREATE_TOPICS, &request).await?;
+    let accepted = answer.topics.iter().filter(|topic| topic.error_code == 0);
+    let notices = accepted.filter_map(|topic| {
+        let notice = topic
+            .error_message
+            .as_ref()
+            .filter(|notice| !notice.is_empty())?;
+        Some(format!("topic {}: {notice}", topic.name.as_str()))
+    });
+    let notices = notices.collect();
     let items = answer.topics.into_iter().map(|topic| {
         let name = topic.name.to_string();
         let message = topic.error_message.as_ref();
         let outcome = outcome(topic.error_code, "topic", &name, message);
         (name, outcome)
     });
-    Ok(items.collect())
+    Ok((items.collect(), notices))
 }
 
 fn layout(args: &Args) -> String {

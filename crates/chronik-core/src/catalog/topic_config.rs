@@ -1,7 +1,7 @@
 //! The topic configs that may be set, by Kafka's names: one row per key, and the typed values that the log obeys.
 //!
-//! A key is either obeyed, or accepted because the log has nothing to do for it (the row says why). Everything else
-//! is refused: a setting that is accepted and ignored in silence would be a lie.
+//! The keys are those of Apache Kafka 4.3. A key is either obeyed, or accepted without effect, and then its row says why:
+//! a refused value would stop MirrorMaker or an operator's manifest from creating the topic at all.
 
 use super::Topic;
 use crate::compaction::Cleaning;
@@ -52,7 +52,13 @@ pub struct LogConfig {
     pub max_message_bytes: u32,
     pub min_insync_replicas: u32,
     pub log_append_time: bool,
+    /// How far a record's timestamp may lie before and after the leader's clock.
+    pub timestamp_before_max_ms: i64,
+    pub timestamp_after_max_ms: i64,
 }
+
+/// The largest batch that is accepted, whatever `max.message.bytes` says.
+const MAX_BATCH_BYTES: i64 = 64 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigRefused {
@@ -85,14 +91,38 @@ pub const ROWS: &[Row] = &[
         kind: Kind::List,
         default: "delete",
         allowed: Allowed::Words(&["delete", "compact"]),
-        sentence: "Old records are deleted, or the newest record of each key is kept, or both.",
+        sentence: "Old records are deleted, or the newest record of each key is kept, or both; an empty list keeps everything.",
+    },
+    Row {
+        name: "compression.gzip.level",
+        kind: Kind::Int,
+        default: "-1",
+        allowed: Allowed::Range { least: -1, most: 9 },
+        sentence: "No effect: batches are stored as the producer compressed them.",
+    },
+    Row {
+        name: "compression.lz4.level",
+        kind: Kind::Int,
+        default: "9",
+        allowed: Allowed::Range { least: 1, most: 17 },
+        sentence: "No effect: batches are stored as the producer compressed them.",
     },
     Row {
         name: "compression.type",
         kind: Kind::Text,
         default: "producer",
-        allowed: Allowed::Words(&["producer"]),
-        sentence: "Batches are stored as the producer compressed them.",
+        allowed: Allowed::Words(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
+        sentence: "No effect: batches are stored as the producer compressed them.",
+    },
+    Row {
+        name: "compression.zstd.level",
+        kind: Kind::Int,
+        default: "3",
+        allowed: Allowed::Range {
+            least: -131_072,
+            most: 22,
+        },
+        sentence: "No effect: batches are stored as the producer compressed them.",
     },
     Row {
         name: "delete.retention.ms",
@@ -112,7 +142,7 @@ pub const ROWS: &[Row] = &[
             least: 0,
             most: i64::MAX,
         },
-        sentence: "Accepted: segments are recycled, not deleted.",
+        sentence: "No effect: segments are recycled, not deleted.",
     },
     Row {
         name: "flush.messages",
@@ -122,7 +152,7 @@ pub const ROWS: &[Row] = &[
             least: 1,
             most: i64::MAX,
         },
-        sentence: "Accepted: every acknowledged record is already on disk.",
+        sentence: "No effect: every acknowledged record is already on disk.",
     },
     Row {
         name: "flush.ms",
@@ -132,7 +162,14 @@ pub const ROWS: &[Row] = &[
             least: 0,
             most: i64::MAX,
         },
-        sentence: "Accepted: every acknowledged record is already on disk.",
+        sentence: "No effect: every acknowledged record is already on disk.",
+    },
+    Row {
+        name: "follower.replication.throttled.replicas",
+        kind: Kind::List,
+        default: "",
+        allowed: Allowed::Any,
+        sentence: "No effect: reassignments are throttled with chronikctl rebalance throttle.",
     },
     Row {
         name: "index.interval.bytes",
@@ -142,7 +179,34 @@ pub const ROWS: &[Row] = &[
             least: 0,
             most: i32::MAX as i64,
         },
-        sentence: "Accepted: every batch is indexed.",
+        sentence: "No effect: every batch is indexed.",
+    },
+    Row {
+        name: "leader.replication.throttled.replicas",
+        kind: Kind::List,
+        default: "",
+        allowed: Allowed::Any,
+        sentence: "No effect: reassignments are throttled with chronikctl rebalance throttle.",
+    },
+    Row {
+        name: "local.retention.bytes",
+        kind: Kind::Long,
+        default: "-2",
+        allowed: Allowed::Range {
+            least: -2,
+            most: i64::MAX,
+        },
+        sentence: "No effect: there is no tiered storage; retention.ms and retention.bytes alone decide what is kept.",
+    },
+    Row {
+        name: "local.retention.ms",
+        kind: Kind::Long,
+        default: "-2",
+        allowed: Allowed::Range {
+            least: -2,
+            most: i64::MAX,
+        },
+        sentence: "No effect: there is no tiered storage; retention.ms and retention.bytes alone decide what is kept.",
     },
     Row {
         name: "max.compaction.lag.ms",
@@ -160,23 +224,29 @@ pub const ROWS: &[Row] = &[
         default: "1048588",
         allowed: Allowed::Range {
             least: 0,
-            most: 64 * 1024 * 1024,
+            most: i32::MAX as i64,
         },
-        sentence: "The largest record batch that is accepted, after compression.",
+        sentence: "The largest record batch that is accepted, after compression. Values above 64 MiB act as 64 MiB.",
     },
     Row {
         name: "message.timestamp.after.max.ms",
         kind: Kind::Long,
-        default: "9223372036854775807",
-        allowed: Allowed::Words(&["9223372036854775807"]),
-        sentence: "Timestamps in the future are not refused.",
+        default: "3600000",
+        allowed: Allowed::Range {
+            least: 0,
+            most: i64::MAX,
+        },
+        sentence: "With CreateTime, a record whose timestamp is further ahead of the leader's clock is refused.",
     },
     Row {
         name: "message.timestamp.before.max.ms",
         kind: Kind::Long,
         default: "9223372036854775807",
-        allowed: Allowed::Words(&["9223372036854775807"]),
-        sentence: "Timestamps in the past are not refused.",
+        allowed: Allowed::Range {
+            least: 0,
+            most: i64::MAX,
+        },
+        sentence: "With CreateTime, a record whose timestamp is further behind the leader's clock is refused.",
     },
     Row {
         name: "message.timestamp.type",
@@ -217,17 +287,38 @@ pub const ROWS: &[Row] = &[
         kind: Kind::Boolean,
         default: "true",
         allowed: Allowed::Any,
-        sentence: "Accepted: segments are always written before they are used.",
+        sentence: "No effect: segments are always written before they are used.",
+    },
+    Row {
+        name: "remote.log.copy.disable",
+        kind: Kind::Boolean,
+        default: "false",
+        allowed: Allowed::Any,
+        sentence: "No effect: there is no tiered storage.",
+    },
+    Row {
+        name: "remote.log.delete.on.disable",
+        kind: Kind::Boolean,
+        default: "false",
+        allowed: Allowed::Any,
+        sentence: "No effect: there is no tiered storage.",
+    },
+    Row {
+        name: "remote.storage.enable",
+        kind: Kind::Boolean,
+        default: "false",
+        allowed: Allowed::Words(&["false"]),
+        sentence: "Only false is accepted: there is no tiered storage, and a topic sized for it would fill the disks.",
     },
     Row {
         name: "retention.bytes",
         kind: Kind::Long,
         default: "-1",
         allowed: Allowed::Range {
-            least: -1,
+            least: i64::MIN,
             most: i64::MAX,
         },
-        sentence: "How many bytes of a partition are kept; -1 keeps all.",
+        sentence: "How many bytes of a partition are kept; a negative value keeps all.",
     },
     Row {
         name: "retention.ms",
@@ -247,7 +338,7 @@ pub const ROWS: &[Row] = &[
             least: 14,
             most: i32::MAX as i64,
         },
-        sentence: "Accepted: all partitions of a node share its segments (wal.segment_size), and retention cuts between batches.",
+        sentence: "No effect: all partitions of a node share its segments (wal.segment_size), and retention cuts between batches.",
     },
     Row {
         name: "segment.index.bytes",
@@ -257,7 +348,7 @@ pub const ROWS: &[Row] = &[
             least: 4,
             most: i32::MAX as i64,
         },
-        sentence: "Accepted: index files are as large as they need to be.",
+        sentence: "No effect: index files are as large as they need to be.",
     },
     Row {
         name: "segment.jitter.ms",
@@ -267,7 +358,7 @@ pub const ROWS: &[Row] = &[
             least: 0,
             most: i64::MAX,
         },
-        sentence: "Accepted: partitions do not roll segments.",
+        sentence: "No effect: partitions do not roll segments.",
     },
     Row {
         name: "segment.ms",
@@ -277,14 +368,14 @@ pub const ROWS: &[Row] = &[
             least: 1,
             most: i64::MAX,
         },
-        sentence: "Accepted: retention cuts between batches and needs no roll.",
+        sentence: "No effect: retention cuts between batches and needs no roll.",
     },
     Row {
         name: "unclean.leader.election.enable",
         kind: Kind::Boolean,
         default: "false",
-        allowed: Allowed::Words(&["false"]),
-        sentence: "A leader always holds every acknowledged record.",
+        allowed: Allowed::Any,
+        sentence: "No effect: a leader always holds every acknowledged record.",
     },
 ];
 
@@ -321,6 +412,13 @@ pub fn check(name: &str, value: &str) -> Result<(), ConfigRefused> {
     }
 }
 
+/// A warning for an accepted value whose lack of effect matters in an outage.
+pub fn warning(name: &str, value: &str) -> Option<&'static str> {
+    (name == "unclean.leader.election.enable" && value.trim().eq_ignore_ascii_case("true")).then_some(
+        "unclean.leader.election.enable=true has no effect: a partition without a majority of its replicas stays offline",
+    )
+}
+
 impl LogConfig {
     /// The typed values of a topic; `min_insync_replicas` is the cluster's default.
     pub fn of(topic: &Topic, min_insync_replicas: u32) -> LogConfig {
@@ -345,15 +443,14 @@ impl LogConfig {
             compaction,
             retention_ms: u64::try_from(long("retention.ms")).ok(),
             retention_bytes: u64::try_from(long("retention.bytes")).ok(),
-            max_message_bytes: long("max.message.bytes") as u32,
+            max_message_bytes: long("max.message.bytes").min(MAX_BATCH_BYTES) as u32,
             min_insync_replicas: match topic.configs.contains_key("min.insync.replicas") {
                 true => long("min.insync.replicas") as u32,
                 false => min_insync_replicas,
             },
-            log_append_time: topic
-                .configs
-                .get("message.timestamp.type")
-                .is_some_and(|v| &**v == "LogAppendTime"),
+            log_append_time: value("message.timestamp.type") == "LogAppendTime",
+            timestamp_before_max_ms: long("message.timestamp.before.max.ms"),
+            timestamp_after_max_ms: long("message.timestamp.after.max.ms"),
         }
     }
 }
@@ -361,7 +458,10 @@ impl LogConfig {
 fn check_kind(row: &'static Row, value: &str) -> Result<(), ConfigRefused> {
     let value = value.trim();
     let (fits, expected) = match row.kind {
-        Kind::Boolean => (matches!(value, "true" | "false"), "true or false"),
+        Kind::Boolean => (
+            matches!(&*value.to_ascii_lowercase(), "true" | "false"),
+            "true or false",
+        ),
         Kind::Int => (value.parse::<i32>().is_ok(), "a 32-bit number"),
         Kind::Long => (value.parse::<i64>().is_ok(), "a 64-bit number"),
         Kind::Double => (
@@ -389,7 +489,8 @@ fn check_words(
     };
     let known = |word: &str| words.contains(&word.trim());
     let fits = match row.kind {
-        Kind::List => !value.trim().is_empty() && value.split(',').all(known),
+        Kind::List => value.trim().is_empty() || value.split(',').all(known),
+        Kind::Boolean => known(&value.to_ascii_lowercase()),
         _ => known(value),
     };
     if fits { Ok(()) } else { Err(unsupported()) }

@@ -2,7 +2,7 @@
 
 use super::keys::{Full, Keys};
 use super::record::{Record, put_varint, records};
-use crate::partition::BatchHeader;
+use crate::partition::batch::{BatchHeader, NO_TIMESTAMP};
 
 /// What a pass knows when it goes over the log.
 #[derive(Clone, Debug)]
@@ -33,8 +33,6 @@ pub enum Left {
     /// These records, uncompressed, under this header.
     Records(BatchHeader, Vec<u8>),
 }
-
-const NO_TIMESTAMP: i64 = -1;
 
 /// Learns where the keys of a batch are. Records that cannot be read are passed over, as they are never dropped.
 pub fn survey(header: &BatchHeader, bytes: &[u8], keys: &mut Keys) -> Result<(), Full> {
@@ -110,7 +108,8 @@ fn rewrite(header: &BatchHeader, left: &[Record<'_>], horizon: Option<i64>) -> L
         .map(|record| base.wrapping_add(record.timestamp_delta))
         .max();
     let max_timestamp = match newest {
-        Some(newest) if !header.is_log_append_time() => newest,
+        Some(newest @ 0..) if !header.is_log_append_time() => newest,
+        // The header has the append time, or a later record time than any that is left.
         _ => header.max_timestamp,
     };
     let header = BatchHeader {

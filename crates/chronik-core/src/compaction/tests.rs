@@ -434,3 +434,30 @@ fn a_pass_is_due_when_enough_is_new_or_old_enough() {
         Some((10, 9))
     );
 }
+
+#[test]
+fn a_rewritten_batch_without_record_timestamps_keeps_its_append_time() {
+    let mut bytes = Vec::new();
+    record(0, Some(b"k"), Some(b"1"), &mut bytes);
+    record(1, Some(b"k"), Some(b"2"), &mut bytes);
+    // The records' delta of 7 makes their timestamps -1.
+    let untimed = BatchHeader {
+        base_timestamp: -8,
+        max_timestamp: 4_000,
+        ..header(10, 2)
+    };
+    let mut pass = Pass {
+        keys: Keys::new((0, 0), 1 << 10),
+        now_ms: 5_000,
+        delete_retention_ms: 100,
+        tombstones_below: 0,
+    };
+    survey(&untimed, &bytes, &mut pass.keys).unwrap();
+    let Left::Records(rewritten, _) = pass.clean(&untimed, &bytes).left else {
+        panic!("the older record is dropped")
+    };
+    assert_eq!(
+        (rewritten.record_count, rewritten.max_timestamp),
+        (1, 4_000)
+    );
+}

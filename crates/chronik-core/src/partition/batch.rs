@@ -1,7 +1,7 @@
 //! The header of a Kafka record batch (magic 2), read in place and patched in place.
 //!
 //! A stored batch is the client's bytes: only the base offset and the leader epoch are written, and both lie outside
-//! the CRC. `LogAppendTime` is the one exception, and it computes the CRC anew.
+//! the CRC. `max_timestamp` and the timestamp type are the exception: changing them computes the CRC anew.
 
 /// The fixed part in front of the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +50,8 @@ pub enum BatchError {
 pub const HEADER_LEN: usize = 61;
 /// Bytes of base offset and length, which `batch_length` does not count.
 pub const LENGTH_PREFIX: usize = 12;
+/// The timestamp of a record that has none.
+pub const NO_TIMESTAMP: i64 = -1;
 /// Where the part begins that the CRC covers.
 const CHECKED_FROM: usize = 21;
 const LOG_APPEND_TIME: i16 = 1 << 3;
@@ -220,9 +222,18 @@ pub fn assemble(header: &BatchHeader, records: &[u8]) -> Vec<u8> {
 
 /// Gives all records of a batch the leader's time.
 pub fn stamp(batch: &mut [u8], now_ms: i64) {
-    let attributes = i16::from_be_bytes(field(batch, 21)) | LOG_APPEND_TIME;
+    set_max_timestamp(batch, LOG_APPEND_TIME, now_ms);
+}
+
+/// Corrects the header of a batch whose records keep their own timestamps.
+pub fn set_max_create_time(batch: &mut [u8], max_timestamp: i64) {
+    set_max_timestamp(batch, 0, max_timestamp);
+}
+
+fn set_max_timestamp(batch: &mut [u8], timestamp_type: i16, max_timestamp: i64) {
+    let attributes = (i16::from_be_bytes(field(batch, 21)) & !LOG_APPEND_TIME) | timestamp_type;
     batch[21..23].copy_from_slice(&attributes.to_be_bytes());
-    batch[35..43].copy_from_slice(&now_ms.to_be_bytes());
+    batch[35..43].copy_from_slice(&max_timestamp.to_be_bytes());
     let crc = checksum(batch);
     batch[17..21].copy_from_slice(&crc.to_be_bytes());
 }

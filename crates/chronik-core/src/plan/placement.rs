@@ -1,6 +1,6 @@
 //! Where replicas of new partitions go, and who of them should lead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::Catalog;
 use crate::ids::NodeId;
@@ -23,8 +23,7 @@ pub fn place(
     partitions: usize,
     factor: usize,
 ) -> Option<Vec<Vec<NodeId>>> {
-    let nodes = catalog.nodes.keys().chain(&catalog.meta_voters);
-    let nodes = nodes.filter(|node| !catalog.drained.contains(*node));
+    let nodes = eligible_nodes(catalog);
     let mut loads: BTreeMap<NodeId, Load> = nodes.map(|node| (*node, Load::default())).collect();
     if factor == 0 || loads.len() < factor || catalog.nodes.is_empty() {
         return None;
@@ -37,6 +36,21 @@ pub fn place(
         replicas
     };
     Some((0..partitions).map(place_one).collect())
+}
+
+/// The replication factor for a new topic. A Raft majority of two replicas is both of them, so they tolerate no
+/// failure, where Kafka's tolerate one: two become three if there are enough nodes.
+pub fn fault_tolerant_factor(catalog: &Catalog, requested: u32) -> u32 {
+    match requested {
+        2 if eligible_nodes(catalog).collect::<BTreeSet<_>>().len() >= 3 => 3,
+        _ => requested,
+    }
+}
+
+/// The nodes that may get replicas, some of them twice.
+fn eligible_nodes(catalog: &Catalog) -> impl Iterator<Item = &NodeId> {
+    let nodes = catalog.nodes.keys().chain(&catalog.meta_voters);
+    nodes.filter(|node| !catalog.drained.contains(*node))
 }
 
 fn choose(

@@ -1,0 +1,343 @@
+//! Topics are created and altered with the configs and replication factors that Kafka users have.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Read;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_local::{Cluster, probe, wait};
+use kafka_protocol::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
+};
+use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{
+    BrokerId, CreateTopicsRequest, DescribeConfigsRequest, FetchRequest,
+    IncrementalAlterConfigsRequest, MetadataRequest, TopicName,
+};
+use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::records::{Compression, Record, RecordBatchDecoder};
+
+use crate::cluster::try_append;
+use crate::pipelining::batch;
+use crate::support::{Broker, chronikctl, is_kafka_the_target, patient, test_dir};
+use crate::wire::Wire;
+
+const TOPIC_RESOURCE: i8 = 2;
+const MESSAGE_TOO_LARGE: i16 = 10;
+const BOUND: Duration = Duration::from_secs(60);
+
+/// Every topic config of Kafka 4.3.
+const CONFIGS: [(&str, &str); 33] = [
+    ("cleanup.policy", "compact,delete"),
+    ("compression.gzip.level", "6"),
+    ("compression.lz4.level", "17"),
+    ("compression.type", "lz4"),
+    ("compression.zstd.level", "-7"),
+    ("delete.retention.ms", "100"),
+    ("file.delete.delay.ms", "0"),
+    ("flush.messages", "9223372036854775807"),
+    ("flush.ms", "9223372036854775807"),
+    ("follower.replication.throttled.replicas", "*"),
+    ("index.interval.bytes", "8192"),
+    ("leader.replication.throttled.replicas", "0:1,1:1"),
+    ("local.retention.bytes", "1073741824"),
+    ("local.retention.ms", "3600000"),
+    ("max.compaction.lag.ms", "86400000"),
+    ("max.message.bytes", "2147483647"),
+    ("message.timestamp.after.max.ms", "60000"),
+    ("message.timestamp.before.max.ms", "86400000"),
+    ("message.timestamp.type", "LogAppendTime"),
+    ("min.cleanable.dirty.ratio", "0.01"),
+    ("min.compaction.lag.ms", "60000"),
+    ("min.insync.replicas", "2"),
+    ("preallocate", "false"),
+    ("remote.log.copy.disable", "true"),
+    ("remote.log.delete.on.disable", "true"),
+    ("remote.storage.enable", "false"),
+    ("retention.bytes", "-2"),
+    ("retention.ms", "-1"),
+    ("segment.bytes", "104857600"),
+    ("segment.index.bytes", "1048576"),
+    ("segment.jitter.ms", "1000"),
+    ("segment.ms", "600000"),
+    ("unclean.leader.election.enable", "true"),
+];
+
+#[test]
+fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
+    let broker = Broker::start();
+    let mut wire = Wire::connect(&broker);
+    create_topic(&mut wire, "real", &CONFIGS);
+    let expected = CONFIGS.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    assert_eq!(describe(&mut wire, "real"), expected.into());
+    for (key, value) in [
+        ("cleanup.policy", ""),
+        ("compression.type", "uncompressed"),
+        ("compression.type", "zstd"),
+        ("preallocate", "TRUE"),
+        ("remote.storage.enable", "False"),
+    ] {
+        assert_eq!(
+            alter(&mut wire, "real", &[(key, Some(value))]),
+            0,
+            "{key}={value}"
+        );
+    }
+    let mut deletions = CONFIGS.map(|(key, _)| (key, None)).to_vec();
+    // MirrorMaker sends this one for a source of Kafka 3.
+    deletions.push(("message.format.version", None));
+    assert_eq!(alter(&mut wire, "real", &deletions), 0);
+    create_topic(&mut wire, "plain", &[]);
+    assert_eq!(describe(&mut wire, "real"), describe(&mut wire, "plain"));
+    if !is_kafka_the_target() {
+        let log = fs::read_to_string(broker.log()).unwrap();
+        assert!(log.contains("unclean.leader.election.enable=true has no effect"));
+    }
+    broker.finish();
+}
+
+#[test]
+fn max_message_bytes_above_the_limit_acts_as_the_limit() {
+    let broker = Broker::start();
+    let mut wire = Wire::connect(&broker);
+    create_topic(&mut wire, "large", &[("max.message.bytes", "104857600")]);
+    assert_eq!(
+        try_append(&mut wire, "large", 0, batch(&vec![0; 3 << 20]).into()),
+        0
+    );
+    let too_large = batch(&vec![0; 64 << 20]).into();
+    assert_eq!(
+        try_append(&mut wire, "large", 0, too_large),
+        MESSAGE_TOO_LARGE
+    );
+    broker.finish();
+}
+
+#[test]
+fn two_replicas_become_three_unless_they_are_assigned() {
+    let dir = test_dir();
+    let options = patient(&dir).with("cluster.default_replication_factor", "2");
+    let mut cluster = options.cluster(3).unwrap();
+    cluster.start().unwrap();
+    let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
+    let replicas = |topic: &str| {
+        cluster
+            .metadata(1, Some(&[topic]))
+            .unwrap()
+            .partitions(topic)[0]
+            .replicas
+            .len()
+    };
+    let ctl = |arguments: &[&str]| run_chronikctl(&cluster, dir.path(), arguments);
+
+    let requested = create(&mut wire, new_topic("requested", 6, 2, &[]));
+    assert_eq!(
+        (requested.replication_factor, replicas("requested")),
+        (3, 3)
+    );
+    assert!(
+        requested
+            .error_message
+            .unwrap()
+            .contains("raised from 2 to 3")
+    );
+    let log = fs::read_to_string(cluster.node(1).log()).unwrap();
+    assert!(log.contains("raised from 2 to 3"));
+
+    let auto = MetadataRequestTopic::default().with_name(Some(topic_name("auto")));
+    let request = MetadataRequest::default().with_topics(Some(vec![auto]));
+    wire.ask(9, &request.with_allow_auto_topic_creation(true));
+    assert_eq!(replicas("auto"), 3);
+
+    let admin = cluster.node(1).admin_address().unwrap();
+    let body = r#"{"name":"by-admin-api","replication_factor":2}"#;
+    let (status, body) = probe::http_post(admin, "/v1/topics/create", body).unwrap();
+    assert_eq!(status, 200, "{body}");
+    assert_eq!(replicas("by-admin-api"), 3);
+
+    let output = ctl(&["topic", "create", "by-tool", "-r", "2", "--yes"]);
+    assert!(output.contains("raised from 2 to 3"), "{output}");
+    assert!(!ctl(&["doctor"]).contains("TWO_REPLICAS"));
+
+    let nodes =
+        CreatableReplicaAssignment::default().with_broker_ids(vec![BrokerId(1), BrokerId(2)]);
+    let assigned = create(
+        &mut wire,
+        new_topic("assigned", -1, -1, &[]).with_assignments(vec![nodes]),
+    );
+    assert_eq!(
+        (assigned.replication_factor, assigned.error_message),
+        (2, None)
+    );
+    let findings = ctl(&["doctor"]);
+    assert!(
+        findings.contains("WARNING TWO_REPLICAS: 1 partition"),
+        "{findings}"
+    );
+    assert!(
+        findings.contains("assigned/0: on nodes 1 and 2"),
+        "{findings}"
+    );
+    cluster.stop().unwrap();
+}
+
+#[test]
+fn a_drained_node_does_not_count_for_a_third_replica() {
+    let dir = test_dir();
+    let mut cluster = patient(&dir).cluster(3).unwrap();
+    cluster.start().unwrap();
+    let output = run_chronikctl(&cluster, dir.path(), &["node", "drain", "3", "--yes"]);
+    assert!(output.contains("node 3 is drained"), "{output}");
+    let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
+    let created = create(&mut wire, new_topic("two", 1, 2, &[]));
+    assert_eq!(
+        (created.replication_factor, created.error_message),
+        (2, None)
+    );
+    cluster.stop().unwrap();
+}
+
+/// Standard output and standard error of the tool, which talks to node 1.
+fn run_chronikctl(cluster: &Cluster, home: &std::path::Path, arguments: &[&str]) -> String {
+    let node = cluster.node(1);
+    let output = Command::new(chronikctl())
+        .env_clear()
+        .env("HOME", home)
+        .args(["--admin", &node.admin_address().unwrap().to_string()])
+        .args(["--server", &node.bootstrap()])
+        .args(arguments)
+        .output()
+        .unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+pub(crate) fn topic_name(name: &str) -> TopicName {
+    TopicName(text(name))
+}
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+pub(crate) fn new_topic(
+    name: &str,
+    partitions: i32,
+    replicas: i16,
+    configs: &[(&str, &str)],
+) -> CreatableTopic {
+    let config = |(key, value): &(&str, &str)| {
+        CreatableTopicConfig::default()
+            .with_name(text(key))
+            .with_value(Some(text(value)))
+    };
+    CreatableTopic::default()
+        .with_name(topic_name(name))
+        .with_num_partitions(partitions)
+        .with_replication_factor(replicas)
+        .with_configs(configs.iter().map(config).collect())
+}
+
+pub(crate) fn create(wire: &mut Wire, topic: CreatableTopic) -> CreatableTopicResult {
+    let request = CreateTopicsRequest::default()
+        .with_topics(vec![topic])
+        .with_timeout_ms(30_000);
+    let result = wire.ask(5, &request).topics.remove(0);
+    assert_eq!(result.error_code, 0, "{:?}", result.error_message);
+    result
+}
+
+/// One partition with one replica. Kafka answers before its broker hosts the partition, so this waits for that.
+pub(crate) fn create_topic(wire: &mut Wire, name: &str, configs: &[(&str, &str)]) {
+    create(wire, new_topic(name, 1, 1, configs));
+    wait::until("the new partition", BOUND, || {
+        fetch_records(wire, name, 0, 0)
+    })
+    .unwrap();
+}
+
+/// Sets keys, or deletes those without a value; returns the error code.
+pub(crate) fn alter(wire: &mut Wire, topic: &str, changes: &[(&str, Option<&str>)]) -> i16 {
+    let config = |(key, value): &(&str, Option<&str>)| {
+        AlterableConfig::default()
+            .with_name(text(key))
+            .with_config_operation(value.is_none().into())
+            .with_value(value.map(text))
+    };
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(TOPIC_RESOURCE)
+        .with_resource_name(text(topic))
+        .with_configs(changes.iter().map(config).collect());
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    wire.ask(1, &request).responses[0].error_code
+}
+
+/// Empty if the topic does not exist.
+pub(crate) fn describe(wire: &mut Wire, topic: &str) -> BTreeMap<String, String> {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(TOPIC_RESOURCE)
+        .with_resource_name(text(topic))
+        .with_configuration_keys(None);
+    let answer = wire.ask(
+        4,
+        &DescribeConfigsRequest::default().with_resources(vec![resource]),
+    );
+    let configs = answer.results[0].configs.iter();
+    configs
+        .map(|config| {
+            (
+                config.name.to_string(),
+                config.value.as_deref().unwrap_or_default().to_owned(),
+            )
+        })
+        .collect()
+}
+
+/// The uncompressed or gzip records of one fetch; `None` if the node answers with an error.
+pub(crate) fn fetch_records(
+    wire: &mut Wire,
+    topic: &str,
+    partition: usize,
+    offset: i64,
+) -> Option<Vec<Record>> {
+    let partition = FetchPartition::default()
+        .with_partition(partition as i32)
+        .with_fetch_offset(offset)
+        .with_partition_max_bytes(1 << 20);
+    let topic = FetchTopic::default()
+        .with_topic(topic_name(topic))
+        .with_partitions(vec![partition]);
+    let request = FetchRequest::default()
+        .with_replica_id(BrokerId(-1))
+        .with_max_bytes(1 << 20)
+        .with_topics(vec![topic]);
+    let fetched = wire
+        .ask(4, &request)
+        .responses
+        .remove(0)
+        .partitions
+        .remove(0);
+    let mut batches = fetched.records.unwrap_or_default();
+    let decompress = |bytes: &mut Bytes, compression| {
+        if compression == Compression::None {
+            return Ok(bytes.clone());
+        }
+        let mut plain = Vec::new();
+        flate2::read::GzDecoder::new(&bytes[..]).read_to_end(&mut plain)?;
+        Ok(Bytes::from(plain))
+    };
+    let mut records = Vec::new();
+    while !batches.is_empty() {
+        let batch =
+            RecordBatchDecoder::decode_with_custom_compression(&mut batches, Some(decompress));
+        records.extend(batch.unwrap().records);
+    }
+    (fetched.error_code == 0).then_some(records)
+}
