@@ -100,6 +100,7 @@ impl Citizen {
             News::Leads(leads) => Request::Leads(leads),
             News::Clean(logs) => Request::Clean(logs),
             News::Full(is_full) => Request::Full(is_full),
+            News::Damaged(groups) => Request::Damaged(groups),
         };
         let news = news.encode();
         let others = view

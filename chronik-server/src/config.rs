@@ -124,7 +124,7 @@ config_table! {
 
     /// The write-ahead log, which is also the log that clients read.
     wal: Wal {
-        /// Size of one segment file; segments written with another size stay readable.
+        /// Size of new segment files; existing segments keep their size and stay readable.
         segment_size: Size = "128MiB", range "8MiB" to "2GiB", change Restart;
         /// Segment files kept written in advance, so that a new one costs no allocation while records wait. While syncs are large, which gain nothing from it, one is enough. The last one is the reserve for a full disk.
         pool_segments: u32 = "2", range "1" to "64", change Restart;

@@ -2,6 +2,7 @@
 
 mod identity;
 mod lock;
+mod permissions;
 
 use std::fs;
 use std::io;
@@ -44,6 +45,19 @@ pub enum DataDirError {
         /// The format written there.
         found: u64,
         /// The newest format this version knows.
+        known: u64,
+    },
+    /// An earlier version wrote it, in a format that this one does not read.
+    #[error(
+        "the data directory {} has format {found}, and this version reads only format {known}; \
+         start the version that wrote it, or choose another directory with `node.data_dir`", path.display()
+    )]
+    OlderFormat {
+        /// The directory.
+        path: PathBuf,
+        /// The format written there.
+        found: u64,
+        /// The format this version reads.
         known: u64,
     },
     /// It belongs to another node.
@@ -122,6 +136,7 @@ impl DataDir {
             None => birth(&path, config)?,
         };
         check_owner(&path, &identity, config)?;
+        permissions::restrict(&path);
         Ok((Self { path, _lock: lock }, identity))
     }
 
@@ -161,6 +176,7 @@ impl DataDir {
                 path: path.to_owned(),
             });
         }
+        permissions::restrict(path);
         Ok(Self {
             path: path.to_owned(),
             _lock: lock,
@@ -180,6 +196,8 @@ impl DataDir {
 
 /// The folder of the log inside the data directory.
 const LOG_FOLDER: &str = "wal";
+/// The folder of snapshots inside the data directory.
+pub(crate) const SNAPSHOTS_FOLDER: &str = "snapshots";
 /// What a node begins with that was restored, until its log has it.
 pub(crate) const RESTORED_FILE: &str = "restored.snap";
 

@@ -23,6 +23,15 @@ pub const LARGE_BATCH_THREADS: usize = 1;
 /// Produce and ListOffsets each have their own. They come on top of the threads that wait for files.
 pub const DECOMPRESSION_THREADS: usize = 2 * (SMALL_BATCH_THREADS + LARGE_BATCH_THREADS);
 
+/// Segment and index files that stay open for reads, however many the process may open.
+const OPEN_LOG_FILES_MAX: u64 = 4096;
+
+/// Segment and index files that stay open for reads: at most a quarter of the soft `RLIMIT_NOFILE`.
+pub fn open_log_files() -> usize {
+    let soft_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    (soft_limit.unwrap_or(u64::MAX) / 4).min(OPEN_LOG_FILES_MAX) as usize
+}
+
 /// The largest request that carries no records; group members and topic lists are far smaller.
 pub const CONTROL_FRAME_BYTES: usize = 16 << 20;
 /// Requests of one connection that are read and not yet answered.

@@ -26,6 +26,8 @@ const MISUSED: u8 = 2;
 const STORAGE_FAILED: u8 = 70;
 
 fn main() -> ExitCode {
+    // Every file that this program creates holds cluster data: directories get mode 0700, files 0600.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let environment = Environment::of_this_process();
     let (no_color, chaos) = (environment.no_color, environment.chaos.clone());
     match cli::parse(std::env::args_os(), environment) {

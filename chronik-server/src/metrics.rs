@@ -211,6 +211,10 @@ metrics_table! {
         direct_io: Gauge = "chronik_wal_direct_io";
         /// 1 while no further segment can be had.
         disk_full: Gauge = "chronik_wal_disk_full";
+        /// Times that damaged data was found on disk; a replica counts once for each damaged file.
+        damage_found: Counter = "chronik_wal_damage_found_total";
+        /// Replicas on this node that are known to have damaged data on disk.
+        damaged_replicas: Gauge = "chronik_wal_damaged_replicas";
     }
 
     /// The process, read when the metrics are.

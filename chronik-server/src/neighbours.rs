@@ -45,6 +45,8 @@ pub(crate) enum Request {
     Clean(Vec<CleanLog>),
     /// Whether the asking node's disk is full.
     Full(bool),
+    /// All groups whose replica on the asking node is damaged.
+    Damaged(Vec<GroupUid>),
     /// Let these nodes lead these groups, which this node leads.
     HandTo(Vec<(GroupUid, NodeId)>),
     /// How does the metadata group stand, which this node leads?
@@ -176,6 +178,10 @@ impl Inbox for Neighbours {
                     shard.hear_full(from, is_full);
                     Reply::Taken
                 }
+                Request::Damaged(groups) => {
+                    shard.report_damaged(from, groups);
+                    Reply::Taken
+                }
                 Request::Join { directory } => broker.admit(from, directory).await,
                 Request::Propose(proposal) => broker.take(proposal).await,
                 Request::HandTo(wanted) => {
@@ -239,6 +245,11 @@ impl Request {
                 &mut out
             }
             Request::Full(is_full) => out.u8(9).u8((*is_full).into()),
+            Request::Damaged(groups) => {
+                out.u8(20).count(groups.len());
+                groups.iter().for_each(|group| _ = out.u64(group.0));
+                &mut out
+            }
             Request::Admin(question) => out.u8(5).blob(question),
         };
         out.finish()
@@ -276,6 +287,11 @@ impl Request {
                     .collect::<Result<_, _>>()?,
             ),
             9 => Request::Full(input.u8()? != 0),
+            20 => Request::Damaged(
+                (0..input.count(8)?)
+                    .map(|_| input.u64().map(GroupUid))
+                    .collect::<Result<_, _>>()?,
+            ),
             5 => Request::Admin(Bytes::copy_from_slice(input.blob()?)),
             other => return Err(input.unknown("request of a node", other.into())),
         };

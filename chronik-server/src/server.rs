@@ -513,6 +513,7 @@ fn log_options(config: &Config, planted: Planted, identity: &Identity) -> chroni
     options.frame_max = config.wal.frame_max.bytes() as usize;
     options.linger_max = config.wal.linger_max;
     options.read_bytes = config.cache.read_bytes.bytes() as usize;
+    options.open_files = limits::open_log_files();
     options.planted = planted;
     options.io = match config.wal.io {
         IoMode::Auto => chronik_wal::IoMode::Auto,

@@ -22,6 +22,7 @@ mod compaction;
 mod connect;
 mod corners;
 mod ctl;
+mod data_at_rest;
 mod docs_fresh;
 mod followers;
 mod full_disk;

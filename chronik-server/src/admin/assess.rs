@@ -162,6 +162,9 @@ fn assess_group(
     if has_twins {
         problems.push("TWO_LEADERS");
     }
+    if views.iter().any(|view| view.damage.is_some()) {
+        problems.push("DAMAGED");
+    }
     match leader {
         None => problems.push("LEADERLESS"),
         Some(leader) => {
@@ -281,6 +284,10 @@ fn about_groups(groups: &[RaftGroup]) -> Vec<Reason> {
             "LEADERLESS",
             "are led by no node that answers, so nothing can be written to them",
         ),
+        (
+            "DAMAGED",
+            "have a replica with damaged data on disk; see `chronikctl doctor`",
+        ),
         ("UNDER_REPLICATED", "have a replica that does not keep up"),
         ("LAGGING", "have a replica that lags"),
     ];
@@ -297,7 +304,10 @@ fn about_groups(groups: &[RaftGroup]) -> Vec<Reason> {
             code: code.to_owned(),
             count: found.len() as u64,
             message: format!("{} of {total} groups {what}", found.len()),
-            hint: "chronikctl raft status".to_owned(),
+            hint: match code {
+                "DAMAGED" => format!("chronikctl explain partition {}", found[0].name),
+                _ => "chronikctl raft status".to_owned(),
+            },
             items: examples.map(|group| group.name.clone()).collect(),
         });
     }

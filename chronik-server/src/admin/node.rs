@@ -180,5 +180,6 @@ fn view_of(node: NodeId, view: &GroupView) -> RaftView {
         learners: nodes(&view.learners),
         outgoing: nodes(&view.outgoing),
         progress: progress.collect(),
+        damage: view.damage.as_ref().map(ToString::to_string),
     }
 }

@@ -180,6 +180,7 @@ impl Desk {
             }
             TransferError::Lagging { .. } => blocked("TARGET_LAGGING")
                 .hint("wait until it has caught up, or choose another node"),
+            TransferError::Damaged(_) => blocked("TARGET_DAMAGED").hint("chronikctl doctor"),
             TransferError::NobodyElse => blocked("WOULD_LOSE_QUORUM").hint("chronikctl node list"),
             TransferError::InProgress => blocked("OPERATION_RUNNING").hint(look),
         }

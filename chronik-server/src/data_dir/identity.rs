@@ -93,6 +93,16 @@ impl Identity {
                 known: FORMAT,
             });
         }
+        if format < FORMAT {
+            return Err(DataDirError::OlderFormat {
+                path: directory.to_owned(),
+                found: format,
+                known: FORMAT,
+            });
+        }
+        if !has_valid_checksum(&text) {
+            return Err(damaged("it does not match its checksum".to_owned()));
+        }
         Self::from_fields(&fields).map(Some).map_err(damaged)
     }
 
@@ -102,7 +112,7 @@ impl Identity {
         let unfinished_path = directory.join("meta.toml.tmp");
         let write = || -> io::Result<()> {
             let mut unfinished = File::create(&unfinished_path)?;
-            unfinished.write_all(self.text().as_bytes())?;
+            unfinished.write_all(with_checksum(&self.text()).as_bytes())?;
             unfinished.sync_all()?;
             fs::rename(&unfinished_path, &path)
         };
@@ -156,8 +166,21 @@ impl Identity {
     }
 }
 
-/// The format of everything in the data directory. A version reads its own and every earlier one.
-const FORMAT: u64 = 1;
+/// The format of everything in the data directory.
+const FORMAT: u64 = 2;
+
+/// The last line is the CRC-32C of all lines before it.
+fn with_checksum(lines: &str) -> String {
+    format!(
+        "{lines}checksum = \"{:08x}\"\n",
+        crc32c::crc32c(lines.as_bytes())
+    )
+}
+
+fn has_valid_checksum(text: &str) -> bool {
+    let last_line = text.rfind("checksum = ");
+    last_line.is_some_and(|start| text == with_checksum(&text[..start]))
+}
 
 /// `2@5f0c...`: a node and the number of its directory.
 fn seen_text((node, directory): &(u32, [u8; 16])) -> String {

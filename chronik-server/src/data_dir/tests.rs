@@ -69,12 +69,12 @@ fn another_node_or_cluster_is_refused_with_the_way_out() {
 fn a_newer_format_is_refused_whatever_else_it_says() {
     let (_place, config) = place();
     drop(DataDir::open(&config).expect("made"));
-    fs::write(meta_of(&config), "format = 2\nowner = []\n").expect("written");
+    fs::write(meta_of(&config), "format = 3\nowner = []\n").expect("written");
     assert!(matches!(
         refusal(&config),
         DataDirError::NewerFormat {
-            found: 2,
-            known: 1,
+            found: 3,
+            known: 2,
             ..
         }
     ));
@@ -85,15 +85,37 @@ fn damage_is_never_taken_for_birth() {
     let (_place, config) = place();
     drop(DataDir::open(&config).expect("made"));
     let whole = fs::read_to_string(meta_of(&config)).expect("text");
-    // The last line may end anywhere, since half a number is a number; its absence shows only in the line before.
-    let last_line = whole.trim_end().rfind('\n').expect("several lines");
-    for length in 0..=last_line {
+    for length in 0..whole.len() {
         fs::write(meta_of(&config), &whole[..length]).expect("written");
         assert!(
             matches!(refusal(&config), DataDirError::Damaged { .. }),
             "{length}"
         );
     }
+}
+
+#[test]
+fn every_flipped_bit_of_the_identity_is_refused() {
+    let (_place, config) = place();
+    drop(DataDir::open(&config).expect("made"));
+    let whole = fs::read(meta_of(&config)).expect("text");
+    for bit in 0..whole.len() * 8 {
+        let mut flipped = whole.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        fs::write(meta_of(&config), flipped).expect("written");
+        assert!(Identity::read(&config.node.data_dir).is_err(), "bit {bit}");
+    }
+}
+
+#[test]
+fn an_older_format_is_refused() {
+    let (_place, config) = place();
+    drop(DataDir::open(&config).expect("made"));
+    fs::write(meta_of(&config), "format = 1\n").expect("written");
+    assert!(matches!(
+        refusal(&config),
+        DataDirError::OlderFormat { found: 1, .. }
+    ));
 }
 
 #[test]

@@ -25,6 +25,7 @@ fn requests_and_replies_survive_their_bytes() {
         Request::HandTo(vec![(GroupUid(1030), NodeId(2))]),
         Request::Quorum,
         Request::Full(true),
+        Request::Damaged(vec![GroupUid(1030)]),
         Request::Clean(vec![CleanLog {
             group: GroupUid(1030),
             replica: 3,

@@ -223,7 +223,8 @@ impl Shard {
 
     fn candidate(&self, group: GroupUid, cleaning: &Cleaning, now_ms: i64) -> Option<Candidate> {
         let replica = self.replicas.get(&group)?;
-        if self.compaction.too_large.contains(&group) {
+        // A pass over a damaged log would fail again each time, and keep other partitions from their turn.
+        if self.compaction.too_large.contains(&group) || self.damaged.local(group).is_some() {
             return None;
         }
         let pieces: Vec<Piece> = self.index.sealed(group.0).map(piece).collect();

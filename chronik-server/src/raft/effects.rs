@@ -9,7 +9,7 @@ use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::partition::{Log, Order};
 use chronik_core::wire::Writer;
 use chronik_fault::Fault;
-use chronik_wal::{Durable, Kind, Notice, Record, SegmentChange, Task, flags};
+use chronik_wal::{Durable, Kind, Notice, Record, SegmentChange, Task};
 use rustc_hash::FxHashMap;
 use tracing::error;
 
@@ -81,9 +81,7 @@ impl Shard {
             }
             Notice::Checkpointed { .. } => self.checkpointed(),
             Notice::Rewritten { group, last_index } => self.rewritten(GroupUid(group), last_index),
-            Notice::Damaged(damage) => {
-                error!(error = %damage, "a part of the log is damaged and stays where it is: its records cannot be read on this node");
-            }
+            Notice::Damaged { group, damage } => self.record_damage(GroupUid(group), &damage),
             Notice::Failed(failure) => {
                 error!(error = %failure, "the log could not be written; this node stops, so that nothing is promised that is not on disk");
                 std::process::exit(STORAGE_FAILED);
@@ -370,7 +368,6 @@ fn records_entry(
     let mut record = bare_entry(group, entry);
     match header {
         Some(header) => {
-            record.flags = flags::BODY_SELF_CHECKED;
             record.base_offset = header.base_offset as u64;
             record.record_count = header.offset_span();
             record.max_ts = header.max_timestamp;

@@ -321,11 +321,43 @@ impl Shard {
             .for_each(|group| self.transfer_away(group, why));
     }
 
+    /// Transfers each group whose local replica is damaged to a sound one that is in sync, if there is one.
+    pub(super) fn transfer_damaged_groups(&mut self) {
+        for group in self.damaged.local_groups() {
+            if let Some(to) = self.sound_successor(group) {
+                self.history.because(group, Why::Storage);
+                _ = self.transfer(group, to);
+            }
+        }
+    }
+
+    fn sound_successor(&self, group: GroupUid) -> Option<u64> {
+        let replica = self
+            .replicas
+            .get(&group)
+            .filter(|replica| replica.serves())?;
+        // A transfer blocks writes until its target has caught up, which it cannot do across a damaged entry.
+        let damaged_index = self.damaged.last_damaged_index(group)?;
+        let peers = replica.group().peers();
+        let has_damaged_entries = |to: &u64| {
+            let mut peers = peers.iter();
+            peers.any(|peer| peer.replica == *to && peer.matched >= damaged_index)
+        };
+        succession(group, &replica.preference)
+            .into_iter()
+            .filter(|node| self.elections.is_alive(*node))
+            .filter_map(|node| self.able_to_lead(replica, node))
+            .find(has_damaged_entries)
+    }
+
     /// Says to the others whether they may hand something over to this node.
     pub(super) fn tell_whether_to_lead(&self) {
         let news = News::Full(self.disk_full || self.elections.leaves);
         // Whoever carries it is busy: the next round makes up for it.
         let _ = self.news.try_send(news);
+        let _ = self
+            .news
+            .try_send(News::Damaged(self.damaged.local_groups()));
     }
 
     /// Another node says whether its disk is full, or it stops. Who just started says so as soon as it takes messages.
@@ -394,7 +426,8 @@ impl Shard {
     fn able_to_lead(&self, replica: &Replica, node: NodeId) -> Option<u64> {
         let to = replica.able_to_lead(node)?;
         let can_write = !self.elections.full.contains(&node);
-        (can_write && self.is_of_today(ReplicaId(to))).then_some(to)
+        let is_sound = !self.damaged.is_damaged_on(node, replica.uid());
+        (can_write && is_sound && self.is_of_today(ReplicaId(to))).then_some(to)
     }
 
     fn stand(&mut self, group: GroupUid, now: Instant) {
@@ -602,7 +635,7 @@ impl Shard {
         Ok(())
     }
 
-    /// The voter that is there and has most of the log; one that cannot write or is to leave only if there is no other.
+    /// The voter that is there and has most of the log; one that cannot write, is damaged or is to leave only if there is no other.
     fn successor(&self, group: GroupUid) -> Option<u64> {
         let replica = self.replicas.get(&group)?;
         let is_full = |peer: u64| self.elections.full.contains(&ReplicaId(peer).node());
@@ -626,7 +659,10 @@ impl Shard {
                 let place = place(peer.replica);
                 let can_write = !is_full(peer.replica);
                 let stays = place != usize::MAX;
-                (can_write, stays, peer.matched, Reverse(place))
+                let is_sound = !self
+                    .damaged
+                    .is_damaged_on(ReplicaId(peer.replica).node(), group.uid());
+                (can_write, is_sound, stays, peer.matched, Reverse(place))
             })
             .map(|peer| peer.replica)
     }

@@ -96,6 +96,11 @@ pub(crate) enum Event {
         from: NodeId,
         is_full: bool,
     },
+    /// All groups whose replica on another node is damaged.
+    Damaged {
+        from: NodeId,
+        groups: Vec<GroupUid>,
+    },
     /// This node is about to lead a group because an operator wants it.
     Hold(GroupUid),
     /// Who of the other nodes lives, as far as is known here.
@@ -149,7 +154,7 @@ impl Event {
             Event::Find(_) => EventKind::Find,
             Event::Belong(_) => EventKind::Belong,
             Event::Peer { .. } => EventKind::Peer,
-            Event::Liveness(_) | Event::Full { .. } => EventKind::Liveness,
+            Event::Liveness(_) | Event::Full { .. } | Event::Damaged { .. } => EventKind::Liveness,
             Event::Leads { .. } => EventKind::Leads,
             Event::Clean { .. } => EventKind::Clean,
             Event::Surveyed(_) => EventKind::Surveyed,

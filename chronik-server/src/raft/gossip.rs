@@ -29,6 +29,8 @@ pub(crate) enum News {
     Clean(Vec<CleanLog>),
     /// Whether it should lead nothing: its disk is full, or it stops.
     Full(bool),
+    /// All groups whose replica on it is damaged.
+    Damaged(Vec<GroupUid>),
 }
 
 /// What was told last, and when everything has to be told again.
@@ -67,6 +69,7 @@ impl Shard {
                 members.voters.contains(&present)
                     && is_needed(&members.voters_outgoing)
                     && group.is_in_sync(present)
+                    && !self.damaged.is_damaged_on(*node, *uid)
             };
             let nodes = replica.preference.iter().copied();
             let lagging = nodes.filter(|node| !keeps_up(node)).collect();

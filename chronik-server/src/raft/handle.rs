@@ -93,6 +93,11 @@ impl ShardHandle {
         self.offer(Event::Full { from, is_full });
     }
 
+    /// Another node reports which of its replicas are damaged.
+    pub(crate) fn report_damaged(&self, from: NodeId, groups: Vec<GroupUid>) {
+        self.offer(Event::Damaged { from, groups });
+    }
+
     /// Lets these nodes lead these groups, as far as that is possible at once.
     pub(crate) fn hand_to(&self, wanted: Vec<(GroupUid, NodeId)>) {
         self.offer(Event::HandTo(wanted));

@@ -73,11 +73,13 @@ impl Shard {
     }
 
     /// A node that cannot write leads nothing that another one could: clients would be refused for as long as it lasts,
-    /// and its messages would keep others from ever suspecting it.
+    /// and its messages would keep others from ever suspecting it. Nor does it lead a group that it cannot read.
     pub(super) fn shed_leadership_if_unable(&mut self) {
         if self.disk_full || !self.sync_watch.is_ok() {
             self.transfer_everything(Why::Storage);
         }
+        self.forget_removed_damage();
+        self.transfer_damaged_groups();
     }
 
     /// Looks whether anything is missing that should be there, and tells when that changed.

@@ -31,7 +31,7 @@ pub(crate) enum Why {
     Stopping,
     /// The replica that led is to leave the group.
     Moved,
-    /// This node cannot write: its log stalls, or its disk is full.
+    /// The log of this node stalls, its disk is full, or its replica is damaged.
     Storage,
     /// The node that should lead is back.
     Preferred,

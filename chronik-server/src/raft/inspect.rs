@@ -48,6 +48,7 @@ pub(crate) struct GroupView {
     /// None unless it leads and moves.
     pub(crate) catch_up: Option<CatchUp>,
     pub(crate) last_election: Option<Change>,
+    pub(crate) damage: Option<chronik_wal::Damage>,
 }
 
 /// What a leader knows of replicas of its group that are on the move.
@@ -121,6 +122,8 @@ pub(crate) enum TransferError {
     Unreachable(NodeId),
     #[error("node {node} lacks {entries} entries, which would stop all writes until it has them")]
     Lagging { node: NodeId, entries: u64 },
+    #[error("the replica on node {0} is damaged")]
+    Damaged(NodeId),
     #[error("no other voter of the group is there")]
     NobodyElse,
     #[error("leadership is being handed over already")]
@@ -171,6 +174,7 @@ impl Shard {
         let has_turns = self.has_turns();
         let groups = self.replicas.iter().map(|(group, replica)| GroupView {
             catch_up: replica.catch_up(now, self.index.bytes(group.0), has_turns),
+            damage: self.damaged.local(*group).cloned(),
             ..view(replica, now)
         });
         let mut groups: Vec<GroupView> = groups.collect();
@@ -214,15 +218,24 @@ impl Shard {
             return Err(TransferError::Stale { present, expected });
         }
         let is_there = |node: NodeId| node == me || self.elections.is_alive(node);
+        // Between two damaged replicas the operator chooses.
+        let is_worse = |node: NodeId| {
+            self.damaged.is_damaged_on(node, transfer.group)
+                && self.damaged.local(transfer.group).is_none()
+        };
         let to = match transfer.to {
             Some(node) if node == me => return Err(TransferError::LeadsAlready(node)),
+            Some(node) if is_worse(node) => return Err(TransferError::Damaged(node)),
             Some(node) => {
                 let lives = |voter: ReplicaId| voter.node() == node && self.is_of_today(voter);
                 named(&view, lives).ok_or(TransferError::NotAVoter(node))?
             }
             None => {
                 let may_lead = |voter: ReplicaId| {
-                    voter.node() != me && is_there(voter.node()) && self.is_of_today(voter)
+                    voter.node() != me
+                        && is_there(voter.node())
+                        && self.is_of_today(voter)
+                        && !is_worse(voter.node())
                 };
                 most_of_the_log(&view, may_lead).ok_or(TransferError::NobodyElse)?
             }
@@ -307,6 +320,7 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
         learners: ids(&members.learners),
         outgoing: ids(&members.voters_outgoing),
         catch_up: None,
+        damage: None,
         last_election: replica.last_election.clone(),
     }
 }

@@ -13,6 +13,7 @@ mod commits;
 mod compaction;
 mod confirm;
 mod crowd;
+mod damage;
 mod effects;
 mod elections;
 mod gossip;

@@ -11,7 +11,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::batch;
 use chronik_fault::{Fault, Planted};
 use chronik_inbox::Sender;
-use chronik_wal::{From, Plan, Reader};
+use chronik_wal::{From, Plan, ReadError, Reader};
 use tracing::warn;
 
 use super::effects::CHANGES_MEMBERS;
@@ -204,6 +204,8 @@ fn read_all(reader: &Reader, inbox: &Sender<Event>, work: &Receiver<Job>, plante
                 .map(entry_of)
                 .take_while(|entry| entry.index < fetch.high)
                 .collect(),
+            // The reader has reported it.
+            Err(ReadError::Damaged(_)) => Vec::new(),
             Err(error) => {
                 warn!(%group, %error, "entries for a lagging replica could not be read");
                 Vec::new()

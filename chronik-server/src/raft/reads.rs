@@ -223,7 +223,11 @@ impl Shard {
         if source == Source::Own {
             return Ok((replica.bounds(records), records));
         }
-        if !leads && (source == Source::Leader || replica.group().leadership().leader == 0) {
+        // NOT_LEADER is what makes a client leave the follower that it was sent to.
+        let serves_as_follower = source != Source::Leader
+            && replica.group().leadership().leader != 0
+            && self.damaged.local(group).is_none();
+        if !leads && !serves_as_follower {
             return Err(ReadError::NotLeader(replica.hint()));
         }
         if source == Source::Leader && !replica.serves() {

@@ -15,7 +15,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::{Restore, batch};
 use chronik_core::wire::{Reader, WireError};
 use chronik_fault::Planted;
-use chronik_wal::{RecoveredGroup, Row, Visitor};
+use chronik_wal::{Notice, RecoveredGroup, Row, Visitor};
 use imbl::OrdMap;
 use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, watch};
@@ -28,6 +28,7 @@ use super::commits::Commits;
 use super::compaction::Compaction;
 use super::confirm::Confirming;
 use super::crowd::Crowd;
+use super::damage::DamagedReplicas;
 use super::effects::CHANGES_MEMBERS;
 use super::elections::Elections;
 use super::event::Event;
@@ -134,7 +135,7 @@ pub(crate) enum StartError {
 /// Requests wait here for the shard; a full inbox refuses.
 const INBOX_EVENTS: usize = 16 * 1024;
 /// Rounds of gossip that wait to be carried.
-const NEWS_ROUNDS: usize = 4;
+const NEWS_ROUNDS: usize = 8;
 /// How long a replica keeps up before it is in sync again.
 const LAG_RETURN: Duration = Duration::from_secs(2);
 
@@ -159,6 +160,11 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         // Nobody reads any more when the shard has ended: then nobody waits either.
         let _ = notices.send(Event::Log(notice));
     })?;
+    let damage_reports = sender.clone();
+    let reader = reader.on_damage(move |group, damage| {
+        // Queued before the client gets its error, so a `health` that follows the error shows the damage.
+        let _ = damage_reports.send(Event::Log(Notice::Damaged { group, damage }));
+    });
     let fetches =
         start_reading(reader.clone(), sender.clone(), start.planted).map_err(StartError::Thread)?;
     let compaction = Compaction::new(
@@ -215,6 +221,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         has_served: false,
         disk_full: false,
         record_budget: Default::default(),
+        damaged: DamagedReplicas::default(),
         metrics: start.metrics,
     };
     for group in groups {
@@ -369,22 +376,6 @@ pub(super) enum Replayed {
 }
 
 impl Visitor for Replay {
-    /// A recycled segment holds old batches under torn new ones: each must be whole and in its place.
-    fn verify(&self, _group: u64, row: &Row, stored: &[u8]) -> bool {
-        let mut offset = row.base_offset as i64;
-        for batch in batch::each(stored) {
-            let Ok((header, bytes)) = batch else {
-                return false;
-            };
-            let in_place = header.base_offset == offset && header.leader_epoch as u64 == row.term;
-            if !in_place || header.last_offset_delta < 0 || header.crc != batch::checksum(bytes) {
-                return false;
-            }
-            offset = header.next_offset();
-        }
-        offset as u64 == row.next_offset()
-    }
-
     fn checkpointed(&mut self, group: &RecoveredGroup) {
         if let Some(state) = &group.state {
             // A state that cannot be read is told when the group is rebuilt, with its name.

@@ -24,6 +24,7 @@ use super::commits::Commits;
 use super::compaction::Compaction;
 use super::confirm::Confirming;
 use super::crowd::{Crowd, Unanswered};
+use super::damage::DamagedReplicas;
 use super::elections::Elections;
 use super::event::{Append, AppendError, Appended, Event};
 use super::gossip::{Gossip, News};
@@ -114,6 +115,7 @@ pub(super) struct Shard {
     pub(super) has_served: bool,
     pub(super) disk_full: bool,
     pub(super) record_budget: RecordBudget,
+    pub(super) damaged: DamagedReplicas,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -205,6 +207,7 @@ impl Shard {
             Event::Liveness(change) => self.liveness(change),
             Event::Leads { from, news } => self.hear(from, news),
             Event::Full { from, is_full } => self.hear_full(from, is_full),
+            Event::Damaged { from, groups } => self.damaged.set_remote(from, groups),
             Event::Clean { from, logs } => self.hear_clean(from, logs),
             Event::Surveyed(survey) => self.surveyed(survey),
             Event::Fetched {

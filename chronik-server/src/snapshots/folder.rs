@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::format::{FormatError, Header, SnapshotReader, SnapshotWriter};
 use crate::config::SnapshotCompression;
+use crate::data_dir::SNAPSHOTS_FOLDER;
 
 /// The snapshots of a node, in a folder of its data directory.
 #[derive(Clone, Debug)]
@@ -20,14 +21,12 @@ pub(crate) struct Unfinished {
     writer: Option<SnapshotWriter<BufWriter<File>>>,
 }
 
-/// The folder inside the data directory.
-const FOLDER: &str = "snapshots";
 const EXTENSION: &str = "snap";
 
 impl Folder {
     pub(crate) fn of(data_dir: &Path) -> Folder {
         Folder {
-            path: data_dir.join(FOLDER),
+            path: data_dir.join(SNAPSHOTS_FOLDER),
         }
     }
 

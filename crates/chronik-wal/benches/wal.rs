@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_wal::{
     Index, Kind, Notice, Options, Record, Retention, Row, SegmentChange, Task, Trim, Visitor,
-    Writer, flags,
+    Writer,
 };
 
 /// What one GB through the log may cost, in CPU seconds.
@@ -300,10 +300,6 @@ struct BenchLog {
 struct Nothing;
 
 impl Visitor for Nothing {
-    fn verify(&self, _: u64, _: &Row, _: &[u8]) -> bool {
-        true
-    }
-
     fn entry(&mut self, _: u64, _: &Row, _: &[u8]) -> Result<(), String> {
         Ok(())
     }
@@ -371,7 +367,6 @@ impl BenchLog {
             term: 1,
             base_offset: index - 1,
             record_count: 1,
-            flags: flags::BODY_SELF_CHECKED,
             ..Record::new(Kind::Entry, GROUP, body)
         }
     }
@@ -392,7 +387,8 @@ impl BenchLog {
                 }
                 Notice::Segment(change) => self.follow(change)?,
                 Notice::Checkpointed { .. } | Notice::Rewritten { .. } => {}
-                Notice::Damaged(error) | Notice::Failed(error) => return Err(error.into()),
+                Notice::Damaged { damage, .. } => return Err(damage.into()),
+                Notice::Failed(error) => return Err(error.into()),
             }
         }
     }

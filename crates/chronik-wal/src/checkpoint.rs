@@ -13,7 +13,7 @@ use crate::frame::{u32_at, u64_at};
 use crate::io::replace_file;
 use crate::ledger::GroupState;
 use crate::record::{GroupUid, Trim};
-use crate::segment::{FORMAT_VERSION, LSN_MAX};
+use crate::segment::{FORMAT_VERSION, LSN_MAX, check_format};
 
 const MAGIC: [u8; 8] = *b"CHRONCKP";
 const CHECKED_FROM: usize = 16;
@@ -71,16 +71,9 @@ impl Checkpoint {
         if bytes.len() < GROUPS_FROM || bytes[0..8] != MAGIC {
             return Err(corrupt(0, "it is not a checkpoint"));
         }
-        let found = u32_at(bytes, 8);
-        if found > FORMAT_VERSION {
-            return Err(OpenError::NewerFormat {
-                path: path.to_owned(),
-                found,
-                known: FORMAT_VERSION,
-            });
-        }
+        check_format(u32_at(bytes, 8), path)?;
         let checksum = crc32c::crc32c(&bytes[CHECKED_FROM..]);
-        if found != FORMAT_VERSION || u32_at(bytes, 12) != checksum || u64_at(bytes, 16) > LSN_MAX {
+        if u32_at(bytes, 12) != checksum || u64_at(bytes, 16) > LSN_MAX {
             return Err(corrupt(8, "the checkpoint does not match its checksum"));
         }
         let mut cursor = Cursor {

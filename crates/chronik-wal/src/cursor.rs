@@ -71,7 +71,43 @@ impl<'a> RowCursor<'a> {
                 false => after = middle,
             }
         }
-        self.read_ahead(before, offset)
+        self.read_ahead(before, offset)?;
+        // The chunk may have ended early, at a damaged row.
+        while self.ahead.is_empty() && self.done < self.len() {
+            self.read_ahead(self.done, offset)?;
+        }
+        Ok(())
+    }
+
+    /// A linear search for when [`Self::seek`] has met a damaged row. Such a row is skipped only if an intact one after it
+    /// shows that it ends at or before `offset`.
+    pub(crate) fn seek_past_damage(&mut self, offset: u64) -> Result<(), ReadError> {
+        let Part::Sealed {
+            segment,
+            first_row,
+            first_index,
+            ..
+        } = self.part
+        else {
+            return Ok(());
+        };
+        self.ahead.clear();
+        self.done = 0;
+        for skipped in (0..self.len()).step_by(usize_of(CHUNK_ROWS_MAX)) {
+            let count = usize_of(CHUNK_ROWS_MAX.min(self.len() - skipped));
+            let rows = segment.read_rows(first_row + skipped, first_index + skipped, count)?;
+            for row in rows.flatten() {
+                if row.base_offset > offset {
+                    return Ok(());
+                }
+                self.done = row.index - first_index;
+                if row.next_offset() > offset {
+                    return Ok(());
+                }
+                self.done += 1;
+            }
+        }
+        Ok(())
     }
 
     /// Reads the chunk after so many rows, and keeps what ends after `offset`.
@@ -91,7 +127,7 @@ impl<'a> RowCursor<'a> {
             return Ok(Vec::new());
         }
         let rows = self.rows(self.done, usize_of(count))?;
-        self.done += count;
+        self.done += rows.len() as u64;
         // Who asks for more has met entries that are smaller than usual.
         self.chunk_rows = (2 * self.chunk_rows).min(CHUNK_ROWS_MAX);
         Ok(rows)
@@ -108,6 +144,7 @@ impl<'a> RowCursor<'a> {
         }
     }
 
+    /// So many rows, or those before the first damaged one; an error if there are none.
     fn rows(&self, skipped: u64, count: usize) -> Result<Vec<Row>, ReadError> {
         match self.part {
             Part::Rows { rows, .. } => Ok(rows[usize_of(skipped)..][..count].to_vec()),
@@ -117,14 +154,15 @@ impl<'a> RowCursor<'a> {
                 first_index,
                 ..
             } => {
-                let (row, index) = (first_row + skipped, first_index + skipped);
-                let file = segment.rows_file();
-                file.and_then(|file| file.rows(segment.short_number(), row, index, count))
-                    .map_err(|source| ReadError::Io {
-                        path: segment.rows_path(),
-                        position: row,
-                        source,
-                    })
+                let mut rows = Vec::with_capacity(count);
+                for row in segment.read_rows(first_row + skipped, first_index + skipped, count)? {
+                    match row {
+                        Ok(row) => rows.push(row),
+                        Err(error) if rows.is_empty() => return Err(error),
+                        Err(_) => break,
+                    }
+                }
+                Ok(rows)
             }
         }
     }

@@ -2,13 +2,15 @@
 //! be used again. A sorted segment has records by group and index and an index file, no
 //! frames: it is never replayed, and its records keep the lsn of their origin.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::error::WalError;
-use crate::frame::{RECORD_HEADER_BYTES, RecordHeader, read_record, write_record};
+use crate::error::{ReadError, WalError};
+use crate::frame::{RECORD_HEADER_BYTES, RecordHeader, write_record};
 use crate::helper::{Report, failed, remove_if_there};
 use crate::io::{
     AlignedBuffer, blocks_up, create_reserved, open_write, random_salt, replace_file,
@@ -17,9 +19,10 @@ use crate::io::{
 use crate::jobs::Jobs;
 use crate::ledger::Span;
 use crate::limits::BLOCK_BYTES;
+use crate::open_files::OpenFiles;
 use crate::record::{GroupUid, Row};
 use crate::rewrite::{Rewrite, Rewritten};
-use crate::sealed::{Directory, Place, RowsFile, SealedRows};
+use crate::sealed::{Directory, Place, SealedRows};
 use crate::segment::{Layout, Segment, SegmentHeader};
 
 /// Which live entries to copy, by group and index.
@@ -32,6 +35,7 @@ pub(crate) struct DefragOrder {
     pub(crate) last_lsn: u64,
     pub(crate) sources: Vec<Arc<Segment>>,
     pub(crate) live: Vec<(GroupUid, Span)>,
+    pub(crate) files: Arc<OpenFiles>,
     pub(crate) helper: Jobs,
     /// What becomes of each entry; without it, all are copied as they are.
     pub(crate) rewrite: Option<Arc<dyn Rewrite>>,
@@ -40,7 +44,7 @@ pub(crate) struct DefragOrder {
 /// Why there is no copy.
 #[derive(Debug)]
 pub(crate) enum CopyError {
-    Source { segment: u32, error: WalError },
+    Source(GroupUid, ReadError),
     Target(WalError),
 }
 
@@ -51,7 +55,8 @@ pub(crate) struct Defrag {
     salt: u32,
     path: PathBuf,
     file: File,
-    directories: Vec<Directory>,
+    /// Of the sources that were read so far, by segment number.
+    directories: BTreeMap<u32, Directory>,
     buffer: AlignedBuffer,
     /// Bytes of `buffer` in use, and where they go in the file.
     filled: usize,
@@ -67,12 +72,6 @@ pub(crate) struct Defrag {
 impl Defrag {
     pub(crate) fn start(order: DefragOrder, direct: bool) -> Result<Self, CopyError> {
         let path = order.layout.segment(order.target).with_extension("part");
-        let mut directories = Vec::new();
-        for source in &order.sources {
-            let read = source.rows_file().and_then(RowsFile::directory);
-            let directory = read.map_err(|error| unreadable(source, &source.rows_path(), error))?;
-            directories.push(directory.ok_or_else(|| damaged(source, &source.rows_path()))?);
-        }
         let opened =
             create_reserved(&path, order.capacity).and_then(|()| open_write(&path, direct));
         let opened = opened.and_then(|file| Ok((file, random_salt()?)));
@@ -96,7 +95,7 @@ impl Defrag {
             salt,
             path,
             file,
-            directories,
+            directories: BTreeMap::new(),
             buffer,
             filled: BLOCK_BYTES,
             position: 0,
@@ -119,28 +118,20 @@ impl Defrag {
 
     fn copy_entry(&mut self) -> Result<(), CopyError> {
         let (group, span) = self.order.live[self.span];
-        let (place, source) = self.place_of(group, &span)?;
-        let read_failed = |error| unreadable(&source, source.path(), error);
+        let unreadable = |error| CopyError::Source(group, error);
+        let (place, source) = self.place_of(group, &span).map_err(unreadable)?;
         let row_number = u64::from(place.first_row) + (self.index - place.first_index);
-        let rows_file = source.rows_file().map_err(read_failed)?;
-        let rows = rows_file.rows(span.segment, row_number, self.index, 1);
-        let mut row = rows.map_err(read_failed)?[0];
-        row.segment = u64::from(self.order.target);
+        let rows = source.read_rows(row_number, self.index, 1);
+        let row = rows.and_then(|mut rows| rows.next().expect("one row was read"));
+        let mut row = row.map_err(unreadable)?;
         if row.is_erased() {
             self.sealed.rows.push(row);
             self.next_entry(group, &span, &place);
             return Ok(());
         }
-        let mut record = vec![0; RECORD_HEADER_BYTES + row.len as usize];
-        let file = source.file().map_err(read_failed)?;
-        file.read_exact_at(&mut record, u64::from(row.position))
-            .map_err(read_failed)?;
-        let (mut header, stored) = read_record(&record, source.salt()).map_err(|reason| {
-            read_failed(std::io::Error::new(std::io::ErrorKind::InvalidData, reason))
-        })?;
-        if (header.group, header.index, header.term) != (group, row.index, row.term) {
-            return Err(damaged(&source, source.path()));
-        }
+        let (mut header, record) = read_entry(&source, group, &row).map_err(unreadable)?;
+        let stored = &record[RECORD_HEADER_BYTES..];
+        row.segment = u64::from(self.order.target);
         self.copied += u64::from(row.len) + RECORD_HEADER_BYTES as u64;
         let rewrite = self.order.rewrite.as_ref();
         let rewritten = rewrite.map_or(Rewritten::AsItIs, |rewrite| rewrite.rewrite(&row, stored));
@@ -191,21 +182,27 @@ impl Defrag {
             .map_or(0, |(_, span)| span.first_index);
     }
 
-    fn place_of(&self, group: GroupUid, span: &Span) -> Result<(Place, Arc<Segment>), CopyError> {
-        let number = self
-            .order
-            .sources
-            .iter()
-            .position(|source| source.short_number() == span.segment);
-        let number = number.expect("live spans are of the sources");
-        let source = &self.order.sources[number];
+    fn place_of(
+        &mut self,
+        group: GroupUid,
+        span: &Span,
+    ) -> Result<(Place, Arc<Segment>), ReadError> {
+        let mut sources = self.order.sources.iter();
+        let source = sources.find(|source| source.short_number() == span.segment);
+        let source = source.expect("live spans are of the sources");
+        let directory = match self.directories.entry(span.segment) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unread) => unread.insert(source.read_directory(self.index)?),
+        };
         let holds = |place: &&Place| {
             place.group == group
                 && place.first_index <= span.first_index
                 && place.last_index() >= span.last_index
         };
-        let place = self.directories[number].places.iter().find(holds);
-        let place = place.ok_or_else(|| damaged(source, &source.rows_path()))?;
+        let place = directory.places.iter().find(holds).ok_or_else(|| {
+            let reason = "the index file does not list the entry";
+            source.damage(source.rows_path(), self.index, 0, reason)
+        })?;
         Ok((*place, Arc::clone(source)))
     }
 
@@ -252,6 +249,7 @@ impl Defrag {
             self.order.target,
             self.salt,
             final_path,
+            Arc::clone(&self.order.files),
             self.order.helper.clone(),
         );
         segment.grew_to(u64::MAX);
@@ -292,13 +290,18 @@ impl Defrag {
     }
 }
 
-fn unreadable(source: &Segment, path: &Path, error: std::io::Error) -> CopyError {
-    CopyError::Source {
-        segment: source.short_number(),
-        error: failed("read", path, error),
-    }
-}
-
-fn damaged(source: &Segment, path: &Path) -> CopyError {
-    unreadable(source, path, std::io::ErrorKind::InvalidData.into())
+/// Reads a record with its header and verifies it, so that damage never gets a new checksum.
+fn read_entry(
+    source: &Segment,
+    group: GroupUid,
+    row: &Row,
+) -> Result<(RecordHeader, Vec<u8>), ReadError> {
+    let position = u64::from(row.position);
+    let mut record = vec![0; RECORD_HEADER_BYTES + row.len as usize];
+    source
+        .file()
+        .and_then(|file| file.read_exact_at(&mut record, position))
+        .map_err(|error| source.read_error(source.path().to_owned(), row.index, position, error))?;
+    let header = source.verify_entry(group, row, &record)?;
+    Ok((header, record))
 }

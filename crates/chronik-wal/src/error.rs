@@ -34,14 +34,14 @@ pub enum OpenError {
         found: u32,
         known: u32,
     },
+    #[error("{} has format version {found}, this program reads only {known}: start the program that wrote it", path.display())]
+    OlderFormat {
+        path: PathBuf,
+        found: u32,
+        known: u32,
+    },
     #[error("{} belongs to another node", path.display())]
     ForeignNode { path: PathBuf },
-    #[error("{} was written with segments of {found} bytes, configured are {configured}", path.display())]
-    SegmentBytes {
-        path: PathBuf,
-        found: u64,
-        configured: u64,
-    },
     #[error("group {group:#x} misses entries {first}..={last}: a segment file is gone or damaged")]
     MissingEntries {
         group: GroupUid,
@@ -83,19 +83,25 @@ pub enum WalError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    #[error("cannot read {} at byte {position}", path.display())]
-    Io {
-        path: PathBuf,
-        position: u64,
-        #[source]
-        source: io::Error,
-    },
-    #[error("{} is damaged at byte {position}: {reason}", path.display())]
-    Corrupt {
-        path: PathBuf,
-        position: u64,
-        reason: &'static str,
-    },
+    /// The process is out of file descriptors or memory. The data may be intact.
+    #[error("cannot read {}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Damaged(Damage),
+}
+
+/// An entry that cannot be read: a checksum does not match, or the file is short, missing or unreadable.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{} is damaged at byte {position}: {reason}", path.display())]
+pub struct Damage {
+    /// Log index of the entry.
+    pub index: u64,
+    /// Number of the segment that holds it.
+    pub segment: u32,
+    /// The segment file or its index file.
+    pub path: PathBuf,
+    pub position: u64,
+    pub reason: String,
 }
 
 /// Why tasks were not taken; they come back untouched.
@@ -120,7 +126,7 @@ impl<V> fmt::Debug for Refused<V> {
 pub enum RefusedReason {
     #[error("its queue is full")]
     Full,
-    #[error("a record does not fit into a segment")]
+    #[error("a record does not fit into the largest possible segment")]
     TooLarge,
     #[error("it has stopped")]
     Stopped,

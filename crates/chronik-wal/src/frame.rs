@@ -6,11 +6,11 @@
 //! count (u32), group, term, index, base offset, newest timestamp, lsn (u64). All numbers
 //! are little-endian.
 //!
-//! A record's checksum starts from the segment's salt and covers the lsn, so that a stale
-//! sector of an earlier use can never pass for a part of a torn frame.
+//! A record's checksum covers its columns and all stored bytes, and includes the segment's
+//! salt, so that a stale sector of an earlier use can never pass for a part of a torn frame.
 
 use crate::io::blocks_up;
-use crate::record::{Kind, Record, Row, SELF_CHECKED_PREFIX_BYTES, flags};
+use crate::record::{Kind, Record, Row};
 
 pub(crate) const FRAME_HEADER_BYTES: usize = 32;
 pub(crate) const RECORD_HEADER_BYTES: usize = 64;
@@ -174,8 +174,7 @@ pub(crate) fn write_record(
     out[RECORD_HEADER_BYTES..body_start].copy_from_slice(head);
     out[body_start..body_start + body.len()].copy_from_slice(body);
     out[RECORD_HEADER_BYTES + stored_len..].fill(0);
-    let checked = RECORD_HEADER_BYTES + checked_len(header.flags, stored_len);
-    let checksum = crc32c::crc32c_append(salt, &out[..checked]);
+    let checksum = record_checksum(&out[..RECORD_HEADER_BYTES + stored_len], salt);
     out[4..8].copy_from_slice(&checksum.to_le_bytes());
     total
 }
@@ -190,12 +189,7 @@ pub(crate) fn read_record(bytes: &[u8], salt: u32) -> Result<(RecordHeader, &[u8
     let Some(stored) = bytes[RECORD_HEADER_BYTES..].get(..stored_len) else {
         return Err("a record is longer than its frame");
     };
-    let mut zeroed = *raw;
-    zeroed[4..8].fill(0);
-    let checksum = crc32c::crc32c_append(salt, &zeroed);
-    let checksum =
-        crc32c::crc32c_append(checksum, &stored[..checked_len(header.flags, stored_len)]);
-    if checksum != u32_at(raw, 4) {
+    if record_checksum(&bytes[..RECORD_HEADER_BYTES + stored_len], salt) != u32_at(raw, 4) {
         return Err("a record does not match its checksum");
     }
     Ok((header, stored))
@@ -206,7 +200,6 @@ pub(crate) fn read_frame<'a>(
     frame: &'a [u8],
     header: &FrameHeader,
     salt: u32,
-    verify: &mut dyn FnMut(&RecordView<'a>) -> bool,
 ) -> Result<Vec<RecordView<'a>>, &'static str> {
     let end = FRAME_HEADER_BYTES + header.body_bytes as usize;
     let body = frame
@@ -223,9 +216,6 @@ pub(crate) fn read_frame<'a>(
             position: u32::try_from(position).map_err(|_| "a frame is too long")?,
             stored,
         };
-        if record.flags & flags::BODY_SELF_CHECKED != 0 && !verify(&view) {
-            return Err("a record's body does not match its own checksum");
-        }
         records.push(view);
         position += record_bytes(stored.len());
     }
@@ -235,12 +225,9 @@ pub(crate) fn read_frame<'a>(
     Ok(records)
 }
 
-fn checked_len(flag_bits: u8, stored_len: usize) -> usize {
-    if flag_bits & flags::BODY_SELF_CHECKED != 0 {
-        stored_len.min(SELF_CHECKED_PREFIX_BYTES)
-    } else {
-        stored_len
-    }
+/// Covers everything behind the checksum field. The length in front of it decides which bytes those are.
+fn record_checksum(record: &[u8], salt: u32) -> u32 {
+    crc_fast::crc32_iscsi(&record[8..]) ^ salt
 }
 
 pub(crate) fn u32_at(bytes: &[u8], position: usize) -> u32 {

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use crate::checkpoint::Checkpoint;
 use crate::defrag::{CopyError, Defrag, DefragOrder};
 use crate::demand::Demand;
-use crate::error::WalError;
-use crate::io::{free_bytes, has_no_files_left, is_disk_full, replace_file, sync_directory};
+use crate::error::{Damage, ReadError, WalError};
+use crate::io::{free_bytes, is_disk_full, replace_file, sync_directory};
 use crate::jobs::TakenJobs;
 use crate::limits::{DEFRAG_BYTES_PER_S, HELPER_STEP_BYTES, PREWRITE_BYTES_PER_S, WINDOW_BYTES};
 use crate::pool::{Pool, Prewriting};
@@ -83,8 +83,8 @@ pub(crate) enum Report {
         places: Arc<[Place]>,
     },
     DefragAbandoned {
-        /// The segment that cannot be read, if that is why.
-        unreadable: Option<(u32, WalError)>,
+        /// The entry that cannot be read, if that is why.
+        damaged: Option<(GroupUid, Damage)>,
     },
     Failed(WalError),
 }
@@ -442,17 +442,13 @@ impl<W: Fn()> Helper<W> {
     /// A full disk ends a copy, and so does a source that is damaged: whoever reads it will be told. A target that cannot
     /// be written ends the log.
     fn defrag_failed(&self, error: CopyError) -> Result<(), WalError> {
-        let unreadable = match error {
-            // That there are too many open files says nothing of this one.
-            CopyError::Source {
-                error: WalError::Io { source, .. },
-                ..
-            } if has_no_files_left(&source) => None,
-            CopyError::Source { segment, error } => Some((segment, error)),
+        let damaged = match error {
+            CopyError::Source(group, ReadError::Damaged(damage)) => Some((group, damage)),
+            CopyError::Source(_, ReadError::Io { .. }) => None,
             CopyError::Target(WalError::Io { source, .. }) if is_disk_full(&source) => None,
             CopyError::Target(error) => return Err(error),
         };
-        self.report(Report::DefragAbandoned { unreadable });
+        self.report(Report::DefragAbandoned { damaged });
         Ok(())
     }
 }

@@ -339,6 +339,20 @@ impl Index {
         })
     }
 
+    /// Whether the entry `index` is still part of the group's log, and is read from this segment.
+    pub fn is_in_segment(&self, group: GroupUid, index: u64, segment: u32) -> bool {
+        if let Some(row) = self.row(group, index) {
+            return row.segment == u64::from(segment);
+        }
+        self.groups.get(&group).is_some_and(|entries| {
+            let number = entries
+                .spans
+                .partition_point(|span| span.last_index < index);
+            let span = entries.spans.get(number);
+            span.is_some_and(|span| span.first_index <= index && span.segment == segment)
+        })
+    }
+
     /// Whether the group's log is known here.
     pub fn contains(&self, group: GroupUid) -> bool {
         self.groups.contains_key(&group)

@@ -20,6 +20,9 @@
 //! reads newer segments frame by frame, and shows the owner's [`Visitor`] every entry after
 //! the checkpoint. [`Recovered::start`] then starts the threads.
 //!
+//! Every record and every row of an index file has a checksum, which each read verifies. A read
+//! returns the entries before the first [`Damage`], and an error if there are none.
+//!
 //! # Rooms
 //!
 //! | room | what it knows |
@@ -30,6 +33,7 @@
 //! | `ledger` | every group's newest state, and what is alive in which segment |
 //! | `index`, `plan`, `cursor` | the owner's side: rows and spans, and which of them are wanted |
 //! | `reader`, `window`, `convoy` | blocking reads, memory for them that is filled ahead of a client, and what keeps a client's groups close enough to share it |
+//! | `open_files` | the bounded cache of file descriptors for reads |
 //! | `recovery`, `scan` | from files to a ledger and an index; torn ends and damage |
 //!
 //! # What the owner promises
@@ -68,6 +72,7 @@ mod jobs;
 mod ledger;
 mod limits;
 mod notice;
+mod open_files;
 mod options;
 mod plan;
 mod pool;
@@ -83,15 +88,13 @@ mod window;
 mod writer;
 
 pub use convoy::Convoy;
-pub use error::{OpenError, ReadError, Refused, RefusedReason, WalError};
+pub use error::{Damage, OpenError, ReadError, Refused, RefusedReason, WalError};
 pub use index::{Extent, From, Index, Retention, SealedPiece};
 pub use notice::{Notice, SegmentChange};
 pub use options::{IoMode, Options};
 pub use plan::Plan;
 pub use reader::{Reader, StoredEntry};
-pub use record::{
-    Durable, GroupUid, Kind, Record, Row, SELF_CHECKED_PREFIX_BYTES, Task, Trim, flags,
-};
+pub use record::{Durable, GroupUid, Kind, Record, Row, Task, Trim, flags};
 pub use recovery::{Recovered, RecoveredGroup, Visitor, open};
 #[doc(hidden)]
 pub use recovery::{fuzz_script, fuzz_segment};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::error::WalError;
+use crate::error::{Damage, WalError};
 use crate::record::{Durable, GroupUid};
 use crate::sealed::Place;
 use crate::segment::Segment;
@@ -22,9 +22,8 @@ pub enum Notice<T> {
         group: GroupUid,
         last_index: Option<u64>,
     },
-    /// A sealed segment cannot be read where it should be copied. What is alive in it stays there, and whoever wants it
-    /// is told the same.
-    Damaged(WalError),
+    /// Defragmentation or a rewrite found a damaged entry of this group. Nothing of that segment was copied.
+    Damaged { group: GroupUid, damage: Damage },
     /// A write or sync failed: the process must stop, nothing after it is acknowledged.
     Failed(WalError),
 }

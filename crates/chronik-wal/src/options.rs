@@ -24,7 +24,8 @@ pub struct Options {
     pub dir: PathBuf,
     /// Stamped into every segment, so that a directory of another node is refused.
     pub node_uuid: [u8; 16],
-    /// Length of every segment file, a multiple of 4 KiB.
+    /// Length of new segment files, a multiple of 4 KiB. Existing segments keep theirs, and a
+    /// record that is longer gets a segment of its own.
     pub segment_bytes: u64,
     /// How many pre-written segments the helper keeps ready.
     pub pool_segments: usize,
@@ -34,6 +35,8 @@ pub struct Options {
     pub frame_max: usize,
     /// Memory for reading what lies side by side with one read of the disk.
     pub read_bytes: usize,
+    /// Maximum number of files that stay open for reads.
+    pub open_files: usize,
     /// Longest wait for more tasks while recent frames were tiny.
     pub linger_max: Duration,
     /// A mistake to make on purpose, where a test wants to see it noticed.
@@ -51,6 +54,7 @@ impl Options {
             io: IoMode::Auto,
             frame_max: 4 << 20,
             read_bytes: 40 << 20,
+            open_files: 256,
             linger_max: Duration::from_micros(100),
             planted: Planted::NOTHING,
         }

@@ -88,24 +88,38 @@ impl Plan {
     }
 
     /// The rows to read. They begin near `likely_index` if a client goes on where it was, and `count_near` says how many of
-    /// some rows it may have now.
+    /// some rows it may have now. They end before the first row that cannot be read, whose error is added to `errors`.
     pub(crate) fn choose(
         &self,
         likely_index: Option<u64>,
         count_near: &dyn Fn(&[Row]) -> usize,
-    ) -> Result<Vec<Chosen<'_>>, ReadError> {
+        errors: &mut Vec<ReadError>,
+    ) -> Vec<Chosen<'_>> {
         let one = match self.pick {
             Pick::Bytes { from, max_bytes } => {
-                return self.fill(from, max_bytes as u64, likely_index, count_near);
+                return self.fill(from, max_bytes as u64, likely_index, count_near, errors);
             }
-            Pick::FirstAtOrAfter { offset, ts } => self.first_at_or_after(offset, ts)?,
-            Pick::Newest { offset } => self.newest(offset)?,
+            Pick::FirstAtOrAfter { offset, ts } => self.first_at_or_after(offset, ts),
+            Pick::Newest { offset } => self.newest(offset),
         };
+        let one = one.map_err(|error| errors.push(error)).unwrap_or_default();
         let chosen = one.map(|(segment, row)| Chosen {
             segment,
             rows: vec![row],
         });
-        Ok(chosen.into_iter().collect())
+        chosen.into_iter().collect()
+    }
+
+    /// Whether the caller can make progress with these entries, if the ones after them cannot be read.
+    pub(crate) fn is_progress<'a>(&self, mut rows: impl Iterator<Item = &'a Row>) -> bool {
+        let wants_all = matches!(
+            self.pick,
+            Pick::Bytes {
+                from: From::Index(_),
+                ..
+            }
+        );
+        rows.any(|row| wants_all || row.record_count > 0)
     }
 
     fn fill(
@@ -114,16 +128,27 @@ impl Plan {
         mut left_bytes: u64,
         likely_index: Option<u64>,
         count_near: &dyn Fn(&[Row]) -> usize,
-    ) -> Result<Vec<Chosen<'_>>, ReadError> {
+        errors: &mut Vec<ReadError>,
+    ) -> Vec<Chosen<'_>> {
         let mut chosen = Vec::new();
         for part in &self.parts {
             let mut cursor = RowCursor::for_bytes(part, left_bytes);
-            if chosen.is_empty() {
-                cursor.seek(from, likely_index)?;
+            if chosen.is_empty()
+                && let Err(error) = cursor.seek(from, likely_index)
+            {
+                errors.push(error);
+                if !matches!(from, From::Offset(offset) if cursor.seek_past_damage(offset).is_ok())
+                {
+                    break;
+                }
             }
             let mut rows = Vec::new();
             let mut is_full = false;
-            while !is_full && let Some(mut chunk) = cursor.next().transpose()? {
+            while !is_full && let Some(chunk) = cursor.next() {
+                let Ok(mut chunk) = chunk.map_err(|error| errors.push(error)) else {
+                    is_full = true;
+                    break;
+                };
                 // Who looks for records passes over what was erased; who copies the log needs to know that it was.
                 if matches!(from, From::Offset(_)) {
                     chunk.retain(|row| !row.is_erased());
@@ -149,7 +174,7 @@ impl Plan {
                 break;
             }
         }
-        Ok(chosen)
+        chosen
     }
 
     fn first_at_or_after(

@@ -30,7 +30,7 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Lists the spare segments of a stopped process and removes what is half written.
+    /// Lists the spare segments of a stopped process and removes what is half written or of another size.
     pub(crate) fn open(
         directory: &Path,
         segment_bytes: u64,
@@ -40,7 +40,8 @@ impl Pool {
         let mut next_name = 0;
         for entry in std::fs::read_dir(directory)? {
             let path = entry?.path();
-            if path.ends_with(BALLAST_NAME) {
+            let has_size = std::fs::metadata(&path)?.len() == segment_bytes;
+            if path.ends_with(BALLAST_NAME) && has_size {
                 continue;
             }
             let name = path
@@ -51,7 +52,7 @@ impl Pool {
             let whole = path
                 .extension()
                 .is_some_and(|extension| extension == "spare")
-                && std::fs::metadata(&path)?.len() == segment_bytes;
+                && has_size;
             if whole && name.is_some() {
                 spares.push(path);
             } else {
@@ -129,8 +130,9 @@ impl Pool {
 
     /// Takes a dead segment out of the log; the caller syncs the log's directory.
     pub(crate) fn take_in(&mut self, path: &Path) -> io::Result<Option<PathBuf>> {
+        let has_other_size = std::fs::metadata(path)?.len() != self.segment_bytes;
         // The ballast gets the space first: the next copy needs it.
-        if self.ready >= self.wanted + SURPLUS || !self.has_ballast() {
+        if has_other_size || self.ready >= self.wanted + SURPLUS || !self.has_ballast() {
             remove_if_there(path)?;
             return Ok(None);
         }

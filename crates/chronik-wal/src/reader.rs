@@ -1,7 +1,7 @@
 //! Executes plans with blocking reads on the caller's thread: all rows first, then the windows that they lie in, then the
-//! records. Every record is checked against what was asked for.
+//! records. Every record is verified against its checksum and its row.
 
-use std::hint::black_box;
+use std::fmt;
 use std::io;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -11,21 +11,18 @@ use chronik_fault::{Fault, Planted};
 
 use crate::convoy::{Convoy, Reach};
 use crate::cursor::RowCursor;
-use crate::error::ReadError;
-use crate::frame::{RECORD_HEADER_BYTES, read_record};
+use crate::error::{Damage, ReadError};
+use crate::frame::RECORD_HEADER_BYTES;
 use crate::io::usize_of;
 use crate::limits::{READ_GAP_BYTES, READ_MAX_BYTES};
 use crate::options::Options;
 use crate::plan::{Chosen, Pick, Plan, count_within};
-use crate::record::{GroupUid, Kind, Row, SELF_CHECKED_PREFIX_BYTES};
+use crate::record::{GroupUid, Row};
 use crate::segment::Segment;
 use crate::window::{self, Visit, Windows};
 
 /// Entries of a plan that are handed on together.
 const EACH_BYTES: u64 = 4 << 20;
-
-/// What a processor takes from memory at once.
-const CACHE_LINE_BYTES: usize = 64;
 
 /// An entry as it was stored.
 #[derive(Debug, Clone)]
@@ -35,16 +32,24 @@ pub struct StoredEntry {
 }
 
 /// Reads plans; clone it freely.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Reader {
+    on_damage: Arc<dyn Fn(GroupUid, Damage) + Send + Sync>,
     windows: Arc<Windows>,
     reach: Reach,
     planted: Planted,
 }
 
+impl fmt::Debug for Reader {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Reader").finish_non_exhaustive()
+    }
+}
+
 impl Reader {
     pub(crate) fn new(direct: bool, options: &Options) -> Self {
         Self {
+            on_damage: Arc::new(|_, _| ()),
             windows: Arc::new(Windows::new(direct, options.read_bytes)),
             reach: Reach {
                 segment_bytes: options.segment_bytes,
@@ -58,10 +63,18 @@ impl Reader {
         Arc::clone(&self.windows)
     }
 
-    /// Reads a plan. Call it where blocking is allowed.
+    /// Sets the function that is called for all damage that a read finds, before that read returns.
+    #[must_use]
+    pub fn on_damage(mut self, report: impl Fn(GroupUid, Damage) + Send + Sync + 'static) -> Self {
+        self.on_damage = Arc::new(report);
+        self
+    }
+
+    /// Reads a plan up to its first damaged entry, and fails if nothing comes before that. Call it where blocking is
+    /// allowed.
     pub fn read(&self, plan: &Plan) -> Result<Vec<StoredEntry>, ReadError> {
-        let chosen = self.choose(plan, &mut Convoy::default())?;
-        read_chosen(&mut self.windows.visit(), plan.group, &chosen)
+        let choice = self.choose(plan, &mut Convoy::default());
+        self.read_chosen(&mut self.windows.visit(), plan, choice)
     }
 
     /// Reads what one request of a client is answered with. Groups that are ahead of the client's others may get less than
@@ -75,23 +88,35 @@ impl Reader {
             self.admit(plans, convoy);
         }
         convoy.next_turn();
-        let chosen: Vec<_> = plans.iter().map(|plan| self.choose(plan, convoy)).collect();
-        let pieces = chosen.iter().flatten().flatten().flat_map(|chosen| {
-            runs(&chosen.rows).map(|run| (chosen.segment.as_ref(), stretch_of(run)))
-        });
+        let choices: Vec<_> = plans.iter().map(|plan| self.choose(plan, convoy)).collect();
+        let pieces = choices
+            .iter()
+            .flat_map(|choice| &choice.chosen)
+            .flat_map(|chosen| {
+                runs(&chosen.rows).map(|run| (chosen.segment.as_ref(), stretch_of(run)))
+            });
         let mut windows = self.windows.visit_for(pieces);
-        let stops = chosen.iter().flatten().filter_map(|chosen| {
-            let Chosen { segment, rows } = chosen.last()?;
+        let stops = choices.iter().filter_map(|choice| {
+            let Chosen { segment, rows } = choice.chosen.last()?;
             Some((*segment, end_of(rows.last()?)))
         });
         convoy.ahead = convoy.pace.step(&self.windows, &windows, stops);
-        let both = plans.iter().zip(chosen);
-        both.map(|(plan, chosen)| read_chosen(&mut windows, plan.group, &chosen?))
+        let both = plans.iter().zip(choices);
+        both.map(|(plan, choice)| self.read_chosen(&mut windows, plan, choice))
             .collect()
     }
 
     /// Shows every entry of a plan, however much that is. Call it where blocking is allowed.
     pub fn each(
+        &self,
+        plan: &Plan,
+        show: &mut dyn FnMut(StoredEntry) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
+        self.show_entries(plan, show)
+            .inspect_err(|error| self.report_damage(plan.group, error))
+    }
+
+    fn show_entries(
         &self,
         plan: &Plan,
         show: &mut dyn FnMut(StoredEntry) -> ControlFlow<()>,
@@ -128,13 +153,10 @@ impl Reader {
         }
     }
 
-    fn choose<'a>(
-        &self,
-        plan: &'a Plan,
-        convoy: &mut Convoy,
-    ) -> Result<Vec<Chosen<'a>>, ReadError> {
+    fn choose<'a>(&self, plan: &'a Plan, convoy: &mut Convoy) -> Choice<'a> {
         let near = |rows: &[Row]| convoy.count_near(plan.group, rows, self.reach);
-        let mut chosen = plan.choose(convoy.index_of(plan.group), &near)?;
+        let mut errors = Vec::new();
+        let mut chosen = plan.choose(convoy.index_of(plan.group), &near, &mut errors);
         if self.planted.is(Fault::BatchSkippedAtRoll) {
             for later in chosen.iter_mut().skip(1) {
                 later.rows.remove(0);
@@ -143,23 +165,43 @@ impl Reader {
         if let Some(newest) = chosen.last().and_then(|chosen| chosen.rows.last()) {
             convoy.note(plan.group, newest, self.reach);
         }
-        Ok(chosen)
+        Choice { chosen, errors }
+    }
+
+    fn read_chosen(
+        &self,
+        windows: &mut Visit<'_>,
+        plan: &Plan,
+        Choice { chosen, mut errors }: Choice<'_>,
+    ) -> Result<Vec<StoredEntry>, ReadError> {
+        let mut entries = Vec::with_capacity(chosen.iter().map(|chosen| chosen.rows.len()).sum());
+        let read = chosen.iter().try_for_each(|Chosen { segment, rows }| {
+            read_entries(windows, plan.group, segment, rows, &mut entries)
+        });
+        errors.extend(read.err());
+        for error in &errors {
+            self.report_damage(plan.group, error);
+        }
+        match errors.pop() {
+            Some(error) if !plan.is_progress(entries.iter().map(|entry| &entry.row)) => Err(error),
+            _ => Ok(entries),
+        }
+    }
+
+    fn report_damage(&self, group: GroupUid, error: &ReadError) {
+        if let ReadError::Damaged(damage) = error {
+            (self.on_damage)(group, damage.clone());
+        }
     }
 }
 
-fn read_chosen(
-    windows: &mut Visit<'_>,
-    group: GroupUid,
-    chosen: &[Chosen<'_>],
-) -> Result<Vec<StoredEntry>, ReadError> {
-    let mut entries = Vec::with_capacity(chosen.iter().map(|chosen| chosen.rows.len()).sum());
-    for Chosen { segment, rows } in chosen {
-        read_entries(windows, group, segment, rows, &mut entries)?;
-    }
-    Ok(entries)
+/// The rows of a plan that are to be read, and the errors that the search for them met.
+struct Choice<'a> {
+    chosen: Vec<Chosen<'a>>,
+    errors: Vec<ReadError>,
 }
 
-/// Reads entries of one segment; of those that were erased nothing is there to be read.
+/// Adds entries of one segment, up to the first that cannot be read. Erased entries have no bytes.
 fn read_entries(
     windows: &mut Visit<'_>,
     group: GroupUid,
@@ -168,21 +210,22 @@ fn read_entries(
     entries: &mut Vec<StoredEntry>,
 ) -> Result<(), ReadError> {
     let mut records = Vec::with_capacity(rows.len());
-    for run in runs(rows) {
-        read_run(windows, segment, run, &mut records)?;
-    }
-    warm_headers(&records);
+    let read = runs(rows).try_for_each(|run| read_run(windows, segment, run, &mut records));
     let mut records = records.into_iter();
     for &row in rows {
         let bytes = if row.is_erased() {
             Bytes::new()
         } else {
-            let record = records.next().expect("what is not erased is in a run");
-            checked(group, segment, &row, record)?
+            let Some(mut record) = records.next() else {
+                break;
+            };
+            segment.verify_entry(group, &row, &record)?;
+            record.advance(RECORD_HEADER_BYTES);
+            record
         };
         entries.push(StoredEntry { row, bytes });
     }
-    Ok(())
+    read
 }
 
 /// Neighbours that are read as one piece.
@@ -221,14 +264,17 @@ fn read_run(
         return Ok(());
     };
     let Range { start, end } = stretch_of(rows);
-    let failed = |source| ReadError::Io {
-        path: segment.path().to_owned(),
-        position: start,
-        source,
-    };
-    let mut run = match windows.piece(segment, start, end).map_err(failed)? {
-        Some(run) => run,
-        None => read_alone(segment, start, end).map_err(failed)?,
+    // A window or a run may fail because of a bad sector that belongs to another entry: retry with less.
+    let piece = windows.piece(segment, start, end).ok().flatten();
+    let mut run = match piece.map_or_else(|| read_alone(segment, start, end), Ok) {
+        Ok(run) => run,
+        Err(error) if others.is_empty() => {
+            return Err(segment.read_error(segment.path().to_owned(), last.index, start, error));
+        }
+        Err(_) => {
+            let mut single_rows = rows.chunks(1);
+            return single_rows.try_for_each(|row| read_run(windows, segment, row, records));
+        }
     };
     let place = |row: &Row| usize_of(start_of(row) - start)..usize_of(end_of(row) - start);
     records.extend(others.iter().map(|row| run.slice(place(row))));
@@ -237,48 +283,10 @@ fn read_run(
     Ok(())
 }
 
-/// What comes from the disk is in no processor's cache. A loop that does nothing else waits for the memory of many
-/// headers at once; the checks would wait for one after the other.
-fn warm_headers(records: &[Bytes]) {
-    let mut sum = 0;
-    for record in records {
-        for at in (0..=RECORD_HEADER_BYTES + SELF_CHECKED_PREFIX_BYTES).step_by(CACHE_LINE_BYTES) {
-            sum ^= record.get(at).unwrap_or(&0);
-        }
-    }
-    black_box(sum);
-}
-
-/// The entry in a record, if it is sound and the one that the row stands for.
-fn checked(
-    group: GroupUid,
-    segment: &Segment,
-    row: &Row,
-    mut record: Bytes,
-) -> Result<Bytes, ReadError> {
-    let corrupt = |reason| ReadError::Corrupt {
-        path: segment.path().to_owned(),
-        position: start_of(row),
-        reason,
-    };
-    let (header, _) = read_record(&record, segment.salt()).map_err(corrupt)?;
-    let found = (
-        header.kind,
-        header.group,
-        header.index,
-        header.term,
-        header.len,
-    );
-    if found != (Kind::Entry, group, row.index, row.term, row.len) {
-        return Err(corrupt("another record than the index says"));
-    }
-    record.advance(RECORD_HEADER_BYTES);
-    Ok(record)
-}
-
 /// Reads through the page cache, which others may have filled.
 fn read_alone(segment: &Segment, start: u64, end: u64) -> io::Result<Bytes> {
-    read_exact(segment.file()?, start, usize_of(end - start))
+    let file = segment.file()?;
+    read_exact(&file, start, usize_of(end - start))
 }
 
 fn stretch_of(run: &[Row]) -> Range<u64> {

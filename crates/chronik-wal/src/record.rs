@@ -42,16 +42,8 @@ impl Kind {
     }
 }
 
-/// The first bytes of a stored record that its own checksum covers when the rest of it
-/// carries a checksum of its own (a Kafka batch does).
-pub const SELF_CHECKED_PREFIX_BYTES: usize = 64;
-
 /// Bits of [`Record::flags`] that the log understands; the others are the caller's.
 pub mod flags {
-    /// The record's checksum covers its header and the first 64 stored bytes only. The
-    /// caller checked the rest at ingest and [`crate::Visitor::verify`] checks it again
-    /// in recovery.
-    pub const BODY_SELF_CHECKED: u8 = 0x80;
     /// Nothing is stored for the entry any more: a [`crate::Rewrite`] dropped what it held. Its row remains, so that
     /// the log has no gap.
     pub const ERASED: u8 = 0x40;

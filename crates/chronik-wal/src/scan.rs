@@ -61,7 +61,6 @@ impl<'a> Scan<'a> {
     pub(crate) fn frames(
         &mut self,
         first_lsn: u64,
-        verify: &mut dyn FnMut(&RecordView<'_>, u64) -> bool,
         each: &mut dyn FnMut(u64, &RecordView<'_>) -> Result<(), String>,
     ) -> Result<ScanEnd, ScanError> {
         let mut position = BLOCK_BYTES as u64;
@@ -81,8 +80,7 @@ impl<'a> Scan<'a> {
             }
             let salt = self.salt;
             let frame = self.blocks(position, header.frame_bytes())?;
-            let Ok(records) = read_frame(frame, &header, salt, &mut |view| verify(view, position))
-            else {
+            let Ok(records) = read_frame(frame, &header, salt) else {
                 return Ok(end(frame_bytes));
             };
             if records.iter().any(|record| record.header.lsn != header.lsn) {

@@ -3,8 +3,9 @@
 //!
 //! Header, 64 bytes: magic, version (u32), segment number (u32), salt (u32), places (u32),
 //! first lsn, last lsn (u64), rows (u32), checksum of header and directory (u32), zeros.
-//! Place, 80 bytes; one that was rewritten says how many of its rows still have a record. Row, 40 bytes. Rows have no checksum of their own: whatever they point
-//! to is checked when it is read.
+//! Place, 80 bytes; one that was rewritten says how many of its rows still have a record. Row, 44 bytes:
+//! 40 of columns and their checksum, which includes the segment's salt and the row's number, so that a row of another
+//! file or position is not accepted.
 
 use std::fs::File;
 use std::io;
@@ -17,7 +18,8 @@ use crate::segment::FORMAT_VERSION;
 const MAGIC: [u8; 8] = *b"CHRONIDX";
 const HEADER_BYTES: usize = 64;
 const PLACE_BYTES: usize = 80;
-pub(crate) const ROW_BYTES: usize = 40;
+const ROW_COLUMNS_BYTES: usize = 40;
+pub(crate) const ROW_BYTES: usize = ROW_COLUMNS_BYTES + 4;
 
 /// Where a group's rows are in an index file, and what they add up to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,8 +151,8 @@ impl SealedRows {
         }
         let checksum = crc32c::crc32c(&out);
         out[44..48].copy_from_slice(&checksum.to_le_bytes());
-        for row in &self.rows {
-            encode_row(row, &mut out);
+        for (number, row) in (0..).zip(&self.rows) {
+            encode_row(row, salt, number, &mut out);
         }
         out
     }
@@ -201,46 +203,12 @@ impl Directory {
     }
 }
 
-/// An index file that is open, and where its rows begin.
-#[derive(Debug)]
-pub(crate) struct RowsFile {
-    file: File,
-    rows_start: u64,
-}
-
-impl RowsFile {
-    pub(crate) fn new(file: File) -> io::Result<Self> {
-        let mut places = [0; 4];
-        file.read_exact_at(&mut places, 20)?;
-        let places = u64::from(u32::from_le_bytes(places));
-        Ok(Self {
-            file,
-            rows_start: HEADER_BYTES as u64 + places * PLACE_BYTES as u64,
-        })
-    }
-
-    pub(crate) fn directory(&self) -> io::Result<Option<Directory>> {
-        Directory::read(&self.file)
-    }
-
-    /// Reads `count` rows from row number `first_row` on; `first_index` is the index of the
-    /// first of them.
-    pub(crate) fn rows(
-        &self,
-        segment: u32,
-        first_row: u64,
-        first_index: u64,
-        count: usize,
-    ) -> io::Result<Vec<Row>> {
-        let mut bytes = vec![0; count * ROW_BYTES];
-        let start = self.rows_start + first_row * ROW_BYTES as u64;
-        self.file.read_exact_at(&mut bytes, start)?;
-        let indexes = first_index..;
-        Ok(indexes
-            .zip(bytes.chunks_exact(ROW_BYTES))
-            .map(|(index, row)| decode_row(segment, index, row))
-            .collect())
-    }
+/// Where the rows of an index file begin. A damaged count of places gives a position at which no row matches its
+/// checksum.
+pub(crate) fn read_rows_start(file: &File) -> io::Result<u64> {
+    let mut places = [0; 4];
+    file.read_exact_at(&mut places, 20)?;
+    Ok(HEADER_BYTES as u64 + u64::from(u32::from_le_bytes(places)) * PLACE_BYTES as u64)
 }
 
 fn count(items: usize) -> u32 {
@@ -281,7 +249,8 @@ fn decode_place(bytes: &[u8]) -> Place {
     }
 }
 
-fn encode_row(row: &Row, out: &mut Vec<u8>) {
+fn encode_row(row: &Row, salt: u32, number: u64, out: &mut Vec<u8>) {
+    let start = out.len();
     out.extend_from_slice(&row.base_offset.to_le_bytes());
     out.extend_from_slice(&row.max_ts.to_le_bytes());
     out.extend_from_slice(&row.term.to_le_bytes());
@@ -289,10 +258,25 @@ fn encode_row(row: &Row, out: &mut Vec<u8>) {
     out.extend_from_slice(&row.len.to_le_bytes());
     out.extend_from_slice(&row.record_count.to_le_bytes());
     out.extend_from_slice(&[row.flags, row.version, 0, 0]);
+    let checksum = row_checksum(&out[start..], salt, number);
+    out.extend_from_slice(&checksum.to_le_bytes());
 }
 
-fn decode_row(segment: u32, index: u64, bytes: &[u8]) -> Row {
-    Row {
+fn row_checksum(columns: &[u8], salt: u32, number: u64) -> u32 {
+    let number = u32::try_from(number).expect("a segment has fewer than 2^32 rows");
+    crc32c::crc32c_append(salt ^ number, columns)
+}
+
+/// Row `number` of a segment's index file, which belongs to the entry `index`; `None` if it is damaged.
+pub(crate) fn decode_row(
+    bytes: &[u8],
+    segment: u32,
+    salt: u32,
+    number: u64,
+    index: u64,
+) -> Option<Row> {
+    let checksum = row_checksum(&bytes[..ROW_COLUMNS_BYTES], salt, number);
+    (checksum == u32_at(bytes, ROW_COLUMNS_BYTES)).then(|| Row {
         index,
         base_offset: u64_at(bytes, 0),
         max_ts: u64_at(bytes, 8).cast_signed(),
@@ -303,7 +287,7 @@ fn decode_row(segment: u32, index: u64, bytes: &[u8]) -> Row {
         record_count: u32_at(bytes, 32),
         flags: bytes[36],
         version: bytes[37],
-    }
+    })
 }
 
 #[cfg(test)]

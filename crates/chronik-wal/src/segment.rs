@@ -2,16 +2,19 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use crate::error::OpenError;
-use crate::frame::{u32_at, u64_at};
-use crate::io::{no_readahead, open_read};
+use crate::error::{Damage, OpenError, ReadError};
+use crate::frame::{FRAME_HEADER_BYTES, RecordHeader, read_record, record_bytes, u32_at, u64_at};
+use crate::io::{blocks_up, has_no_files_left, no_readahead, open_read};
 use crate::jobs::Jobs;
 use crate::limits::{BLOCK_BYTES, SORTED_BIT};
-use crate::sealed::RowsFile;
+use crate::open_files::{FileKind, OpenFiles};
+use crate::record::{GroupUid, Kind, Row};
+use crate::sealed::{Directory, ROW_BYTES, decode_row, read_rows_start};
 
 /// A segment file that rows may point into. Plans and the index hold it, and it is used
 /// again only after the last of them let go.
@@ -20,9 +23,9 @@ pub struct Segment {
     number: u32,
     salt: u32,
     path: PathBuf,
-    file: OnceLock<File>,
-    direct_file: OnceLock<File>,
-    rows_file: OnceLock<RowsFile>,
+    files: Arc<OpenFiles>,
+    /// Position of the first row in its index file.
+    rows_start: OnceLock<u64>,
     retired: AtomicBool,
     /// Up to here its bytes are final.
     written: AtomicU64,
@@ -30,14 +33,19 @@ pub struct Segment {
 }
 
 impl Segment {
-    pub(crate) fn new(number: u32, salt: u32, path: PathBuf, helper: Jobs) -> Self {
+    pub(crate) fn new(
+        number: u32,
+        salt: u32,
+        path: PathBuf,
+        files: Arc<OpenFiles>,
+        helper: Jobs,
+    ) -> Self {
         Self {
             number,
             salt,
             path,
-            file: OnceLock::new(),
-            direct_file: OnceLock::new(),
-            rows_file: OnceLock::new(),
+            files,
+            rows_start: OnceLock::new(),
             retired: AtomicBool::new(false),
             written: AtomicU64::new(0),
             helper,
@@ -65,23 +73,117 @@ impl Segment {
         rows_path(&self.path)
     }
 
-    /// The file for buffered reads, opened by the first of them.
-    pub(crate) fn file(&self) -> io::Result<&File> {
-        get_or_open(&self.file, || open_cached(&self.path))
+    /// The file for buffered reads.
+    pub(crate) fn file(&self) -> io::Result<Arc<File>> {
+        let open = || open_cached(&self.path);
+        self.files
+            .get_or_open(self.number, FileKind::Buffered, open)
     }
 
     /// The file for reads of whole blocks, past the page cache if `direct`.
-    pub(crate) fn window_file(&self, direct: bool) -> io::Result<&File> {
+    pub(crate) fn window_file(&self, direct: bool) -> io::Result<Arc<File>> {
         if !direct {
             return self.file();
         }
-        get_or_open(&self.direct_file, || open_read(&self.path, true))
+        let open = || open_read(&self.path, true);
+        self.files.get_or_open(self.number, FileKind::Direct, open)
     }
 
-    /// The index file of a sealed segment, opened by the first read.
-    pub(crate) fn rows_file(&self) -> io::Result<&RowsFile> {
-        get_or_open(&self.rows_file, || {
-            RowsFile::new(open_cached(&self.rows_path())?)
+    fn rows_file(&self) -> io::Result<Arc<File>> {
+        let open = || open_cached(&self.rows_path());
+        self.files.get_or_open(self.number, FileKind::Index, open)
+    }
+
+    /// Reads and verifies the directory of the index file, on behalf of the entry `index`.
+    pub(crate) fn read_directory(&self, index: u64) -> Result<Directory, ReadError> {
+        let read = self.rows_file().and_then(|file| Directory::read(&file));
+        let directory = read.map_err(|error| self.read_error(self.rows_path(), index, 0, error))?;
+        let reason = "the index header does not match its checksum";
+        directory
+            .filter(|directory| (directory.number, directory.salt) == (self.number, self.salt))
+            .ok_or_else(|| self.damage(self.rows_path(), index, 0, reason))
+    }
+
+    /// Reads `count` rows of the index file from row number `first_row` on, and verifies each by itself. `first_index` is
+    /// the log index of the first.
+    pub(crate) fn read_rows(
+        &self,
+        first_row: u64,
+        first_index: u64,
+        count: usize,
+    ) -> Result<impl Iterator<Item = Result<Row, ReadError>>, ReadError> {
+        let failed =
+            |position, error| self.read_error(self.rows_path(), first_index, position, error);
+        let file = self.rows_file().map_err(|error| failed(0, error))?;
+        let rows_start = match self.rows_start.get() {
+            Some(start) => *start,
+            None => {
+                let start = read_rows_start(&file).map_err(|error| failed(0, error))?;
+                *self.rows_start.get_or_init(|| start)
+            }
+        };
+        let position_of = move |row: u64| rows_start + row * ROW_BYTES as u64;
+        let mut bytes = vec![0; count * ROW_BYTES];
+        file.read_exact_at(&mut bytes, position_of(first_row))
+            .map_err(|error| failed(position_of(first_row), error))?;
+        Ok((0..count).map(move |nth| {
+            let (row, index) = (first_row + nth as u64, first_index + nth as u64);
+            let bytes = &bytes[nth * ROW_BYTES..][..ROW_BYTES];
+            decode_row(bytes, self.number, self.salt, row, index).ok_or_else(|| {
+                let reason = "an index row does not match its checksum";
+                self.damage(self.rows_path(), index, position_of(row), reason)
+            })
+        }))
+    }
+
+    /// Checks that `record` is intact and is the entry that `row` stands for.
+    pub(crate) fn verify_entry(
+        &self,
+        group: GroupUid,
+        row: &Row,
+        record: &[u8],
+    ) -> Result<RecordHeader, ReadError> {
+        let damage =
+            |reason| self.damage(self.path.clone(), row.index, row.position.into(), reason);
+        let (header, _) = read_record(record, self.salt).map_err(damage)?;
+        let found = (
+            header.kind,
+            header.group,
+            header.row(self.number, row.position),
+        );
+        if found != (Kind::Entry, group, *row) {
+            return Err(damage("another record than the index says"));
+        }
+        Ok(header)
+    }
+
+    /// Classifies a failed read of the entry `index`: unless the process lacks resources, it is damage.
+    pub(crate) fn read_error(
+        &self,
+        path: PathBuf,
+        index: u64,
+        position: u64,
+        source: io::Error,
+    ) -> ReadError {
+        if has_no_files_left(&source) || source.kind() == io::ErrorKind::OutOfMemory {
+            return ReadError::Io { path, source };
+        }
+        self.damage(path, index, position, &source.to_string())
+    }
+
+    pub(crate) fn damage(
+        &self,
+        path: PathBuf,
+        index: u64,
+        position: u64,
+        reason: &str,
+    ) -> ReadError {
+        ReadError::Damaged(Damage {
+            index,
+            segment: self.number,
+            path,
+            position,
+            reason: reason.to_owned(),
         })
     }
 
@@ -103,6 +205,7 @@ impl Segment {
 
 impl Drop for Segment {
     fn drop(&mut self) {
+        self.files.close_segment(self.number);
         if *self.retired.get_mut() {
             // If the helper is gone, the first checkpoint after the next start finds the segment
             // dead again.
@@ -118,13 +221,9 @@ fn open_cached(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-fn get_or_open<T>(slot: &OnceLock<T>, open: impl FnOnce() -> io::Result<T>) -> io::Result<&T> {
-    if let Some(opened) = slot.get() {
-        return Ok(opened);
-    }
-    let opened = open()?;
-    // Two readers may race; the second file is closed unused.
-    Ok(slot.get_or_init(|| opened))
+/// Length of the smallest segment that holds a record of so many stored bytes.
+pub(crate) fn bytes_to_hold(stored_len: usize) -> u64 {
+    (BLOCK_BYTES + blocks_up(FRAME_HEADER_BYTES + record_bytes(stored_len))) as u64
 }
 
 /// The directories and names of one log.
@@ -165,7 +264,17 @@ pub(crate) fn rows_path(segment: &Path) -> PathBuf {
 }
 
 /// The version of frames, segment headers and index files.
-pub(crate) const FORMAT_VERSION: u32 = 1;
+pub(crate) const FORMAT_VERSION: u32 = 2;
+
+/// Refuses a file of another format version.
+pub(crate) fn check_format(found: u32, path: &Path) -> Result<(), OpenError> {
+    let (path, known) = (path.to_owned(), FORMAT_VERSION);
+    match found.cmp(&known) {
+        std::cmp::Ordering::Equal => Ok(()),
+        std::cmp::Ordering::Less => Err(OpenError::OlderFormat { path, found, known }),
+        std::cmp::Ordering::Greater => Err(OpenError::NewerFormat { path, found, known }),
+    }
+}
 
 /// Far beyond any life of a node, and far from an overflow.
 pub(crate) const LSN_MAX: u64 = 1 << 62;
@@ -212,14 +321,7 @@ impl SegmentHeader {
         if u32_at(page, HEADER_CHECKED_BYTES) != crc32c::crc32c(&page[..HEADER_CHECKED_BYTES]) {
             return Err(corrupt("the segment header does not match its checksum"));
         }
-        let found = u32_at(page, 8);
-        if found != FORMAT_VERSION {
-            return Err(OpenError::NewerFormat {
-                path: path.to_owned(),
-                found,
-                known: FORMAT_VERSION,
-            });
-        }
+        check_format(u32_at(page, 8), path)?;
         if u64_at(page, 32) > LSN_MAX {
             return Err(corrupt("the segment header has an impossible lsn"));
         }

@@ -227,7 +227,8 @@ impl Windows {
         let mut lent: Vec<Lent> = starts
             .map_while(|start| self.lend(usize_of(WINDOW.min(to - start))))
             .collect();
-        fill(&mut lent, segment.window_file(self.direct)?, from)?;
+        let file = segment.window_file(self.direct)?;
+        fill(&mut lent, &file, from)?;
         Ok(lent.into_iter().map(Arc::new).collect())
     }
 

@@ -10,11 +10,11 @@ use chronik_inbox::Sender;
 
 use crate::appender::Command;
 use crate::error::{Refused, RefusedReason};
-use crate::frame::{FRAME_HEADER_BYTES, record_bytes};
-use crate::io::blocks_up;
-use crate::limits::BLOCK_BYTES;
+use crate::frame::record_bytes;
+use crate::limits::SEGMENT_MAX_BYTES;
 use crate::record::{GroupUid, Task};
 use crate::rewrite::RewriteOrder;
+use crate::segment::bytes_to_hold;
 use crate::stats::{Counters, Stats};
 
 /// Hands work to the WAL thread and never waits for it.
@@ -25,15 +25,12 @@ pub struct Writer<T> {
     /// Gone once the log is closed.
     pub(crate) thread: Option<JoinHandle<()>>,
     pub(crate) direct_io: bool,
-    pub(crate) segment_bytes: u64,
 }
 
 impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
     /// Hands over one cycle's tasks; a full queue returns them.
     pub fn submit(&self, tasks: Vec<Task<T>>) -> Result<(), Refused<Vec<Task<T>>>> {
-        let room =
-            usize::try_from(self.segment_bytes).expect("a segment is below 2 GiB") - BLOCK_BYTES;
-        let fits = |len: usize| blocks_up(FRAME_HEADER_BYTES + record_bytes(len)) <= room;
+        let fits = |len: usize| bytes_to_hold(len) <= SEGMENT_MAX_BYTES;
         if !tasks
             .iter()
             .flat_map(|task| &task.records)

@@ -31,6 +31,8 @@ const MOST_BYTES: i32 = 55 << 20;
 const LONGEST_WAIT_MS: i32 = 5 * 60 * 1000;
 /// Clients before this version cannot read zstd.
 const ZSTD_FROM: i16 = 10;
+/// Older clients do not know KAFKA_STORAGE_ERROR, and would not retry it.
+const STORAGE_ERROR_FROM: i16 = 6;
 /// Clients from this version on may be sent to another replica, and read there (KIP-392).
 const FOLLOWERS_FROM: i16 = 11;
 /// Ends a session: such a request is complete in itself.
@@ -215,6 +217,9 @@ fn answer(version: i16, index: i32, fetched: Result<Fetched, ReadError>) -> Part
             records: batches,
             ..PartitionAnswer::failed(index, ErrorCode::None)
         },
+        Err(ReadError::Storage(_)) if version < STORAGE_ERROR_FROM => {
+            PartitionAnswer::failed(index, ErrorCode::NotLeaderOrFollower)
+        }
         Err(error) => {
             let leader = match error {
                 ReadError::NotLeader(hint) => redirect::hint(hint),

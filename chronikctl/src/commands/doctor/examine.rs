@@ -112,6 +112,7 @@ fn about_groups(of: &Evidence) -> Vec<Cause> {
         let what = match problem {
             "LEADERLESS" => "led by no node that answers",
             "UNDER_REPLICATED" => "with a replica that does not keep up",
+            "DAMAGED" => "with a replica whose data on disk is damaged",
             "LAGGING" => "with a replica that lacks something for long",
             "TWO_LEADERS" => "with two leaders in one term, which must never be",
             _ => "with a problem",

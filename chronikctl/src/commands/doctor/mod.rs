@@ -152,6 +152,7 @@ fn severity(code: &str) -> Severity {
         | "NODE_UNREACHABLE"
         | "NO_CLUSTER"
         | "DISK_FULL"
+        | "DAMAGED"
         | "LOG_ERRORS"
         | "RECORDS_LOST_TO_GROUP" => Severity::Critical,
         "DRAINED" | "VERSIONS_DIFFER" | "MOVES" | "NO_MEMBER" | "FRAGILE" => Severity::Note,

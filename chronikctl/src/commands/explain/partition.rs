@@ -49,7 +49,10 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
     let problems = group.problems.iter().map(|problem| {
         let cause = Cause::new(problem, sentence(problem, group));
         let evidence = raft::evidence(problem, group);
-        let next = format!("{} {}", next(problem), group.name);
+        let next = match problem.as_str() {
+            "DAMAGED" => remedy_for_damage(group),
+            _ => format!("{} {}", next(problem), group.name),
+        };
         cause.with(evidence).next(next)
     });
     let silent = group.views.iter().filter(|view| !view.reachable);
@@ -69,6 +72,21 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
         own.map(|one| operation::moving(operation.operation_id, one))
     });
     problems.chain(silent).chain(moves).collect()
+}
+
+/// A damaged replica is replaced only while a sound one leads: otherwise it may be the best copy there is.
+fn remedy_for_damage(group: &RaftGroup) -> String {
+    let is_leader_sound = raft::leader(group).is_some_and(|view| view.damage.is_none());
+    let damaged = group.views.iter().find(|view| view.damage.is_some());
+    match damaged.filter(|_| is_leader_sound) {
+        Some(view) => format!(
+            "replace the replica on node {}; see docs/damaged-data.md",
+            view.node_id
+        ),
+        None => {
+            "no sound replica leads: keep every data directory; see docs/damaged-data.md".to_owned()
+        }
+    }
 }
 
 fn sentence(problem: &str, group: &RaftGroup) -> String {
@@ -91,6 +109,7 @@ fn sentence(problem: &str, group: &RaftGroup) -> String {
             all / 2 + 1
         ),
         "UNDER_REPLICATED" => "a replica does not keep up".to_owned(),
+        "DAMAGED" => "a replica has damaged data on disk, which it does not serve".to_owned(),
         "LAGGING" => "a replica lacks something for long".to_owned(),
         "TWO_LEADERS" => "two nodes lead in one term: this is a bug of Chronik".to_owned(),
         other => format!("{other} was reported"),

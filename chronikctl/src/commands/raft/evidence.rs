@@ -29,6 +29,11 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
             let views = group.views.iter().filter(|view| view.reachable).map(says);
             silent.chain(views).collect()
         }
+        "DAMAGED" => {
+            let damage =
+                |view: &RaftView| Some(format!("node {}: {}", view.node_id, view.damage.as_ref()?));
+            group.views.iter().filter_map(damage).collect()
+        }
         "TWO_LEADERS" => {
             let leads = group.views.iter().filter(|view| view.role == "leader");
             let leads =

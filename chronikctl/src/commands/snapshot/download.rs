@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use chronik_admin::Code;
@@ -86,7 +87,9 @@ async fn copy(session: &Session, kept: &Kept, to: &Path) -> Result<(u64, String)
     let mut snapshots = kept.client.snapshots();
     let mut chunks = kept.client.bounded(snapshots.download(request)).await?;
     let bound = session.settings.bounds.call;
-    let mut file = File::create(to).map_err(|error| failed(to, &error))?;
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut file = options.open(to).map_err(|error| failed(to, &error))?;
     let (mut length, mut hash) = (0, Sha256::new());
     loop {
         let chunk = timeout(bound, chunks.message()).await.map_err(|_| {

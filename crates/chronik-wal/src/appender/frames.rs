@@ -45,7 +45,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
     }
 
     pub(super) fn room(&self) -> usize {
-        let left = self.options.segment_bytes - self.active.position;
+        let left = self.active.segment_bytes - self.active.position;
         usize::try_from(left).expect("a segment is below 2 GiB")
     }
 

@@ -24,6 +24,7 @@ use crate::jobs::Jobs;
 use crate::ledger::Ledger;
 use crate::limits::{DISK_FULL_RETRY_MS, LINGER_PAUSE_FRAMES, PENDING_BYTES, TINY_FRAME_BYTES};
 use crate::notice::Notice;
+use crate::open_files::OpenFiles;
 use crate::options::Options;
 use crate::record::{GroupUid, Record, Row, Task};
 use crate::rewrite::RewriteOrder;
@@ -49,6 +50,8 @@ pub(crate) struct Active {
     pub(crate) file: File,
     /// Where the next frame starts.
     pub(crate) position: u64,
+    /// Length of the file, which may differ from the configured one.
+    pub(crate) segment_bytes: u64,
     pub(crate) first_lsn: u64,
     pub(crate) events: Vec<(GroupUid, SealEvent)>,
 }
@@ -80,6 +83,7 @@ pub(crate) struct Appender<T, S> {
     pub(crate) counters: Arc<Counters>,
     pub(crate) commands: Inbox<Command<T>>,
     pub(crate) reports: Receiver<Report>,
+    pub(crate) files: Arc<OpenFiles>,
     pub(crate) jobs: Jobs,
     pub(crate) helper: JoinHandle<()>,
     pub(crate) sink: S,

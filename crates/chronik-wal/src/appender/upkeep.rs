@@ -24,13 +24,14 @@ use crate::options::Options;
 use crate::record::GroupUid;
 use crate::rewrite::Rewrite;
 use crate::sealed::Place;
-use crate::segment::{Layout, Segment, SegmentHeader};
+use crate::segment::{Layout, Segment, SegmentHeader, bytes_to_hold};
 use crate::stats::Counters;
 
 impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
     /// Makes a spare segment the active one; `false` if none can be had.
     pub(super) fn roll(&mut self) -> Result<bool, WalError> {
         let number = self.active.segment.short_number() + 1;
+        let segment_bytes = self.next_segment_bytes();
         let Some((salt, file)) = self.take_segment(number)? else {
             return Ok(false);
         };
@@ -38,12 +39,14 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
             number,
             salt,
             self.layout.segment(number),
+            Arc::clone(&self.files),
             self.jobs.clone(),
         ));
         let next = Active {
             segment: Arc::clone(&segment),
             file,
             position: BLOCK_BYTES as u64,
+            segment_bytes,
             first_lsn: self.next_lsn,
             events: Vec::new(),
         };
@@ -55,6 +58,16 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         self.count_segments();
         (self.sink)(Notice::Segment(SegmentChange::Opened(segment)));
         Ok(true)
+    }
+
+    /// The configured size, unless the next record needs more: a leader with larger segments may have accepted it.
+    fn next_segment_bytes(&self) -> u64 {
+        let next_record = match self.state.work.front() {
+            Some(Work::Task(waiting)) => waiting.records.as_slice().first(),
+            _ => None,
+        };
+        let needed = next_record.map_or(0, |record| bytes_to_hold(record.stored_len()));
+        needed.max(self.options.segment_bytes)
     }
 
     /// A spare segment, or a new one. The last spare is a reserve: what it holds after the
@@ -77,6 +90,10 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
     }
 
     fn enter_spare(&mut self, number: u32) -> io::Result<(u32, File)> {
+        if self.next_segment_bytes() > self.options.segment_bytes {
+            // Spares are too short.
+            return self.enter(number, None);
+        }
         let spare = self.spares.front().ok_or(io::ErrorKind::StorageFull)?;
         let entered = self.enter(number, Some(spare))?;
         self.spares.pop_front();
@@ -91,6 +108,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
             self.direct,
             number,
             self.next_lsn,
+            self.next_segment_bytes(),
             spare,
         )
     }
@@ -171,9 +189,15 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
             false => SPARSE_PERCENT,
         };
         let capacity = self.options.segment_bytes * SPARSE_PERCENT_WHEN_FULL / 100;
-        let sparse =
+        let mut sparse =
             self.ledger
                 .sparse_segments(live_percent, capacity, DEFRAG_SOURCES, is_readable);
+        if sparse.is_empty() && !self.counters.is_disk_full() {
+            // What is alive in a segment from before the size was reduced may exceed the capacity.
+            sparse = self
+                .ledger
+                .sparse_segments(live_percent, u64::MAX, 1, is_readable);
+        }
         if sparse.is_empty() {
             return;
         }
@@ -204,6 +228,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
                 .map(|used| Arc::clone(&used.segment))
                 .collect(),
             live,
+            files: Arc::clone(&self.files),
             helper: self.jobs.clone(),
             rewrite,
         };
@@ -285,11 +310,11 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
                     self.rewritten(group, last_index);
                 }
             }
-            Report::DefragAbandoned { unreadable } => {
+            Report::DefragAbandoned { damaged } => {
                 self.state.defrag_runs = false;
-                if let Some((segment, error)) = unreadable {
-                    self.state.unreadable.insert(segment);
-                    (self.sink)(Notice::Damaged(error));
+                if let Some((group, damage)) = damaged {
+                    self.state.unreadable.insert(damage.segment);
+                    (self.sink)(Notice::Damaged { group, damage });
                 }
                 if let Some(group) = self.state.rewriting.take() {
                     self.rewritten(group, None);
@@ -347,13 +372,14 @@ pub(crate) fn enter_log(
     direct: bool,
     number: u32,
     first_lsn: u64,
+    segment_bytes: u64,
     spare: Option<&Path>,
 ) -> io::Result<(u32, File)> {
     let path = match spare {
         Some(spare) => spare.to_owned(),
         None => {
             let path = layout.pool.join("next.part");
-            if let Err(error) = create_reserved(&path, options.segment_bytes) {
+            if let Err(error) = create_reserved(&path, segment_bytes) {
                 remove_if_there(&path)?;
                 return Err(error);
             }
@@ -368,7 +394,7 @@ pub(crate) fn enter_log(
         number,
         salt,
         first_lsn,
-        segment_bytes: options.segment_bytes,
+        segment_bytes,
     };
     header.write(page.bytes_mut());
     file.write_all_at(page.bytes(), 0)?;

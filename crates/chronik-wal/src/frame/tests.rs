@@ -46,7 +46,7 @@ fn frame_of(records: &[Record], lsn: u64) -> Vec<u8> {
 
 fn read(bytes: &[u8]) -> Result<Vec<RecordView<'_>>, &'static str> {
     let header = FrameHeader::parse(bytes, SALT).ok_or("no header")?;
-    read_frame(bytes, &header, SALT, &mut |_| true)
+    read_frame(bytes, &header, SALT)
 }
 
 #[test]
@@ -70,25 +70,6 @@ fn another_use_of_the_segment_is_not_read() {
     let frame = frame_of(&[record(0, 1, b"old")], 1);
     assert_eq!(FrameHeader::parse(&frame, SALT + 1), None);
     assert!(read_record(&frame[FRAME_HEADER_BYTES..], SALT + 1).is_err());
-}
-
-#[test]
-fn the_owner_is_asked_about_self_checked_bodies_only() {
-    let frame = frame_of(
-        &[
-            record(0, 1, &[1; 200]),
-            record(flags::BODY_SELF_CHECKED, 2, &[2; 200]),
-        ],
-        1,
-    );
-    let header = FrameHeader::parse(&frame, SALT).expect("a header");
-    let mut asked = Vec::new();
-    let mut verify = |view: &RecordView<'_>| {
-        asked.push(view.header.index);
-        false
-    };
-    assert!(read_frame(&frame, &header, SALT, &mut verify).is_err());
-    assert_eq!(asked, [2]);
 }
 
 proptest! {

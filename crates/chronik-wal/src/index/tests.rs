@@ -2,12 +2,19 @@
 
 use super::*;
 use crate::jobs::Jobs;
+use crate::open_files::OpenFiles;
 
 const GROUP: GroupUid = 1;
 
 fn segment(number: u32) -> Arc<Segment> {
     let (helper, _) = Jobs::new();
-    Arc::new(Segment::new(number, 0, "nowhere".into(), helper))
+    Arc::new(Segment::new(
+        number,
+        0,
+        "nowhere".into(),
+        OpenFiles::new(1).into(),
+        helper,
+    ))
 }
 
 fn row(index: u64, segment: u64) -> Row {

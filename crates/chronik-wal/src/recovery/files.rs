@@ -37,13 +37,6 @@ pub(super) fn list_segments(layout: &Layout, options: &Options) -> Result<FoundF
                 "the segment's number is not its name",
             ));
         }
-        if found.header.segment_bytes != options.segment_bytes {
-            return Err(OpenError::SegmentBytes {
-                path: found.path.clone(),
-                found: found.header.segment_bytes,
-                configured: options.segment_bytes,
-            });
-        }
     }
     for found in &sorted {
         if found.path != layout.segment(found.header.number) || found.directory.is_none() {

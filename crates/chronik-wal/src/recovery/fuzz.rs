@@ -24,9 +24,6 @@ const RECORDS_PER_FRAME: usize = 4;
 pub fn fuzz_segment(bytes: &[u8]) -> usize {
     struct Everything(usize);
     impl Visitor for Everything {
-        fn verify(&self, _: GroupUid, _: &Row, _: &[u8]) -> bool {
-            true
-        }
         fn entry(&mut self, _: GroupUid, _: &Row, _: &[u8]) -> Result<(), String> {
             self.0 += 1;
             Ok(())
@@ -37,7 +34,7 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
     };
     let whole = bytes.len() / BLOCK_BYTES * BLOCK_BYTES;
     let mut visitor = Everything(0);
-    let mut replay = Replay::begin(false, Checkpoint::default(), &mut visitor);
+    let mut replay = Replay::begin(false, 1, Checkpoint::default(), &mut visitor);
     let mut read = |position: u64, out: &mut [u8]| {
         let start = usize::try_from(position).map_err(io::Error::other)?;
         let from = bytes

@@ -33,12 +33,6 @@ pub use self::fuzz::{fuzz_script, fuzz_segment};
 
 /// What the owner of the records contributes to recovery.
 pub trait Visitor {
-    /// Whether the part of an entry that the log has no checksum for is intact; asked for
-    /// records with [`flags::BODY_SELF_CHECKED`](crate::flags::BODY_SELF_CHECKED). The bytes
-    /// may be torn by a crash, and sectors may hold what an earlier use of the file left
-    /// there: check every checksum, and that every part follows from the row.
-    fn verify(&self, group: GroupUid, row: &Row, stored: &[u8]) -> bool;
-
     /// A group as the checkpoint has it, before any entry is shown.
     fn checkpointed(&mut self, group: &RecoveredGroup) {
         let _ = group;
@@ -140,7 +134,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
     let (pool, spares) = Pool::open(&layout.pool, options.segment_bytes, options.pool_segments)
         .map_err(|source| io_error("read", &layout.pool, source))?;
     let files = list_segments(&layout, &options)?;
-    let mut replay = Replay::begin(direct, checkpoint, visitor);
+    let mut replay = Replay::begin(direct, options.open_files, checkpoint, visitor);
     replay.replay(files)?;
     let parts = Parts {
         options,
@@ -151,6 +145,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         unsealed: replay.unsealed,
         next_number: replay.next_number,
         next_sorted: replay.next_sorted,
+        files: replay.files,
         jobs: replay.jobs,
         jobs_of_helper: replay.jobs_of_helper,
     };

@@ -1,6 +1,5 @@
 //! Replays the files of a log in the order of writing.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io;
@@ -21,6 +20,7 @@ use crate::io::{drop_cache, open_read, open_write, replace_file};
 use crate::jobs::{Jobs, TakenJobs};
 use crate::ledger::{Ledger, Span};
 use crate::limits::SORTED_BIT;
+use crate::open_files::OpenFiles;
 use crate::record::{GroupUid, Kind, Row, Trim};
 use crate::scan::{Scan, ScanEnd, ScanError};
 use crate::sealed::{Directory, Place, SealEvent, SealedRows};
@@ -44,6 +44,7 @@ pub(super) struct Replay<'a> {
     end: Option<(PathBuf, u64)>,
     /// Index files to write once the whole log is known to be good.
     lost_rows: Vec<(PathBuf, Vec<u8>)>,
+    pub(super) files: Arc<OpenFiles>,
     pub(super) jobs: Jobs,
     pub(super) jobs_of_helper: TakenJobs,
 }
@@ -51,6 +52,7 @@ pub(super) struct Replay<'a> {
 impl<'a> Replay<'a> {
     pub(super) fn begin(
         direct: bool,
+        open_files: usize,
         checkpoint: Checkpoint,
         visitor: &'a mut dyn Visitor,
     ) -> Self {
@@ -77,6 +79,7 @@ impl<'a> Replay<'a> {
             unsealed: Vec::new(),
             end: None,
             lost_rows: Vec::new(),
+            files: Arc::new(OpenFiles::new(open_files)),
             jobs,
             jobs_of_helper,
         }
@@ -176,6 +179,7 @@ impl<'a> Replay<'a> {
             number,
             salt,
             found.path.clone(),
+            Arc::clone(&self.files),
             self.jobs.clone(),
         ));
         segment.grew_to(u64::MAX);
@@ -275,18 +279,12 @@ impl<'a> Replay<'a> {
         let mut scan = Scan::new(&mut read, salt, segment_bytes);
         let mut events = Vec::new();
         let end = scan
-            .frames(
-                first_lsn,
-                &mut |view, frame| {
-                    let row = row_at(&view.header, number, frame + u64::from(view.position));
-                    self.visitor.verify(view.header.group, &row, view.stored)
-                },
-                &mut |position, view| {
-                    events.extend(seal_event(&row_at(&view.header, number, position), view));
-                    Ok(())
-                },
-            )
+            .frames(first_lsn, &mut |position, view| {
+                events.extend(seal_event(&row_at(&view.header, number, position), view));
+                Ok(())
+            })
             .map_err(failed)?;
+        check_nothing_follows(&mut scan, &end, &found.path)?;
         self.end = Some((found.path.clone(), end.position));
         let last_lsn = end.next_lsn - 1;
         let sealed = SealedRows::from_events(number, last_lsn, &mut events);
@@ -325,16 +323,7 @@ impl<'a> Replay<'a> {
         self.next_lsn = end.next_lsn;
         self.end = Some((found.path.clone(), end.position));
         if newest {
-            if let Some(valid) = scan
-                .valid_header_after(end.position, end.next_lsn)
-                .map_err(failed)?
-            {
-                let reason = format!(
-                    "the frame of lsn {} is invalid, and a newer one follows at byte {valid}",
-                    end.next_lsn
-                );
-                return Err(corrupt(&found.path, end.position, &reason));
-            }
+            check_nothing_follows(&mut scan, &end, &found.path)?;
             self.torn_bytes = end.torn_bytes;
         }
         let last_lsn = end.next_lsn - 1;
@@ -347,6 +336,7 @@ impl<'a> Replay<'a> {
             first_lsn,
             last_lsn,
             position: end.position,
+            segment_bytes,
             events,
         });
         Ok(())
@@ -359,20 +349,12 @@ impl<'a> Replay<'a> {
         first_lsn: u64,
         events: &mut Vec<(GroupUid, SealEvent)>,
     ) -> Result<ScanEnd, ScanError> {
-        // Both callbacks need the visitor, one after the other.
-        let this = RefCell::new(self);
-        let mut verify = |view: &RecordView<'_>, frame: u64| {
-            let row = row_at(&view.header, number, frame + u64::from(view.position));
-            this.borrow()
-                .visitor
-                .verify(view.header.group, &row, view.stored)
-        };
         let mut each = |position: u64, view: &RecordView<'_>| {
             let row = row_at(&view.header, number, position);
             events.extend(seal_event(&row, view));
-            this.borrow_mut().replay_record(number, &row, view)
+            self.replay_record(number, &row, view)
         };
-        scan.frames(first_lsn, &mut verify, &mut each)
+        scan.frames(first_lsn, &mut each)
     }
 
     fn replay_record(
@@ -454,6 +436,19 @@ impl<'a> Replay<'a> {
             self.index.settle(uid, trim, last_index, next_offset);
         }
     }
+}
+
+/// An invalid frame that is followed by a valid one is damage, not a torn write.
+fn check_nothing_follows(scan: &mut Scan<'_>, end: &ScanEnd, path: &Path) -> Result<(), OpenError> {
+    let valid = scan.valid_header_after(end.position, end.next_lsn);
+    let Some(valid) = valid.map_err(|error| scan_error(path, error))? else {
+        return Ok(());
+    };
+    let reason = format!(
+        "the frame of lsn {} is invalid, and a newer one follows at byte {valid}",
+        end.next_lsn
+    );
+    Err(corrupt(path, end.position, &reason))
 }
 
 fn row_at(header: &RecordHeader, number: u32, position: u64) -> Row {

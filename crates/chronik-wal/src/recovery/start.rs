@@ -17,6 +17,7 @@ use crate::jobs::{Jobs, TakenJobs};
 use crate::ledger::Ledger;
 use crate::limits::{BLOCK_BYTES, QUEUE_COMMANDS, QUEUE_REPORTS};
 use crate::notice::Notice;
+use crate::open_files::OpenFiles;
 use crate::options::Options;
 use crate::pool::Pool;
 use crate::reader::Reader;
@@ -78,7 +79,6 @@ impl Recovered {
             .into_iter()
             .map(|full| Job::Seal(full.into_order()))
             .collect();
-        let segment_bytes = parts.options.segment_bytes;
         let log = parts.layout.log.clone();
         let appender = Appender {
             state: LoopState::new(parts.options.frame_max, backlog),
@@ -93,6 +93,7 @@ impl Recovered {
             counters: Arc::clone(&counters),
             commands: taken_commands,
             reports: taken_reports,
+            files: parts.files,
             jobs: parts.jobs,
             helper,
             sink,
@@ -104,7 +105,6 @@ impl Recovered {
             counters,
             thread: Some(thread),
             direct_io,
-            segment_bytes,
         };
         Ok((writer, reader, index))
     }
@@ -122,6 +122,7 @@ pub(super) struct Parts {
     pub(super) unsealed: Vec<Unsealed>,
     pub(super) next_number: u32,
     pub(super) next_sorted: u32,
+    pub(super) files: Arc<OpenFiles>,
     pub(super) jobs: Jobs,
     pub(super) jobs_of_helper: TakenJobs,
 }
@@ -145,10 +146,17 @@ impl Parts {
             direct,
             number,
             first_lsn,
+            self.options.segment_bytes,
             spare.as_deref(),
         )
         .map_err(|source| io_error("create", &path, source))?;
-        let segment = Arc::new(Segment::new(number, salt, path, self.jobs.clone()));
+        let segment = Arc::new(Segment::new(
+            number,
+            salt,
+            path,
+            Arc::clone(&self.files),
+            self.jobs.clone(),
+        ));
         index.add_segment(Arc::clone(&segment));
         self.ledger
             .add_segment(Arc::clone(&segment), u64::MAX, false, 0);
@@ -156,6 +164,7 @@ impl Parts {
             segment,
             file,
             position: BLOCK_BYTES as u64,
+            segment_bytes: self.options.segment_bytes,
             first_lsn,
             events: Vec::new(),
         })
@@ -169,6 +178,7 @@ pub(super) struct Unsealed {
     pub(super) first_lsn: u64,
     pub(super) last_lsn: u64,
     pub(super) position: u64,
+    pub(super) segment_bytes: u64,
     pub(super) events: Vec<(GroupUid, SealEvent)>,
 }
 
@@ -195,6 +205,7 @@ fn reopen(newest: Unsealed, direct: bool) -> Result<Active, OpenError> {
         segment,
         first_lsn,
         position,
+        segment_bytes,
         events,
         ..
     } = newest;
@@ -206,6 +217,7 @@ fn reopen(newest: Unsealed, direct: bool) -> Result<Active, OpenError> {
         segment,
         file,
         position,
+        segment_bytes,
         first_lsn,
         events,
     })

@@ -6,6 +6,9 @@ use std::io::Write;
 use proptest::prelude::*;
 
 use super::*;
+use crate::jobs::Jobs;
+use crate::open_files::OpenFiles;
+use crate::segment::Segment;
 
 fn row(index: u64, term: u64) -> Row {
     Row {
@@ -63,18 +66,20 @@ proptest! {
         expected.retain(|_, rows| !rows.is_empty());
         let sealed = SealedRows::from_events(5, 77, &mut events.clone());
 
-        let mut file = tempfile::tempfile().expect("a temporary file");
-        file.write_all(&sealed.encode(5, 9, 70, 77)).expect("it can be written");
-        let file = RowsFile::new(file).expect("it has a header");
-        let directory = file.directory().expect("it can be read").expect("it is whole");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let files = OpenFiles::new(1).into();
+        let segment = Segment::new(5, 9, dir.path().join("5.seg"), files, Jobs::new().0);
+        std::fs::write(segment.rows_path(), sealed.encode(5, 9, 70, 77)).expect("it can be written");
+        let directory = segment.read_directory(0).expect("it is whole");
         prop_assert_eq!((directory.number, directory.salt), (5, 9));
         prop_assert_eq!((directory.first_lsn, directory.last_lsn), (70, 77));
         prop_assert_eq!(directory.places.len(), expected.len());
         for (place, (group, rows)) in directory.places.iter().zip(&expected) {
             prop_assert_eq!((place.group, place.last_lsn), (*group, 77));
             let count = rows.len();
-            let read = file.rows(5, u64::from(place.first_row), place.first_index, count);
-            prop_assert_eq!(&read.expect("it can be read"), rows);
+            let read = segment.read_rows(u64::from(place.first_row), place.first_index, count);
+            let read: Result<Vec<Row>, _> = read.expect("it can be read").collect();
+            prop_assert_eq!(&read.expect("it is intact"), rows);
             prop_assert_eq!(place.next_offset, rows[count - 1].next_offset());
         }
     }

@@ -2,7 +2,6 @@
 //! window by window will get as far with its next request as it did with the last. This only loads windows, so a wrong
 //! guess costs a read and changes no answer.
 
-use std::fs::File;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -72,7 +71,10 @@ impl ReadAhead {
             return;
         };
         // What cannot be read is told when it is asked for.
-        let Ok(file) = segment.window_file(windows.direct).and_then(File::metadata) else {
+        let Ok(file) = segment
+            .window_file(windows.direct)
+            .and_then(|file| file.metadata())
+        else {
             return;
         };
         let end = segment.written().min(file.len());

@@ -8,6 +8,7 @@ use tempfile::{NamedTempFile, tempdir};
 
 use super::*;
 use crate::jobs::Jobs;
+use crate::open_files::OpenFiles;
 
 /// Blocks of a segment whose bytes tell where they are.
 fn segment_of(blocks: usize) -> (Segment, NamedTempFile, Vec<u8>) {
@@ -22,7 +23,13 @@ fn segment_of(blocks: usize) -> (Segment, NamedTempFile, Vec<u8>) {
     let mut file = NamedTempFile::new().expect("a temporary file");
     file.write_all(&bytes).expect("written");
     let (helper, _) = Jobs::new();
-    let segment = Segment::new(7, 7, file.path().to_owned(), helper);
+    let segment = Segment::new(
+        7,
+        7,
+        file.path().to_owned(),
+        OpenFiles::new(1).into(),
+        helper,
+    );
     (segment, file, bytes)
 }
 

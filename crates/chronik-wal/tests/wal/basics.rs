@@ -386,7 +386,7 @@ fn long_tasks_are_split_and_long_records_are_not() {
     log.append(records);
     assert_eq!(log.read_all(1).len(), 11);
     let refused = log.writer.submit(vec![Task {
-        records: vec![entry(1, 12, 1, 11, vec![0; 70_000])],
+        records: vec![entry(1, 12, 1, 11, vec![0; 2 << 30])],
         token: 0,
     }]);
     assert_eq!(

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use chronik_wal::{IoMode, Kind, OpenError, Options, Record, flags};
+use chronik_wal::{IoMode, Kind, OpenError, Options, Record};
 use proptest::prelude::*;
 
 use crate::support::{Log, NODE, create, entry, recover, tiny_options, trim};
@@ -24,26 +24,12 @@ fn segment(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("wal/{number:010}.seg"))
 }
 
-/// An entry whose body carries its own checksum, as [`crate::support::Seen`] expects it.
-fn self_checked(group: u64, index: u64, mut body: Vec<u8>) -> Record {
-    body.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
-    Record {
-        flags: flags::BODY_SELF_CHECKED,
-        ..entry(group, index, 1, index - 1, body)
-    }
-}
-
 /// One frame with the group, then one frame per body.
-fn write_log(dir: &Path, bodies: &[Vec<u8>], checked_by_owner: bool) {
+fn write_log(dir: &Path, bodies: &[Vec<u8>]) {
     let mut log = Log::open(&options(dir)).expect("an empty directory");
     log.append(vec![create(1)]);
     for (index, body) in (1..).zip(bodies) {
-        let record = if checked_by_owner {
-            self_checked(1, index, body.clone())
-        } else {
-            entry(1, index, 1, index - 1, body.clone())
-        };
-        log.append(vec![record]);
+        log.append(vec![entry(1, index, 1, index - 1, body.clone())]);
     }
     log.close();
 }
@@ -56,11 +42,7 @@ fn entries_of(dir: &Path) -> Result<Vec<Vec<u8>>, OpenError> {
 #[test]
 fn a_flipped_bit_is_cut_or_refused_at_every_position() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    write_log(
-        dir.path(),
-        &[vec![1; 90], vec![2; 5000], vec![3; 90]],
-        false,
-    );
+    write_log(dir.path(), &[vec![1; 90], vec![2; 5000], vec![3; 90]]);
     let path = segment(dir.path(), 1);
     let whole = fs::read(&path).expect("the segment");
     let expected = entries_of(dir.path()).expect("an intact log");
@@ -102,7 +84,7 @@ fn a_flipped_bit_is_cut_or_refused_at_every_position() {
 #[test]
 fn damage_before_a_roll_is_refused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    write_log(dir.path(), &vec![vec![7; 9000]; 12], false);
+    write_log(dir.path(), &vec![vec![7; 9000]; 12]);
     fs::remove_file(segment(dir.path(), 1).with_extension("idx")).expect("it was sealed");
     let path = segment(dir.path(), 1);
     let mut bytes = fs::read(&path).expect("the segment");
@@ -118,7 +100,7 @@ fn damage_before_a_roll_is_refused() {
 fn a_missing_segment_is_refused() {
     for gone in 1..=3 {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        write_log(dir.path(), &vec![vec![7; 9000]; 14], false);
+        write_log(dir.path(), &vec![vec![7; 9000]; 14]);
         assert!(segment(dir.path(), 4).exists() || segment(dir.path(), 3).exists());
         fs::remove_file(segment(dir.path(), gone)).expect("it is there");
         let cut = entries_of(dir.path());
@@ -173,19 +155,19 @@ fn a_lost_sealed_segment_is_noticed_by_its_group() {
 #[test]
 fn newer_formats_and_foreign_files_are_refused_by_name() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    write_log(dir.path(), &[vec![1; 10]], false);
+    write_log(dir.path(), &[vec![1; 10]]);
     let path = segment(dir.path(), 1);
     let whole = fs::read(&path).expect("the segment");
     let mut newer = whole.clone();
-    newer[8] = 2;
+    newer[8] = 3;
     let checksum = crc32c::crc32c(&newer[..64]);
     newer[64..68].copy_from_slice(&checksum.to_le_bytes());
     fs::write(&path, newer).expect("the segment can be written");
     assert!(matches!(
         entries_of(dir.path()),
         Err(OpenError::NewerFormat {
-            found: 2,
-            known: 1,
+            found: 3,
+            known: 2,
             ..
         })
     ));
@@ -197,14 +179,6 @@ fn newer_formats_and_foreign_files_are_refused_by_name() {
     assert!(matches!(
         recover(&other),
         Err(OpenError::ForeignNode { .. })
-    ));
-    let larger = Options {
-        segment_bytes: 128 << 10,
-        ..options(dir.path())
-    };
-    assert!(matches!(
-        recover(&larger),
-        Err(OpenError::SegmentBytes { found: 65_536, .. })
     ));
     assert_ne!(NODE, *b"some other node!");
 }
@@ -226,7 +200,9 @@ fn a_damaged_checkpoint_is_refused() {
         assert!(
             matches!(
                 refused,
-                OpenError::Corrupt { .. } | OpenError::NewerFormat { .. }
+                OpenError::Corrupt { .. }
+                    | OpenError::OlderFormat { .. }
+                    | OpenError::NewerFormat { .. }
             ),
             "byte {position}"
         );
@@ -236,7 +212,7 @@ fn a_damaged_checkpoint_is_refused() {
 #[test]
 fn a_cut_log_goes_on_where_it_was_cut() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    write_log(dir.path(), &[vec![1; 100], vec![2; 9000]], false);
+    write_log(dir.path(), &[vec![1; 100], vec![2; 9000]]);
     let path = segment(dir.path(), 1);
     let mut bytes = fs::read(&path).expect("the segment");
     bytes[4 * BLOCK..5 * BLOCK].fill(0);
@@ -284,17 +260,10 @@ const LAST_FRAME: std::ops::Range<usize> = 6 * BLOCK..8 * BLOCK;
 
 /// Two uses of the same file with records of the same lengths, so that lost sectors show
 /// perfectly shaped records of the earlier use, with the same indexes and lsn.
-fn recycled_log(dir: &Path, checked_by_owner: bool) -> (Vec<u8>, Vec<u8>) {
+fn recycled_log(dir: &Path) -> (Vec<u8>, Vec<u8>) {
     let write = |dir: &Path, filler: u8| {
-        write_log(
-            dir,
-            &[vec![filler; 60], vec![filler; 3 * BLOCK - 200]],
-            checked_by_owner,
-        );
-        let of = |index: u64, bytes: usize| match checked_by_owner {
-            true => self_checked(1, index, vec![filler; bytes - 4]),
-            false => entry(1, index, 1, index - 1, vec![filler; bytes]),
-        };
+        write_log(dir, &[vec![filler; 60], vec![filler; 3 * BLOCK - 200]]);
+        let of = |index: u64, bytes: usize| entry(1, index, 1, index - 1, vec![filler; bytes]);
         let first = of(3, 1024 - 96);
         let others = (4..=9).map(|index| of(index, 1024 - 64));
         let mut log = Log::open(&options(dir)).expect("what was written");
@@ -315,10 +284,9 @@ proptest! {
     #[test]
     fn lost_sectors_of_the_last_frame_lose_that_frame_only(
         kept in proptest::collection::vec(prop::bool::weighted(0.8), 8),
-        checked_by_owner in any::<bool>(),
     ) {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (before, after) = recycled_log(dir.path(), checked_by_owner);
+        let (before, after) = recycled_log(dir.path());
         let path = segment(dir.path(), 1);
         let expected = entries_of(dir.path()).expect("an intact log");
         let disk = lose_sectors(&before, &after, LAST_FRAME, &kept);
@@ -337,10 +305,9 @@ proptest! {
     #[test]
     fn torn_sectors_inside_records_lose_the_frame(
         kept in proptest::collection::vec(any::<bool>(), 16),
-        checked_by_owner in any::<bool>(),
     ) {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (before, after) = recycled_log(dir.path(), checked_by_owner);
+        let (before, after) = recycled_log(dir.path());
         let mut disk = after.clone();
         for (sector, start) in LAST_FRAME.step_by(512).enumerate() {
             if !kept[sector] {
@@ -356,7 +323,7 @@ proptest! {
     #[test]
     fn arbitrary_segments_do_no_harm(tail in proptest::collection::vec(any::<u8>(), 0..20_000), flips in any::<u16>()) {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        write_log(dir.path(), &[vec![1; 100]], false);
+        write_log(dir.path(), &[vec![1; 100]]);
         let mut bytes = fs::read(segment(dir.path(), 1)).expect("the segment");
         prop_assert_eq!(chronik_wal::fuzz_segment(&bytes), 1);
         let start = BLOCK + usize::from(flips) % (2 * BLOCK);

@@ -1,9 +1,11 @@
 //! The log as its owner uses it: through the public interface, on real files.
 
 mod basics;
+mod bit_flips;
 mod damage;
 mod kill;
 mod model;
 mod rewrite;
 mod scale;
+mod settings;
 mod support;

@@ -74,14 +74,6 @@ pub(crate) struct Seen {
 }
 
 impl Visitor for Seen {
-    fn verify(&self, _: GroupUid, _: &Row, stored: &[u8]) -> bool {
-        // A self-checked body ends with its own checksum.
-        let Some((body, checksum)) = stored.split_last_chunk::<4>() else {
-            return false;
-        };
-        crc32c::crc32c(body).to_le_bytes() == *checksum
-    }
-
     fn checkpointed(&mut self, group: &RecoveredGroup) {
         self.checkpointed.push(group.clone());
     }
@@ -171,7 +163,7 @@ impl Log {
             }
             Notice::Checkpointed { .. } => self.checkpoints += 1,
             Notice::Rewritten { last_index, .. } => self.rewritten.push(last_index),
-            Notice::Damaged(error) => self.damaged.push(error.to_string()),
+            Notice::Damaged { damage, .. } => self.damaged.push(damage.to_string()),
             Notice::Failed(error) => self.failed = Some(error.to_string()),
         }
     }

@@ -1,0 +1,57 @@
+//! Removes the access of group and others from an existing data directory. New files get none, by the process's umask.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+
+use tracing::warn;
+
+use super::{LOG_FOLDER, RESTORED_FILE, SNAPSHOTS_FOLDER, identity, lock};
+
+const GROUP_AND_OTHERS: u32 = 0o077;
+/// Marks a directory that is shared on purpose, like `/tmp`.
+const STICKY: u32 = 0o1000;
+
+/// Restricts the directory and what the server keeps in it. Other files in it, and files of other users, are left alone.
+pub(super) fn restrict(directory: &Path) {
+    let own_entries = [
+        identity::FILE,
+        lock::FILE,
+        RESTORED_FILE,
+        LOG_FOLDER,
+        SNAPSHOTS_FOLDER,
+    ];
+    let entries = own_entries.map(|name| directory.join(name));
+    let mut existing = entries.iter().filter(|path| path.exists());
+    let restricted =
+        restrict_one(directory).and_then(|()| existing.try_for_each(|path| restrict_tree(path)));
+    if let Err(error) = restricted {
+        warn!(directory = %directory.display(), %error, "cannot restrict the permissions of the data directory; other users may be able to read it");
+    }
+}
+
+fn restrict_tree(path: &Path) -> io::Result<()> {
+    restrict_one(path)?;
+    if path.is_dir() {
+        for entry in fs::read_dir(path)? {
+            let entry = entry?;
+            if !entry.file_type()?.is_symlink() {
+                restrict_tree(&entry.path())?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn restrict_one(path: &Path) -> io::Result<()> {
+    let metadata = fs::metadata(path)?;
+    let (mode, is_own) = (
+        metadata.mode(),
+        metadata.uid() == rustix::process::geteuid().as_raw(),
+    );
+    if is_own && mode & GROUP_AND_OTHERS != 0 && mode & STICKY == 0 {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode & !GROUP_AND_OTHERS))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! The files that are open for reads, least recently used first out. The cache is bounded so that readers cannot take
+//! the file descriptors that the writer needs for its next segment.
+
+use std::fs::File;
+use std::io;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use lru::LruCache;
+
+/// The ways in which the files of one segment are opened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum FileKind {
+    Buffered,
+    Direct,
+    Index,
+}
+
+/// Files by segment number and kind. An evicted file stays open until the read that uses it has ended.
+#[derive(Debug)]
+pub(crate) struct OpenFiles {
+    files: Mutex<LruCache<(u32, FileKind), Arc<File>>>,
+}
+
+impl OpenFiles {
+    pub(crate) fn new(capacity: usize) -> Self {
+        let capacity = NonZeroUsize::new(capacity).unwrap_or(NonZeroUsize::MIN);
+        Self {
+            files: Mutex::new(LruCache::new(capacity)),
+        }
+    }
+
+    pub(crate) fn get_or_open(
+        &self,
+        segment: u32,
+        kind: FileKind,
+        open: impl FnOnce() -> io::Result<File>,
+    ) -> io::Result<Arc<File>> {
+        if let Some(file) = self.lock().get(&(segment, kind)) {
+            return Ok(Arc::clone(file));
+        }
+        let file = Arc::new(open()?);
+        // Bound to a name so that it is closed after the lock is released.
+        let _evicted = self.lock().push((segment, kind), Arc::clone(&file));
+        Ok(file)
+    }
+
+    /// Closes the files of a segment, so that deleting them frees their space.
+    pub(crate) fn close_segment(&self, segment: u32) {
+        for kind in [FileKind::Buffered, FileKind::Direct, FileKind::Index] {
+            let _removed = self.lock().pop(&(segment, kind));
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LruCache<(u32, FileKind), Arc<File>>> {
+        self.files
+            .lock()
+            .expect("nothing panics while it holds the lock")
+    }
+}

@@ -1,0 +1,235 @@
+//! Whatever bits flip in whatever file, a read gives the right data or an error, and damage is reported.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use chronik_wal::{From, GroupUid, IoMode, Options, Record, Rewrite, RewriteOrder, Rewritten, Row};
+use proptest::prelude::*;
+use proptest::sample::Index;
+
+use crate::support::{Log, create, entry, tiny_options};
+
+const GROUPS: [GroupUid; 2] = [1, 2];
+const ENTRIES: u64 = 60;
+const ROW_BYTES: u64 = 44;
+
+#[derive(Debug)]
+struct KeepAll;
+
+impl Rewrite for KeepAll {
+    fn rewrite(&self, _: &Row, _: &[u8]) -> Rewritten {
+        Rewritten::AsItIs
+    }
+}
+
+fn options(dir: &Path) -> Options {
+    Options {
+        pool_segments: 0,
+        io: IoMode::Buffered,
+        // Without windows every read sees the file as it is now.
+        read_bytes: 0,
+        ..tiny_options(dir)
+    }
+}
+
+fn body(group: GroupUid, index: u64) -> Vec<u8> {
+    format!("{group}:{index:04} ").repeat(180).into_bytes()
+}
+
+/// A log with sealed segments, a sorted one, an active one and a checkpoint.
+fn filled_log(dir: &Path) -> Log {
+    let mut log = Log::open(&options(dir)).expect("an empty directory");
+    log.append(GROUPS.map(create).into());
+    for first in (1..=ENTRIES).step_by(3) {
+        let entries = (first..first + 3).flat_map(|index| {
+            GROUPS.map(|group| Record {
+                max_ts: index.cast_signed(),
+                ..entry(group, index, 1, index - 1, body(group, index))
+            })
+        });
+        log.append(entries.collect());
+    }
+    let rolls = log.writer.stats().rolls;
+    log.wait(|log| log.index.sealed(1).count() as u64 == rolls);
+    assert!(rewrite(&mut log, 2).is_some());
+    log
+}
+
+/// Copies the first sealed entries of a group into a sorted segment; returns how far that came.
+fn rewrite(log: &mut Log, group: GroupUid) -> Option<u64> {
+    let order = RewriteOrder {
+        group,
+        first_index: 0,
+        last_index: ENTRIES,
+        rewrite: Arc::new(KeepAll),
+    };
+    let before = log.rewritten.len();
+    log.writer.rewrite(order).expect("the queue has room");
+    // It begins with the first checkpoint that finds no defragmentation running.
+    while log.rewritten.len() == before {
+        log.checkpoint(vec![]);
+    }
+    log.rewritten[before]
+}
+
+/// Segments, index files and the checkpoint.
+fn files_of(dir: &Path) -> Vec<PathBuf> {
+    let entries = ["wal", "wal/sorted"]
+        .into_iter()
+        .flat_map(|folder| fs::read_dir(dir.join(folder)).expect("a folder of the log"));
+    let paths = entries.map(|entry| entry.expect("an entry").path());
+    let is_final = |path: &PathBuf| {
+        path.extension()
+            .is_none_or(|end| end == "seg" || end == "idx")
+    };
+    let mut files: Vec<_> = paths
+        .filter(|path| path.is_file() && is_final(path))
+        .collect();
+    files.sort();
+    files
+}
+
+fn flip(path: &Path, bit: u64) {
+    let file = fs::File::options().read(true).write(true).open(path);
+    let (file, mut byte) = (file.expect("a file of the log"), [0]);
+    file.read_exact_at(&mut byte, bit / 8).expect("a byte");
+    byte[0] ^= 1 << (bit % 8);
+    file.write_all_at(&byte, bit / 8).expect("a byte");
+}
+
+/// Reads from every offset, index and timestamp. Returns the indexes at which a read by offset fails.
+fn unreadable_entries(log: &Log, group: GroupUid) -> Vec<u64> {
+    let reports = Arc::new(Mutex::new(Vec::new()));
+    let sink = Arc::clone(&reports);
+    let reader = log.reader.clone();
+    let reader = reader.on_damage(move |group, _| sink.lock().expect("no panic").push(group));
+    let mut unreadable = Vec::new();
+    for first in 1..=ENTRIES {
+        let by_time = log
+            .index
+            .first_at_or_after_timestamp(group, 0, first.cast_signed());
+        let plans = [
+            log.index.plan(group, From::Offset(first - 1), 6000),
+            log.index.plan(group, From::Index(first), 6000),
+            by_time.expect("an entry has this timestamp"),
+        ];
+        let results = plans.map(|plan| {
+            reports.lock().expect("no panic").clear();
+            let read = reader.read(&plan);
+            assert!(read.is_ok() || reports.lock().expect("no panic").contains(&group));
+            read
+        });
+        for entries in results.iter().flatten() {
+            assert!(!entries.is_empty(), "entry {first} was skipped");
+            for (index, entry) in (first..).zip(entries) {
+                let row = entry.row;
+                let columns = (
+                    row.index,
+                    row.base_offset,
+                    row.record_count,
+                    row.term,
+                    row.max_ts,
+                );
+                assert_eq!(columns, (index, index - 1, 1, 1, index.cast_signed()));
+                assert!(entry.bytes == body(group, index), "entry {index} is wrong");
+            }
+        }
+        unreadable.extend(results[0].is_err().then_some(first));
+    }
+    unreadable
+}
+
+#[test]
+fn a_flipped_bit_in_an_index_row_costs_that_entry_only() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let log = filled_log(dir.path());
+    let path = dir.path().join("wal/0000000001.idx");
+    // The rows of group 1 follow the header and two places.
+    let rows_start = 64 + 2 * 80;
+    let rows = log
+        .index
+        .sealed(1)
+        .next()
+        .expect("a sealed segment")
+        .last_index;
+    for row in 0..rows {
+        for byte in (row % 4..ROW_BYTES).step_by(4) {
+            let bit = (rows_start + row * ROW_BYTES + byte) * 8 + row % 8;
+            flip(&path, bit);
+            assert_eq!(unreadable_entries(&log, 1), [row + 1], "byte {byte}");
+            flip(&path, bit);
+        }
+    }
+    log.close();
+}
+
+#[test]
+fn a_rewrite_does_not_copy_a_damaged_payload() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut log = filled_log(dir.path());
+    let row = log.read_all(1)[4].row;
+    let path = dir.path().join(format!("wal/{:010}.seg", row.segment));
+    flip(&path, (u64::from(row.position) + 1000) * 8);
+    assert_eq!(rewrite(&mut log, 1), None);
+    assert_eq!(log.damaged.len(), 1);
+    assert_eq!(unreadable_entries(&log, 1), [5]);
+    assert_eq!(unreadable_entries(&log, 2), []);
+    log.expect_alive();
+    log.close();
+}
+
+#[test]
+fn a_truncated_segment_serves_what_is_left() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let log = filled_log(dir.path());
+    let last = log
+        .index
+        .sealed(1)
+        .next()
+        .expect("a sealed segment")
+        .last_index;
+    let row = log.read(1, From::Index(last), 1)[0].row;
+    let path = dir.path().join(format!("wal/{:010}.seg", row.segment));
+    let file = fs::File::options().write(true).open(path);
+    file.and_then(|file| file.set_len(row.position.into()))
+        .expect("a shorter file");
+    assert_eq!(unreadable_entries(&log, 1), [last]);
+    log.close();
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn flipped_bits_give_the_right_data_or_an_error(
+        flips in prop::collection::vec(any::<(Index, Index)>(), 1..5),
+    ) {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        filled_log(dir.path()).close();
+        let mut log = Log::open(&options(dir.path())).expect("an intact log");
+        let files = files_of(dir.path());
+        for (file, bit) in &flips {
+            let path = file.get(&files);
+            let bits = fs::metadata(path).expect("a file of the log").len() * 8;
+            flip(path, bit.index(usize::try_from(bits).expect("a small file")) as u64);
+        }
+        let unreadable = GROUPS.map(|group| unreadable_entries(&log, group));
+        // Half of the cases keep a damaged checkpoint, which a rewrite would replace.
+        if flips.len() % 2 == 0 {
+            for group in GROUPS {
+                rewrite(&mut log, group);
+            }
+            prop_assert_eq!(GROUPS.map(|group| unreadable_entries(&log, group)), unreadable);
+        }
+        log.expect_alive();
+        log.close();
+        if let Ok(log) = Log::open(&options(dir.path())) {
+            for group in GROUPS {
+                unreadable_entries(&log, group);
+            }
+            log.close();
+        }
+    }
+}
