@@ -384,7 +384,7 @@ pub(crate) struct SoakArguments {
     /// How often the state is written down
     #[arg(long, value_parser = units::duration, default_value = "60s")]
     pub(crate) checkpoint: Duration,
-    /// Continue a soak that was killed or interrupted, with the arguments it was started with
+    /// Continue a soak that was killed or interrupted, with the arguments it was started with; repeat secrets given by -X
     #[arg(long, value_name = "DIR")]
     pub(crate) resume: Option<PathBuf>,
     /// Resident memory may grow by so many MB per minute

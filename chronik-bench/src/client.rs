@@ -6,6 +6,7 @@ use rdkafka::ClientConfig;
 
 use crate::cli::LoadArguments;
 use crate::plan::Drive;
+use crate::secrets::redact_value;
 
 /// Properties read back from librdkafka for the result, set by us or not.
 const SHOWN_PRODUCER: [&str; 18] = [
@@ -163,7 +164,7 @@ impl ClientSettings {
             "consumer.",
         ));
         let user = self.user.iter();
-        shown.extend(user.map(|(key, value)| (format!("user.{key}"), masked(key, value))));
+        shown.extend(user.map(|(key, value)| (format!("user.{key}"), redact_value(key, value))));
         shown
     }
 
@@ -218,13 +219,6 @@ fn read_back(config: &ClientConfig, names: &[&str], prefix: &str) -> BTreeMap<St
         .iter()
         .filter_map(|name| Some((format!("{prefix}{name}"), value(name)?)))
         .collect()
-}
-
-fn masked(key: &str, value: &str) -> String {
-    match key.contains("password") || key.contains("secret") {
-        true => "***".to_owned(),
-        false => value.to_owned(),
-    }
 }
 
 fn owned<const N: usize>(pairs: [(&str, String); N]) -> BTreeMap<String, String> {

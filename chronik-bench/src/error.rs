@@ -7,6 +7,7 @@ use chronik_local::LocalError;
 use rdkafka::error::KafkaError;
 
 use crate::exit::Exit;
+use crate::secrets;
 use crate::units::UnitError;
 
 /// Every failure names what failed and, where there is one, the next step.
@@ -92,7 +93,7 @@ impl BenchError {
     }
 
     pub(crate) fn client(source: KafkaError) -> Self {
-        Self::Client(Box::new(source))
+        Self::Client(Box::new(secrets::redact_error(source)))
     }
 
     pub(crate) fn exit(&self) -> Exit {

@@ -24,6 +24,7 @@ mod plan;
 mod recorder;
 mod report;
 mod sampling;
+mod secrets;
 mod signals;
 mod slo;
 mod statistics;

@@ -11,6 +11,7 @@ use crate::clock::wall_now;
 use crate::error::BenchError;
 use crate::load::StartLine;
 use crate::pacer::{Arrival, Pacing, Profile};
+use crate::secrets;
 use crate::units::share;
 use crate::workload::{KeySpec, SizeSpec};
 
@@ -273,7 +274,10 @@ fn properties(arguments: &LoadArguments) -> Result<Vec<(String, String)>, BenchE
             properties.push((key.trim().to_owned(), value.trim().to_owned()));
             Ok(())
         }
-        None => Err(usage(&format!("{line:?} is not KEY=VALUE"))),
+        None => Err(usage(&format!(
+            "property {:?} is not KEY=VALUE",
+            secrets::redact_malformed(line)
+        ))),
     };
     if let Some(path) = &arguments.client_config {
         let text = fs::read_to_string(path).map_err(BenchError::file("read", path))?;

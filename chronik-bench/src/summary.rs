@@ -19,6 +19,7 @@ use crate::model::{
 use crate::plan::{Drive, Plan};
 use crate::recorder::Tag;
 use crate::sampling::HostRow;
+use crate::secrets;
 use crate::stats;
 use crate::topic::TopicLayout;
 
@@ -52,7 +53,7 @@ pub(crate) fn summarize(
                 measurement.end,
                 EndReason::Interrupted | EndReason::Running | EndReason::Silence
             ),
-        argv: std::env::args().collect(),
+        argv: secrets::redacted_argv(),
         time: time(measurement),
         tool: Tool {
             version: env!("CARGO_PKG_VERSION").to_owned(),

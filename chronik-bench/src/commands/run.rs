@@ -20,6 +20,7 @@ use crate::output::{self, Progress};
 use crate::plan::{Plan, Warmup};
 use crate::report;
 use crate::sampling::HostRow;
+use crate::secrets;
 use crate::signals::Signals;
 use crate::slo::Slo;
 use crate::store::{self, Store};
@@ -418,7 +419,10 @@ pub(crate) fn tool_client(
         .iter()
         .map(|line| match line.split_once('=') {
             Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
-            None => Err(BenchError::Usage(format!("{line:?} is not KEY=VALUE"))),
+            None => Err(BenchError::Usage(format!(
+                "property {:?} is not KEY=VALUE",
+                secrets::redact_malformed(line)
+            ))),
         })
         .collect::<Result<Vec<_>, _>>()?;
     Ok(ClientSettings::for_tools(bootstrap).with_user(user))

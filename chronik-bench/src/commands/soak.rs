@@ -23,6 +23,7 @@ use crate::output;
 use crate::plan::Plan;
 use crate::report::{self, Story};
 use crate::sampling::{GENERATOR, HostRow};
+use crate::secrets;
 use crate::signals::Signals;
 use crate::store::{self, read_json, write_json, write_lines};
 use crate::units::{grouped, spell};
@@ -71,7 +72,7 @@ pub(crate) fn run(arguments: &SoakArguments, signals: &Signals) -> Result<Exit, 
         let dir = arguments.output.out.join(folder);
         fs::create_dir_all(&dir).map_err(BenchError::file("make the folder", &dir))?;
         let state = State {
-            argv: std::env::args().collect(),
+            argv: secrets::redacted_argv(),
             total_s: arguments.load.duration.as_secs_f64(),
             lives: Vec::new(),
         };
@@ -80,12 +81,33 @@ pub(crate) fn run(arguments: &SoakArguments, signals: &Signals) -> Result<Exit, 
     let state: State = read_json(&dir.join(STATE))?;
     let cli =
         Cli::try_parse_from(&state.argv).map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
-    match &cli.verb {
-        Some(Verb::Soak(original)) => live(dir, state, original, signals),
+    match cli.verb {
+        Some(Verb::Soak(mut original)) => {
+            restore_secrets(&mut original.load.properties, &arguments.load.properties)?;
+            live(dir, state, &original, signals)
+        }
         _ => Err(BenchError::Usage(
             "the stored command is no soak".to_owned(),
         )),
     }
+}
+
+/// Secrets are not stored with a soak, so the command that resumes it has to repeat them.
+fn restore_secrets(stored: &mut [String], given: &[String]) -> Result<(), BenchError> {
+    for property in stored
+        .iter_mut()
+        .filter(|property| property.ends_with(secrets::REDACTED))
+    {
+        let repeated = given
+            .iter()
+            .rfind(|given| secrets::redact_word(given) == *property);
+        *property = repeated.cloned().ok_or_else(|| {
+            BenchError::Usage(format!(
+                "secrets are not stored with a soak: repeat -X {property} with its value"
+            ))
+        })?;
+    }
+    Ok(())
 }
 
 /// Runs what is left, then reports over all lives.
@@ -246,6 +268,7 @@ fn end_transactions(plan: &Plan, run: u64) {
         let producer: Result<BaseProducer, _> = plan.client.producer(index, Some(id)).create();
         let ended = producer.and_then(|producer| producer.init_transactions(TRANSACTIONS_ENDED));
         if let Err(failed) = ended {
+            let failed = secrets::redact_error(failed);
             output::note(&format!("a transaction may be open: {failed}"));
         }
     }

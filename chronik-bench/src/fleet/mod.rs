@@ -25,6 +25,7 @@ use crate::error::BenchError;
 use crate::output;
 use crate::plan::Plan;
 use crate::report;
+use crate::secrets;
 use crate::signals::Signals;
 use crate::store;
 use crate::topic::Cluster;
@@ -133,7 +134,7 @@ pub(crate) fn run(
     }
     let mut story = merge::merge(&parts, &output.name)?;
     merge::check_offsets(&mut story.result, &parts);
-    story.result.argv = std::env::args().collect();
+    story.result.argv = secrets::redacted_argv();
     story.result.audit.entries.push(Entry {
         name: "clocks of generators".to_owned(),
         light: Light::Green,

@@ -7,6 +7,7 @@ use clap::{ArgMatches, Args, Command, CommandFactory, FromArgMatches};
 
 use crate::cli::{Cli, LoadArguments, Mode};
 use crate::error::BenchError;
+use crate::secrets;
 use crate::units::share;
 
 /// Kinds of values that are read from files while the words are parsed.
@@ -83,7 +84,7 @@ pub(crate) fn parse(words: &[String]) -> Result<LoadArguments, BenchError> {
     };
     let names_file = |word: &&String| FILES.iter().any(|kind| word.contains(kind));
     if let Some(word) = words.iter().find(names_file) {
-        return refuse(word);
+        return refuse(&secrets::redact_word(word));
     }
     let load = command()
         .try_get_matches_from(words)
@@ -98,7 +99,7 @@ pub(crate) fn parse(words: &[String]) -> Result<LoadArguments, BenchError> {
         PROPERTIES.contains(&first) || PROPERTIES_OF_SECURITY.contains(&name)
     };
     if let Some(property) = load.properties.iter().find(|found| !is_harmless(found)) {
-        return refuse(&format!("-X {property}"));
+        return refuse(&format!("-X {}", secrets::redact_word(property)));
     }
     match load.mode {
         Mode::Backlog => Err(BenchError::Usage(

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::cli::{Cli, LoadArguments};
 use crate::commands::run::{Part, parts};
 use crate::error::BenchError;
+use crate::secrets;
 
 const BUILTIN: &str = "builtin:";
 const BUILTINS: [(&str, &str); 9] = [
@@ -106,6 +107,14 @@ impl Suite {
             }
         }
         for workload in &self.workloads {
+            // The definition is stored next to the results, for --resume.
+            let mut words = workload.arguments.split_whitespace();
+            if words.any(|word| secrets::redact_word(word) != word) {
+                return usage(format!(
+                    "workload {} has a secret in its arguments: pass it in a file with --client-config",
+                    workload.name
+                ));
+            }
             workload.parts("localhost:1", 0)?;
         }
         Ok(self)
