@@ -72,6 +72,8 @@ config_table! {
         default_replication_factor: Option<u16> = "", range "1" to "15", change Restart;
         /// Replicas that must hold a record before a producer with acks=all is answered; empty means a majority of the default replication factor.
         min_insync_replicas: Option<u16> = "", range "1" to "15", change Restart;
+        /// Maximum total of partitions in the cluster, not counting internal topics. Creating topics or partitions beyond it, automatically or by request, fails with POLICY_VIOLATION. The value of the node that receives the request applies.
+        max_partitions: u32 = "100000", range "1" to "10000000", change Restart;
     }
 
     /// What a topic gets when nobody says otherwise.
@@ -150,9 +152,9 @@ config_table! {
     limits: Limits {
         /// Largest request a client may send; requests that carry no records have a lower fixed bound.
         frame_bytes: Size = "100MiB", range "1MiB" to "1GiB", change Restart;
-        /// Client connections served at the same time; further ones are closed at once.
+        /// Maximum number of open Kafka connections. It is lowered so that all listeners together use at most half of the hard limit of open files; the log shows the result at start. At the cap, a new connection replaces one that has not sent a request yet, or else is closed.
         connections: u32 = "10000", range "1" to "1000000", change Restart;
-        /// Memory for requests that were read and not yet answered; at least one largest request.
+        /// Memory for requests that were read and not yet answered; at least `limits.frame_bytes`. Half is for requests up to 2MiB, an eighth for those up to 16MiB and the rest for larger ones; each part is raised to hold one such request. While a part is exhausted, connections that hold it for a second without progress are closed.
         request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
     }
 
@@ -160,11 +162,13 @@ config_table! {
     retention: Retention {
         /// Time between two looks for records that topics no longer keep; at most 2 seconds while the disk is full.
         check_interval: Duration = "5m", range "100ms" to "1h", change Restart;
+        /// Time without a write after which a partition forgets an idempotent producer, like Kafka's `producer.id.expiration.ms`; it may take a tenth and two check intervals longer. Keep it above the producers' `delivery.timeout.ms`, or a late retry is appended twice.
+        producer_id_expiration: Duration = "1d", range "1s" to "365d", change Restart;
     }
 
     /// Compaction of topics that keep the newest record of each key.
     compaction: Compaction {
-        /// Time between two looks for partitions that are worth it.
+        /// Time between two checks for partitions that need compaction. While some do, each pass starts when the previous one ends.
         check_interval: Duration = "15s", range "100ms" to "1h", change Restart;
         /// Memory for the keys of one pass; a partition with more keys in one full segment is not compacted.
         key_bytes: Size = "64MiB", range "1MiB" to "64GiB", change Restart;

@@ -3,6 +3,7 @@
 //!
 //! The program is `main.rs`; this library exists so that fuzz targets and tests enter by the same doors.
 
+mod accept;
 pub mod admin;
 mod aside;
 mod birth;

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tracing::{info, warn};
+
 use crate::config::Config;
-use crate::kafka;
 use crate::kafka::connection::ConnectionLimits;
 use crate::kafka::frame::FrameLimits;
+use crate::{kafka, peer};
 
 /// Threads that run connections.
 pub const RUNTIME_WORKERS: usize = 2;
@@ -49,8 +52,8 @@ pub const SLOWEST_BYTES_PER_S: u64 = 64 << 10;
 /// How long requests in progress may take once the node stops.
 pub const CONNECTION_DRAIN: Duration = Duration::from_secs(5);
 
-/// What accepting waits after an error.
-pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Connections that may wait to be accepted. Beyond it the kernel drops attempts, and clients retry after a second.
+pub const LISTEN_BACKLOG: i32 = 4096;
 
 /// How often a node tells its guard that it runs.
 pub const GUARD_BEAT: Duration = Duration::from_millis(100);
@@ -85,11 +88,51 @@ pub const ADMIN_CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// How long admin answers in progress may take once the door closes.
 pub const ADMIN_DRAIN: Duration = Duration::from_secs(1);
 
+/// Maximum number of open connections per listener. Together they take at most half of the process's file
+/// descriptors, so that the WAL, snapshots and connections to other nodes always find one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionCaps {
+    pub kafka: usize,
+    pub admin: usize,
+    pub peer: usize,
+}
+
+impl ConnectionCaps {
+    /// Raises the soft limit of open files to the hard limit, and derives and logs the caps.
+    pub fn establish(config: &Config) -> ConnectionCaps {
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        let current = maximum;
+        if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
+            warn!(%error, "cannot raise the soft limit of open files");
+        }
+        let open_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let configured = config.limits.connections as usize;
+        let caps = ConnectionCaps::within(open_files, configured);
+        let ConnectionCaps { kafka, admin, peer } = caps;
+        info!(open_files, kafka, admin, peer, "connection caps");
+        if kafka < configured / 2 {
+            warn!(
+                "the limit of {open_files} open files allows {kafka} Kafka connections, but `limits.connections` is \
+                 {configured}; raise the hard limit (`ulimit -Hn`, `LimitNOFILE=`)"
+            );
+        }
+        caps
+    }
+
+    fn within(open_files: u64, configured: usize) -> ConnectionCaps {
+        let total = usize::try_from(open_files / 2).unwrap_or(usize::MAX);
+        let admin = ADMIN_CONNECTIONS.min(total / 8).max(1);
+        let peer = peer::Limits::default().connections.min(total / 8).max(1);
+        let kafka = configured.min(total.saturating_sub(admin + peer)).max(1);
+        ConnectionCaps { kafka, admin, peer }
+    }
+}
+
 /// The bounds of the clients' door: what operators chose and what they cannot.
-pub fn kafka(config: &Config) -> kafka::Limits {
+pub fn kafka(config: &Config, caps: ConnectionCaps) -> kafka::Limits {
     let limits = &config.limits;
     kafka::Limits {
-        connections: limits.connections as usize,
+        connections: caps.kafka,
         request_bytes: limits.request_bytes.bytes(),
         frame: FrameLimits {
             produce_bytes: limits.frame_bytes.in_memory(),
@@ -127,3 +170,19 @@ const _: () = assert!(ADMIN_HEADER_TIMEOUT.as_secs() < ADMIN_CONNECTION_LIFETIME
 const _: () = assert!(RUNTIME_BLOCKING_THREADS > 1);
 // These limits also serve as zstd window sizes.
 const _: () = assert!(SMALL_BATCH_BYTES.is_power_of_two() && LARGE_BATCH_BYTES.is_power_of_two());
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_take_at_most_half_of_the_descriptors() {
+        let caps = |open_files| {
+            let ConnectionCaps { kafka, admin, peer } = ConnectionCaps::within(open_files, 10_000);
+            (kafka, admin, peer)
+        };
+        assert_eq!(caps(256), (96, 16, 16));
+        assert_eq!(caps(1024), (384, 64, 64));
+        assert_eq!(caps(u64::MAX), (10_000, 64, 256));
+    }
+}

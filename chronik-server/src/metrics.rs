@@ -14,7 +14,7 @@ use std::time::Duration;
 use kafka_protocol::messages::ApiKey;
 
 pub use label::{
-    Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label, Operation, PeerNode,
+    Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label, Listener, Operation, PeerNode,
     ProducePhase, Queue, SegmentState, TopicPhase, Version,
 };
 pub use series::{
@@ -55,6 +55,14 @@ metrics_table! {
         request_bytes_in_flight: Gauge = "chronik_kafka_request_bytes_in_flight";
     }
 
+    /// Connection caps of the listeners.
+    listener: ListenerMetrics {
+        /// Maximum number of open connections, derived from `limits.connections` and the limit of open files.
+        connection_cap: Family<Listener, Gauge> = "chronik_listener_connection_cap";
+        /// Connections that arrived at the cap; for each, an older connection or the new one was closed.
+        full: Family<Listener, Counter> = "chronik_listener_full_total";
+    }
+
     /// Producing.
     produce: ProduceMetrics {
         /// Time a produced batch spends in each phase.
@@ -87,6 +95,8 @@ metrics_table! {
         topics: Gauge = "chronik_topics";
         /// Partitions of all topics.
         partitions: Gauge = "chronik_partitions";
+        /// Topic creations and partition additions that this node refused because of `cluster.max_partitions`.
+        partition_cap_refusals: Counter = "chronik_partition_cap_refusals_total";
         /// Time to create a topic, by phase.
         topic_creation: Family<TopicPhase, Seconds> = "chronik_topic_creation_seconds";
         /// Consumer groups that this node coordinates and that have members or committed offsets.

@@ -25,7 +25,7 @@ use crate::config::{Config, Endpoint, IoMode, Loaded, Setting};
 use crate::data_dir::{DataDir, DataDirError, Identity};
 use crate::guard::Guard;
 use crate::kafka::{self, Door};
-use crate::limits;
+use crate::limits::{self, ConnectionCaps};
 use crate::logging::LogControl;
 use crate::metrics::Metrics;
 use crate::neighbours::{Directory, Neighbours, Standing};
@@ -72,6 +72,7 @@ pub async fn run(
     let Loaded {
         config, settings, ..
     } = loaded;
+    let caps = ConnectionCaps::establish(&config);
     let doors = Doors::bind(&config).await?;
     let mut signals = Signals::new().map_err(ServerError::System)?;
     let (stop, stopping) = watch::channel(false);
@@ -86,14 +87,19 @@ pub async fn run(
         readiness: ready,
         desk: desk.clone(),
     };
-    side.spawn(serve_admin(doors.admin, state));
+    side.spawn(admin::serve(
+        doors.admin,
+        caps.admin,
+        state,
+        std::future::pending(),
+    ));
     if let Some(guard) = guard(&config, &doors.addresses) {
         aside.spawn(guard.beat());
     }
 
     let (data_dir, identity) = DataDir::open(&config)?;
     let data_dir = Arc::new(data_dir);
-    let (outside, transport) = Outside::new(&config, &identity, &metrics);
+    let (outside, transport) = Outside::new(&config, &identity, caps, &metrics);
     let (closing, closed) = watch::channel(false);
     aside.spawn(transport.run(doors.peer, outside.neighbours.clone(), closed));
     let started = tokio::select! {
@@ -158,7 +164,7 @@ pub async fn run(
         broker,
         groups,
         log_dir,
-        limits::kafka(&config),
+        limits::kafka(&config, caps),
         metrics,
     ));
     let mut rooms = JoinSet::new();
@@ -225,7 +231,12 @@ struct Outside {
 }
 
 impl Outside {
-    fn new(config: &Config, identity: &Identity, metrics: &Arc<Metrics>) -> (Self, Transport) {
+    fn new(
+        config: &Config,
+        identity: &Identity,
+        caps: ConnectionCaps,
+        metrics: &Arc<Metrics>,
+    ) -> (Self, Transport) {
         // Two lives of a process never have the same.
         let boot = uuid::Uuid::new_v4().as_u64_pair().0;
         let standing = watch::Sender::new(standing_of(identity));
@@ -244,7 +255,10 @@ impl Outside {
             },
             ping: config.raft.peer_ping,
             suspect_after: config.raft.suspect_after,
-            limits: peer::Limits::default(),
+            limits: peer::Limits {
+                connections: caps.peer,
+                ..peer::Limits::default()
+            },
             metrics: metrics.clone(),
         };
         let (peers, transport) = peer::new(options);
@@ -422,13 +436,15 @@ impl Doors {
 
 async fn bind(key: &'static str, endpoint: &Endpoint) -> Result<TcpListener, ServerError> {
     let address = endpoint.to_string();
-    TcpListener::bind(&address)
-        .await
-        .map_err(|source| ServerError::Listen {
-            key,
-            address,
-            source,
-        })
+    let listener = TcpListener::bind(&address).await.and_then(|listener| {
+        rustix::net::listen(&listener, limits::LISTEN_BACKLOG)?;
+        Ok(listener)
+    });
+    listener.map_err(|source| ServerError::Listen {
+        key,
+        address,
+        source,
+    })
 }
 
 /// Connections have what their listener has. A failure costs speed and memory of the kernel, nothing else.
@@ -465,12 +481,6 @@ impl Signals {
     }
 }
 
-async fn serve_admin(listener: TcpListener, state: admin::State) {
-    if let Err(error) = admin::serve(listener, state, std::future::pending()).await {
-        warn!(%error, "the admin door closed");
-    }
-}
-
 async fn recover(
     config: &Config,
     planted: Planted,
@@ -493,6 +503,7 @@ async fn recover(
         suspect_after: config.raft.suspect_after,
         cache_bytes: config.cache.tail_bytes.bytes() as usize,
         retention_interval: config.retention.check_interval,
+        producer_id_expiration: config.retention.producer_id_expiration,
         compaction_interval: config.compaction.check_interval,
         key_bytes: config.compaction.key_bytes.in_memory(),
         min_insync_replicas: config.cluster.in_sync_minimum().into(),
@@ -586,6 +597,7 @@ fn broker_settings(config: &Config, listening: &Addresses, boot: u64) -> broker:
         raise_replication_factor: config.topic.raise_replication_factor,
         min_insync_replicas: config.cluster.in_sync_minimum().into(),
         offsets_partitions: config.group.offsets_partitions,
+        max_partitions: config.cluster.max_partitions,
     }
 }
 

@@ -225,7 +225,7 @@ fn answer_or_close(broker: &Broker, bytes: &[u8]) {
     );
 }
 
-fn request(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
+pub(crate) fn request(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();
     frame.extend(key.to_be_bytes());
     frame.extend(version.to_be_bytes());
@@ -235,7 +235,7 @@ fn request(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     frame
 }
 
-fn framed(frame: &[u8]) -> Vec<u8> {
+pub(crate) fn framed(frame: &[u8]) -> Vec<u8> {
     let mut bytes = (frame.len() as u32).to_be_bytes().to_vec();
     bytes.extend(frame);
     bytes
@@ -268,7 +268,7 @@ fn resident_peak(broker: &Broker) -> u64 {
 }
 
 /// The crowd's sockets live in this process.
-fn allow_files(files: u64) {
+pub(crate) fn allow_files(files: u64) {
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= files) {
         return;

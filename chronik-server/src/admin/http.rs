@@ -2,11 +2,10 @@
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 
 use chronik_admin::Method;
+use http_body_util::BodyExt;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
@@ -14,63 +13,70 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::timeout;
 use tonic::Status;
-use tracing::{debug, warn};
+use tonic::body::Body;
+use tracing::debug;
 
+use super::cross_site::CrossSitePolicy;
 use super::gate::{Caller, Passage};
 use super::routes::{self, Answer};
 use super::{State, grpc};
+use crate::accept::{Activity, Busy, Connections, WhenFull};
 use crate::limits;
+use crate::metrics::Listener;
 
-/// Answers requests until told to stop, then lets answers in progress leave.
+/// Answers requests until told to stop, then lets answers in progress leave. A new connection always gets in, so that
+/// no number of open ones blocks `/healthz` and `/readyz`.
 pub async fn serve(
     listener: TcpListener,
+    connection_cap: usize,
     state: State,
     shutdown: impl Future<Output = ()>,
-) -> io::Result<()> {
-    let permits = Arc::new(Semaphore::new(limits::ADMIN_CONNECTIONS));
+) {
+    let metrics = state.metrics.clone();
+    let mut connections =
+        Connections::new(Listener::Admin, connection_cap, WhenFull::EvictAny, metrics);
+    let is_loopback = listener
+        .local_addr()
+        .is_ok_and(|address| address.ip().to_canonical().is_loopback());
+    let policy = CrossSitePolicy::new(is_loopback, &state.desk.about.admin_address);
     let (stop, stopping) = watch::channel(false);
-    let mut connections = JoinSet::new();
-    let mut shutdown = pin!(shutdown);
-    loop {
-        tokio::select! {
-            () = &mut shutdown => break,
-            Some(ended) = connections.join_next() => report(ended),
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => {
-                    // A connection too many is closed at once: one that waits would look like a dead node.
-                    if let Ok(permit) = permits.clone().try_acquire_owned() {
-                        connections.spawn(converse(stream, state.clone(), stopping.clone(), permit));
-                    }
-                }
-                Err(error) => {
-                    warn!(%error, "cannot accept an admin connection");
-                    // Out of file descriptors is not cured by trying at once.
-                    sleep(limits::ACCEPT_PAUSE).await;
-                }
-            },
-        }
+    let serve = |stream, _, activity| {
+        converse(
+            stream,
+            state.clone(),
+            policy.clone(),
+            stopping.clone(),
+            activity,
+        )
+    };
+    tokio::select! {
+        () = shutdown => {}
+        () = connections.accept(listener, serve) => {}
     }
-    drop(listener);
     stop.send_replace(true);
-    let drained = async { while connections.join_next().await.is_some() {} };
-    // Who is not done by then is cut off with the set.
-    let _ = timeout(limits::ADMIN_DRAIN, drained).await;
-    Ok(())
+    // Connections that are not done by then are closed with the set.
+    let _ = timeout(limits::ADMIN_DRAIN, connections.drain()).await;
 }
 
 async fn converse(
     stream: TcpStream,
     state: State,
+    policy: CrossSitePolicy,
     mut stopping: watch::Receiver<bool>,
-    _permit: OwnedSemaphorePermit,
+    activity: Activity,
 ) {
     // An answer is several small packets: none waits for the acknowledgement of another. If it fails, they do.
     _ = stream.set_nodelay(true);
-    let service = service_fn(move |request| respond(state.clone(), request));
+    let service = service_fn(move |request| {
+        let (state, policy, busy) = (state.clone(), policy.clone(), activity.mark_busy());
+        async move {
+            let answer = respond(state, &policy, request).await;
+            Ok::<_, Infallible>(answer.map(|body| hold_until_sent(body, busy)))
+        }
+    });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -98,8 +104,16 @@ async fn converse(
     }
 }
 
+/// Keeps the connection busy for as long as a response streams. Unlike `map_frame`, `map_err` keeps the content length.
+fn hold_until_sent(body: Body, busy: Busy) -> Body {
+    Body::new(body.map_err(move |error| {
+        let _busy = &busy;
+        error
+    }))
+}
+
 /// Both ways to a method lead through the gate.
-async fn respond(state: State, request: Request<Incoming>) -> Result<Answer, Infallible> {
+async fn respond(state: State, policy: &CrossSitePolicy, request: Request<Incoming>) -> Answer {
     let headers = request.headers();
     let content_type = headers.get(CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
@@ -108,11 +122,14 @@ async fn respond(state: State, request: Request<Incoming>) -> Result<Answer, Inf
         true => Method::at_grpc(path),
         false => Method::at(path),
     };
-    let passage = method.map(|method| Passage::open(Caller::of(headers), method, headers));
-    let passage = match (passage.transpose(), is_grpc) {
+    let open = |method| Passage::open(Caller::of(headers), method, headers);
+    let passage = policy
+        .check(&request)
+        .and_then(|()| method.map(open).transpose());
+    let passage = match (passage, is_grpc) {
         (Ok(passage), _) => passage,
-        (Err(refusal), true) => return Ok(Status::from(refusal).into_http()),
-        (Err(refusal), false) => return Ok(routes::refuse(&refusal)),
+        (Err(refusal), true) => return Status::from(refusal).into_http(),
+        (Err(refusal), false) => return routes::refuse(&refusal),
     };
     let mut answer = match (is_grpc, method) {
         (true, _) => grpc::answer(state.desk.clone(), request).await,
@@ -122,12 +139,5 @@ async fn respond(state: State, request: Request<Incoming>) -> Result<Answer, Inf
     if let Some(passage) = passage {
         passage.mark(&mut answer);
     }
-    Ok(answer)
-}
-
-fn report(ended: Result<(), tokio::task::JoinError>) {
-    if let Err(error) = ended {
-        // The panic itself was logged by the panic hook; its connection is gone, the node is not.
-        warn!(%error, "an admin connection's task failed");
-    }
+    answer
 }

@@ -11,6 +11,7 @@ mod cluster;
 mod complaints;
 mod config;
 mod configs;
+mod cross_site;
 mod desk;
 mod doors;
 mod edges;

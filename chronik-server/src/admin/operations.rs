@@ -234,13 +234,16 @@ mod tests {
             };
             catalog.nodes.insert(id, Arc::new(node));
         }
-        catalog.apply(Command::CreateTopics(vec![NewTopic {
-            name: "orders".to_owned(),
-            id: TOPIC,
-            internal: false,
-            partitions: vec![nodes(&[1, 2, 3]); 2],
-            configs: Vec::new(),
-        }]));
+        catalog.apply(Command::CreateTopics {
+            topics: vec![NewTopic {
+                name: "orders".to_owned(),
+                id: TOPIC,
+                internal: false,
+                partitions: vec![nodes(&[1, 2, 3]); 2],
+                configs: Vec::new(),
+            }],
+            max_partitions: u32::MAX,
+        });
         let moves = (0..2).map(|partition| Move {
             topic: TOPIC,
             partition,

@@ -294,6 +294,10 @@ pub(super) fn refused(refused: Refused) -> AdminError {
             let message = format!("DRAINED: {refused}");
             AdminError::new(Code::Blocked, message).hint(format!("chronikctl node undrain {node}"))
         }
+        Refused::TooManyPartitions { .. } => {
+            let message = format!("TOO_MANY_PARTITIONS: {refused}");
+            AdminError::new(Code::Blocked, message).hint("chronikctl topic list")
+        }
         Refused::OtherVoters => {
             let hint = "chronikctl raft status --group meta";
             AdminError::new(Code::Stale, refused.to_string()).hint(hint)

@@ -19,7 +19,7 @@ struct Door {
     readiness: watch::Sender<Readiness>,
     metrics: Arc<Metrics>,
     stop: oneshot::Sender<()>,
-    served: JoinHandle<std::io::Result<()>>,
+    served: JoinHandle<()>,
 }
 
 impl Door {
@@ -39,9 +39,14 @@ impl Door {
                 LogControl::silent(),
             )),
         };
-        let served = tokio::spawn(serve(listener, state, async move {
-            let _ = stopped.await;
-        }));
+        let served = tokio::spawn(serve(
+            listener,
+            crate::limits::ADMIN_CONNECTIONS,
+            state,
+            async move {
+                let _ = stopped.await;
+            },
+        ));
         Self {
             address,
             readiness,
@@ -60,7 +65,9 @@ impl Door {
     /// Sends a request and returns the whole answer.
     async fn ask(&self, request_line: &str) -> String {
         let mut stream = self.connect().await;
-        let request = format!("{request_line} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n");
+        let request = format!(
+            "{request_line} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n"
+        );
         stream.write_all(request.as_bytes()).await.expect("taken");
         read_all(&mut stream).await
     }
@@ -141,7 +148,7 @@ async fn a_head_too_large_is_refused() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_bound_are_closed_at_once() {
+async fn a_connection_beyond_the_cap_closes_the_one_idle_longest() {
     let door = Door::open().await;
     let mut held = Vec::new();
     for _ in 0..crate::limits::ADMIN_CONNECTIONS {
@@ -155,8 +162,13 @@ async fn connections_beyond_the_bound_are_closed_at_once() {
         stream.read_exact(&mut first).await.expect("an answer");
         held.push(stream);
     }
-    assert_eq!(read_all(&mut door.connect().await).await, "");
-    drop(held);
+    assert!(door.ask("GET /healthz").await.starts_with("HTTP/1.1 200 "));
+    read_all(&mut held[0]).await;
+    held[1]
+        .write_all(b"GET /readyz HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n")
+        .await
+        .expect("taken");
+    assert!(read_all(&mut held[1]).await.contains("HTTP/1.1 503 "));
 }
 
 #[tokio::test(start_paused = true)]
@@ -179,7 +191,7 @@ async fn the_door_closes_when_told() {
     let door = Door::open().await;
     assert!(door.ask("GET /").await.starts_with("HTTP/1.1 200 "));
     door.stop.send(()).expect("the door listens");
-    door.served.await.expect("no panic").expect("no error");
+    door.served.await.expect("no panic");
     TcpStream::connect(door.address).await.expect_err("closed");
 }
 

@@ -19,9 +19,15 @@ pub struct PendingAppend {
 #[derive(Debug, Default)]
 pub struct Appends {
     batches: Vec<Append>,
+    expected_epoch: Option<i32>,
 }
 
 impl Appends {
+    /// Batches pushed from now on are refused unless their partition is led in this epoch.
+    pub fn expect_epoch(&mut self, epoch: i32) {
+        self.expected_epoch = Some(epoch);
+    }
+
     /// Adds a batch whose bytes were checked (`BatchHeader::check`). `acks` says when it is answered, `now_ms` is the wall time, for topics that keep
     /// the broker's.
     pub fn push(
@@ -44,9 +50,17 @@ impl Appends {
             header,
             batch: bytes,
             acks,
+            expected_epoch: self.expected_epoch,
             reply: sender,
         });
         Ok(PendingAppend { reply })
+    }
+}
+
+#[cfg(test)]
+impl Appends {
+    pub(super) fn batches(&self) -> &[Append] {
+        &self.batches
     }
 }
 

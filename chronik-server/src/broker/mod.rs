@@ -53,6 +53,7 @@ pub struct Settings {
     pub raise_replication_factor: bool,
     pub min_insync_replicas: u32,
     pub offsets_partitions: u32,
+    pub max_partitions: u32,
 }
 
 #[derive(Clone)]

@@ -119,10 +119,12 @@ impl Broker {
     }
 
     /// Gives a state that stands for all records below `offset`: it enters the next checkpoint, and after that the
-    /// records are trimmed. For internal topics, whose coordinator can start from it.
-    pub fn keep_state(&self, group: GroupUid, offset: i64, state: Bytes) {
+    /// records are trimmed. For internal topics, whose coordinator can start from it. It is dropped unless this node
+    /// still leads the partition in `epoch`.
+    pub fn keep_state(&self, group: GroupUid, epoch: i32, offset: i64, state: Bytes) {
         self.shard.offer(Event::KeepState {
             group,
+            epoch,
             offset,
             state,
         });

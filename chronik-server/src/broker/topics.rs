@@ -83,6 +83,7 @@ impl Broker {
                 check_assignments(&view, &spec.assignments).ok_or(CreateRefused::Assignment)?
             }
         };
+        self.check_partition_cap(&view, &spec.name, spec.internal, partitions.len())?;
         Ok(NewTopic {
             name: spec.name.clone(),
             id: new_topic_id(),
@@ -106,7 +107,13 @@ impl Broker {
         let mut created = match wanted.is_empty() {
             true => Ok(Vec::new().into_iter()),
             false => self
-                .propose_topics(Command::CreateTopics(wanted), timeout)
+                .propose_topics(
+                    Command::CreateTopics {
+                        topics: wanted,
+                        max_partitions: self.settings.max_partitions,
+                    },
+                    timeout,
+                )
                 .await
                 .map(Vec::into_iter),
         };
@@ -197,6 +204,7 @@ impl Broker {
         }
         let added = total as usize - present;
         let view = self.view();
+        self.check_partition_cap(&view, &topic.name, topic.internal, added)?;
         if assignments.is_empty() {
             let factor = topic
                 .partitions
@@ -221,6 +229,7 @@ impl Broker {
             topic: topic.id,
             total,
             replicas,
+            max_partitions: self.settings.max_partitions,
         };
         match self.propose_topics(command, timeout).await?.pop() {
             Some(TopicOutcome::Extended { topic, .. }) => Ok(topic),
@@ -264,6 +273,27 @@ impl Broker {
             MIN_INSYNC_REPLICAS => self.settings.min_insync_replicas.to_string(),
             _ => row.default.to_owned(),
         }
+    }
+
+    /// Refuses early what the catalog would refuse. A Metadata response has no room for the reason, so it is logged too,
+    /// less and less often because clients retry.
+    fn check_partition_cap(
+        &self,
+        view: &View,
+        topic: &str,
+        is_internal: bool,
+        added: usize,
+    ) -> Result<(), Refused> {
+        let checked =
+            view.catalog
+                .check_partition_cap(is_internal, added, self.settings.max_partitions);
+        checked.inspect_err(|refused| {
+            let refusals = &self.metrics.catalog.partition_cap_refusals;
+            refusals.increment();
+            if refusals.get().is_power_of_two() {
+                warn!(topic, "partitions were not created: {refused}");
+            }
+        })
     }
 
     async fn propose_topics(

@@ -9,14 +9,17 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
+use crate::accept::{Activity, Busy};
 use crate::metrics::{Closing, Direction, Operation};
 
+use super::budget::STALL_TIMEOUT;
 use super::call::Call;
 use super::dispatch::{self, CloseReason, Outcome, Refused, Reply};
 use super::frame::{Frame, FrameError, FrameReader};
 use super::in_flight::InFlight;
 use super::outbox::Outbox;
 use super::turn::Turns;
+use super::unanswered::Unanswered;
 use super::{Door, PATROLS_PER_TIMEOUT, stopped};
 
 /// The bounds of one connection.
@@ -43,6 +46,8 @@ pub(super) enum Ended {
     Request(#[from] Refused),
     #[error(transparent)]
     Reply(#[from] CloseReason),
+    #[error("its unanswered requests hold memory that other requests wait for")]
+    HoldsRequestMemory,
     #[error("write: {0}")]
     Write(#[source] std::io::Error),
     #[error("{wait:?} took longer than {limit:?}")]
@@ -56,6 +61,7 @@ impl Ended {
             Ended::Frame(FrameError::Io(_) | FrameError::Truncated) | Ended::Write(_) => {
                 Closing::Network
             }
+            Ended::Frame(FrameError::Stalled) | Ended::HoldsRequestMemory => Closing::RequestMemory,
             Ended::Frame(FrameError::Closed(_)) => Closing::Stopping,
             Ended::Frame(FrameError::TooLarge { .. } | FrameError::TooSmall { .. }) => {
                 Closing::Malformed
@@ -104,11 +110,13 @@ pub(super) async fn serve(
     door: Arc<Door>,
     (source, mut target): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
     peer: SocketAddr,
+    activity: Activity,
     stopping: watch::Receiver<bool>,
 ) -> Result<Closing, Ended> {
     let mut reader = FrameReader::new(source, door.limits.frame.clone(), door.requests.clone());
-    let mut line = Line::new(door, peer);
+    let mut line = Line::new(door, peer, activity);
     let mut patrol = patrol_every(line.door.limits.patrol_interval());
+    let mut memory_check = patrol_every(STALL_TIMEOUT);
     let mut watched = stopping.clone();
     let mut stop = pin!(stopped(&mut watched));
     loop {
@@ -125,6 +133,9 @@ pub(super) async fn serve(
             },
             () = &mut stop, if line.reading => patrol = line.no_more_requests(),
             _ = patrol.tick() => line.patrol(reader.deadline())?,
+            _ = memory_check.tick(), if line.unanswered.needs_checking() || line.is_outbox_full() => {
+                line.check_request_memory(reader.blocks_others())?;
+            }
         }
         if line.is_done() {
             return Ok(if *stopping.borrow() {
@@ -146,7 +157,11 @@ fn patrol_every(period: Duration) -> Interval {
 struct Line {
     door: Arc<Door>,
     peer: SocketAddr,
+    activity: Activity,
+    /// From its first request on, a connection is not closed to make room for a new one.
+    busy: Option<Busy>,
     in_flight: InFlight<Reply>,
+    unanswered: Unanswered,
     outbox: Outbox,
     turns: Turns,
     reading: bool,
@@ -155,11 +170,14 @@ struct Line {
 }
 
 impl Line {
-    fn new(door: Arc<Door>, peer: SocketAddr) -> Self {
+    fn new(door: Arc<Door>, peer: SocketAddr, activity: Activity) -> Self {
         Line {
             door,
             peer,
+            activity,
+            busy: None,
             in_flight: InFlight::new(),
+            unanswered: Unanswered::default(),
             outbox: Outbox::new(),
             turns: Turns::new(),
             reading: true,
@@ -168,16 +186,19 @@ impl Line {
         }
     }
 
+    fn is_outbox_full(&self) -> bool {
+        self.outbox.waiting_bytes() >= self.door.limits.connection.outbox_bytes
+    }
+
     fn may_finish(&self) -> bool {
-        !self.in_flight.is_empty()
-            && self.outbox.waiting_bytes() < self.door.limits.connection.outbox_bytes
+        !self.in_flight.is_empty() && !self.is_outbox_full()
     }
 
     fn may_read(&self) -> bool {
         self.reading
             && !self.turns.is_reading_paused()
             && self.in_flight.len() < self.door.limits.connection.in_flight
-            && self.outbox.waiting_bytes() < self.door.limits.connection.outbox_bytes
+            && !self.is_outbox_full()
     }
 
     fn is_done(&self) -> bool {
@@ -187,11 +208,11 @@ impl Line {
     fn begin(&mut self, frame: Frame) -> Result<(), Ended> {
         self.active_at = Instant::now();
         let metrics = &self.door.metrics().kafka;
-        metrics
-            .bytes
-            .at(Direction::In)
-            .add(frame.bytes.len() as u64);
+        let len = frame.bytes.len();
+        metrics.bytes.at(Direction::In).add(len as u64);
         let (header, body) = dispatch::decode(frame.bytes)?.into_parts();
+        self.busy.get_or_insert_with(|| self.activity.mark_busy());
+        self.unanswered.push(body.api(), len, self.active_at);
         metrics.requests_in_flight.add(1);
         self.door.note_budget();
         let call = Call {
@@ -209,6 +230,7 @@ impl Line {
     }
 
     fn finish(&mut self, outcome: Outcome) -> Result<(), Ended> {
+        self.unanswered.pop();
         match outcome {
             Outcome::Respond(response) => self.outbox.push(response),
             Outcome::Silent => {}
@@ -253,6 +275,16 @@ impl Line {
             return Err(self.timed_out(Wait::Silence, idle_timeout));
         }
         Ok(())
+    }
+
+    /// While the outbox is full the reader is not polled, so it cannot notice a stalled frame itself.
+    fn check_request_memory(&self, frame_blocks_others: bool) -> Result<(), Ended> {
+        let is_full = self.is_outbox_full();
+        let requests_block_others = self.unanswered.blocks_others(&self.door.requests, is_full);
+        match requests_block_others || (is_full && frame_blocks_others) {
+            true => Err(Ended::HoldsRequestMemory),
+            false => Ok(()),
+        }
     }
 
     fn timed_out(&self, wait: Wait, limit: Duration) -> Ended {

@@ -183,7 +183,9 @@ impl From<&Refused> for ErrorCode {
             Refused::Placement | Refused::Drained(_) => ErrorCode::InvalidReplicaAssignment,
             Refused::NoMove => ErrorCode::NoReassignmentInProgress,
             Refused::UnknownNode(_) => ErrorCode::BrokerIdNotRegistered,
-            Refused::StillHolds { .. } => ErrorCode::PolicyViolation,
+            Refused::StillHolds { .. } | Refused::TooManyPartitions { .. } => {
+                ErrorCode::PolicyViolation
+            }
             // Of plans and operations, which Kafka's protocol does not know.
             Refused::Elsewhere { .. }
             | Refused::MovesAlready { .. }

@@ -1,7 +1,8 @@
 //! Reads length-prefixed frames without trusting the length.
 //!
-//! The length is checked before anything is reserved, a frame's buffer grows as bytes really arrive, and every
-//! kilobyte of it is taken from a budget that all connections of the node share.
+//! The length is checked before anything is reserved, and a frame's buffer grows as bytes really arrive. A frame takes
+//! its whole length from the node's request budget in one step, so frames that wait hold nothing and cannot deadlock.
+//! A frame that holds its share and stops arriving costs the connection as soon as another request needs the memory.
 
 use std::io;
 use std::time::Duration;
@@ -10,9 +11,9 @@ use bytes::{Buf, BufMut, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::AcquireError;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use super::budget::{Budget, Share};
+use super::budget::{Budget, RequestBudget, STALL_TIMEOUT, Share};
 use super::dispatch;
 
 /// What the length prefix counts at least: API key, version and correlation id.
@@ -25,6 +26,8 @@ const INTAKE_BYTES: usize = 4 << 10;
 const FIRST_GROWTH_BYTES: usize = 64 << 10;
 /// How much larger each further growth is.
 const GROWTH_FACTOR: usize = 4;
+/// What must arrive of a frame per [`STALL_TIMEOUT`] while other requests wait for its memory.
+const MIN_PROGRESS_BYTES: usize = 256 << 10;
 const PRODUCE_KEY: i16 = 0;
 
 /// The bounds of one connection's frames.
@@ -58,6 +61,8 @@ pub(super) enum FrameError {
     TooSmall { announced: i64 },
     #[error("the connection ended inside a frame")]
     Truncated,
+    #[error("a frame arrives too slowly while other requests wait for its memory")]
+    Stalled,
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("the node is shutting down")]
@@ -71,7 +76,9 @@ pub(super) struct FrameReader<R> {
     partial: Option<Partial>,
     largest_frame_bytes: usize,
     limits: FrameLimits,
-    budget: Budget,
+    budget: RequestBudget,
+    /// Memory for this connection alone: its small requests go on while the shared budget is exhausted.
+    reserve: Budget,
 }
 
 /// A frame whose length is known and whose bytes are still arriving.
@@ -81,10 +88,12 @@ struct Partial {
     granted_bytes: usize,
     share: Option<Share>,
     deadline: Instant,
+    /// When the frame got its share or last made [`MIN_PROGRESS_BYTES`] of progress, and how much had arrived by then.
+    progress: (Instant, usize),
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(super) fn new(source: R, limits: FrameLimits, budget: Budget) -> Self {
+    pub(super) fn new(source: R, limits: FrameLimits, budget: RequestBudget) -> Self {
         FrameReader {
             source,
             intake: BytesMut::with_capacity(INTAKE_BYTES),
@@ -92,12 +101,22 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             largest_frame_bytes: FIRST_GROWTH_BYTES,
             limits,
             budget,
+            reserve: Budget::new(INTAKE_BYTES as u64),
         }
     }
 
     /// When the frame that is arriving must be complete; `None` between frames.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.partial.as_ref().map(|partial| partial.deadline)
+    }
+
+    /// Whether the frame that is arriving has stalled while it holds memory that another request waits for.
+    pub(super) fn blocks_others(&self) -> bool {
+        self.partial.as_ref().is_some_and(|partial| {
+            partial.share.is_some()
+                && partial.progress.0.elapsed() >= STALL_TIMEOUT
+                && self.budget.class_of(partial.len).is_exhausted()
+        })
     }
 
     /// The next frame, or `None` when the peer has closed between frames. Nothing is lost when the future is dropped.
@@ -107,7 +126,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 self.partial = self.announced()?;
             }
             if let Some(partial) = &mut self.partial {
-                partial.grow(&self.budget, self.largest_frame_bytes).await?;
+                partial.take_share(&self.budget, &self.reserve).await?;
+                partial.grow(self.largest_frame_bytes);
                 partial.fill_from(&mut self.intake);
                 if partial.is_complete() {
                     return Ok(self.partial.take().map(|partial| self.finish(partial)));
@@ -116,22 +136,47 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     continue;
                 }
             }
-            let received = match &mut self.partial {
-                Some(partial) if partial.room_bytes() >= INTAKE_BYTES => {
-                    partial.read(&mut self.source, &mut self.intake).await?
-                }
-                _ => {
-                    self.intake.reserve(INTAKE_BYTES - self.intake.len());
-                    self.source.read_buf(&mut self.intake).await?
-                }
-            };
-            if received == 0 {
+            if self.receive().await? == 0 {
                 let between_frames = self.partial.is_none() && self.intake.is_empty();
                 return if between_frames {
                     Ok(None)
                 } else {
                     Err(FrameError::Truncated)
                 };
+            }
+        }
+    }
+
+    /// Reads once from the socket. Inside a frame, the wait ends with an error if the frame blocks other requests.
+    async fn receive(&mut self) -> Result<usize, FrameError> {
+        let Some(partial) = &mut self.partial else {
+            return Ok(self.read().await?);
+        };
+        if partial.bytes.len() >= partial.progress.1 + MIN_PROGRESS_BYTES {
+            partial.progress = (Instant::now(), partial.bytes.len());
+        }
+        let mut check_at = partial.progress.0 + STALL_TIMEOUT;
+        // Bytes that are there already need no timer, and the fuzz target has no runtime for one.
+        if let Some(received) = self.read().now_or_never() {
+            return Ok(received?);
+        }
+        loop {
+            match timeout_at(check_at, self.read()).await {
+                Ok(received) => return Ok(received?),
+                Err(_) if self.blocks_others() => return Err(FrameError::Stalled),
+                Err(_) => check_at = Instant::now() + STALL_TIMEOUT / 4,
+            }
+        }
+    }
+
+    async fn read(&mut self) -> io::Result<usize> {
+        match &mut self.partial {
+            Some(partial) if partial.room_bytes() >= INTAKE_BYTES => {
+                partial.read(&mut self.source, &mut self.intake).await
+            }
+            _ => {
+                self.intake.reserve(INTAKE_BYTES - self.intake.len());
+                self.source.read_buf(&mut self.intake).await
             }
         }
     }
@@ -155,16 +200,22 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         if announced > allowed as i64 {
             return Err(FrameError::TooLarge { announced, allowed });
         }
-        self.intake.advance(4);
         let len = announced as usize;
+        // Six bytes alone do not reserve more than this connection has sent before.
+        if len > self.largest_frame_bytes && self.intake.len() < INTAKE_BYTES {
+            return Ok(None);
+        }
+        self.intake.advance(4);
         let arrival = Duration::from_secs(len as u64 / self.limits.slowest_bytes_per_s.max(1));
-        let deadline = Instant::now() + self.limits.arrival_timeout + arrival;
+        let now = Instant::now();
+        let deadline = now + self.limits.arrival_timeout + arrival;
         Ok(Some(Partial {
             len,
             bytes: BytesMut::new(),
             granted_bytes: 0,
             share: None,
             deadline,
+            progress: (now, 0),
         }))
     }
 
@@ -189,7 +240,7 @@ pub fn fuzz_stream(bytes: &[u8]) -> usize {
         arrival_timeout: Duration::from_secs(30),
         slowest_bytes_per_s: 64 << 10,
     };
-    let mut reader = FrameReader::new(bytes, limits, Budget::new(256 << 20));
+    let mut reader = FrameReader::new(bytes, limits, RequestBudget::new(256 << 20, 100 << 20));
     let mut requests = 0;
     while let Some(Ok(Some(frame))) = reader.next().now_or_never() {
         requests += usize::from(dispatch::decode(frame.bytes).is_ok());
@@ -206,22 +257,36 @@ impl Partial {
         self.granted_bytes - self.bytes.len()
     }
 
-    /// Makes room for more bytes: at once as much as this connection has proven to send, then step by step.
-    async fn grow(&mut self, budget: &Budget, proven_bytes: usize) -> Result<(), FrameError> {
-        if self.room_bytes() > 0 || self.is_complete() {
+    async fn take_share(
+        &mut self,
+        shared: &RequestBudget,
+        reserve: &Budget,
+    ) -> Result<(), FrameError> {
+        if self.share.is_some() {
             return Ok(());
+        }
+        let shared = shared.class_of(self.len);
+        let free = shared
+            .try_take(self.len)
+            .or_else(|| reserve.try_take(self.len));
+        self.share = Some(match free {
+            Some(share) => share,
+            None => shared.take(self.len).await?,
+        });
+        self.progress.0 = Instant::now();
+        Ok(())
+    }
+
+    /// Makes room for more bytes: at once as much as this connection has proven to send, then step by step.
+    fn grow(&mut self, proven_bytes: usize) {
+        if self.room_bytes() > 0 || self.is_complete() {
+            return;
         }
         let target = self
             .len
             .min((self.granted_bytes * GROWTH_FACTOR).max(proven_bytes));
-        let share = budget.take(target - self.granted_bytes).await?;
-        match &mut self.share {
-            Some(held) => held.join(share),
-            none => *none = Some(share),
-        }
         self.bytes.reserve_exact_for(target + ANNOUNCEMENT_BYTES);
         self.granted_bytes = target;
-        Ok(())
     }
 
     /// Asks for a little more than is granted, which goes to the empty `intake`. So the read that ends a frame also says
@@ -268,7 +333,8 @@ mod tests {
     use std::task::{Context, Poll};
 
     use proptest::prelude::*;
-    use tokio::io::ReadBuf;
+    use tokio::io::{AsyncWriteExt, DuplexStream, ReadBuf};
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -306,6 +372,11 @@ mod tests {
         }
     }
 
+    /// Room for two of the largest frames.
+    fn budget() -> RequestBudget {
+        RequestBudget::new(5 << 20, 1 << 20)
+    }
+
     fn framed(key: i16, len: usize) -> Vec<u8> {
         let mut bytes = (len as i32).to_be_bytes().to_vec();
         bytes.extend(key.to_be_bytes());
@@ -314,7 +385,7 @@ mod tests {
     }
 
     async fn read_all(source: impl AsyncRead + Unpin) -> Result<Vec<usize>, FrameError> {
-        let mut reader = FrameReader::new(source, limits(), Budget::new(4 << 20));
+        let mut reader = FrameReader::new(source, limits(), budget());
         let mut lengths = Vec::new();
         while let Some(frame) = reader.next().await? {
             assert!(
@@ -398,28 +469,62 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn the_budget_is_taken_as_bytes_arrive_and_given_back() {
-        let budget = Budget::new(4 << 20);
-        let whole = framed(0, 1 << 20);
-        let mut reader = FrameReader::new(&whole[..], limits(), budget.clone());
-        let frame = reader.next().await.unwrap().unwrap();
-        assert_eq!(budget.available_bytes(), 3 << 20);
-        drop(frame);
-        assert_eq!(budget.available_bytes(), 4 << 20);
-        let (near, mut far) = tokio::io::duplex(1 << 10);
+    /// A reader whose client has sent so many bytes of a frame of the largest size.
+    async fn partly_sent(
+        budget: &RequestBudget,
+        bytes: usize,
+    ) -> (FrameReader<DuplexStream>, DuplexStream) {
+        let (near, mut far) = tokio::io::duplex(2 << 20);
+        far.write_all(&framed(0, 1 << 20)[..bytes]).await.unwrap();
         let mut reader = FrameReader::new(near, limits(), budget.clone());
-        tokio::io::AsyncWriteExt::write_all(&mut far, &whole[..10])
+        assert!(reader.next().now_or_never().is_none());
+        (reader, far)
+    }
+
+    #[tokio::test]
+    async fn a_frame_takes_its_whole_share_once_it_really_arrives_and_gives_it_back() {
+        let budget = budget();
+        let _announced = partly_sent(&budget, 10).await;
+        assert_eq!(budget.held_bytes(), 0);
+        let (mut reader, mut client) = partly_sent(&budget, INTAKE_BYTES).await;
+        assert_eq!(budget.held_bytes(), 1 << 20);
+        assert!(reader.deadline().is_some());
+        client
+            .write_all(&framed(0, 1 << 20)[INTAKE_BYTES..])
             .await
             .unwrap();
+        let frame = reader.next().await.unwrap().unwrap();
+        assert_eq!(budget.held_bytes(), 1 << 20);
+        drop(frame);
+        assert_eq!(budget.held_bytes(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_frame_fails_only_once_another_request_waits() {
+        let budget = budget();
+        let (mut stalled, _client) = partly_sent(&budget, INTAKE_BYTES).await;
+        let (mut steady, mut steady_client) = partly_sent(&budget, INTAKE_BYTES).await;
+        timeout(10 * STALL_TIMEOUT, stalled.next())
+            .await
+            .unwrap_err();
+
+        let whole = framed(0, 1 << 20);
+        let mut waiting = FrameReader::new(&whole[..], limits(), budget.clone());
+        let mut waiting = std::pin::pin!(waiting.next());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        let small = framed(0, 100);
+        let mut small = FrameReader::new(&small[..], limits(), budget.clone());
+        assert!(matches!(small.next().now_or_never(), Some(Ok(Some(_)))));
+
+        for part in whole[INTAKE_BYTES..]
+            .chunks(MIN_PROGRESS_BYTES + INTAKE_BYTES)
+            .take(3)
         {
-            let next = std::pin::pin!(reader.next());
-            assert!(next.now_or_never().is_none());
+            steady_client.write_all(part).await.unwrap();
+            timeout(STALL_TIMEOUT / 2, steady.next()).await.unwrap_err();
         }
-        assert_eq!(
-            budget.available_bytes(),
-            (4 << 20) - FIRST_GROWTH_BYTES as u64
-        );
-        assert!(reader.deadline().is_some());
+        assert!(matches!(stalled.next().await, Err(FrameError::Stalled)));
+        drop(stalled);
+        assert!(matches!(waiting.await, Ok(Some(_))));
     }
 }

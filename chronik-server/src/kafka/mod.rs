@@ -18,6 +18,7 @@ mod outbox;
 mod response;
 mod schema;
 mod turn;
+mod unanswered;
 mod versions;
 mod walker;
 mod wire;
@@ -34,7 +35,7 @@ use tokio::sync::watch;
 use crate::broker::Broker;
 use crate::broker::coordinator::CoordinatorHandle;
 use crate::metrics::Metrics;
-use budget::Budget;
+use budget::{Budget, RequestBudget};
 use connection::ConnectionLimits;
 use decompression::Decompression;
 use frame::FrameLimits;
@@ -49,7 +50,7 @@ pub struct Door {
     /// Where the node keeps its log: clients see the name.
     log_dir: PathBuf,
     limits: Limits,
-    requests: Budget,
+    requests: RequestBudget,
     /// Records on their way to clients that may be slow to take them.
     answers: Budget,
     produce_decompression: Decompression,
@@ -76,7 +77,7 @@ impl Door {
         limits: Limits,
         metrics: Arc<Metrics>,
     ) -> Door {
-        let requests = Budget::new(limits.request_bytes);
+        let requests = RequestBudget::new(limits.request_bytes, limits.frame.produce_bytes);
         let answers = Budget::new(limits.request_bytes);
         Door {
             broker,
@@ -105,10 +106,7 @@ impl Door {
 
     /// Tells how much requests hold together at the moment.
     fn note_budget(&self) {
-        let held_bytes = self
-            .limits
-            .request_bytes
-            .saturating_sub(self.requests.available_bytes());
+        let held_bytes = self.requests.held_bytes();
         self.metrics
             .kafka
             .request_bytes_in_flight

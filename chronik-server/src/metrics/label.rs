@@ -93,6 +93,8 @@ labels! {
         Unsupported = "unsupported",
         /// The client does not read its answers.
         SlowReader = "slow_reader",
+        /// The client held request memory without making progress while other requests waited for it.
+        RequestMemory = "request_memory",
         /// A produce without acknowledgement failed, which can be told in no other way.
         Unacknowledged = "unacknowledged",
         /// The node is cut off from its cluster, and the client asked where everything is once more.
@@ -101,6 +103,16 @@ labels! {
         Stopping = "stopping",
         /// An error of the network.
         Network = "network",
+    }
+
+    /// One of the node's listening ports.
+    Listener = "listener" {
+        /// `kafka.listen`.
+        Kafka = "kafka",
+        /// `admin.listen`.
+        Admin = "admin",
+        /// `peer.listen`.
+        Peer = "peer",
     }
 
     /// Which way bytes go.

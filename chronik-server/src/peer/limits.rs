@@ -13,6 +13,8 @@ pub struct Limits {
     pub connect_timeout: Duration,
     /// The longest pause between two attempts to connect.
     pub backoff_max: Duration,
+    /// Connections from other nodes at the same time: two for each, and as many again while they reconnect.
+    pub connections: usize,
 }
 
 impl Default for Limits {
@@ -22,6 +24,7 @@ impl Default for Limits {
             frame_bytes: 128 << 20,
             connect_timeout: Duration::from_secs(1),
             backoff_max: Duration::from_secs(1),
+            connections: 256,
         }
     }
 }
@@ -40,10 +43,6 @@ pub(super) const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 /// The largest HTTP/2 frame: fewer headers and fewer turns of the loop than with the default of 16 KiB.
 pub(super) const HTTP2_FRAME_BYTES: u32 = 1 << 20;
 
-/// Connections from other nodes at the same time: two for each, and as many again while they reconnect.
-pub(super) const CONNECTIONS: usize = 256;
-/// What accepting waits after an error.
-pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long a refusal may take to reach the one who is refused.
 pub(super) const FAREWELL: Duration = Duration::from_millis(500);
 /// Silence of a stream from another node after which it is closed here; its owner has given it up long before.

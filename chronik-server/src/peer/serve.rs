@@ -35,17 +35,19 @@ use super::limits::{
 use super::liveness::Sign;
 use super::transport::Shared;
 use super::{GroupMessage, Lane};
+use crate::accept::Activity;
 use crate::metrics::PeerNode;
 
 /// Serves one connection, which carries one stream: it ends with it.
-pub(super) async fn connection(shared: Arc<Shared>, tcp: TcpStream) {
+pub(super) async fn connection(shared: Arc<Shared>, tcp: TcpStream, activity: Activity) {
     if let Err(error) = tcp.set_nodelay(true) {
         debug!(%error, "a peer's connection ended at once");
         return;
     }
     let (phase, mut phases) = watch::channel(Phase::Connected);
     let hello_timeout = shared.options.limits.connect_timeout;
-    let service = service_fn(move |request| answer(shared.clone(), phase.clone(), request));
+    let service =
+        service_fn(move |request| answer(shared.clone(), phase.clone(), activity.clone(), request));
     let connection = http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -89,6 +91,7 @@ fn note(ended: Result<(), hyper::Error>) {
 async fn answer(
     shared: Arc<Shared>,
     phase: watch::Sender<Phase>,
+    activity: Activity,
     request: hyper::Request<Incoming>,
 ) -> Result<hyper::Response<Body>, Infallible> {
     if request.uri().path() != PATH {
@@ -103,6 +106,7 @@ async fn answer(
         .streaming(
             Greeter {
                 shared,
+                activity,
                 end: Some(end),
             },
             request,
@@ -122,6 +126,7 @@ impl Drop for EndOfStream {
 /// Hears the first frame and decides whether there will be others.
 struct Greeter {
     shared: Arc<Shared>,
+    activity: Activity,
     end: Option<EndOfStream>,
 }
 
@@ -134,13 +139,14 @@ impl StreamingService<Received> for Greeter {
         let shared = self.shared.clone();
         let end = self.end.take();
         let frames = request.into_inner();
-        greet(shared, frames, end).boxed()
+        greet(shared, frames, self.activity.clone(), end).boxed()
     }
 }
 
 async fn greet(
     shared: Arc<Shared>,
     mut frames: Streaming<Received>,
+    activity: Activity,
     end: Option<EndOfStream>,
 ) -> Result<Response<Answers>, Status> {
     let bound = shared.options.limits.connect_timeout;
@@ -167,6 +173,7 @@ async fn greet(
     if let Some(link) = shared.link(peer) {
         link.peer_appeared();
     }
+    let member_stream = shared.link(peer).map(|_| activity.mark_busy());
     let (sender, answers) = mpsc::channel(ANSWERS);
     let reply = Frame::Hello(Hello::new(hello.lane, peer, identity));
     let _ = sender.try_send(Ok(reply));
@@ -181,6 +188,7 @@ async fn greet(
     reading.spawn(async move {
         // The stream ends when this does, also when it is aborted.
         let _end = end;
+        let _member_stream = member_stream;
         reader.run(frames, superseded).await;
     });
     Ok(Response::new(Answers {

@@ -6,15 +6,16 @@ use std::time::Instant;
 
 use chronik_core::ids::NodeId;
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, Id, JoinSet};
-use tracing::{debug, error};
+use tracing::error;
 
 use super::frame::{Identity, Pulse};
-use super::limits::{ACCEPT_PAUSE, CONNECTIONS};
 use super::link::{self, Link};
 use super::peers::Peers;
 use super::{Inbox, Lane, Member, Options, serve};
+use crate::accept::{Connections, WhenFull};
+use crate::metrics::Listener;
 
 /// All peers by their number.
 pub(super) type Links = BTreeMap<NodeId, Arc<Link>>;
@@ -176,34 +177,13 @@ impl Keeper {
     }
 }
 
+/// Connections that are not a member's stream make room for new ones, so strangers cannot lock a member out.
 async fn accept(shared: Arc<Shared>, listener: TcpListener) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS));
-    let mut connections = JoinSet::new();
-    loop {
-        tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((tcp, _)) => {
-                    let Ok(permit) = permits.clone().try_acquire_owned() else {
-                        debug!("too many connections of peers: the newest was closed");
-                        continue;
-                    };
-                    let shared = shared.clone();
-                    connections.spawn(async move {
-                        let _permit = permit;
-                        serve::connection(shared, tcp).await;
-                    });
-                }
-                Err(error) => {
-                    debug!(%error, "cannot accept a peer");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            },
-            Some(ended) = connections.join_next() => if let Err(error) = ended
-                // As the process ends, everything is.
-                && !error.is_cancelled()
-            {
-                error!(%error, "a peer's connection failed");
-            },
-        }
-    }
+    let (cap, metrics) = (
+        shared.options.limits.connections,
+        shared.options.metrics.clone(),
+    );
+    let mut connections = Connections::new(Listener::Peer, cap, WhenFull::EvictAny, metrics);
+    let serve = |tcp, _, activity| serve::connection(shared.clone(), tcp, activity);
+    connections.accept(listener, serve).await;
 }

@@ -151,6 +151,7 @@ impl Shard {
             warn!(%group, keys = keys.len(), "a full segment has more keys than `compaction.key_bytes` holds: the partition is not compacted");
             self.compaction.too_large.insert(group);
             self.compaction.running = None;
+            self.compact();
             return;
         };
         running.candidate.last_index = running.candidate.last_index.min(last.last_index);
@@ -182,6 +183,8 @@ impl Shard {
             at_ms: cleaner.pass.now_ms,
         };
         self.compaction.left.insert(group, left);
+        // A failed pass waits for the next check instead: it would pick the same partition again.
+        self.compact();
     }
 
     /// How far the logs are clean that are compacted here, for the other nodes.

@@ -120,6 +120,8 @@ pub(crate) enum Event {
     /// The state that stands for all records below `offset`, which may then be trimmed.
     KeepState {
         group: GroupUid,
+        /// The leader epoch in which the state was built; in any other it is dropped.
+        epoch: i32,
         offset: i64,
         state: Bytes,
     },
@@ -186,6 +188,8 @@ pub(crate) struct Append {
     pub(crate) header: BatchHeader,
     pub(crate) batch: BytesMut,
     pub(crate) acks: Acks,
+    /// The batch is refused in any other leader epoch.
+    pub(crate) expected_epoch: Option<i32>,
     pub(crate) reply: oneshot::Sender<Result<Appended, AppendError>>,
 }
 

@@ -157,7 +157,7 @@ impl Shard {
         // What frees space is taken as long as there is any.
         let grows = matches!(
             proposal.command,
-            Command::CreateTopics(_) | Command::AddPartitions { .. }
+            Command::CreateTopics { .. } | Command::AddPartitions { .. }
         );
         if self.disk_full && grows {
             return Err(ProposeError::DiskFull);

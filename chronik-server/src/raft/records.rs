@@ -83,11 +83,17 @@ impl Records {
             header,
             batch,
             acks,
+            expected_epoch,
             reply,
             ..
         } = append;
-        self.replica
-            .produce(Ticket::Append(reply, request), header, batch, acks);
+        self.replica.produce(
+            Ticket::Append(reply, request),
+            header,
+            batch,
+            acks,
+            expected_epoch,
+        );
     }
 
     /// Takes an entry that the replica accepted into memory; returns the bytes that it holds there now.

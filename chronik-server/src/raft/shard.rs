@@ -57,6 +57,7 @@ pub(super) struct Settings {
     pub(super) lag_return_ticks: u64,
     pub(super) cache_bytes: usize,
     pub(super) retention_interval: Duration,
+    pub(super) producer_id_expiration: Duration,
     pub(super) min_insync_replicas: u32,
     pub(super) snapshot_log_entries: u64,
     /// What fits into a segment whatever else is in its frame.
@@ -234,9 +235,10 @@ impl Shard {
             Event::Producers { group, reply } => _ = reply.send(self.producers(group)),
             Event::KeepState {
                 group,
+                epoch,
                 offset,
                 state,
-            } => self.keep_state(group, offset, state),
+            } => self.keep_state(group, epoch, offset, state),
             Event::KeptState {
                 group,
                 source,

@@ -90,6 +90,7 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
             header,
             batch: bytes,
             acks: Acks::Leader,
+            expected_epoch: None,
             reply,
         },
         None,
@@ -141,7 +142,7 @@ fn a_partition_comes_back_from_its_checkpoint() {
         state: Bytes::from_static(b"kept"),
     };
     let records = before.records().expect("a partition");
-    records.replica.order(Ticket::Nobody, kept);
+    records.replica.order(Ticket::Nobody, kept, None);
     settle(&mut before);
     let mut after = come_back(&before);
     assert_eq!(before.group().members(), after.group().members());

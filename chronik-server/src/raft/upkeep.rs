@@ -89,6 +89,7 @@ impl Shard {
         if now >= self.upkeep.retention_checked + retention_interval {
             self.upkeep.retention_checked = now;
             self.retain();
+            self.expire_producers();
         }
         if now >= self.compaction.due {
             self.compaction.due = now + self.compaction.interval;
@@ -141,13 +142,17 @@ impl Shard {
     }
 
     /// A state that stands for old records goes through the log, so that every replica has it before they go.
-    pub(super) fn keep_state(&mut self, group: GroupUid, offset: i64, state: Bytes) {
+    pub(super) fn keep_state(&mut self, group: GroupUid, epoch: i32, offset: i64, state: Bytes) {
         if state.len() > self.settings.max_batch_bytes as usize {
             warn!(%group, bytes = state.len(), "a state is too large to be kept: its records stay");
             return;
         }
         self.metrics.raft.note_snapshot(state.len());
-        self.order(group, Ticket::Nobody, Control::Keep { offset, state });
+        if let Some(records) = self.replicas.get_mut(&group).and_then(Replica::records) {
+            let keep = Control::Keep { offset, state };
+            records.replica.order(Ticket::Nobody, keep, Some(epoch));
+            self.touch(group);
+        }
     }
 
     /// DeleteRecords: the answer comes when a majority knows the new start of the log.
@@ -316,13 +321,38 @@ impl Shard {
         })
     }
 
+    /// Proposes an expiry entry in each led partition that needs one.
+    fn expire_producers(&mut self) {
+        // The reserve of a full disk is for entries that free space.
+        if self.disk_full {
+            return;
+        }
+        let now_ms = clock::wall_ms();
+        let expiration_ms = self.settings.producer_id_expiration.as_millis() as i64;
+        let led = self
+            .replicas
+            .values_mut()
+            .filter(|replica| replica.serves());
+        let due = led.filter_map(|replica| {
+            let group = replica.uid();
+            let log = replica.records()?.log();
+            let expiry =
+                log.producers()
+                    .plan_expiry(log.high_watermark(), now_ms, expiration_ms)?;
+            Some((group, expiry))
+        });
+        for (group, expiry) in due.collect::<Vec<_>>() {
+            self.order(group, Ticket::Nobody, Control::ExpireProducers(expiry));
+        }
+    }
+
     fn order(&mut self, group: GroupUid, ticket: Ticket, control: Control) {
         if let Some(records) = self
             .replicas
             .get_mut(&group)
             .and_then(super::replica::Replica::records)
         {
-            records.replica.order(ticket, control);
+            records.replica.order(ticket, control, None);
             self.touch(group);
         }
     }

@@ -59,16 +59,19 @@ pub(super) fn meta() -> Part {
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: Vec::new(),
     });
-    catalog.apply(Command::CreateTopics(vec![NewTopic {
-        name: "orders".to_owned(),
-        id: TopicId([7; 16]),
-        internal: false,
-        partitions: vec![
-            vec![NodeId(1), NodeId(2), NodeId(3)],
-            vec![NodeId(2), NodeId(3)],
-        ],
-        configs: Vec::new(),
-    }]));
+    catalog.apply(Command::CreateTopics {
+        topics: vec![NewTopic {
+            name: "orders".to_owned(),
+            id: TopicId([7; 16]),
+            internal: false,
+            partitions: vec![
+                vec![NodeId(1), NodeId(2), NodeId(3)],
+                vec![NodeId(2), NodeId(3)],
+            ],
+            configs: Vec::new(),
+        }],
+        max_partitions: u32::MAX,
+    });
     let mut meta = part(GroupUid::META.0, 12, 0);
     meta.epochs.clear();
     meta.install.trim = Trim { index: 12, term: 5 };

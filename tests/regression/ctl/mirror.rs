@@ -220,7 +220,7 @@ pub(super) fn events(address: &str) -> impl Iterator<Item = Value> + use<> {
     let mut stream = TcpStream::connect(address).expect("the door is open");
     let bound = stream.set_read_timeout(Some(Duration::from_secs(20)));
     bound.expect("a bound on reads");
-    let request = b"GET /v1/cluster/events HTTP/1.1\r\nhost: node\r\n\r\n";
+    let request = b"GET /v1/cluster/events HTTP/1.1\r\nhost: localhost\r\n\r\n";
     stream.write_all(request).expect("a request");
     let mut lines = BufReader::new(stream).lines();
     // With its head an answer begins, and what happens later is told.
@@ -241,7 +241,7 @@ fn http(address: &str, verb: &str, path: &str, body: &str) -> (u16, String) {
         .expect("a bound on reads");
     let length = body.len();
     let request = format!(
-        "{verb} {path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+        "{verb} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
     );
     // The answer to a body that is too long may come before all of it is taken.
     _ = stream.write_all(request.as_bytes());

@@ -70,6 +70,10 @@ pub(super) struct OnItsWay {
     pub(super) pending: PendingAppend,
 }
 
+/// The log may hold records that the image lacks: an append has an unknown outcome, or the leader epoch has ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct StaleImage;
+
 impl Partition {
     pub(super) fn loading(group: GroupUid, epoch: i32) -> Partition {
         Partition {
@@ -109,6 +113,24 @@ impl Partition {
             Stage::Loading { waiting } => waiting.into_iter().for_each(|ask| refuse(ask, error)),
             Stage::Serving(serving) => serving.end(),
         }
+    }
+
+    /// Takes the outcome of a batch. An error means that the partition must be ended and loaded again.
+    pub(super) fn settle(
+        &mut self,
+        now_ms: u64,
+        batch: u64,
+        outcome: Result<Appended, crate::broker::AppendError>,
+    ) -> Result<(), StaleImage> {
+        use crate::broker::AppendError::{NotLeader, Unknown};
+        let Some(serving) = self.serving() else {
+            return Ok(());
+        };
+        if matches!(outcome, Err(Unknown | NotLeader(_))) {
+            return Err(StaleImage);
+        }
+        serving.settle(now_ms, batch, outcome.map_err(|error| refusal(&error)));
+        Ok(())
     }
 
     pub(super) fn serving(&mut self) -> Option<&mut Serving> {
@@ -172,12 +194,7 @@ impl Serving {
     }
 
     /// Takes the outcome of a batch, and tells the state machine all outcomes that are next in order.
-    pub(super) fn settle(
-        &mut self,
-        now_ms: u64,
-        batch: u64,
-        outcome: Result<Appended, AppendError>,
-    ) {
+    fn settle(&mut self, now_ms: u64, batch: u64, outcome: Result<Appended, AppendError>) {
         if let Some(written) = self
             .written
             .iter_mut()
@@ -212,6 +229,7 @@ impl Serving {
         appends: &mut Appends,
         on_their_way: &mut Vec<OnItsWay>,
     ) {
+        appends.expect_epoch(epoch);
         let mut orders = std::mem::take(&mut self.to_write).into_iter().peekable();
         while let Some((token, mut records)) = orders.next() {
             let mut tokens = vec![token];
@@ -257,14 +275,20 @@ impl Serving {
 
     /// Keeps the state once enough was written since the last time, so that the records behind it can go. Large
     /// states are kept less often: what is written for them stays a fraction of what clients write.
-    pub(super) fn keep_state(&mut self, broker: &Broker, group: GroupUid, after_bytes: u64) {
+    pub(super) fn keep_state(
+        &mut self,
+        broker: &Broker,
+        group: GroupUid,
+        epoch: i32,
+        after_bytes: u64,
+    ) {
         if self.bytes_since_kept < after_bytes.max(self.kept_bytes.saturating_mul(4)) {
             return;
         }
         let state = self.coordinator.image().snapshot();
         self.kept_bytes = state.len() as u64;
         self.bytes_since_kept = 0;
-        broker.keep_state(group, self.next_offset, state);
+        broker.keep_state(group, epoch, self.next_offset, state);
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -305,7 +329,7 @@ pub(super) fn refuse(ask: Ask, error: GroupError) {
     _ = ask.reply.send(Err(error));
 }
 
-pub(super) fn refusal(error: &crate::broker::AppendError) -> AppendError {
+fn refusal(error: &crate::broker::AppendError) -> AppendError {
     use crate::broker::AppendError as Refused;
     match error {
         Refused::NotLeader(_) | Refused::UnknownGroup | Refused::Stopping => AppendError::NotLeader,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::catalog::{Catalog, Topic};
-use chronik_core::consumer_group::{AppendError, GroupError};
+use chronik_core::consumer_group::GroupError;
 use chronik_core::ids::GroupUid;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -18,9 +18,9 @@ use tokio::time::Instant;
 
 use super::Options;
 use super::load::{self, LoadError, Loaded};
-use super::partition::{Ask, OnItsWay, Partition, refusal, refuse};
+use super::partition::{Ask, OnItsWay, Partition, StaleImage, refuse};
 use super::placement::{self, OFFSETS_TOPIC};
-use crate::broker::{Appended, Appends, Broker};
+use crate::broker::{AppendError, Appended, Appends, Broker};
 use crate::clock;
 use crate::metrics::Queue;
 
@@ -251,11 +251,17 @@ impl Coordinators {
             .partitions
             .get_mut(&settled.group)
             .filter(|partition| partition.epoch == settled.epoch);
-        if let Some(serving) = partition.and_then(Partition::serving) {
-            serving.settle(now_ms, settled.batch, settled.outcome);
+        let Some(partition) = partition else {
+            return;
+        };
+        if let Err(StaleImage) = partition.settle(now_ms, settled.batch, settled.outcome) {
+            // The next request or leader change loads it again.
+            self.end(settled.group);
+        } else if let Some(serving) = partition.serving() {
             serving.keep_state(
                 &self.broker,
                 settled.group,
+                settled.epoch,
                 self.options.keep_state_after_bytes,
             );
         }
@@ -350,7 +356,7 @@ async fn outcome(append: OnItsWay) -> Settled {
         batch,
         pending,
     } = append;
-    let outcome = pending.wait().await.map_err(|error| refusal(&error));
+    let outcome = pending.wait().await;
     Settled {
         group,
         epoch,

@@ -1,11 +1,21 @@
-//! Batches survive a round trip, and groups find the partition that Kafka would give them.
+//! Batches survive a round trip, groups find the partition that Kafka would give them, and a stale image is not used.
 
 use bytes::Bytes;
-use chronik_core::consumer_group::RawRecord;
+use chronik_core::catalog::Topic;
+use chronik_core::catalog::topic_config::LogConfig;
+use chronik_core::consumer_group::message::{
+    CommitRequest, CommittedPartition, CommittedTopic, MemberRef,
+};
+use chronik_core::consumer_group::{GroupError, Image, RawRecord, Reply, Request};
+use chronik_core::ids::{GroupUid, TopicId};
 use chronik_core::partition::BatchHeader;
 use proptest::prelude::*;
+use tokio::sync::oneshot;
 
-use super::{batch, placement};
+use super::load::Loaded;
+use super::partition::{Ask, Partition, StaleImage};
+use super::{Options, batch, placement};
+use crate::broker::{AppendError, Appends};
 
 fn blob() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(any::<u8>(), 0..200).prop_map(Bytes::from)
@@ -52,4 +62,84 @@ fn java_hash(text: &str) -> usize {
         (hash * 31 + i64::from(byte)) & 0xffff_ffff
     });
     (hash & 0x7fff_ffff) as usize
+}
+
+const EPOCH: i32 = 7;
+
+/// A loaded partition that has written one offset commit as batch 1, and the client's end of that commit.
+fn committing() -> (
+    Partition,
+    Appends,
+    oneshot::Receiver<Result<Reply, GroupError>>,
+) {
+    let topic = Topic {
+        id: TopicId::ZERO,
+        name: placement::OFFSETS_TOPIC.into(),
+        internal: true,
+        partitions: Vec::new(),
+        configs: Default::default(),
+    };
+    let loaded = Loaded {
+        image: Image::default(),
+        next_offset: 0,
+    };
+    let group = GroupUid::FIRST_PARTITION;
+    let mut partition = Partition::loading(group, EPOCH);
+    partition.begin(0, &Options::default(), LogConfig::of(&topic, 1), loaded);
+    let offset = CommittedPartition {
+        partition: 0,
+        offset: 5,
+        leader_epoch: -1,
+        metadata: String::new(),
+    };
+    let request = Request::CommitOffsets(CommitRequest {
+        group: "billing".to_owned(),
+        member: MemberRef::default(),
+        generation: -1,
+        retention_ms: None,
+        topics: vec![CommittedTopic {
+            topic: "orders".to_owned(),
+            partitions: vec![offset],
+        }],
+    });
+    let (reply, response) = oneshot::channel();
+    partition.ask(0, Ask { request, reply });
+    let mut appends = Appends::default();
+    let serving = partition.serving().unwrap();
+    serving.write(group, EPOCH, 0, &mut appends, &mut Vec::new());
+    (partition, appends, response)
+}
+
+#[test]
+fn appends_carry_the_epoch_in_which_the_image_was_loaded() {
+    let (_, appends, _) = committing();
+    let epochs: Vec<_> = appends
+        .batches()
+        .iter()
+        .map(|append| append.expected_epoch)
+        .collect();
+    assert_eq!(epochs, [Some(EPOCH)]);
+}
+
+#[test]
+fn an_append_of_unknown_outcome_forces_a_reload_and_a_refused_one_does_not() {
+    let (mut partition, _, mut response) = committing();
+    assert_eq!(
+        partition.settle(0, 1, Err(AppendError::Unknown)),
+        Err(StaleImage)
+    );
+    assert!(
+        response.try_recv().is_err(),
+        "nothing is decided from the stale image"
+    );
+    partition.end(GroupError::NotCoordinator);
+    let failed = |error| Ok(Ok(Reply::CommitOffsets(Err(error))));
+    assert_eq!(response.try_recv(), failed(GroupError::NotCoordinator));
+
+    let (mut partition, _, mut response) = committing();
+    assert_eq!(partition.settle(0, 1, Err(AppendError::Overloaded)), Ok(()));
+    assert_eq!(
+        response.try_recv(),
+        failed(GroupError::CoordinatorNotAvailable)
+    );
 }

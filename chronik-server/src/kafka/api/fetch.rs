@@ -28,6 +28,8 @@ use response::{PartitionAnswer, TopicAnswer};
 
 /// Whatever a client asks for, one response carries at most this (and at least one batch).
 const MOST_BYTES: i32 = 55 << 20;
+/// What a response may carry outside the shared budget when slow readers have exhausted it.
+const UNBUDGETED_BYTES: usize = 1 << 20;
 const LONGEST_WAIT_MS: i32 = 5 * 60 * 1000;
 /// Clients before this version cannot read zstd.
 const ZSTD_FROM: i16 = 10;
@@ -83,14 +85,14 @@ fn take_share(call: &Call, topics: &mut [TopicAnswer]) -> Option<Share> {
         .answers
         .try_take(rows().map(PartitionAnswer::record_bytes).sum());
     if share.is_none() {
-        let mut records = topics
-            .iter_mut()
-            .flat_map(|topic| &mut topic.partitions)
-            .map(|row| &mut row.records);
-        if let Some(first) = records.find(|records| !records.is_empty()) {
-            first.truncate(1);
+        let mut total = 0;
+        for row in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            row.records.retain(|batches| {
+                let is_first = total == 0;
+                total += batches.len();
+                is_first || total <= UNBUDGETED_BYTES
+            });
         }
-        records.for_each(Vec::clear);
     }
     share
 }

@@ -473,3 +473,24 @@ async fn strange_bytes_are_answered_by_the_end_of_the_connection() {
             .expect("in time");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_connections_of_strangers_do_not_lock_a_member_out() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // The strangers outlast the test, as if they kept reconnecting.
+    let limits = Limits {
+        connect_timeout: Duration::from_secs(3_600),
+        connections: 8,
+        ..Limits::default()
+    };
+    let mut two = Node::start_on(2, Some("c"), listener, limits);
+    let mut strangers = Vec::new();
+    for _ in 0..2 * limits.connections {
+        strangers.push(tokio::net::TcpStream::connect(two.address).await.unwrap());
+    }
+    let mut one = Node::start(1, Some("c")).await;
+    introduce(&one, &two);
+    one.await_alive().await;
+    one.greet(two.id);
+    two.await_messages(1).await;
+}

@@ -23,13 +23,19 @@ pub enum Command {
     },
     /// Tells where a node can be reached; repeated whenever that changes.
     RegisterNode(Node),
-    CreateTopics(Vec<NewTopic>),
+    /// `max_partitions` is the proposing node's cap on the cluster's partitions. It is part of the command so that all
+    /// nodes decide alike, whatever their own configuration says.
+    CreateTopics {
+        topics: Vec<NewTopic>,
+        max_partitions: u32,
+    },
     DeleteTopics(Vec<TopicId>),
     /// Brings a topic to `total` partitions; `replicas` places the new ones.
     AddPartitions {
         topic: TopicId,
         total: u32,
         replicas: Vec<Vec<NodeId>>,
+        max_partitions: u32,
     },
     /// A value sets a key, none brings back its default.
     SetConfigs {
@@ -186,8 +192,11 @@ impl Command {
                 out.u8(2);
                 write_node(&mut out, node);
             }
-            Command::CreateTopics(topics) => {
-                out.u8(3).count(topics.len());
+            Command::CreateTopics {
+                topics,
+                max_partitions,
+            } => {
+                out.u8(3).u32(*max_partitions).count(topics.len());
                 topics
                     .iter()
                     .for_each(|topic| write_new_topic(&mut out, topic));
@@ -200,8 +209,9 @@ impl Command {
                 topic,
                 total,
                 replicas,
+                max_partitions,
             } => {
-                out.u8(5).raw(&topic.0).u32(*total);
+                out.u8(5).raw(&topic.0).u32(*total).u32(*max_partitions);
                 write_placement(&mut out, replicas);
             }
             Command::SetConfigs { topic, changes } => {
@@ -263,13 +273,17 @@ impl Command {
                 directory: input.array()?,
             },
             2 => Command::RegisterNode(read_node(&mut input)?),
-            3 => Command::CreateTopics(read_all(&mut input, 26, read_new_topic)?),
+            3 => Command::CreateTopics {
+                max_partitions: input.u32()?,
+                topics: read_all(&mut input, 26, read_new_topic)?,
+            },
             4 => Command::DeleteTopics(read_all(&mut input, 16, |input| {
                 Ok(TopicId(input.array()?))
             })?),
             5 => Command::AddPartitions {
                 topic: TopicId(input.array()?),
                 total: input.u32()?,
+                max_partitions: input.u32()?,
                 replicas: read_all(&mut input, 4, read_replicas)?,
             },
             6 => Command::SetConfigs {

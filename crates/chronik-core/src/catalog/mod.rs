@@ -31,6 +31,8 @@ pub struct Catalog {
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     pub topics: OrdMap<Arc<str>, Arc<Topic>>,
     names: OrdMap<TopicId, Arc<str>>,
+    /// Partitions of all topics that are not internal. Derived from `topics`, so that creating a topic scans none.
+    user_partitions: usize,
     /// Who votes in the metadata group.
     pub meta_voters: Vec<NodeId>,
     /// Nodes that give their replicas away, and get none.
@@ -137,6 +139,14 @@ pub enum Refused {
     UnknownTopic,
     #[error("the topic has {present} partitions, {wanted} are not more")]
     NotMorePartitions { present: usize, wanted: usize },
+    #[error(
+        "the cluster has {present} partitions, and {added} more would exceed `cluster.max_partitions` = {max}; delete topics or raise the limit"
+    )]
+    TooManyPartitions {
+        present: usize,
+        added: usize,
+        max: u32,
+    },
     #[error("the cluster has the id {0} already")]
     AlreadyBorn(Arc<str>),
     #[error("there is no such partition")]
@@ -183,6 +193,7 @@ impl Default for Catalog {
             nodes: OrdMap::new(),
             topics: OrdMap::new(),
             names: OrdMap::new(),
+            user_partitions: 0,
             meta_voters: Vec::new(),
             drained: OrdSet::new(),
             throttle: None,
@@ -219,6 +230,24 @@ impl Catalog {
             .values()
             .map(|topic| topic.partitions.len())
             .sum()
+    }
+
+    /// Whether `added` more partitions fit under the cluster's cap. Internal topics neither count nor are refused.
+    pub fn check_partition_cap(
+        &self,
+        is_internal: bool,
+        added: usize,
+        max: u32,
+    ) -> Result<(), Refused> {
+        let present = self.user_partitions;
+        match is_internal || present + added <= max as usize {
+            true => Ok(()),
+            false => Err(Refused::TooManyPartitions {
+                present,
+                added,
+                max,
+            }),
+        }
     }
 
     /// The newest life of a node; one that nobody heard of begins with its first.
@@ -263,8 +292,12 @@ impl Catalog {
             } => self.found(cluster_id, voters, &seen),
             Command::Admit { node, directory } => self.admit(node, directory),
             Command::RegisterNode(node) => self.register(node),
-            Command::CreateTopics(topics) => {
-                Outcome::Topics(topics.into_iter().map(|topic| self.create(topic)).collect())
+            Command::CreateTopics {
+                topics,
+                max_partitions,
+            } => {
+                let create = |topic| self.create(topic, max_partitions);
+                Outcome::Topics(topics.into_iter().map(create).collect())
             }
             Command::DeleteTopics(ids) => {
                 Outcome::Topics(ids.into_iter().map(|id| self.delete(id)).collect())
@@ -273,7 +306,13 @@ impl Catalog {
                 topic,
                 total,
                 replicas,
-            } => Outcome::Topics(vec![self.extend(topic, total as usize, replicas)]),
+                max_partitions,
+            } => Outcome::Topics(vec![self.extend(
+                topic,
+                total as usize,
+                replicas,
+                max_partitions,
+            )]),
             Command::SetConfigs { topic, changes } => self.set_configs(topic, changes),
             Command::MoveReplicas(order) => self.move_replicas(order),
             Command::FinishMove {
@@ -357,6 +396,7 @@ impl Catalog {
         }
         for _ in 0..input.count(24)? {
             let topic = Arc::new(read_topic(&mut input, version)?);
+            catalog.user_partitions += topic.user_partitions();
             catalog.names.insert(topic.id, topic.name.clone());
             catalog.topics.insert(topic.name.clone(), topic);
         }
@@ -425,7 +465,7 @@ impl Catalog {
         Outcome::Done
     }
 
-    fn create(&mut self, new: NewTopic) -> TopicOutcome {
+    fn create(&mut self, new: NewTopic, max_partitions: u32) -> TopicOutcome {
         let name: Arc<str> = new.name.into();
         if self.topics.contains_key(&name) {
             return TopicOutcome::Refused(Refused::TopicExists(name));
@@ -435,6 +475,11 @@ impl Catalog {
         }
         if let Some(node) = self.drained_among(new.partitions.iter().flatten()) {
             return TopicOutcome::Refused(Refused::Drained(node));
+        }
+        if let Err(refused) =
+            self.check_partition_cap(new.internal, new.partitions.len(), max_partitions)
+        {
+            return TopicOutcome::Refused(refused);
         }
         let partitions = new
             .partitions
@@ -453,6 +498,7 @@ impl Catalog {
             partitions,
             configs,
         });
+        self.user_partitions += topic.user_partitions();
         self.names.insert(new.id, name.clone());
         self.topics.insert(name, topic.clone());
         TopicOutcome::Created(topic)
@@ -465,6 +511,7 @@ impl Catalog {
             .and_then(|name| self.topics.remove(&name))
         {
             Some(topic) => {
+                self.user_partitions -= topic.user_partitions();
                 self.forget_pauses();
                 TopicOutcome::Deleted(topic)
             }
@@ -472,7 +519,13 @@ impl Catalog {
         }
     }
 
-    fn extend(&mut self, id: TopicId, total: usize, replicas: Vec<Vec<NodeId>>) -> TopicOutcome {
+    fn extend(
+        &mut self,
+        id: TopicId,
+        total: usize,
+        replicas: Vec<Vec<NodeId>>,
+        max_partitions: u32,
+    ) -> TopicOutcome {
         let Some(topic) = self.topic_by_id(id).cloned() else {
             return TopicOutcome::Refused(Refused::UnknownTopic);
         };
@@ -486,11 +539,18 @@ impl Catalog {
         if let Some(node) = self.drained_among(replicas.iter().flatten()) {
             return TopicOutcome::Refused(Refused::Drained(node));
         }
+        if let Err(refused) =
+            self.check_partition_cap(topic.internal, replicas.len(), max_partitions)
+        {
+            return TopicOutcome::Refused(refused);
+        }
+        self.user_partitions -= topic.user_partitions();
         let mut topic = (*topic).clone();
         for nodes in replicas {
             let partition = self.place(nodes);
             topic.partitions.push(partition);
         }
+        self.user_partitions += topic.user_partitions();
         let topic = Arc::new(topic);
         self.topics.insert(topic.name.clone(), topic.clone());
         TopicOutcome::Extended { topic, first }
@@ -523,6 +583,17 @@ impl Catalog {
             home: Vec::new(),
             moved_at: 0,
             left: Vec::new(),
+        }
+    }
+}
+
+impl Topic {
+    /// What it counts towards the cluster's cap on partitions.
+    fn user_partitions(&self) -> usize {
+        if self.internal {
+            0
+        } else {
+            self.partitions.len()
         }
     }
 }

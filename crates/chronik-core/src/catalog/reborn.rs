@@ -59,6 +59,7 @@ impl Catalog {
             nodes: OrdMap::new(),
             topics,
             names: self.names.clone(),
+            user_partitions: self.user_partitions,
             meta_voters: nodes.to_vec(),
             drained: OrdSet::new(),
             throttle: self.throttle,

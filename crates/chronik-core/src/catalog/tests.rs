@@ -19,10 +19,10 @@ fn topic(name: &str, partitions: usize) -> NewTopic {
 #[test]
 fn every_partition_gets_a_group_of_its_own_for_ever() {
     let mut catalog = Catalog::default();
-    catalog.apply(Command::CreateTopics(vec![
-        topic("orders", 2),
-        topic("pay", 1),
-    ]));
+    catalog.apply(Command::CreateTopics {
+        topics: vec![topic("orders", 2), topic("pay", 1)],
+        max_partitions: u32::MAX,
+    });
     let first: Vec<_> = catalog
         .topics
         .values()
@@ -30,7 +30,10 @@ fn every_partition_gets_a_group_of_its_own_for_ever() {
         .collect();
     let id = catalog.topic("orders").unwrap().id;
     catalog.apply(Command::DeleteTopics(vec![id]));
-    catalog.apply(Command::CreateTopics(vec![topic("orders", 1)]));
+    catalog.apply(Command::CreateTopics {
+        topics: vec![topic("orders", 1)],
+        max_partitions: u32::MAX,
+    });
     assert_eq!(first, [GroupUid(1024), GroupUid(1025), GroupUid(1026)]);
     assert_eq!(
         catalog.topic("orders").unwrap().partitions[0].group,
@@ -41,12 +44,14 @@ fn every_partition_gets_a_group_of_its_own_for_ever() {
 #[test]
 fn one_bad_topic_does_not_stop_the_others() {
     let mut catalog = Catalog::default();
-    catalog.apply(Command::CreateTopics(vec![topic("a.b", 1)]));
-    let outcome = catalog.apply(Command::CreateTopics(vec![
-        topic("a_b", 1),
-        topic("c", 1),
-        topic("a.b", 1),
-    ]));
+    catalog.apply(Command::CreateTopics {
+        topics: vec![topic("a.b", 1)],
+        max_partitions: u32::MAX,
+    });
+    let outcome = catalog.apply(Command::CreateTopics {
+        topics: vec![topic("a_b", 1), topic("c", 1), topic("a.b", 1)],
+        max_partitions: u32::MAX,
+    });
     let Outcome::Topics(topics) = outcome else {
         panic!("topics were created")
     };
@@ -192,10 +197,13 @@ fn a_move_that_is_given_up_ends_where_it_began() {
 #[test]
 fn of_two_plans_for_one_layout_only_one_begins_and_the_other_leaves_no_trace() {
     let mut catalog = four_nodes();
-    catalog.apply(Command::CreateTopics(vec![NewTopic {
-        partitions: vec![vec![NodeId(1)]],
-        ..topic("alone", 1)
-    }]));
+    catalog.apply(Command::CreateTopics {
+        topics: vec![NewTopic {
+            partitions: vec![vec![NodeId(1)]],
+            ..topic("alone", 1)
+        }],
+        max_partitions: u32::MAX,
+    });
     let alone = Move {
         topic: catalog.topic("alone").unwrap().id,
         ..planned(&catalog, &[4], &[1])
@@ -259,8 +267,15 @@ fn a_drained_node_gets_nothing_until_it_is_not_drained_any_more() {
         ..topic("new", 1)
     };
     let refused = Outcome::Topics(vec![TopicOutcome::Refused(drained.clone())]);
-    assert_eq!(catalog.apply(Command::CreateTopics(vec![new])), refused);
+    assert_eq!(
+        catalog.apply(Command::CreateTopics {
+            topics: vec![new],
+            max_partitions: u32::MAX
+        }),
+        refused
+    );
     let more = Command::AddPartitions {
+        max_partitions: u32::MAX,
         topic: catalog.topic("moved").unwrap().id,
         total: 2,
         replicas: vec![vec![NodeId(1), NodeId(4)]],
@@ -540,10 +555,13 @@ fn four_nodes() -> Catalog {
         directory: [4; 16],
     });
     (1..=4).for_each(|id| _ = catalog.apply(Command::RegisterNode(node(id, 1))));
-    catalog.apply(Command::CreateTopics(vec![NewTopic {
-        partitions: vec![voters],
-        ..topic("moved", 1)
-    }]));
+    catalog.apply(Command::CreateTopics {
+        topics: vec![NewTopic {
+            partitions: vec![voters],
+            ..topic("moved", 1)
+        }],
+        max_partitions: u32::MAX,
+    });
     catalog
 }
 
@@ -635,7 +653,7 @@ proptest! {
         let mut catalog = Catalog::default();
         catalog.apply(Command::Found { cluster_id: "c".to_owned(), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new() });
         catalog.apply(Command::Admit { node: NodeId(2), directory: [7; 16] });
-        let create = Command::CreateTopics(names.iter().map(|name| topic(name, count)).collect());
+        let create = Command::CreateTopics { topics: names.iter().map(|name| topic(name, count)).collect(), max_partitions: u32::MAX };
         prop_assert_eq!(&Command::decode(&create.encode()).unwrap(), &create);
         catalog.apply(create);
         catalog.apply(Command::TakeProducerIds { count: 7 });
@@ -685,7 +703,10 @@ fn a_new_cluster_begins_on_one_node_and_grows_to_what_was() {
         vec![NodeId(4), NodeId(5)],
         vec![NodeId(2), NodeId(3)],
     ];
-    catalog.apply(Command::CreateTopics(vec![orders]));
+    catalog.apply(Command::CreateTopics {
+        topics: vec![orders],
+        max_partitions: u32::MAX,
+    });
     let Outcome::ProducerIds { first: last_before } =
         catalog.apply(Command::TakeProducerIds { count: 1 })
     else {
@@ -719,4 +740,53 @@ fn a_new_cluster_begins_on_one_node_and_grows_to_what_was() {
         panic!("ids were taken")
     };
     assert!(first > last_before + 1000);
+}
+
+#[test]
+fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
+    let mut catalog = Catalog::default();
+    let mut refusals = |command: Command| {
+        let Outcome::Topics(outcomes) = catalog.apply(Command::decode(&command.encode()).unwrap())
+        else {
+            panic!("topics were changed");
+        };
+        let refusal = |outcome| match outcome {
+            TopicOutcome::Refused(refused) => Some(refused),
+            _ => None,
+        };
+        outcomes.into_iter().map(refusal).collect::<Vec<_>>()
+    };
+    let too_many = |present, added| {
+        Some(Refused::TooManyPartitions {
+            present,
+            added,
+            max: 5,
+        })
+    };
+    let internal = NewTopic {
+        internal: true,
+        ..topic("internal", 9)
+    };
+    let topics = vec![topic("a", 3), topic("bb", 3), internal, topic("ccc", 2)];
+    let extend = |max_partitions| Command::AddPartitions {
+        topic: topic("a", 0).id,
+        total: 4,
+        replicas: vec![vec![NodeId(1)]],
+        max_partitions,
+    };
+    assert_eq!(
+        refusals(Command::CreateTopics {
+            topics,
+            max_partitions: 5
+        }),
+        [None, too_many(3, 3), None, None]
+    );
+    assert_eq!(refusals(extend(5)), [too_many(5, 1)]);
+    assert_eq!(refusals(extend(6)), [None]);
+    refusals(Command::DeleteTopics(vec![topic("a", 0).id]));
+    assert_eq!(
+        catalog.check_partition_cap(false, 4, 5).err(),
+        too_many(2, 4)
+    );
+    assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
 }

@@ -13,12 +13,25 @@ pub enum Control {
     Trim { offset: i64 },
     /// `state` stands for all records below `offset`, which are gone.
     Keep { offset: i64, state: Bytes },
+    /// Forgets idle producers. Unlike the others it takes effect when it is appended, like the batches around it.
+    ExpireProducers(Expiry),
+}
+
+/// The leader's clock as an entry of the log, so that all replicas forget the same producers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    /// All records below this offset were appended by `now_ms`.
+    pub high_watermark: i64,
+    pub now_ms: i64,
+    /// Producers whose last batch is known to have been appended by this time are forgotten.
+    pub cutoff_ms: i64,
 }
 
 /// Where a batch has its offset.
 const MARK: i64 = -1;
 const TRIM: u8 = 1;
 const KEEP: u8 = 2;
+const EXPIRE_PRODUCERS: u8 = 3;
 
 impl Control {
     /// Whether an entry's bytes are an order and not batches.
@@ -30,6 +43,7 @@ impl Control {
     pub fn offset(&self) -> i64 {
         match self {
             Control::Trim { offset } | Control::Keep { offset, .. } => *offset,
+            Control::ExpireProducers(_) => 0,
         }
     }
 
@@ -39,6 +53,11 @@ impl Control {
         match self {
             Control::Trim { offset } => out.u8(TRIM).i64(*offset),
             Control::Keep { offset, state } => out.u8(KEEP).i64(*offset).blob(state),
+            Control::ExpireProducers(expiry) => out
+                .u8(EXPIRE_PRODUCERS)
+                .i64(expiry.high_watermark)
+                .i64(expiry.now_ms)
+                .i64(expiry.cutoff_ms),
         };
         out.finish()
     }
@@ -57,6 +76,11 @@ impl Control {
                 offset: input.i64()?,
                 state: Bytes::copy_from_slice(input.blob()?),
             },
+            EXPIRE_PRODUCERS => Control::ExpireProducers(Expiry {
+                high_watermark: input.i64()?,
+                now_ms: input.i64()?,
+                cutoff_ms: input.i64()?,
+            }),
             other => return Err(input.unknown("order to a partition", other.into())),
         };
         input.end()?;

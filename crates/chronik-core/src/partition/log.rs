@@ -73,8 +73,8 @@ pub enum Refused {
     Sequence(#[from] SequenceRefused),
 }
 
-const STATE_VERSION: u8 = 3;
-const SNAPSHOT_VERSION: u8 = 2;
+const STATE_VERSION: u8 = 4;
+const SNAPSHOT_VERSION: u8 = 3;
 
 impl Log {
     pub fn start_offset(&self) -> i64 {
@@ -172,6 +172,12 @@ impl Log {
         let mut undo = Vec::new();
         let control = Control::is(data)
             .then(|| Control::decode(data).expect("a leader of this version wrote this order"));
+        // Not at commit: replicas learn of commits at different points among the batches that follow.
+        if let Some(Control::ExpireProducers(expiry)) = control
+            && index > self.producers_as_of
+        {
+            undo.push(self.producers.expire(expiry));
+        }
         let batches = if control.is_some() { &[] } else { data };
         for batch in batch::each(batches) {
             let (header, _) = batch.expect("the leader checked what it proposed");

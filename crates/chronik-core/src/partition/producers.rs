@@ -5,16 +5,28 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::batch::BatchHeader;
+use super::control::Expiry;
 use crate::wire::{Reader, WireError, Writer};
 
 /// Per producer the last batches, as many as a client may have in flight.
 const REMEMBERED_BATCHES: usize = 5;
 /// Beyond this many producers the quarter that wrote longest ago is forgotten.
 const MAX_PRODUCERS: usize = 16_384;
+/// Time marks per expiration period: a producer is forgotten at most one such step late.
+const MARKS_PER_EXPIRATION: i64 = 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
     by_id: BTreeMap<i64, Producer>,
+    /// Oldest first. They date batches by the leader's clock, because record timestamps are the client's choice.
+    marks: Vec<TimeMark>,
+}
+
+/// All records below `offset` were appended by `at_ms`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct TimeMark {
+    offset: i64,
+    at_ms: i64,
 }
 
 /// One producer's recent past in one partition.
@@ -34,12 +46,13 @@ pub struct Seen {
     pub max_timestamp: i64,
 }
 
-/// How to forget a batch again, if its entry is replaced.
+/// How to take a batch or an expiry back, if its entry is replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Undo {
+    /// Unused for an expiry.
     producer: i64,
     before: Before,
-    /// Producers that were forgotten to make room.
+    /// Producers that expired, or were forgotten to make room.
     evicted: Vec<(i64, Producer)>,
 }
 
@@ -50,6 +63,8 @@ enum Before {
     Other(Option<Producer>),
     /// The same but the newest batch; this one made room for it.
     Same { oldest: Option<Seen> },
+    /// The entry is an expiry, and these were the time marks.
+    Marks(Vec<TimeMark>),
 }
 
 /// What a batch is to a partition.
@@ -134,10 +149,69 @@ impl Producers {
         })
     }
 
-    /// Takes the newest batch back, as if it had never been there.
+    /// The entry that the leader should propose now, if any: a producer may have expired, or new batches need a time mark.
+    pub fn plan_expiry(
+        &self,
+        high_watermark: i64,
+        now_ms: i64,
+        expiration_ms: i64,
+    ) -> Option<Expiry> {
+        if self.by_id.is_empty() {
+            return None;
+        }
+        let cutoff_ms = now_ms.saturating_sub(expiration_ms);
+        let has_expired_mark = self
+            .marks
+            .first()
+            .is_some_and(|mark| mark.at_ms <= cutoff_ms);
+        let step_ms = (expiration_ms / MARKS_PER_EXPIRATION).unsigned_abs();
+        let needs_mark = self.marks.last().is_none_or(|last| {
+            let has_new_batches = high_watermark > last.offset;
+            // A mark from the future was made by a leader with a wrong clock; the next entry corrects it.
+            (has_new_batches || last.at_ms > now_ms) && last.at_ms.abs_diff(now_ms) >= step_ms
+        });
+        (has_expired_mark || needs_mark).then_some(Expiry {
+            high_watermark,
+            now_ms,
+            cutoff_ms,
+        })
+    }
+
+    /// Applies an expiry entry. As in Kafka, a forgotten producer may continue with any sequence and epoch.
+    pub(super) fn expire(&mut self, expiry: Expiry) -> Undo {
+        let before = Before::Marks(self.marks.clone());
+        for mark in &mut self.marks {
+            mark.at_ms = mark.at_ms.min(expiry.now_ms);
+        }
+        if self
+            .marks
+            .last()
+            .is_none_or(|last| last.offset < expiry.high_watermark)
+        {
+            self.marks.push(TimeMark {
+                offset: expiry.high_watermark,
+                at_ms: expiry.now_ms,
+            });
+        }
+        let expired_marks = self
+            .marks
+            .extract_if(.., |mark| mark.at_ms <= expiry.cutoff_ms);
+        let below = expired_marks.map(|mark| mark.offset).max().unwrap_or(0);
+        let expired = self
+            .by_id
+            .extract_if(.., |_, producer| producer.last_offset() < below);
+        Undo {
+            producer: -1,
+            before,
+            evicted: expired.collect(),
+        }
+    }
+
+    /// Takes the newest batch or expiry back, as if it had never been there.
     pub(super) fn undo(&mut self, undo: Undo) {
         self.by_id.extend(undo.evicted);
         match undo.before {
+            Before::Marks(marks) => self.marks = marks,
             Before::Other(Some(producer)) => _ = self.by_id.insert(undo.producer, producer),
             Before::Other(None) => _ = self.by_id.remove(&undo.producer),
             Before::Same { oldest } => {
@@ -171,13 +245,15 @@ impl Producers {
             out.i64(*id);
             producer.encode(out);
         }
+        encode_marks(&self.marks, out);
     }
 
     pub fn decode(input: &mut Reader<'_>) -> Result<Producers, WireError> {
         let by_id = (0..input.count(14)?)
             .map(|_| Ok((input.i64()?, Producer::decode(input)?)))
             .collect::<Result<_, _>>()?;
-        Ok(Producers { by_id })
+        let marks = decode_marks(input)?;
+        Ok(Producers { by_id, marks })
     }
 
     /// Depends on the log's order only, so that all replicas forget the same ones.
@@ -210,6 +286,7 @@ impl Undo {
                 out.u8(3);
                 oldest.encode(out);
             }
+            Before::Marks(marks) => encode_marks(marks, out.u8(4)),
         }
         out.count(self.evicted.len());
         for (id, producer) in &self.evicted {
@@ -227,6 +304,7 @@ impl Undo {
             3 => Before::Same {
                 oldest: Some(Seen::decode(input)?),
             },
+            4 => Before::Marks(decode_marks(input)?),
             other => return Err(input.unknown("producer undo", other.into())),
         };
         let evicted = (0..input.count(14)?)
@@ -302,6 +380,24 @@ impl Producer {
             .expect("a known producer has appended")
             .last_offset
     }
+}
+
+fn encode_marks(marks: &[TimeMark], out: &mut Writer) {
+    out.count(marks.len());
+    for mark in marks {
+        out.i64(mark.offset).i64(mark.at_ms);
+    }
+}
+
+fn decode_marks(input: &mut Reader<'_>) -> Result<Vec<TimeMark>, WireError> {
+    (0..input.count(16)?)
+        .map(|_| {
+            Ok(TimeMark {
+                offset: input.i64()?,
+                at_ms: input.i64()?,
+            })
+        })
+        .collect()
 }
 
 /// Sequences count from 0 to `i32::MAX` and begin anew.

@@ -41,7 +41,7 @@ pub enum Answer {
     NotEnoughReplicas,
     /// It is not in the log and never was proposed.
     Refused(Refused),
-    /// It was not proposed: this replica does not lead.
+    /// It was not proposed: this replica does not lead, or not in the epoch that the sender expected.
     NotLeader(Leadership),
     /// It was proposed, and whoever leads now decides its fate.
     Unknown,
@@ -79,6 +79,7 @@ pub struct Replica<T> {
 struct Arrived<T> {
     ticket: T,
     what: What,
+    expected_epoch: Option<i32>,
 }
 
 enum What {
@@ -131,16 +132,32 @@ impl<T> Replica<T> {
         self.arrived.len()
     }
 
-    /// Takes a checked batch; its place is given when the replica is drained.
-    pub fn produce(&mut self, ticket: T, header: BatchHeader, bytes: BytesMut, acks: Acks) {
+    /// Takes a checked batch; its place is given when the replica is drained. With `expected_epoch`, it is proposed
+    /// in that leader epoch or not at all.
+    pub fn produce(
+        &mut self,
+        ticket: T,
+        header: BatchHeader,
+        bytes: BytesMut,
+        acks: Acks,
+        expected_epoch: Option<i32>,
+    ) {
         let what = What::Batch(header, bytes, acks);
-        self.arrived.push_back(Arrived { ticket, what });
+        self.arrived.push_back(Arrived {
+            ticket,
+            what,
+            expected_epoch,
+        });
     }
 
     /// Takes an order to all replicas; its offset is one below which everything is committed.
-    pub fn order(&mut self, ticket: T, control: Control) {
+    pub fn order(&mut self, ticket: T, control: Control, expected_epoch: Option<i32>) {
         let what = What::Control(control);
-        self.arrived.push_back(Arrived { ticket, what });
+        self.arrived.push_back(Arrived {
+            ticket,
+            what,
+            expected_epoch,
+        });
     }
 
     pub fn step(&mut self, message: Message) {
@@ -284,7 +301,20 @@ impl<T> Replica<T> {
         let in_sync = self.group.in_sync_count();
         let first = self.group.last_index() + 1;
         let mut entries = Vec::with_capacity(self.arrived.len());
-        while let Some(Arrived { ticket, what }) = self.arrived.pop_front() {
+        while let Some(Arrived {
+            ticket,
+            what,
+            expected_epoch,
+        }) = self.arrived.pop_front()
+        {
+            // Checked here and not on arrival, because the term can change while an entry is parked.
+            if expected_epoch.is_some_and(|expected| expected != epoch(self.group.term())) {
+                out.push(Order::Answer(
+                    ticket,
+                    Answer::NotLeader(self.group.leadership()),
+                ));
+                continue;
+            }
             let index = first + entries.len() as u64;
             match what {
                 What::Batch(_, _, Acks::All { least_replicas }) if in_sync < least_replicas => {

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::batch::{self, BatchHeader, HEADER_LEN};
 use super::producers::SequenceRefused;
-use super::{Appended, BatchError, Log, Refused};
+use super::{Appended, BatchError, Control, Log, Refused};
 use crate::wire::{Reader, Writer};
 
 fn header(producer: i64, epoch: i16, sequence: i32, count: i32) -> BatchHeader {
@@ -239,4 +239,85 @@ fn a_log_without_records_goes_on_where_they_ended() {
     batch.leader_epoch = 7;
     let again = append(&mut log, batch).unwrap();
     assert_eq!(again, Appended::At { base_offset: 40 });
+}
+
+const EXPIRATION_MS: i64 = 1_000;
+
+/// The entry that a leader with this log proposes at `now_ms`.
+fn expiry_entry(log: &Log, now_ms: i64) -> Option<Bytes> {
+    let expiry = log
+        .producers()
+        .plan_expiry(log.high_watermark(), now_ms, EXPIRATION_MS)?;
+    Some(Control::ExpireProducers(expiry).encode())
+}
+
+/// Commits that entry as `index`, and returns the producers that are left.
+fn expire_at(log: &mut Log, index: u64, now_ms: i64) -> Vec<i64> {
+    log.committed(index - 1);
+    let entry = expiry_entry(log, now_ms).expect("an entry is due");
+    log.entry(index, 1, &entry);
+    log.committed(index);
+    log.producers().iter().map(|(id, _)| id).collect()
+}
+
+#[test]
+fn idle_producers_expire_and_may_return_with_any_sequence() {
+    let mut log = Log::default();
+    assert_eq!(expiry_entry(&log, 5_000), None);
+    append_entry(&mut log, 2, 1, &[(7, 1), (8, 1)]);
+    assert_eq!(expire_at(&mut log, 3, 5_000), [7, 8]);
+    assert_eq!(expiry_entry(&log, 5_999), None);
+    append_entry(&mut log, 4, 1, &[(8, 1)]);
+    assert!(log.place(&header(7, 0, 40, 1)).is_err());
+    assert_eq!(expire_at(&mut log, 5, 6_000), [8]);
+    assert!(log.place(&header(7, 0, 40, 1)).is_ok());
+    assert_eq!(expire_at(&mut log, 6, 7_000), [0; 0]);
+    assert_eq!(expiry_entry(&log, 99_000), None);
+    assert_eq!((log.start_offset(), log.end_offset()), (0, 3));
+}
+
+#[test]
+fn a_leader_with_a_clock_in_the_future_does_not_stop_expiry() {
+    let mut log = Log::default();
+    append_entry(&mut log, 2, 1, &[(7, 1)]);
+    assert_eq!(expire_at(&mut log, 3, i64::MAX), [7]);
+    assert_eq!(expire_at(&mut log, 4, 5_000), [7]);
+    assert_eq!(expire_at(&mut log, 5, 6_000), [0; 0]);
+}
+
+#[test]
+fn expiry_is_the_same_after_late_commits_snapshots_restarts_and_truncation() {
+    let mut leader = Log::default();
+    append_entry(&mut leader, 2, 1, &[(7, 1), (8, 1)]);
+    expire_at(&mut leader, 3, 5_000);
+    let before = leader.clone();
+    let (expiry, returns) = (
+        expiry_entry(&leader, 6_000).unwrap(),
+        entry(&leader, 1, &[(7, 1)]),
+    );
+    leader.entry(4, 1, &expiry);
+    leader.committed(4);
+    leader.entry(5, 1, &returns);
+
+    let mut follower = before.clone();
+    follower.entry(4, 1, &expiry);
+    follower.entry(5, 1, &returns);
+    assert_eq!(follower.producers(), leader.producers());
+    assert_eq!(
+        Log::installed(&follower.snapshot(3)).unwrap().producers(),
+        before.producers()
+    );
+
+    leader.committed(5);
+    leader.trim_entries(2);
+    let mut joined = Log::installed(&leader.snapshot(5)).unwrap();
+    joined.entry(4, 1, &expiry);
+    joined.entry(5, 1, &returns);
+    assert_eq!(joined.producers(), leader.producers());
+
+    let mut out = Writer::new();
+    follower.encode(&mut out);
+    let mut restarted = Log::decode(&mut Reader::new(&out.finish())).unwrap();
+    restarted.truncate(4);
+    assert_eq!(restarted, before);
 }

@@ -75,7 +75,7 @@ impl Machine {
         acks: Acks,
     ) {
         match self {
-            Machine::Records(replica) => replica.produce(ticket, header, bytes, acks),
+            Machine::Records(replica) => replica.produce(ticket, header, bytes, acks, None),
             Machine::State(state) => {
                 let command = bytes.freeze().slice(HEADER_LEN..);
                 state.arrived.push((ticket, command));
@@ -86,7 +86,7 @@ impl Machine {
     /// An order to all replicas; a state has none.
     pub(crate) fn order(&mut self, ticket: Ticket, control: Control) {
         if let Machine::Records(replica) = self {
-            replica.order(ticket, control);
+            replica.order(ticket, control, None);
         }
     }
 

@@ -46,6 +46,10 @@ impl Three {
     }
 
     fn produce(&mut self, ticket: u32, least_replicas: usize) {
+        self.produce_in_epoch(ticket, least_replicas, None);
+    }
+
+    fn produce_in_epoch(&mut self, ticket: u32, least_replicas: usize, epoch: Option<i32>) {
         let mut bytes = BytesMut::zeroed(batch::HEADER_LEN);
         bytes[8..12].copy_from_slice(&(batch::HEADER_LEN as i32 - 12).to_be_bytes());
         bytes[16] = 2;
@@ -53,7 +57,7 @@ impl Three {
         bytes[57..61].copy_from_slice(&1i32.to_be_bytes());
         batch::stamp(&mut bytes, 5);
         let header = BatchHeader::check(&bytes).expect("a whole batch");
-        self.replicas[0].produce(ticket, header, bytes, Acks::All { least_replicas });
+        self.replicas[0].produce(ticket, header, bytes, Acks::All { least_replicas }, epoch);
     }
 
     /// Until the first `up` replicas have nothing more to say. Disks are fast, but nothing can be read from them.
@@ -125,4 +129,42 @@ fn what_cannot_be_read_is_not_asked_for_again_at_once() {
             three.fetches
         );
     }
+}
+
+#[test]
+fn a_leader_that_lost_and_regained_leadership_refuses_writes_of_its_old_epoch() {
+    let mut three = Three::new();
+    let old = Some(epoch(three.replicas[0].group().term()));
+    three.produce_in_epoch(1, 2, old);
+    three.talk(3);
+    for (from, to) in [(0, 2), (1, 1)] {
+        three.replicas[from].transfer(to).unwrap();
+        three.talk(3);
+    }
+    assert!(three.replicas[0].group().is_leader());
+    let new = Some(epoch(three.replicas[0].group().term()));
+    let keep = |offset| Control::Keep {
+        offset,
+        state: Bytes::from_static(b"image"),
+    };
+    three.produce_in_epoch(2, 2, old);
+    three.replicas[0].order(3, keep(1), old);
+    three.talk(3);
+    assert_eq!(three.replicas[0].log().kept(), None);
+    three.produce_in_epoch(4, 2, new);
+    three.replicas[0].order(5, keep(1), new);
+    three.talk(3);
+    three.answers.sort_by_key(|(ticket, _)| *ticket);
+    let refused = Answer::NotLeader(three.replicas[0].group().leadership());
+    let appended = |base_offset| Answer::Appended { base_offset };
+    assert_eq!(
+        three.answers,
+        [
+            (1, appended(0)),
+            (2, refused),
+            (3, refused),
+            (4, appended(1)),
+            (5, Answer::Done)
+        ]
+    );
 }

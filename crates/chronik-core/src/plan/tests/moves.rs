@@ -57,13 +57,16 @@ impl World {
     fn new() -> World {
         let mut catalog = cluster(NODES, 0);
         let replicas = [1, 2, 3].map(NodeId).to_vec();
-        catalog.apply(Command::CreateTopics(vec![NewTopic {
-            name: "moved".to_owned(),
-            id: TOPIC,
-            internal: false,
-            partitions: vec![replicas.clone(); PARTITIONS],
-            configs: Vec::new(),
-        }]));
+        catalog.apply(Command::CreateTopics {
+            topics: vec![NewTopic {
+                name: "moved".to_owned(),
+                id: TOPIC,
+                internal: false,
+                partitions: vec![replicas.clone(); PARTITIONS],
+                configs: Vec::new(),
+            }],
+            max_partitions: u32::MAX,
+        });
         let group = Group {
             members: Members::of_voters(vec![1, 2, 3]),
             has: [1, 2, 3].map(|node| (node, ENTRIES)).into(),

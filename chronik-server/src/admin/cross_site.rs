@@ -1,0 +1,119 @@
+//! Refuses requests that a web page can make an operator's browser send to the admin port.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use chronik_admin::{AdminError, Code};
+use hyper::header::{CONTENT_TYPE, HOST, ORIGIN};
+use hyper::http::uri::Authority;
+use hyper::{Method, Request};
+
+/// Probes reveal nothing and change nothing, and proxies send them under any host name.
+const PROBES: [&str; 2] = ["/healthz", "/readyz"];
+
+#[derive(Clone, Debug)]
+pub(super) struct CrossSitePolicy {
+    /// On a loopback listener: the host of `admin.listen`. Other listeners are reached under names the node cannot know.
+    loopback_host: Option<Arc<str>>,
+}
+
+impl CrossSitePolicy {
+    /// `address` is the listener's configured `HOST:PORT`.
+    pub(super) fn new(is_loopback: bool, address: &str) -> CrossSitePolicy {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        CrossSitePolicy {
+            loopback_host: is_loopback.then(|| host.into()),
+        }
+    }
+
+    pub(super) fn check<B>(&self, request: &Request<B>) -> Result<(), AdminError> {
+        let refuse = |message: &str, hint: &str| {
+            Err(AdminError::new(Code::PermissionDenied, message).hint(hint))
+        };
+        if PROBES.contains(&request.uri().path()) {
+            return Ok(());
+        }
+        // The node serves no web pages, so every origin is foreign, also one that DNS rebinding makes equal to `Host`.
+        if request.headers().contains_key(ORIGIN) {
+            return refuse(
+                "requests from web pages (with an Origin header) are not accepted",
+                "use chronikctl or curl",
+            );
+        }
+        if !self.accepts_host(request) {
+            return refuse(
+                "a loopback listener accepts only localhost, an IP address or the host of `admin.listen` as Host",
+                "connect to 127.0.0.1, or let the proxy rewrite the Host header",
+            );
+        }
+        if request.method() == Method::POST && !needs_preflight(request) {
+            return refuse(
+                "a POST request needs Content-Type: application/json",
+                "with curl, add -H 'Content-Type: application/json'",
+            );
+        }
+        Ok(())
+    }
+
+    /// With DNS rebinding a page reaches a loopback port under the page's own host name.
+    fn accepts_host<B>(&self, request: &Request<B>) -> bool {
+        let Some(configured) = &self.loopback_host else {
+            return true;
+        };
+        let authority = match (request.uri().authority(), request.headers().get(HOST)) {
+            (Some(authority), _) => Ok(authority.clone()),
+            (None, Some(host)) => Authority::try_from(host.as_bytes()),
+            // Browsers always send one.
+            (None, None) => return true,
+        };
+        authority.is_ok_and(|authority| {
+            let host = authority.host();
+            host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+                || host.eq_ignore_ascii_case("localhost")
+                || host.eq_ignore_ascii_case(configured)
+        })
+    }
+}
+
+/// Browsers send these content types to another site only after a CORS preflight, which this port never grants.
+fn needs_preflight<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    let content_type = content_type
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    let media_type = content_type.split(';').next().unwrap_or_default().trim();
+    media_type.eq_ignore_ascii_case("application/json")
+        || media_type.starts_with("application/grpc")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loopback_listener_accepts_only_hosts_that_cannot_be_rebound() {
+        let loopback = CrossSitePolicy::new(true, "broker-1:9292");
+        let public = CrossSitePolicy::new(false, "broker-1:9292");
+        for (host, is_accepted) in [
+            ("127.0.0.1:9292", true),
+            ("[::1]:9292", true),
+            ("LocalHost", true),
+            ("broker-1:8080", true),
+            ("evil.example:9292", false),
+            ("localhost.evil.example", false),
+            ("127.0.0.1.evil.example", false),
+            ("", false),
+        ] {
+            let http1 = Request::get("/metrics")
+                .header(HOST, host)
+                .body(())
+                .unwrap();
+            assert_eq!(loopback.check(&http1).is_ok(), is_accepted, "{host}");
+            assert!(public.check(&http1).is_ok(), "{host}");
+        }
+        let http2 = Request::get("http://evil.example/metrics")
+            .body(())
+            .unwrap();
+        assert!(loopback.check(&http2).is_err());
+    }
+}
