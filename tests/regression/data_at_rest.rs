@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_local::{ChronikOptions, Cluster, Node, wait};
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use kafka_protocol::messages::create_topics_request::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{
@@ -459,9 +461,8 @@ fn value(offset: i64) -> String {
     format!("record {offset} {}", ".".repeat(80))
 }
 
-/// Far in the future, so that retention keeps the records.
 fn timestamp(offset: i64) -> i64 {
-    4_000_000_000_000 + offset
+    1_700_000_000_000 + offset
 }
 
 fn record_batch(offset: i64) -> Vec<u8> {
@@ -487,7 +488,11 @@ fn name(topic: &'static str) -> TopicName {
 
 fn create_topic(node: &Node, topic: &'static str, partitions: i32, replicas: i16) {
     const ALREADY_EXISTS: i16 = 36;
+    let keep_forever = CreatableTopicConfig::default()
+        .with_name("retention.ms".into())
+        .with_value(Some("-1".into()));
     let topic = CreatableTopic::default()
+        .with_configs(vec![keep_forever])
         .with_name(name(topic))
         .with_num_partitions(partitions)
         .with_replication_factor(replicas);
