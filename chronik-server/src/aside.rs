@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::thread;
+use std::thread::{self, JoinHandle};
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
@@ -14,7 +14,7 @@ use crate::limits;
 /// The thread, which ends, with everything on it, when this is dropped.
 pub(crate) struct Aside {
     tasks: Handle,
-    _end: oneshot::Sender<Infallible>,
+    running: Option<(oneshot::Sender<Infallible>, JoinHandle<()>)>,
 }
 
 impl Aside {
@@ -25,13 +25,26 @@ impl Aside {
             .build()?;
         let tasks = runtime.handle().clone();
         let (end, ended) = oneshot::channel::<Infallible>();
-        let run = move || _ = runtime.block_on(ended);
-        thread::Builder::new().name("peers".to_owned()).spawn(run)?;
-        Ok(Aside { tasks, _end: end })
+        let run = move || {
+            _ = runtime.block_on(ended);
+            runtime.shutdown_background();
+        };
+        let thread = thread::Builder::new().name("peers".to_owned()).spawn(run)?;
+        let running = Some((end, thread));
+        Ok(Aside { tasks, running })
     }
 
     /// Runs a task that never blocks.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(task);
+    }
+}
+
+impl Drop for Aside {
+    fn drop(&mut self) {
+        if let Some((end, thread)) = self.running.take() {
+            drop(end);
+            _ = thread.join();
+        }
     }
 }

@@ -13,19 +13,24 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::{Bootstrap, Config};
 use crate::data_dir::Identity;
-use crate::neighbours::{Directory, Reply, Request, Standing};
+use crate::fencing::ask_member_status;
+use crate::neighbours::{Directory, MemberStatus, Reply, Request, Standing};
 use crate::peer::Peers;
 
 /// What an empty node is told by the others, and what it tells them.
 pub(crate) struct Birth<'a> {
     pub(crate) config: &'a Config,
     pub(crate) peers: &'a Peers,
+    pub(crate) boot: u64,
     pub(crate) standing: &'a watch::Sender<Standing>,
     /// What is waited for, for operators.
     pub(crate) waiting_for: &'a watch::Sender<Option<String>>,
 }
+
+/// Another live process has this node's id.
+pub(crate) struct IdInUse;
 
 /// An answer takes a round trip; a node that is there answers within this.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -40,20 +45,20 @@ const SAY_AGAIN: Duration = Duration::from_secs(10);
 
 impl Birth<'_> {
     /// Waits until this node belongs to a cluster, and returns what it is there.
-    pub(crate) async fn belong(&self, identity: Identity) -> Identity {
+    pub(crate) async fn belong(&self, identity: Identity) -> Result<Identity, IdInUse> {
         let mut majority_since = None;
         let mut said_at: Option<Instant> = None;
         loop {
             let answers = self.ask_all().await;
-            if let Some(joined) = self.try_join(&identity, &answers).await {
-                return joined;
+            if let Some(joined) = self.try_join(&identity, &answers).await? {
+                return Ok(joined);
             }
             match self.may_found(&identity, &answers) {
-                Founding::Now => return self.found(identity, &answers),
+                Founding::Now => return Ok(self.found(identity, &answers)),
                 Founding::OnceAllHadTime => {
                     let since = *majority_since.get_or_insert_with(Instant::now);
                     if since.elapsed() >= WAIT_FOR_ALL {
-                        return self.found(identity, &answers);
+                        return Ok(self.found(identity, &answers));
                     }
                 }
                 Founding::Not => majority_since = None,
@@ -82,7 +87,7 @@ impl Birth<'_> {
         };
         let probe = &probe;
         let asked = self.others().map(|node| async move {
-            let answer = ask(self.peers, node, probe, ASK_TIMEOUT).await;
+            let answer = probe.send(self.peers, node, ASK_TIMEOUT).await;
             (node, answer)
         });
         let mut standings = BTreeMap::new();
@@ -101,7 +106,7 @@ impl Birth<'_> {
         &self,
         identity: &Identity,
         answers: &BTreeMap<NodeId, Standing>,
-    ) -> Option<Identity> {
+    ) -> Result<Option<Identity>, IdInUse> {
         let members = answers
             .iter()
             .filter_map(|(node, standing)| match standing {
@@ -109,10 +114,12 @@ impl Birth<'_> {
                 _ => None,
             });
         let members: Vec<(NodeId, &Arc<str>)> = members.collect();
-        let (_, id) = members.first()?;
+        let Some((_, id)) = members.first() else {
+            return Ok(None);
+        };
         if let Some((node, other)) = members.iter().find(|(_, other)| other != id) {
             warn!(%node, "two clusters meet here, {id} and {other}: this node joins neither");
-            return None;
+            return Ok(None);
         }
         if let Some(configured) = &self.config.cluster.id
             && **configured != ***id
@@ -120,37 +127,43 @@ impl Birth<'_> {
             warn!(
                 "`cluster.id` is {configured}, but the nodes of `cluster.peers` belong to {id}: this node does not join"
             );
-            return None;
+            return Ok(None);
         }
         if identity.is_expected() && identity.cluster_id != ***id {
             let own = &identity.cluster_id;
             warn!(
                 "this node was restored for cluster {own}, but the nodes of `cluster.peers` belong to {id}: it does not join"
             );
-            return None;
+            return Ok(None);
+        }
+        // Admission ends the node's previous incarnation for good.
+        match ask_member_status(self.peers, 0, self.boot).await {
+            Some(MemberStatus::Current) => {}
+            Some(MemberStatus::InUse) => return Err(IdInUse),
+            _ => return Ok(None),
         }
         let join = Request::Join {
             directory: identity.node_uuid,
         };
         for (node, _) in &members {
-            match ask(self.peers, *node, &join, JOIN_TIMEOUT).await {
+            match join.send(self.peers, *node, JOIN_TIMEOUT).await {
                 Some(Reply::Admitted {
                     incarnation,
                     cluster_id,
                 }) => {
                     info!(cluster = %cluster_id, incarnation, "this node joins a cluster");
-                    return Some(Identity {
+                    return Ok(Some(Identity {
                         cluster_id: cluster_id.to_string(),
                         incarnation,
                         founders: Vec::new(),
                         ..identity.clone()
-                    });
+                    }));
                 }
                 Some(Reply::Refused(reason)) => warn!(%node, "not admitted: {reason}"),
                 _ => {}
             }
         }
-        None
+        Ok(None)
     }
 
     fn may_found(&self, identity: &Identity, answers: &BTreeMap<NodeId, Standing>) -> Founding {
@@ -171,17 +184,32 @@ impl Birth<'_> {
         }
         let nodes = self.config.cluster.nodes();
         let present = answers.len() + 1;
-        // Whoever is missing may be a member of the cluster that has this id already: two of one name would not know
-        // each other apart.
-        let has_name = self.config.cluster.id.is_some();
         match present > nodes / 2 {
             // Somebody began and counts on this node.
             _ if !founders.is_empty() => Founding::Now,
             true if present == nodes => Founding::Now,
-            true if has_name => Founding::Not,
+            true if self.needs_all().is_some() => Founding::Not,
             true => Founding::OnceAllHadTime,
             false => Founding::Not,
         }
+    }
+
+    /// The setting that forbids forming a cluster without every node, if there is one.
+    fn needs_all(&self) -> Option<&'static str> {
+        let cluster = &self.config.cluster;
+        match cluster.bootstrap {
+            Bootstrap::All => Some("`cluster.bootstrap` is \"all\""),
+            // A missing node may belong to a cluster with this id, and the two could not be told apart.
+            Bootstrap::Majority => cluster.id.is_some().then_some("`cluster.id` is set"),
+        }
+    }
+
+    /// The configured nodes that did not answer, as "node 3" or "nodes 2 and 3".
+    fn unreachable(&self, answers: &BTreeMap<NodeId, Standing>) -> Option<String> {
+        let silent = self.others().filter(|node| !answers.contains_key(node));
+        let silent: Vec<String> = silent.map(|node| node.to_string()).collect();
+        let noun = if silent.len() == 1 { "node" } else { "nodes" };
+        (!silent.is_empty()).then(|| format!("{noun} {}", silent.join(" and ")))
     }
 
     fn found(&self, identity: Identity, answers: &BTreeMap<NodeId, Standing>) -> Identity {
@@ -193,6 +221,12 @@ impl Birth<'_> {
             });
         let seen: Vec<_> = empty.collect();
         info!(with = ?seen.iter().map(|(node, _)| node.0).collect::<Vec<_>>(), "this node founds a cluster");
+        if let Some(missing) = self.unreachable(answers) {
+            warn!(
+                "forming a new, empty cluster without {missing}: data there from an earlier cluster will not be part of \
+                 it; in production set `cluster.bootstrap = \"all\"`"
+            );
+        }
         self.standing
             .send_replace(Standing::Founding { seen: seen.clone() });
         let mut founders: Vec<u32> = self
@@ -218,27 +252,24 @@ impl Birth<'_> {
     fn what_is_missing(&self, identity: &Identity, answers: &BTreeMap<NodeId, Standing>) -> String {
         if identity.is_expected() {
             return format!(
-                "the node was restored from a snapshot of cluster {} and waits until a majority of it lets it in; if all nodes are lost, restore it with --new-cluster",
+                "the node has no current data and waits until a majority of cluster {} admits it; if all nodes are lost, restore a snapshot with --new-cluster",
                 identity.cluster_id
             );
         }
-        let silent: Vec<String> = self
-            .others()
-            .filter(|node| !answers.contains_key(node))
-            .map(|node| node.to_string())
-            .collect();
-        if let (Some(id), false) = (&self.config.cluster.id, silent.is_empty()) {
-            return format!(
-                "the node has no data and waits for its cluster: node {} says nothing, and may belong to {id} already; a cluster with a `cluster.id` begins once all are there",
-                silent.join(" and ")
-            );
+        let is_member = |standing: &Standing| matches!(standing, Standing::Member { .. });
+        if answers.values().any(is_member) {
+            return "the node has no data and waits until its cluster admits it, which takes a majority of nodes with their data; see `chronikctl doctor`".to_owned();
         }
-        match silent.is_empty() {
-            true => "the node waits for its cluster: the others are about to found it, or have no majority to let it in".to_owned(),
-            false => format!(
-                "the node has no data and waits for its cluster: no answer from node {} of `cluster.peers`",
-                silent.join(" and ")
+        match (self.unreachable(answers), self.needs_all()) {
+            (Some(missing), Some(setting)) => format!(
+                "the node has no data and waits for {missing} of `cluster.peers`: {setting}, so a cluster is formed only when every node answers"
             ),
+            (Some(missing), None) => format!(
+                "the node has no data and waits for its cluster: no answer from {missing} of `cluster.peers`"
+            ),
+            (None, _) => {
+                "the node has no data and waits while the other nodes form the cluster".to_owned()
+            }
         }
     }
 }
@@ -259,9 +290,4 @@ pub(crate) fn peers_hash(config: &Config) -> u64 {
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
         })
-}
-
-async fn ask(peers: &Peers, node: NodeId, request: &Request, deadline: Duration) -> Option<Reply> {
-    let answer = peers.call(node, request.encode(), deadline).await.ok()?;
-    Reply::decode(&answer).ok()
 }

@@ -10,7 +10,8 @@ use tracing::{error, info};
 
 use crate::broker::{Broker, View};
 use crate::data_dir::{DataDir, Identity};
-use crate::neighbours::{Request, Standing};
+use crate::fencing::ask_member_status;
+use crate::neighbours::{MemberStatus, Request, Standing};
 use crate::peer::{Belonging, Member, Peers};
 use crate::raft::News;
 
@@ -41,7 +42,8 @@ impl Citizen {
         loop {
             let view = changes.borrow_and_update().clone();
             self.follow(&view).await;
-            let is_known = self.is_known(&view);
+            let ending = view.catalog.ending(self.node.id, self.node.incarnation);
+            let must_register = ending.is_none() && !self.is_known(&view);
             let news = tokio::select! {
                 biased;
                 () = stopped(&mut stopping) => return,
@@ -50,7 +52,7 @@ impl Citizen {
                     Err(_) => return,
                 },
                 news = self.news.recv() => news,
-                () = register(&self.broker, &self.node), if !is_known => None,
+                () = register(&self.broker, &self.peers, &self.node), if must_register => None,
             };
             if let Some(news) = news {
                 self.spread(&view, news).await;
@@ -122,11 +124,17 @@ impl Citizen {
     }
 }
 
-async fn register(broker: &Broker, node: &Node) {
+async fn register(broker: &Broker, peers: &Peers, node: &Node) {
+    let view = broker.view();
+    let known = view.catalog.nodes.get(&node.id);
+    let has_moved = known.is_some_and(|known| known.peer_address != node.peer_address);
+    // A process started from a copy of the directory must not take over the address of the live node.
+    let is_refused = has_moved && {
+        let status = ask_member_status(peers, node.incarnation, broker.settings().boot).await;
+        status.is_some_and(|status| status != MemberStatus::Current)
+    };
     let register = Command::RegisterNode(node.clone());
-    let outcome = broker.propose(register, REGISTER_TIMEOUT).await;
-    // A node that was removed is refused for good, and says no more than the cluster says of it.
-    if !matches!(outcome, Ok(Outcome::Done)) {
+    if is_refused || broker.propose(register, REGISTER_TIMEOUT).await != Ok(Outcome::Done) {
         tokio::time::sleep(TRY_AGAIN).await;
     }
 }

@@ -22,7 +22,7 @@ use definition::config_table;
 pub use definition::{ChangeNeeds, Definition, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
 pub use value::{
-    Endpoint, IoMode, LogFilter, LogFormat, Peer, Size, SnapshotCompression, ValueError,
+    Bootstrap, Endpoint, IoMode, LogFilter, LogFormat, Peer, Size, SnapshotCompression, ValueError,
 };
 
 config_table! {
@@ -68,6 +68,8 @@ config_table! {
         id: Option<String> = "", change Birth;
         /// Nodes of the cluster as `ID@HOST:PEERPORT`, this one included; empty means a single node.
         peers: Vec<Peer> = "", change Restart;
+        /// Which nodes of `cluster.peers` must be present and empty to form a new cluster: a `majority`, or `all`. Set `all` in production: with `majority`, two nodes that lost their disks form a new, empty cluster while the third is down.
+        bootstrap: Bootstrap = "majority", change Restart;
         /// Replicas of a new topic whose creator leaves the choice to the server; empty means 3, or the number of nodes if that is less.
         default_replication_factor: Option<u16> = "", range "1" to "15", change Restart;
         /// Replicas that must hold a record before a producer with acks=all is answered; empty means a majority of the default replication factor.

@@ -3,6 +3,7 @@
 mod identity;
 mod lock;
 mod permissions;
+mod rollback;
 
 use std::fs;
 use std::io;
@@ -131,6 +132,7 @@ impl DataDir {
         let path = config.node.data_dir.clone();
         make(&path)?;
         let lock = Lock::take(&path)?;
+        rollback::complete(&path, config)?;
         let identity = match Identity::read(&path)? {
             Some(identity) => identity,
             None => birth(&path, config)?,
@@ -186,6 +188,11 @@ impl DataDir {
     /// Writes down what this node came to belong to.
     pub fn belongs(&self, identity: &Identity) -> Result<(), DataDirError> {
         identity.write(&self.path)
+    }
+
+    /// Records that the contents are an older copy. The next start moves them aside and rejoins the cluster empty.
+    pub fn mark_rolled_back(&self) -> Result<(), DataDirError> {
+        rollback::begin(&self.path)
     }
 
     /// Where it is.

@@ -79,6 +79,14 @@ impl Guard {
     }
 }
 
+/// A process that restarts in place would otherwise keep the old guard as a zombie.
+impl Drop for Guard {
+    fn drop(&mut self) {
+        _ = self.process.kill();
+        _ = self.process.wait();
+    }
+}
+
 /// The guard's own life, until the node's end of the pipe is closed.
 pub fn keep(ward: Ward) -> io::Result<()> {
     let beats = io::stdin();

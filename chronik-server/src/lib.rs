@@ -13,6 +13,7 @@ mod citizen;
 pub mod clock;
 pub mod config;
 pub mod data_dir;
+mod fencing;
 pub mod guard;
 pub mod kafka;
 pub mod limits;

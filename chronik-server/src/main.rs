@@ -1,8 +1,9 @@
 //! Parses, configures, runs, and turns the outcome into an exit code.
 
 use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 
 use chronik_server::admin;
@@ -11,7 +12,7 @@ use chronik_server::config::{self, ConfigError, Environment, Loaded, Sources};
 use chronik_server::data_dir::DataDirError;
 use chronik_server::guard::{self, Ward};
 use chronik_server::metrics::{self, Metrics};
-use chronik_server::server::{self, ServerError};
+use chronik_server::server::{self, Exit, ServerError};
 use chronik_server::snapshots::restore::{self, Wish};
 use chronik_server::{chaos, limits, logging};
 use serde_json::json;
@@ -75,11 +76,26 @@ fn serve(loaded: Loaded, no_color: bool, chaos: &chaos::Orders) -> ExitCode {
     // What still runs was told to stop and did not in time, so nothing waits for it here.
     runtime.shutdown_background();
     match outcome {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(Exit::Stop) => ExitCode::SUCCESS,
+        Ok(Exit::Restart) => {
+            let error = restart();
+            error!(%error, "cannot restart this process; start the node again");
+            ExitCode::from(FAILED)
+        }
         Err(error) => {
             error!("{}", logging::chain(&error));
             ExitCode::from(exit_code(&error))
         }
+    }
+}
+
+/// Replaces this process with a fresh start under the same pid. Returns only if that fails.
+fn restart() -> io::Error {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    match std::env::current_exe() {
+        Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
+        Err(error) => error,
     }
 }
 
@@ -159,7 +175,8 @@ fn exit_code(error: &ServerError) -> u8 {
     match error {
         ServerError::DataDir(
             DataDirError::OtherNode { .. } | DataDirError::OtherCluster { .. },
-        ) => MISUSED,
+        )
+        | ServerError::IdInUse(_) => MISUSED,
         ServerError::DataDir(DataDirError::InUse { .. }) => FAILED,
         ServerError::DataDir(_) | ServerError::Start(_) => STORAGE_FAILED,
         ServerError::Listen { .. } | ServerError::System(_) | ServerError::Ended => FAILED,

@@ -117,6 +117,8 @@ metrics_table! {
         commit_latency: Milliseconds = "chronik_raft_commit_latency_ms";
         /// Messages of other nodes that were dropped because batches in them were damaged.
         damaged_messages: Counter = "chronik_raft_damaged_messages_total";
+        /// Raft messages that were dropped because their sender is not a member or their content is implausible.
+        invalid_messages: Counter = "chronik_raft_invalid_messages_total";
         /// Bytes sent to replicas on the move, so that they catch up.
         catch_up_bytes: Counter = "chronik_raft_catch_up_bytes_total";
         /// States kept in place of log entries.

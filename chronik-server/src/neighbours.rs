@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::catalog::Proposal;
+use chronik_core::catalog::{Command, Proposal};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::wire::{Reader, WireError, Writer};
 use futures_util::FutureExt;
@@ -14,8 +15,8 @@ use tokio::sync::watch;
 use crate::admin::Desk;
 use crate::broker::{Broker, Quorum, QuorumMember};
 use crate::metrics::Metrics;
-use crate::peer::{GroupMessage, Inbox, Liveness};
-use crate::raft::{CleanLog, Leads, ShardHandle};
+use crate::peer::{GroupMessage, Inbox, Liveness, Peers};
+use crate::raft::{CleanLog, Leads, LostEntries, ShardHandle};
 
 /// A random number of a data directory: it tells a wiped node from the one that it was.
 pub type Directory = [u8; 16];
@@ -29,6 +30,29 @@ pub enum Standing {
     Founding { seen: Vec<(NodeId, Directory)> },
     /// It belongs to a cluster.
     Member { cluster_id: Arc<str> },
+}
+
+/// Whether a process may act as its node, from the least to the most restrictive answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum MemberStatus {
+    Current,
+    /// The node has a newer incarnation, which is not running.
+    Replaced,
+    /// It is not known yet whether another process with this node id is alive.
+    Undecided,
+    /// Another live process has this node id.
+    InUse,
+    Removed,
+}
+
+/// The metadata leader's answer to a node that suspects its data directory of being an older copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RollbackVerdict {
+    Unconfirmed,
+    /// Confirmed, but the named Raft group has no majority without the node.
+    NoMajority(String),
+    /// Confirmed: the node may rejoin as a new incarnation.
+    Rejoin,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +77,19 @@ pub(crate) enum Request {
     Quorum,
     /// What an operator wants to know, or wants done.
     Admin(Bytes),
+    /// May the process `boot` act as this incarnation of the sender? 0 stands for an empty directory.
+    MemberStatus { incarnation: u64, boot: u64 },
+    /// For the metadata leader: is the sender's data directory an older copy?
+    ConfirmRollback {
+        incarnation: u64,
+        lost: Option<LostEntries>,
+    },
+    /// For a replica or its leader: up to which index does the replica hold the log?
+    HeldIndex {
+        group: GroupUid,
+        node: NodeId,
+        incarnation: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +108,9 @@ pub(crate) enum Reply {
     Quorum(Quorum),
     /// For the desk that asked.
     Admin(Bytes),
+    MemberStatus(MemberStatus),
+    Rollback(RollbackVerdict),
+    HeldIndex(u64),
 }
 
 /// The door for other nodes' requests and messages. What needs rooms that do not exist yet is refused.
@@ -161,6 +201,10 @@ impl Inbox for Neighbours {
             let early = Reply::NotLeader(None).encode();
             return std::future::ready(Ok(early)).boxed();
         };
+        if !rooms.broker.is_peer(from) && !request.is_open_to(from) {
+            // A node that has just registered elsewhere tries again.
+            return std::future::ready(Ok(Reply::NotLeader(None).encode())).boxed();
+        }
         let (broker, shard) = (rooms.broker.clone(), rooms.shard.clone());
         let desk = rooms.desk.clone();
         async move {
@@ -193,6 +237,21 @@ impl Inbox for Neighbours {
                     None => Reply::NotLeader(None),
                 },
                 Request::Admin(question) => Reply::Admin(desk.answer(&question).await.into()),
+                Request::MemberStatus { incarnation, boot } => {
+                    Reply::MemberStatus(broker.member_status(from, incarnation, boot).await)
+                }
+                Request::ConfirmRollback { incarnation, lost } => {
+                    let verdict = broker.confirm_rollback(from, incarnation, lost).await;
+                    verdict.map_or(Reply::NotLeader(None), Reply::Rollback)
+                }
+                Request::HeldIndex {
+                    group,
+                    node,
+                    incarnation,
+                } => {
+                    let index = broker.held_index_here(group, node, incarnation).await;
+                    index.map_or(Reply::NotLeader(None), Reply::HeldIndex)
+                }
             };
             Ok(reply.encode())
         }
@@ -216,9 +275,29 @@ impl Inbox for Neighbours {
     }
 }
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 impl Request {
+    /// Sends the request to a node; none without a readable reply in time.
+    pub(crate) async fn send(&self, peers: &Peers, to: NodeId, timeout: Duration) -> Option<Reply> {
+        let reply = peers.call(to, self.encode(), timeout).await.ok()?;
+        Reply::decode(&reply).ok()
+    }
+
+    /// Whether a node that is not a member may send it: to join, or to learn that it was removed.
+    fn is_open_to(&self, sender: NodeId) -> bool {
+        match self {
+            Request::Propose(proposal) => {
+                matches!(&proposal.command, Command::RegisterNode(node) if node.id == sender)
+            }
+            Request::Probe { .. }
+            | Request::Join { .. }
+            | Request::MemberStatus { .. }
+            | Request::Admin(_) => true,
+            _ => false,
+        }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Writer::new();
         out.u8(VERSION);
@@ -246,11 +325,24 @@ impl Request {
             }
             Request::Full(is_full) => out.u8(9).u8((*is_full).into()),
             Request::Damaged(groups) => {
-                out.u8(20).count(groups.len());
+                out.u8(10).count(groups.len());
                 groups.iter().for_each(|group| _ = out.u64(group.0));
                 &mut out
             }
             Request::Admin(question) => out.u8(5).blob(question),
+            Request::MemberStatus { incarnation, boot } => out.u8(11).u64(*incarnation).u64(*boot),
+            Request::ConfirmRollback { incarnation, lost } => {
+                out.u8(12).u64(*incarnation);
+                match lost {
+                    Some(lost) => out.u8(1).u64(lost.group.0).u64(lost.leader.0),
+                    None => out.u8(0),
+                }
+            }
+            Request::HeldIndex {
+                group,
+                node,
+                incarnation,
+            } => out.u8(13).u64(group.0).u64(node.0).u64(*incarnation),
         };
         out.finish()
     }
@@ -287,12 +379,31 @@ impl Request {
                     .collect::<Result<_, _>>()?,
             ),
             9 => Request::Full(input.u8()? != 0),
-            20 => Request::Damaged(
+            10 => Request::Damaged(
                 (0..input.count(8)?)
                     .map(|_| input.u64().map(GroupUid))
                     .collect::<Result<_, _>>()?,
             ),
             5 => Request::Admin(Bytes::copy_from_slice(input.blob()?)),
+            11 => Request::MemberStatus {
+                incarnation: input.u64()?,
+                boot: input.u64()?,
+            },
+            12 => Request::ConfirmRollback {
+                incarnation: input.u64()?,
+                lost: match input.u8()? {
+                    0 => None,
+                    _ => Some(LostEntries {
+                        group: GroupUid(input.u64()?),
+                        leader: NodeId(input.u64()?),
+                    }),
+                },
+            },
+            13 => Request::HeldIndex {
+                group: GroupUid(input.u64()?),
+                node: NodeId(input.u64()?),
+                incarnation: input.u64()?,
+            },
             other => return Err(input.unknown("request of a node", other.into())),
         };
         input.end()?;
@@ -325,6 +436,11 @@ impl Reply {
             Reply::Refused(reason) => _ = out.u8(7).text(reason),
             Reply::Quorum(quorum) => write_quorum(out.u8(9), quorum),
             Reply::Admin(answer) => _ = out.u8(8).blob(answer),
+            Reply::MemberStatus(status) => _ = out.u8(10).u8(*status as u8),
+            Reply::Rollback(RollbackVerdict::Unconfirmed) => _ = out.u8(11),
+            Reply::Rollback(RollbackVerdict::NoMajority(group)) => _ = out.u8(12).text(group),
+            Reply::Rollback(RollbackVerdict::Rejoin) => _ = out.u8(13),
+            Reply::HeldIndex(index) => _ = out.u8(14).u64(*index),
         }
         out.finish()
     }
@@ -357,6 +473,18 @@ impl Reply {
             7 => Reply::Refused(input.text()?),
             9 => Reply::Quorum(read_quorum(&mut input)?),
             8 => Reply::Admin(Bytes::copy_from_slice(input.blob()?)),
+            10 => Reply::MemberStatus(match input.u8()? {
+                0 => MemberStatus::Current,
+                1 => MemberStatus::Replaced,
+                2 => MemberStatus::Undecided,
+                3 => MemberStatus::InUse,
+                4 => MemberStatus::Removed,
+                other => return Err(input.unknown("member status", other.into())),
+            }),
+            11 => Reply::Rollback(RollbackVerdict::Unconfirmed),
+            12 => Reply::Rollback(RollbackVerdict::NoMajority(input.text()?)),
+            13 => Reply::Rollback(RollbackVerdict::Rejoin),
+            14 => Reply::HeldIndex(input.u64()?),
             other => return Err(input.unknown("reply of a node", other.into())),
         };
         input.end()?;

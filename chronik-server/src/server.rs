@@ -11,18 +11,18 @@ use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_fault::Planted;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 use tracing::{debug, error, info, warn};
 
 use crate::admin::{self, About, Desk, Readiness};
 use crate::aside::Aside;
-use crate::birth::{self, Birth};
+use crate::birth::{self, Birth, IdInUse};
 use crate::broker::{self, Broker, coordinator};
 use crate::citizen::Citizen;
 use crate::config::{Config, Endpoint, IoMode, Loaded, Setting};
 use crate::data_dir::{DataDir, DataDirError, Identity};
+use crate::fencing::{FenceMonitor, Fenced};
 use crate::guard::Guard;
 use crate::kafka::{self, Door};
 use crate::limits::{self, ConnectionCaps};
@@ -50,10 +50,20 @@ pub enum ServerError {
     System(#[source] io::Error),
     #[error("a part of the node ended by itself; the log says why")]
     Ended,
+    #[error(
+        "node id {0} is in use by another running process of this cluster; give this node another `node.id`, or stop that process first"
+    )]
+    IdInUse(u32),
 }
 
-/// How often the log repeats that something is missing.
-const SAY_AGAIN: Duration = Duration::from_secs(10);
+/// What the process does after an orderly shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    Stop,
+    /// Start again, to rejoin the cluster as a new incarnation.
+    Restart,
+}
+
 /// How long others may take to lead what this node led.
 const HAND_OVER: Duration = Duration::from_secs(3);
 /// How long clients go on being answered once others lead: they are told whom to go to while they still have this
@@ -68,7 +78,7 @@ pub async fn run(
     planted: Planted,
     metrics: Arc<Metrics>,
     log: LogControl,
-) -> Result<(), ServerError> {
+) -> Result<Exit, ServerError> {
     let Loaded {
         config, settings, ..
     } = loaded;
@@ -106,7 +116,7 @@ pub async fn run(
         started = recover(&config, planted, &identity, &outside, metrics.clone()) => started?,
         () = signals.next() => {
             info!("stopped while starting: nothing was served yet");
-            return Ok(());
+            return Ok(Exit::Stop);
         }
     };
     let shard = started.shard.clone();
@@ -140,6 +150,8 @@ pub async fn run(
     outside.neighbours.open(shard.clone(), broker.clone(), desk);
     let bootstrap = kafka_address(&config, &addresses);
     let (waiting_for, waits_for) = watch::channel(None);
+    let (stop_clients, clients_stopping) = watch::channel(false);
+    let (exit, exit_wanted) = oneshot::channel();
     let life = Life {
         config: config.clone(),
         identity,
@@ -149,7 +161,9 @@ pub async fn run(
         broker: broker.clone(),
         shard: shard.clone(),
         news: started.news,
+        health: started.health.clone(),
         waiting_for,
+        stop_clients: stop_clients.clone(),
     };
     let leaves_clients_to_others = {
         let (broker, metrics) = (broker.clone(), metrics.clone());
@@ -168,11 +182,16 @@ pub async fn run(
         metrics,
     ));
     let mut rooms = JoinSet::new();
-    rooms.spawn(life.run(stopping.clone()));
+    rooms.spawn(life.run(exit, stopping.clone()));
     rooms.spawn(coordinators.run(stopping.clone()));
     rooms.spawn(watch);
     rooms.spawn(maker.run(stopping.clone()));
-    rooms.spawn(kafka::listener::serve(doors.kafka, door, stopping));
+    rooms.spawn(async move {
+        let mut stopping = stopping;
+        kafka::listener::serve(doors.kafka, door, clients_stopping).await;
+        // A decommissioned node keeps running without its Kafka listener.
+        _ = stopping.wait_for(|stopping| *stopping).await;
+    });
     side.spawn(announce(
         started.health,
         waits_for,
@@ -181,9 +200,11 @@ pub async fn run(
     ));
 
     let outcome = tokio::select! {
+        biased;
+        Ok(exit) = exit_wanted => exit,
         () = signals.next() => {
             info!("stopping: others lead, then clients are answered; a second signal stops at once");
-            Ok(())
+            Ok(Exit::Stop)
         }
         Some(ended) = rooms.join_next() => {
             error!(?ended, "a room of the node ended by itself: the node stops");
@@ -196,6 +217,7 @@ pub async fn run(
         if leaves_clients_to_others() {
             tokio::time::sleep(FAREWELL).await;
         }
+        stop_clients.send_replace(true);
         stop.send_replace(true);
         _ = tokio::time::timeout(DRAIN, async { while rooms.join_next().await.is_some() {} }).await;
         shard.stop().await;
@@ -204,7 +226,10 @@ pub async fn run(
     };
     tokio::select! {
         () = drain => info!("stopped"),
-        () = signals.next() => warn!("stopped at once: the next start replays the end of the log"),
+        () = signals.next() => {
+            warn!("stopped at once: the next start replays the end of the log");
+            return outcome.map(|_| Exit::Stop);
+        }
     }
     outcome
 }
@@ -287,11 +312,19 @@ struct Life {
     broker: Broker,
     shard: raft::ShardHandle,
     news: mpsc::Receiver<News>,
+    health: watch::Receiver<Health>,
     waiting_for: watch::Sender<Option<String>>,
+    /// Closes the Kafka listener and its connections.
+    stop_clients: watch::Sender<bool>,
 }
 
 impl Life {
-    async fn run(self, mut stopping: watch::Receiver<bool>) {
+    /// Runs until the node stops, and asks for that through `exit` if this process may not act as its node.
+    async fn run(
+        self,
+        exit: oneshot::Sender<Result<Exit, ServerError>>,
+        mut stopping: watch::Receiver<bool>,
+    ) {
         let identity = tokio::select! {
             identity = self.belong() => identity,
             _ = stopping.wait_for(|stopping| *stopping) => return,
@@ -299,9 +332,30 @@ impl Life {
         let identity = match identity {
             Ok(identity) => identity,
             Err(error) => {
-                error!(%error, "what this node belongs to cannot be written down: the node stops");
+                _ = exit.send(Err(error));
                 return;
             }
+        };
+        let monitor = FenceMonitor {
+            incarnation: identity.incarnation,
+            broker: self.broker.clone(),
+            peers: self.outside.peers.clone(),
+            health: self.health,
+            waiting_for: self.waiting_for.clone(),
+        };
+        let (node, data_dir) = (self.config.node.id, self.data_dir.clone());
+        let fence = async {
+            match monitor.run().await {
+                Fenced::IdInUse => _ = exit.send(Err(ServerError::IdInUse(node))),
+                Fenced::RolledBack => _ = exit.send(prepare_rejoin(data_dir).await),
+                // The metadata group may still need this node's vote to commit its removal.
+                Fenced::Removed => {
+                    warn!("{REMOVED}");
+                    self.waiting_for.send_replace(Some(REMOVED.to_owned()));
+                    self.stop_clients.send_replace(true);
+                }
+            }
+            std::future::pending().await
         };
         self.shard.belong(belong(&self.config, &identity));
         let citizen = Citizen {
@@ -315,21 +369,26 @@ impl Life {
             belonging: self.outside.belonging,
             standing: self.outside.standing,
         };
-        citizen.run(stopping).await;
+        tokio::select! {
+            () = citizen.run(stopping) => {}
+            () = fence => {}
+        }
     }
 
     /// Returns once this node belongs to a cluster, and has written that down.
-    async fn belong(&self) -> Result<Identity, DataDirError> {
+    async fn belong(&self) -> Result<Identity, ServerError> {
         if self.identity.incarnation > 0 {
             return Ok(self.identity.clone());
         }
         let birth = Birth {
             config: &self.config,
             peers: &self.outside.peers,
+            boot: self.outside.boot,
             standing: &self.outside.standing,
             waiting_for: &self.waiting_for,
         };
         let identity = birth.belong(self.identity.clone()).await;
+        let identity = identity.map_err(|IdInUse| ServerError::IdInUse(self.config.node.id))?;
         let (data_dir, written) = (self.data_dir.clone(), identity.clone());
         let write = move || data_dir.belongs(&written);
         let wrote = tokio::task::spawn_blocking(write).await;
@@ -344,6 +403,17 @@ impl Life {
         self.waiting_for.send_replace(None);
         Ok(identity)
     }
+}
+
+const REMOVED: &str = "this node was decommissioned and serves no clients; stop it, and empty its data directory before it joins a cluster again";
+
+async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
+    warn!(
+        "the metadata leader confirms that the data directory is an older copy; restarting to rejoin as a new incarnation"
+    );
+    let marked = tokio::task::spawn_blocking(move || data_dir.mark_rolled_back()).await;
+    marked.expect("writing does not panic")?;
+    Ok(Exit::Restart)
 }
 
 /// What this node is in the groups of its cluster.
@@ -621,31 +691,18 @@ async fn announce(
     readiness: watch::Sender<Readiness>,
     (host, port): (String, u16),
 ) {
-    let mut said_at = None;
     loop {
-        let now = health.borrow_and_update().clone();
-        let birth = waits_for.borrow_and_update().clone();
-        let missing = now.missing.join("; ");
-        let told = match (now.missing.is_empty(), now.has_served) {
-            _ if birth.is_some() => Readiness::waiting_for(birth.unwrap_or_default()),
-            (true, _) => Readiness::serving(),
-            (false, false) => Readiness::waiting_for(format!("the node starts: {missing}")),
-            (false, true) => Readiness::waiting_for(missing),
-        };
+        let not_ready = health.borrow_and_update().not_ready.clone();
+        let reason = waits_for.borrow_and_update().clone().or(not_ready);
+        let told = reason.map_or_else(Readiness::serving, Readiness::waiting_for);
+        let was_ready = readiness.borrow().ready;
         let changed = readiness.send_if_modified(|present| {
             let may_change = *present != Readiness::stopping();
             may_change && std::mem::replace(present, told.clone()) != told
         });
-        // Counts change all the time while leaders go: that something is missing is said once in a while.
-        let is_said = said_at.is_some_and(|at: Instant| at.elapsed() < SAY_AGAIN);
-        said_at = match told.ready {
-            true => None,
-            false if is_said => said_at,
-            false => Some(Instant::now()),
-        };
-        match (changed && !is_said, told.ready, now.has_served) {
+        match (changed, told.ready, was_ready) {
             (true, true, _) => info!(bootstrap = %format!("{host}:{port}"), "serving"),
-            (true, false, true) => warn!("not everything is served: {}", told.reasons.join("; ")),
+            (true, false, true) => warn!("no longer ready: {}", told.reasons.join("; ")),
             (true, false, false) => debug!("{}", told.reasons.join("; ")),
             (false, ..) => {}
         }

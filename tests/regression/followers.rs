@@ -10,6 +10,7 @@ use chronik_local::foreign::require;
 use chronik_local::{Cluster, wait};
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
@@ -78,6 +79,27 @@ fn a_follower_shows_what_was_acknowledged_before_it_was_asked() {
         taken[taken.len() * 99 / 100],
         taken[taken.len() - 1]
     );
+    finish(&mut cluster);
+}
+
+#[test]
+fn a_restarted_replica_reports_no_high_watermark_from_before_its_start() {
+    const RECORDS: i64 = 200;
+    let (mut cluster, _dir) = three_racks();
+    let (leader, follower) = leader_and_follower(&cluster);
+    let mut writer = Wire::connect_to(cluster.node(leader).kafka_address());
+    produce(&mut writer, "on every replica");
+    cluster.node_mut(follower).kill().unwrap();
+    let value = "x".repeat(200 << 10);
+    (1..RECORDS).for_each(|_| produce(&mut writer, &value));
+    cluster.spawn(&[follower]).unwrap();
+    cluster.await_listening(&[follower]).unwrap();
+    let mut reader = Wire::connect_to(cluster.node(follower).kafka_address());
+    let first_answer = wait::until("an answer", BOUND, || {
+        let found = fetch_partition(&mut reader, 0);
+        (found.error_code == 0).then_some(found.high_watermark)
+    });
+    assert_eq!(first_answer.unwrap(), RECORDS);
     finish(&mut cluster);
 }
 
@@ -233,6 +255,11 @@ fn read_at_once(wire: &mut Wire, offset: i64) -> Bytes {
 
 /// A fetch that does not wait: Kafka's error number, and the records.
 fn fetch(wire: &mut Wire, offset: i64) -> (i16, Bytes) {
+    let found = fetch_partition(wire, offset);
+    (found.error_code, found.records.unwrap_or_default())
+}
+
+fn fetch_partition(wire: &mut Wire, offset: i64) -> PartitionData {
     let wanted = FetchPartition::default()
         .with_fetch_offset(offset)
         .with_partition_max_bytes(1 << 20);
@@ -245,8 +272,7 @@ fn fetch(wire: &mut Wire, offset: i64) -> (i16, Bytes) {
         .with_session_epoch(-1)
         .with_topics(vec![topic]);
     let answer = wire.ask(FETCH_VERSION, &request);
-    let found = &answer.responses[0].partitions[0];
-    (found.error_code, found.records.clone().unwrap_or_default())
+    answer.responses[0].partitions[0].clone()
 }
 
 /// Where the log ends, says a node: Kafka's error number, and the offset.

@@ -8,6 +8,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use chronik_local::probe::{self, Metadata};
 use chronik_local::{ChronikOptions, Cluster, wait};
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
@@ -32,6 +33,29 @@ const FETCH_BYTES: i32 = 8 << 20;
 
 #[test]
 fn what_three_clients_had_acknowledged_outlives_kills_of_random_nodes() {
+    assert_nothing_is_lost(kill_at_random);
+}
+
+#[test]
+fn wiping_every_node_in_turn_and_waiting_only_for_readiness_loses_nothing() {
+    assert_nothing_is_lost(|cluster| {
+        // More partitions than a leader copies at once, so that some wait for their turn.
+        let created = probe::create_topic(cluster.node(1).kafka_address(), "idle", 120, 3);
+        assert_eq!(created.unwrap(), 0);
+        for id in cluster.ids() {
+            let node = cluster.node_mut(id);
+            node.kill().unwrap();
+            node.wipe().unwrap();
+            node.begin().unwrap_or_else(|refused| panic!("{refused}"));
+        }
+        let led = cluster.await_metadata(1, "a leader of every partition", Metadata::is_led);
+        led.unwrap();
+        NODES as u32
+    });
+}
+
+/// Runs three foreign producers while `break_nodes` kills nodes and returns how many.
+fn assert_nothing_is_lost(break_nodes: impl FnOnce(&mut Cluster) -> u32) {
     let dir = test_dir();
     let mut cluster = ChronikOptions::new(server(), dir.path())
         .cluster(NODES)
@@ -39,7 +63,7 @@ fn what_three_clients_had_acknowledged_outlives_kills_of_random_nodes() {
     cluster.start().unwrap();
     create_topic(&cluster);
     let loads = Load::of_all(&cluster, TOPIC, PARTITIONS);
-    let kills = kill_at_random(&mut cluster);
+    let kills = break_nodes(&mut cluster);
     let told: Vec<Told> = loads.into_iter().map(Load::stop).collect();
     await_in_sync(&cluster);
     let acknowledged: usize = told.iter().map(|told| told.acks.len()).sum();

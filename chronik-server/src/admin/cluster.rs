@@ -9,6 +9,7 @@ use chronik_core::ids::NodeId;
 use super::assess::{self, Words};
 use super::desk::{Asked, Desk};
 use super::names;
+use super::only_copy::only_copy;
 
 impl Desk {
     pub(super) async fn cluster_view(
@@ -57,7 +58,12 @@ impl Desk {
             .topics
             .values()
             .map(|topic| topic.partitions.len() as u64);
-        let health = assess::health(request, &cluster_id, &nodes, &groups);
+        let mut health = assess::health(request, &cluster_id, &nodes, &groups);
+        let foreign = self.rooms()?.peers.foreign_clusters();
+        if let Some(reason) = only_copy(&cluster_id, &nodes, &foreign) {
+            health.healthy = false;
+            health.reasons.insert(0, reason);
+        }
         let metadata = groups.first();
         Ok(ClusterView {
             cluster_id,

@@ -26,6 +26,7 @@ mod members;
 mod mirror;
 mod names;
 mod node;
+mod only_copy;
 mod operations;
 mod placement;
 mod producers;

@@ -7,6 +7,7 @@ mod append;
 pub mod coordinator;
 mod elect;
 mod fetch;
+mod incarnations;
 mod moves;
 mod offsets;
 mod proposals;

@@ -106,6 +106,15 @@ pub enum IoMode {
     Buffered,
 }
 
+/// Which nodes must be present to form a new cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// More than half of `cluster.peers`.
+    Majority,
+    /// Every node of `cluster.peers`.
+    All,
+}
+
 /// How snapshots are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotCompression {
@@ -390,6 +399,24 @@ impl Value for IoMode {
             "auto" => Ok(Self::Auto),
             "direct" => Ok(Self::Direct),
             "buffered" => Ok(Self::Buffered),
+            _ => Err(ValueError::Form {
+                expected: Self::KIND.name,
+            }),
+        }
+    }
+}
+
+impl Value for Bootstrap {
+    const KIND: Kind = Kind {
+        name: "majority or all",
+        placeholder: "NODES",
+        literal: Literal::Quoted,
+    };
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        match text {
+            "majority" => Ok(Self::Majority),
+            "all" => Ok(Self::All),
             _ => Err(ValueError::Form {
                 expected: Self::KIND.name,
             }),

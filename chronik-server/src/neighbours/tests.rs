@@ -19,11 +19,32 @@ fn requests_and_replies_survive_their_bytes() {
         Request::Leads(vec![Leads {
             group: GroupUid(1030),
             epoch: 4,
+            is_leader: true,
             lagging: vec![NodeId(2)],
             settled: 7,
         }]),
         Request::HandTo(vec![(GroupUid(1030), NodeId(2))]),
         Request::Quorum,
+        Request::MemberStatus {
+            incarnation: 2,
+            boot: 9,
+        },
+        Request::ConfirmRollback {
+            incarnation: 2,
+            lost: None,
+        },
+        Request::ConfirmRollback {
+            incarnation: 2,
+            lost: Some(LostEntries {
+                group: GroupUid(1030),
+                leader: NodeId(3),
+            }),
+        },
+        Request::HeldIndex {
+            group: GroupUid(1030),
+            node: NodeId(3),
+            incarnation: 2,
+        },
         Request::Full(true),
         Request::Damaged(vec![GroupUid(1030)]),
         Request::Clean(vec![CleanLog {
@@ -48,6 +69,15 @@ fn requests_and_replies_survive_their_bytes() {
             cluster_id: "green".into(),
         },
         Reply::Taken,
+        Reply::MemberStatus(MemberStatus::Current),
+        Reply::MemberStatus(MemberStatus::Replaced),
+        Reply::MemberStatus(MemberStatus::Undecided),
+        Reply::MemberStatus(MemberStatus::InUse),
+        Reply::MemberStatus(MemberStatus::Removed),
+        Reply::Rollback(RollbackVerdict::Unconfirmed),
+        Reply::Rollback(RollbackVerdict::NoMajority("partition a/0".to_owned())),
+        Reply::Rollback(RollbackVerdict::Rejoin),
+        Reply::HeldIndex(7),
         Reply::NotLeader(None),
         Reply::NotLeader(Some(NodeId(0))),
         Reply::Refused("no".to_owned()),

@@ -199,13 +199,23 @@ impl Identity {
                 own.node, self.boot, own.boot
             ));
         }
-        match (&self.cluster_id, &own.cluster_id) {
-            (Some(theirs), Some(ours)) if theirs != ours => Some(format!(
-                "node {} belongs to cluster {theirs}, node {} to cluster {ours}: clusters never mix",
-                self.node, own.node
-            )),
-            _ => None,
+        if i32::try_from(self.node.0).is_err() {
+            return Some(format!("{} is not a valid node id", self.node));
         }
+        let theirs = self.foreign_cluster(own)?;
+        Some(format!(
+            "node {} belongs to cluster {theirs}, node {} to cluster {}: clusters never mix; \
+             run `chronikctl doctor` before you delete any data directory",
+            self.node,
+            own.node,
+            own.cluster_text()
+        ))
+    }
+
+    /// The cluster of this node, if both belong to one and they differ.
+    pub(super) fn foreign_cluster(&self, own: &Identity) -> Option<&Arc<str>> {
+        let (theirs, ours) = (self.cluster_id.as_ref()?, own.cluster_id.as_ref()?);
+        (theirs != ours).then_some(theirs)
     }
 
     /// The identity as the body of an answer.

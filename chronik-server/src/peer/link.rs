@@ -31,6 +31,8 @@ pub(super) struct Link {
     pub(super) heard: [Notify; 2],
     /// Counts control connections that were given up, and takes the bulk connection with them.
     pub(super) given_up: watch::Sender<u64>,
+    /// The cluster that the peer named in its last hello, if that is not this node's.
+    pub(super) foreign_cluster: watch::Sender<Option<Arc<str>>>,
 }
 
 impl Link {
@@ -45,6 +47,7 @@ impl Link {
             signs,
             heard: [Notify::new(), Notify::new()],
             given_up: watch::Sender::new(0),
+            foreign_cluster: watch::Sender::new(None),
         });
         (link, observed)
     }

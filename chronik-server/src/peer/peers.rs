@@ -1,5 +1,6 @@
 //! The half that sends. Cheap to clone; every clone collects by itself and keeps the order of what it sends.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -101,6 +102,23 @@ impl Peers {
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
         self.ask(to, Question::Call(request), deadline).await
+    }
+
+    /// The nodes that this one connects to.
+    pub fn members(&self) -> Vec<NodeId> {
+        self.links.borrow().keys().copied().collect()
+    }
+
+    pub fn is_member(&self, node: NodeId) -> bool {
+        self.links.borrow().contains_key(&node)
+    }
+
+    /// Members whose last connection was refused because they belong to another cluster, and the id of that cluster.
+    pub fn foreign_clusters(&self) -> BTreeMap<NodeId, Arc<str>> {
+        let links = self.links.borrow();
+        let foreign =
+            |link: &Arc<Link>| Some((link.node(), link.foreign_cluster.borrow().clone()?));
+        links.values().filter_map(foreign).collect()
     }
 
     /// Nodes to which nothing is sent, because their breakers are open on both lanes.

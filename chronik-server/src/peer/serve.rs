@@ -161,6 +161,10 @@ async fn greet(
         return Err(Status::invalid_argument("the first frame is no hello"));
     };
     let identity = shared.identity();
+    if let Some(link) = shared.link(hello.identity.node) {
+        let foreign = hello.identity.foreign_cluster(&identity);
+        link.foreign_cluster.send_replace(foreign.cloned());
+    }
     if let Some(contradiction) = hello.contradiction(&identity) {
         error!(
             peer = hello.identity.node.0,
@@ -169,7 +173,7 @@ async fn greet(
         return Err(Status::failed_precondition(contradiction));
     }
     let peer = hello.identity.node;
-    let superseded = shared.begin_stream(peer, hello.lane);
+    let superseded = shared.begin_stream(&hello.identity, hello.lane);
     if let Some(link) = shared.link(peer) {
         link.peer_appeared();
     }

@@ -34,7 +34,14 @@ pub(super) struct Shared {
     links: watch::Receiver<Arc<Links>>,
     started: Instant,
     /// The streams that are read: a new one of the same peer and lane ends the last one.
-    streams: Mutex<HashMap<(NodeId, Lane), oneshot::Sender<()>>>,
+    streams: Mutex<Vec<IncomingStream>>,
+}
+
+struct IncomingStream {
+    peer: Identity,
+    lane: Lane,
+    /// Dropping it ends the stream.
+    superseded: oneshot::Sender<()>,
 }
 
 pub(super) fn new(options: Options) -> (Peers, Transport) {
@@ -108,12 +115,23 @@ impl Shared {
     }
 
     /// A stream of this peer is read from now on. The receiver hears when another one takes its place.
-    pub(super) fn begin_stream(&self, peer: NodeId, lane: Lane) -> oneshot::Receiver<()> {
-        let (sender, superseded) = oneshot::channel();
+    ///
+    /// A second process with the same node id and an empty or outdated directory does not end the member's streams.
+    pub(super) fn begin_stream(&self, peer: &Identity, lane: Lane) -> oneshot::Receiver<()> {
+        let is_superseded = |stream: &IncomingStream| {
+            let is_successor = peer.incarnation >= stream.peer.incarnation.max(1);
+            (stream.peer.node, stream.lane) == (peer.node, lane)
+                && (stream.peer.boot == peer.boot || is_successor)
+        };
+        let (superseded, receiver) = oneshot::channel();
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
-        streams.retain(|_, stream| !stream.is_closed());
-        streams.insert((peer, lane), sender);
-        superseded
+        streams.retain(|stream| !stream.superseded.is_closed() && !is_superseded(stream));
+        streams.push(IncomingStream {
+            peer: peer.clone(),
+            lane,
+            superseded,
+        });
+        receiver
     }
 }
 

@@ -143,14 +143,13 @@ impl Shard {
     }
 }
 
-/// Whether a replica may not know yet of what the reader could have been told of: one that follows, or has just been
-/// elected.
+/// Whether a replica may not know yet of what the reader could have been told of: one that follows, has just been
+/// elected, or has just started.
 fn is_behind(replica: &Replica, partition: &ReadPartition) -> bool {
     let State::Records(records) = &replica.state else {
         return false;
     };
     let group = replica.group();
-    !group.serves()
-        && group.leadership().leader != 0
-        && partition.offset >= records.log().high_watermark()
+    let is_at_end = partition.offset >= records.log().high_watermark();
+    !group.serves() && group.leadership().leader != 0 && (is_at_end || !group.has_current_commit())
 }

@@ -108,11 +108,12 @@ impl Shard {
         }
         let serves = replica.serves();
         if std::mem::replace(&mut replica.served, serves) != serves && serves {
-            self.has_leader_now(group);
+            self.group_has_leader(group);
             if group == GroupUid::META {
                 self.found_if_new();
             }
         }
+        self.check_readiness(group);
     }
 
     fn obey_group(&mut self, group: GroupUid, action: Action) {
@@ -158,7 +159,7 @@ impl Shard {
             Some(leader) if leader.node() == self.settings.node => {
                 self.metrics.raft.election_count.increment();
             }
-            Some(_) => self.has_leader_now(group),
+            Some(_) => self.group_has_leader(group),
             None => {
                 if backs_another {
                     self.elections.stand_back(group);
@@ -168,14 +169,6 @@ impl Shard {
         }
         if self.elections.is_handing_over() {
             self.note_handed_over();
-        }
-    }
-
-    /// Clients could be sent to a leader of this group: whoever waited for that learns it.
-    fn has_leader_now(&mut self, group: GroupUid) {
-        self.group_has_leader(group);
-        if self.starting.remove(&group) {
-            self.note_started();
         }
     }
 
@@ -256,10 +249,6 @@ impl Shard {
             records: vec![record],
             token: Token::Noted,
         });
-        if group == GroupUid::META {
-            // This node may have got its vote just now.
-            self.note_started();
-        }
     }
 
     fn durable(&mut self, task: Durable<Token>) {

@@ -3,18 +3,22 @@
 //! Nodes with a replica learn leaders by Raft; the others, and everybody about replicas that lag, learn them here.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::wire::{Reader, WireError, Writer};
 
 use super::compaction::CleanLog;
 use super::shard::Shard;
+use super::upkeep::MEMBERS_EVERY;
 
 /// One group as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Leads {
     pub(crate) group: GroupUid,
     pub(crate) epoch: i32,
+    /// False if the sender knows no leader, and will not lead in this or any earlier epoch.
+    pub(crate) is_leader: bool,
     /// Nodes that hold it and do not keep up.
     pub(crate) lagging: Vec<NodeId>,
     /// The version of the catalog in which the move began that came to its end; 0 if none did.
@@ -43,6 +47,11 @@ pub(super) struct Gossip {
 /// Every so many rounds everything is told: somebody may have missed something.
 const TELL_ALL_EVERY: u32 = 10;
 
+/// The time between two rounds in which a leader announces all its partitions.
+pub(super) fn full_round_interval(tick: Duration) -> Duration {
+    tick.max(MEMBERS_EVERY) * TELL_ALL_EVERY
+}
+
 impl Shard {
     /// Tells what changed of the groups that this node leads.
     pub(super) fn gossip(&mut self) {
@@ -56,10 +65,13 @@ impl Shard {
         };
         let mut leads = BTreeMap::new();
         for (uid, replica) in &self.replicas {
+            let group = replica.group();
+            if group.leadership().leader == 0 && !group.is_candidate() {
+                leads.insert(*uid, Leads::leaderless(*uid, replica.epoch()));
+            }
             if !replica.serves() || *uid == GroupUid::META {
                 continue;
             }
-            let group = replica.group();
             let members = group.members();
             // A node that was wiped keeps up once its new replica votes, whatever the old one had, and the old one does not:
             // while both do, the group can be lost with one more node.
@@ -77,6 +89,7 @@ impl Shard {
             let told = Leads {
                 group: *uid,
                 epoch: replica.epoch(),
+                is_leader: true,
                 lagging,
                 settled: settled.unwrap_or(0),
             };
@@ -115,6 +128,10 @@ impl Shard {
         for partition in partitions.filter(|partition| partition.replicas.contains(&node)) {
             if let Some(status) = self.statuses.get(&partition.group) {
                 status.add_lagging(node);
+                let known = status.leader();
+                if known.node == Some(node) && !self.replicas.contains_key(&partition.group) {
+                    status.publish(known.epoch, None);
+                }
             }
         }
     }
@@ -125,6 +142,7 @@ impl Shard {
         for Leads {
             group,
             epoch,
+            is_leader,
             lagging,
             settled: _,
         } in news
@@ -133,6 +151,13 @@ impl Shard {
                 continue;
             };
             let known = status.leader();
+            if !is_leader {
+                if known.node == Some(from) && known.epoch <= epoch {
+                    self.forget_leader(group);
+                }
+                continue;
+            }
+            self.readiness.note_leader(group);
             let is_hosted = self.replicas.contains_key(&group);
             if !is_hosted && epoch >= known.epoch {
                 status.publish(epoch, Some(from));
@@ -146,12 +171,38 @@ impl Shard {
             }
         }
     }
+
+    /// The leader that this node knows reports that it has stepped down, and no successor is known.
+    fn forget_leader(&mut self, group: GroupUid) {
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            let known = replica.group().leadership();
+            // A message of this cycle may have begun another term, which is not published yet.
+            if known.term == replica.group().term() {
+                replica.suspect(known.leader);
+                self.touch(group);
+            }
+        } else if let Some(status) = self.statuses.get(&group) {
+            status.publish(status.leader().epoch, None);
+            self.leader_changes.send_modify(|changes| *changes += 1);
+        }
+    }
 }
 
 impl Leads {
+    fn leaderless(group: GroupUid, epoch: i32) -> Leads {
+        Leads {
+            group,
+            epoch,
+            is_leader: false,
+            lagging: Vec::new(),
+            settled: 0,
+        }
+    }
+
     pub(crate) fn write(&self, out: &mut Writer) {
         out.u64(self.group.0)
             .i32(self.epoch)
+            .u8(self.is_leader.into())
             .count(self.lagging.len());
         self.lagging.iter().for_each(|node| _ = out.u64(node.0));
         out.u64(self.settled);
@@ -161,6 +212,7 @@ impl Leads {
         Ok(Leads {
             group: GroupUid(input.u64()?),
             epoch: input.i32()?,
+            is_leader: input.u8()? != 0,
             lagging: (0..input.count(8)?)
                 .map(|_| Ok(NodeId(input.u64()?)))
                 .collect::<Result<_, _>>()?,

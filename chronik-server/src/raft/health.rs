@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use tracing::warn;
 
+use super::dropped::LostEntries;
 use super::history::Why;
 use super::replica::Replica;
 use super::shard::Shard;
@@ -12,10 +14,11 @@ use super::shard::Shard;
 /// What operators are told.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Health {
-    /// What is missing, as sentences; empty while the node serves everything it should.
-    pub(crate) missing: Vec<String>,
-    /// It served before: what is missing now was lost.
-    pub(crate) has_served: bool,
+    /// Why the node is not ready; none while it is.
+    pub(crate) not_ready: Option<String>,
+    pub(crate) has_metadata_leader: bool,
+    /// The newest sign that the data directory was rolled back.
+    pub(crate) lost_entries: Option<LostEntries>,
 }
 
 /// Since when the log owes a sync. Written by the shard, read by those who tell other nodes.
@@ -30,6 +33,9 @@ pub(crate) struct SyncWatch {
 
 /// A failover is shorter: what lasts longer is worth telling.
 const TELL_AFTER: Duration = Duration::from_millis(1500);
+const WARN_AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// A disk that has not completed an fsync for this long has failed.
+const STORAGE_FAILED_AFTER: Duration = Duration::from_secs(30);
 
 impl SyncWatch {
     pub(crate) fn new(stall: Duration) -> SyncWatch {
@@ -42,8 +48,15 @@ impl SyncWatch {
 
     /// Whether the log takes writes in time.
     pub(crate) fn is_ok(&self) -> bool {
-        let since_ms = self.waiting_since_ms.load(Ordering::Relaxed);
-        since_ms == 0 || self.now_ms().saturating_sub(since_ms) < self.stall.as_millis() as u64
+        self.waited() < self.stall
+    }
+
+    /// For how long the oldest write has waited for its fsync.
+    fn waited(&self) -> Duration {
+        match self.waiting_since_ms.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            since_ms => Duration::from_millis(self.now_ms().saturating_sub(since_ms)),
+        }
     }
 
     /// Something waits from now on, or nothing does.
@@ -82,77 +95,68 @@ impl Shard {
         self.transfer_damaged_groups();
     }
 
-    /// Looks whether anything is missing that should be there, and tells when that changed.
+    /// Checks whether a change in this Raft group has made the node ready.
+    pub(super) fn check_readiness(&mut self, group: GroupUid) {
+        if let Some(belong) = &self.belong
+            && self
+                .readiness
+                .check_group(belong.replica, &self.replicas, group)
+        {
+            self.report_health();
+        }
+    }
+
+    /// Publishes readiness and what the fencing monitor needs, if either has changed.
     pub(super) fn report_health(&mut self) {
-        let leaderless = |group: &GroupUid| {
-            let replica = &self.replicas[group];
-            replica.group().leadership().leader == 0
+        let Some(me) = self.belong.as_ref().map(|belong| belong.replica) else {
+            return;
         };
-        let count = self
-            .replicas
-            .keys()
-            .filter(|group| leaderless(group))
-            .count();
-        let now = Instant::now();
-        let since = match count {
-            0 => None,
-            _ => Some(self.leaderless_since.unwrap_or(now)),
+        self.readiness.check_all(me, &self.replicas);
+        self.log_leaderless();
+        let is_storage_failed = !self.disk_full && self.sync_watch.waited() >= STORAGE_FAILED_AFTER;
+        let not_ready = match self.readiness.missing(me, &self.replicas) {
+            Some(missing) => Some(format!(
+                "the node is starting: {missing}{}",
+                self.unreachable_note()
+            )),
+            None if is_storage_failed => Some(format!(
+                "its storage has failed: an fsync has not completed for {STORAGE_FAILED_AFTER:?}"
+            )),
+            None => None,
         };
-        self.leaderless_since = since;
-        let has_served = self.has_served;
-        let is_lasting = since.is_some_and(|since| now - since >= TELL_AFTER);
-        let mut missing = Vec::new();
-        // A node that restarts alone was not told yet what its cluster knows.
-        let is_led = |meta: &Replica| meta.group().leadership().leader != 0;
-        let is_alone = self
-            .replicas
-            .get(&GroupUid::META)
-            .is_some_and(|meta| !is_led(meta));
-        if !has_served && !is_alone && !self.is_known() {
-            missing.push("its cluster does not know it yet".to_owned());
-        } else if !has_served && !is_alone && !self.has_its_vote() {
-            missing.push("it has no vote on the metadata yet".to_owned());
-        }
-        if count > 0 && (is_lasting || !has_served) {
-            missing.push(self.why_leaderless(count));
-        } else if !has_served && !self.starting.is_empty() {
-            missing.push(format!("{} groups are not ready yet", self.starting.len()));
-        }
         let health = Health {
-            missing,
-            has_served,
+            not_ready,
+            has_metadata_leader: self.leader_of_meta().is_some(),
+            lost_entries: self.dropped.lost_entries(),
         };
         self.health
             .send_if_modified(|told| std::mem::replace(told, health.clone()) != health);
     }
 
-    fn is_known(&self) -> bool {
-        self.meta()
-            .is_some_and(|meta| meta.catalog.nodes.contains_key(&self.settings.node))
+    /// Warns when replicas of a ready node stay without a leader for longer than a failover takes.
+    fn log_leaderless(&mut self) {
+        let is_leaderless = |replica: &&Replica| replica.group().leadership().leader == 0;
+        let count = self.replicas.values().filter(is_leaderless).count();
+        if count == 0 || !self.readiness.is_ready() {
+            self.leaderless_warning_due = None;
+            return;
+        }
+        let now = Instant::now();
+        if now >= *self.leaderless_warning_due.get_or_insert(now + TELL_AFTER) {
+            self.leaderless_warning_due = Some(now + WARN_AGAIN_AFTER);
+            let (total, note) = (self.replicas.len(), self.unreachable_note());
+            warn!(
+                "{count} of this node's {total} Raft groups have no leader and accept no writes{note}"
+            );
+        }
     }
 
-    /// Whether this node votes in the metadata group, if the catalog wants it to: one that comes late learns first, and
-    /// counts for two as long as the vote of its last life is there.
-    pub(super) fn has_its_vote(&self) -> bool {
-        let me = self.settings.node;
-        self.meta().is_none_or(|meta| {
-            let members = meta.group.members();
-            let voters = members.voters.iter().copied();
-            let votes = voters.filter(|voter| ReplicaId(*voter).node() == me);
-            !meta.catalog.meta_voters.contains(&me)
-                || (votes.eq([meta.group.replica()]) && !members.is_joint())
-        })
-    }
-
-    fn why_leaderless(&self, count: usize) -> String {
-        let total = self.replicas.len();
+    fn unreachable_note(&self) -> String {
         let silent: Vec<String> = self.silent_nodes().map(|node| node.to_string()).collect();
-        let leaderless =
-            format!("{count} of {total} groups have no leader, so nothing can be written to them");
         match silent.len() {
-            0 => leaderless,
-            1 => format!("{leaderless}: node {} does not answer", silent[0]),
-            _ => format!("{leaderless}: nodes {} do not answer", silent.join(" and ")),
+            0 => String::new(),
+            1 => format!("; node {} does not answer", silent[0]),
+            _ => format!("; nodes {} do not answer", silent.join(" and ")),
         }
     }
 

@@ -117,6 +117,7 @@ impl Shard {
         self.index.reset(group.0, begun.start);
         let mut replica = Replica::new(begun.state, preference);
         replica.status = self.statuses.entry(group).or_default().clone();
+        self.readiness.add_replica(&mut replica);
         self.replicas.insert(group, replica);
         self.touch(group);
         self.elect_newborn(group);
@@ -132,7 +133,7 @@ impl Shard {
         if let Some(records) = replica.records() {
             records.wake_all();
         }
-        self.starting.remove(&group);
+        self.readiness.remove_replica(group);
         self.index.remove(group.0);
         self.compaction.forget(group);
         let meta = self.meta().map(|meta| meta.group.hard_state().encode());

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Command, Origin, Outcome, Proposal, Topic, TopicOutcome};
-use chronik_core::group::eraftpb::Entry;
-use chronik_core::group::{Action, Group, Install};
+use chronik_core::group::eraftpb::{Entry, Message};
+use chronik_core::group::{Action, Group, Install, InvalidMessage, changes_members};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Order;
 use chronik_core::wire::Writer;
@@ -68,6 +68,21 @@ impl Meta {
             applied,
             actions: Vec::new(),
         }
+    }
+
+    /// Takes a peer's message, unless it carries a command or a catalog that could not be applied.
+    pub(super) fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
+        let install = Install::from_message(&message);
+        if install.is_some_and(|install| Catalog::decode(&install.state).is_err()) {
+            return Err(InvalidMessage::Snapshot);
+        }
+        let is_readable = |entry: &Entry| {
+            entry.data.is_empty() || changes_members(entry) || Proposal::decode(&entry.data).is_ok()
+        };
+        if !self.group.new_entries(&message).iter().all(is_readable) {
+            return Err(InvalidMessage::Payload);
+        }
+        self.group.step(message)
     }
 
     pub(super) fn drain(&mut self, out: &mut Vec<Order<Ticket>>) {
@@ -198,7 +213,6 @@ impl Shard {
         for (origin, outcome) in outcomes {
             self.answer(origin, outcome);
         }
-        self.note_started();
     }
 
     /// A snapshot replaced the catalog: groups that were created or deleted meanwhile follow.
@@ -217,7 +231,6 @@ impl Shard {
         topics.iter().for_each(|topic| self.host(topic, 0));
         self.pace_moves();
         self.publish_view();
-        self.note_started();
     }
 
     /// Whether a replica is of its node's present life. A node that was wiped answers, but not for what it was before.

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use chronik_core::group::eraftpb::{Entry, EntryType, Message, MessageType};
-use chronik_core::group::{Fetch, announces_heir, asks_for_vote};
+use chronik_core::group::{Fetch, InvalidMessage, announces_heir, asks_for_vote};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::batch;
 use chronik_fault::{Fault, Planted};
@@ -16,7 +16,9 @@ use tracing::warn;
 
 use super::effects::CHANGES_MEMBERS;
 use super::event::Event;
+use super::meta::Meta;
 use super::records::batches_of;
+use super::replica::Replica;
 use super::shard::Shard;
 use crate::metrics::Metrics;
 use crate::peer::{GroupMessage, Lane};
@@ -64,10 +66,16 @@ impl Shard {
 
     /// Messages of another node, in its order.
     pub(super) fn receive(&mut self, from: NodeId, messages: Vec<GroupMessage>) {
+        let is_peer = self.peers.is_member(from);
         for GroupMessage { group, message } in messages {
+            let group = GroupUid(group);
             // A node speaks for its own replicas only.
-            if ReplicaId(message.from).node() == from {
-                self.deliver(GroupUid(group), message);
+            if is_peer && ReplicaId(message.from).node() == from {
+                self.deliver(group, message);
+            } else if !is_peer || message.get_msg_type() != MessageType::MsgReadIndex {
+                // A former leader forwards ReadIndex requests; their sender asks again.
+                let reason = InvalidMessage::NotMember;
+                self.dropped.record(from, group, reason, &self.metrics);
             }
         }
     }
@@ -106,6 +114,12 @@ impl Shard {
     }
 
     fn deliver(&mut self, group: GroupUid, mut message: Message) {
+        let sender = ReplicaId(message.from);
+        if let Err(reason) = self.check_sender(group, sender) {
+            return self
+                .dropped
+                .record(sender.node(), group, reason, &self.metrics);
+        }
         let Some(replica) = self.replicas.get_mut(&group) else {
             self.hold(group, message);
             return;
@@ -121,13 +135,31 @@ impl Shard {
         }
         self.record_budget
             .admit_append(replica.group(), &mut message);
-        replica.step(message);
+        let stepped = replica.step(message);
         self.touch(group);
+        if let Err(reason) = stepped {
+            return self
+                .dropped
+                .record(sender.node(), group, reason, &self.metrics);
+        }
         if lacks_entries {
             self.stand_instead(group);
         }
         if kind == MessageType::MsgReadIndex {
             self.note_reader(group);
+        }
+    }
+
+    /// Refuses an incarnation that has ended, unless it is still a member of the group. Other non-members pass: a
+    /// lagging replica may not know its leader yet.
+    fn check_sender(&self, group: GroupUid, sender: ReplicaId) -> Result<(), InvalidMessage> {
+        let has_ended = |meta: &Meta| meta.catalog.ending(sender.node(), sender.incarnation());
+        let is_stranger = |replica: &Replica| !replica.group().members().contains(sender.0);
+        match self.meta().and_then(has_ended) {
+            Some(_) if self.replicas.get(&group).is_some_and(is_stranger) => {
+                Err(InvalidMessage::NotMember)
+            }
+            _ => Ok(()),
         }
     }
 

@@ -233,6 +233,10 @@ impl Shard {
         if source == Source::Leader && !replica.serves() {
             return Err(ReadError::NotReady);
         }
+        // After a restart the stored commit index may be below a high watermark that clients have seen.
+        if !replica.group().has_current_commit() {
+            return Err(ReadError::NotLeader(replica.hint()));
+        }
         let bounds = replica.bounds(records);
         match expected_epoch {
             Some(expected) if expected < bounds.epoch => Err(ReadError::FencedEpoch(bounds.epoch)),

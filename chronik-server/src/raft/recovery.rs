@@ -1,6 +1,6 @@
 //! From the node's log to a running shard: groups are rebuilt from storage alone.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -29,15 +29,17 @@ use super::compaction::Compaction;
 use super::confirm::Confirming;
 use super::crowd::Crowd;
 use super::damage::DamagedReplicas;
+use super::dropped::DroppedMessages;
 use super::effects::CHANGES_MEMBERS;
 use super::elections::Elections;
 use super::event::Event;
-use super::gossip::{Gossip, News};
+use super::gossip::{self, Gossip, News};
 use super::health::{Health, SyncWatch};
 use super::history::History;
 use super::membership::Birth;
 use super::meta::{Meta, Proposals, decode_state};
 use super::peers::{Held, start_reading};
+use super::readiness::Readiness;
 use super::records::Records;
 use super::replica::{Replica, State};
 use super::seeds::{SeedError, Seeds};
@@ -151,6 +153,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         "log recovered"
     );
     let settings = settings(&start);
+    let readiness = Readiness::new(leaderless_after(&start));
     let groups = recovered.groups.clone();
     let seeds = seeds(&start, &groups, settings.max_batch_bytes)?;
     let state_log = Arc::new(StateLog::default());
@@ -177,8 +180,10 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let (view, view_receiver) = watch::channel(Arc::new(View::default()));
     let (leader_changes, leader_receiver) = watch::channel(0);
     let starting = Health {
-        missing: vec!["its groups look for their leaders".to_owned()],
-        has_served: false,
+        not_ready: Some(
+            "the node is starting: it looks for the leaders of its partitions".to_owned(),
+        ),
+        ..Health::default()
     };
     let (health, health_receiver) = watch::channel(starting);
     let (news, news_receiver) = mpsc::channel(NEWS_ROUNDS);
@@ -209,7 +214,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         view,
         leader_changes,
         health,
-        leaderless_since: None,
+        leaderless_warning_due: None,
         sync_watch: start.sync_watch,
         unsynced: 0,
         gossip: Gossip::default(),
@@ -218,8 +223,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         belong: None,
         seeds,
         state_log: state_log.clone(),
-        starting: HashSet::new(),
-        has_served: false,
+        readiness,
+        dropped: DroppedMessages::default(),
         disk_full: false,
         record_budget: Default::default(),
         damaged: DamagedReplicas::default(),
@@ -278,6 +283,12 @@ fn settings(start: &Start) -> Settings {
     }
 }
 
+/// Three election timeouts, and long enough for a leader on another node to have announced itself twice.
+fn leaderless_after(start: &Start) -> Duration {
+    let election_timeout = start.tick * start.election_ticks as u32;
+    (3 * election_timeout).max(gossip::full_round_interval(start.tick) * 5 / 2)
+}
+
 /// A panic in the owner of all groups leaves nothing that could be trusted: the process ends.
 fn spawn(shard: Shard) -> Result<JoinHandle<()>, StartError> {
     let run = move || {
@@ -305,8 +316,8 @@ impl Shard {
         let mut replica = rebuild(&recovered, replayed, settings)
             .map_err(|source| StartError::State { group: uid, source })?;
         replica.status = self.statuses.entry(uid).or_default().clone();
+        self.readiness.add_replica(&mut replica);
         self.replicas.insert(uid, replica);
-        self.starting.insert(uid);
         // What it knows to be committed is applied before anything is begun from its catalog.
         if uid == GroupUid::META {
             self.touch(uid);
@@ -332,7 +343,6 @@ impl Shard {
                 voters: founders.iter().map(first_life).collect(),
             };
             self.begin_replica(GroupUid::META, &birth, founders);
-            self.starting.insert(GroupUid::META);
             self.seeds = Seeds::default();
         }
         // What the catalog says comes before anybody asks. It is not older than any destruction in the log; groups that
@@ -340,24 +350,7 @@ impl Shard {
         self.host_everything();
         self.publish_view();
         self.tell_whether_to_lead();
-    }
-}
-
-impl Shard {
-    /// The node may serve once every group of its last run has a leader and its cluster counts on the node: whoever waits
-    /// for that may stop another one next.
-    pub(super) fn note_started(&mut self) {
-        let me = self.belong.as_ref().map(|belong| belong.replica);
-        let is_known = me.is_some_and(|me| {
-            let nodes = self.meta().map(|meta| &meta.catalog.nodes);
-            let node = nodes.and_then(|nodes| nodes.get(&self.settings.node));
-            node.is_some_and(|node| node.incarnation == me.incarnation())
-        });
-        if is_known && self.has_its_vote() && self.starting.is_empty() && !self.has_served {
-            info!(groups = self.replicas.len(), "every group has a leader");
-            self.has_served = true;
-            self.report_health();
-        }
+        self.check_readiness(GroupUid::META);
     }
 }
 

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Partition, Topic};
 use chronik_core::group::eraftpb::{Entry, Message};
-use chronik_core::group::{Change, ChangeRefused, Fetch, Group, TransferRefused, Trim};
+use chronik_core::group::{
+    Change, ChangeRefused, Fetch, Group, InvalidMessage, TransferRefused, Trim,
+};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Order;
 
@@ -176,9 +178,9 @@ impl Replica {
             .map(|(_, proposed_at)| proposed_at.elapsed())
     }
 
-    pub(super) fn step(&mut self, message: Message) {
+    pub(super) fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
         match &mut self.state {
-            State::Meta(meta) => meta.group.step(message),
+            State::Meta(meta) => meta.step(message),
             State::Records(records) => records.replica.step(message),
         }
     }

@@ -3,7 +3,7 @@
 //! A cycle takes what has arrived, lets each touched group settle, and hands all their entries to the log at once, so
 //! that one sync serves many groups.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
@@ -25,6 +25,7 @@ use super::compaction::Compaction;
 use super::confirm::Confirming;
 use super::crowd::{Crowd, Unanswered};
 use super::damage::DamagedReplicas;
+use super::dropped::DroppedMessages;
 use super::elections::Elections;
 use super::event::{Append, AppendError, Appended, Event};
 use super::gossip::{Gossip, News};
@@ -32,6 +33,7 @@ use super::health::{Health, SyncWatch};
 use super::history::History;
 use super::meta::Proposals;
 use super::peers::{Held, Job};
+use super::readiness::Readiness;
 use super::record_budget::RecordBudget;
 use super::records::{Ticket, Told};
 use super::recovery::Belong;
@@ -102,7 +104,7 @@ pub(super) struct Shard {
     /// Counts changes of leaders, for those who wait for one.
     pub(super) leader_changes: watch::Sender<u64>,
     pub(super) health: watch::Sender<Health>,
-    pub(super) leaderless_since: Option<Instant>,
+    pub(super) leaderless_warning_due: Option<Instant>,
     pub(super) sync_watch: Arc<SyncWatch>,
     /// Tasks that the log has and that are not durable yet.
     pub(super) unsynced: usize,
@@ -110,10 +112,8 @@ pub(super) struct Shard {
     pub(super) history: History,
     /// To whoever tells other nodes.
     pub(super) news: mpsc::Sender<News>,
-    /// Groups of the last run that do not lead yet.
-    pub(super) starting: HashSet<GroupUid>,
-    /// Every group of the last run had a leader once, and the cluster knew this node.
-    pub(super) has_served: bool,
+    pub(super) readiness: Readiness,
+    pub(super) dropped: DroppedMessages,
     pub(super) disk_full: bool,
     pub(super) record_budget: RecordBudget,
     pub(super) damaged: DamagedReplicas,

@@ -37,7 +37,7 @@ pub(super) struct Upkeep {
 
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
 const FULL_DISK_RETENTION_EVERY: Duration = Duration::from_secs(2);
-const MEMBERS_EVERY: Duration = Duration::from_millis(500);
+pub(super) const MEMBERS_EVERY: Duration = Duration::from_millis(500);
 const BALANCE_EVERY: Duration = Duration::from_secs(2);
 /// A group that rests gets one tick of so many.
 const RESTING_TICKS: u64 = 4;

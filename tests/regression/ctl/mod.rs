@@ -2,6 +2,7 @@
 
 mod contract;
 mod disk;
+mod lifecycle;
 mod local;
 mod mirror;
 mod moves;

@@ -51,6 +51,10 @@ pub(super) fn examine(evidence: &Evidence) -> Vec<Cause> {
 fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
     let view = &evidence.view;
     let mut causes = Vec::new();
+    let reasons = view.health.iter().flat_map(|health| &health.reasons);
+    for reason in reasons.filter(|reason| reason.code == "ONLY_COPY") {
+        causes.push(Cause::new("ONLY_COPY", reason.message.clone()).next(reason.hint.clone()));
+    }
     if view.cluster_id.is_empty() {
         let cause = Cause::new(
             "NO_CLUSTER",
@@ -86,8 +90,9 @@ fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
         }));
     }
     let ids = view.nodes.iter().filter_map(|row| row.status.as_ref());
-    let strangers =
-        ids.filter(|status| !status.cluster_id.is_empty() && status.cluster_id != view.cluster_id);
+    // A node without a cluster cannot tell which one is the other.
+    let ids = ids.filter(|status| !status.cluster_id.is_empty() && !view.cluster_id.is_empty());
+    let strangers = ids.filter(|status| status.cluster_id != view.cluster_id);
     causes.extend(strangers.map(|status| {
         let message = format!(
             "node {} says that it belongs to another cluster",

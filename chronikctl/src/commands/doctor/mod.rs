@@ -147,6 +147,7 @@ fn severity(code: &str) -> Severity {
     match code {
         "TWO_LEADERS"
         | "COMMIT_BEYOND_LEADER"
+        | "ONLY_COPY"
         | "OTHER_CLUSTER"
         | "LEADERLESS"
         | "NODE_UNREACHABLE"

@@ -11,6 +11,7 @@ pub mod topic_config;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -55,6 +56,15 @@ struct Life {
     directory: [u8; 16],
     /// The node was removed: it comes back only with an empty directory.
     has_ended: bool,
+}
+
+/// How an incarnation of a node ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// The node was decommissioned.
+    Removed,
+    /// The node joined again with an empty data directory.
+    Replaced,
 }
 
 /// A node as clients and other nodes are told to find it.
@@ -253,6 +263,17 @@ impl Catalog {
     /// The newest life of a node; one that nobody heard of begins with its first.
     pub fn incarnation(&self, node: NodeId) -> u64 {
         self.lives.get(&node).map_or(1, |life| life.incarnation)
+    }
+
+    /// Whether this incarnation of a node has ended, and how. The answer never changes back, so any node may give it.
+    pub fn ending(&self, node: NodeId, incarnation: u64) -> Option<Ending> {
+        let life = self.lives.get(&node)?;
+        match incarnation.cmp(&life.incarnation) {
+            Ordering::Greater => None,
+            _ if life.has_ended => Some(Ending::Removed),
+            Ordering::Less => Some(Ending::Replaced),
+            Ordering::Equal => None,
+        }
     }
 
     /// What takes part in Raft groups for a node, as of now.

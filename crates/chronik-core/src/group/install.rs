@@ -4,7 +4,7 @@
 //! they are as of an index up to which the receiver then skips what entries say about them.
 
 use bytes::Bytes;
-use raft::eraftpb::{Snapshot, SnapshotMetadata};
+use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 
 use super::members::Members;
 use super::storage::Trim;
@@ -51,7 +51,13 @@ impl Install {
         Ok(install)
     }
 
-    pub(super) fn to_raft(&self) -> Snapshot {
+    /// The snapshot that a message carries, if it has a readable one.
+    pub fn from_message(message: &Message) -> Option<Install> {
+        let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
+        is_snapshot.then(|| Install::from_raft(message.get_snapshot()))?
+    }
+
+    pub(crate) fn to_raft(&self) -> Snapshot {
         let mut metadata = SnapshotMetadata {
             index: self.trim.index,
             term: self.trim.term,

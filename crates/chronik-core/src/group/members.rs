@@ -69,6 +69,21 @@ impl Members {
         !self.voters.is_empty() && most(&self.voters) && most(&self.voters_outgoing)
     }
 
+    /// Whether membership changes could have produced these lists.
+    pub(super) fn is_consistent(&self) -> bool {
+        let are_distinct = |lists: &[&[u64]]| {
+            let mut all = lists.concat();
+            all.sort_unstable();
+            all.first() != Some(&0) && all.windows(2).all(|pair| pair[0] != pair[1])
+        };
+        let is_outgoing = |replica: &u64| self.voters_outgoing.contains(replica);
+        !self.voters.is_empty()
+            && are_distinct(&[&self.voters, &self.learners, &self.learners_next])
+            && are_distinct(&[&self.voters_outgoing, &self.learners])
+            && self.learners_next.iter().all(is_outgoing)
+            && (self.is_joint() || !self.auto_leave)
+    }
+
     pub fn encode(&self, out: &mut Writer) {
         for replicas in [
             &self.voters,

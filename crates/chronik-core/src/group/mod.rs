@@ -14,6 +14,7 @@ mod ready;
 mod storage;
 mod stored;
 mod transfer;
+mod validate;
 
 #[cfg(test)]
 mod tests;
@@ -40,6 +41,8 @@ use storage::View;
 pub use storage::{TermStart, Trim};
 pub use stored::{HardState, Stored, changes_members};
 pub use transfer::TransferRefused;
+pub use validate::InvalidMessage;
+pub(crate) use validate::MAX_POSITION;
 
 /// What a group is built from: its place in the cluster and what its owner is.
 #[derive(Clone, Debug)]
@@ -150,6 +153,8 @@ pub struct Group {
     /// The ready that installs a snapshot, until it is durable.
     installing: Option<u64>,
     reads: Reads,
+    /// The first commit index that a current leader confirmed since this replica was built.
+    confirmed_commit: Option<u64>,
     in_sync: InSync,
     catch_up: CatchUp,
     planted: Planted,
@@ -208,6 +213,7 @@ impl Group {
             unwritten: None,
             installing: None,
             reads: Reads::new(settings.boot),
+            confirmed_commit: None,
             in_sync: InSync::new(settings.lag),
             catch_up: CatchUp::default(),
             planted: settings.planted,
@@ -310,6 +316,18 @@ impl Group {
     /// committed. Raft itself knows a moment earlier, when what readers may see is still as of before.
     pub fn serves(&self) -> bool {
         self.is_leader() && self.term_of(self.committed) == Some(self.term())
+    }
+
+    /// Whether the commit index is at least what it was anywhere when this replica started. The stored one may be far
+    /// lower. A follower learns it through [`Group::read_index`].
+    pub fn has_current_commit(&self) -> bool {
+        self.confirmed_commit.is_some()
+    }
+
+    /// Whether everything that was committed when this replica started is durable and applied here.
+    pub fn is_caught_up(&self) -> bool {
+        let applied = self.node.raft.raft_log.applied;
+        self.confirmed_commit.is_some_and(|index| index <= applied)
     }
 
     /// The last entry that is durable here.
@@ -419,18 +437,17 @@ impl Group {
         Ok(())
     }
 
-    /// A message of a peer. What is malformed, forwarded or not meant for this replica is dropped: a peer that
-    /// needs an answer asks again.
-    pub fn step(&mut self, mut message: Message) {
-        let is_welcome = match message.get_msg_type() {
-            // Offsets are given by the leader alone, and each replica knows whom to ask.
-            MessageType::MsgPropose | MessageType::MsgTransferLeader => false,
-            MessageType::MsgTimeoutNow => self.may_campaign(),
-            MessageType::MsgSnapshot => Install::from_raft(message.get_snapshot()).is_some(),
-            _ => true,
-        };
-        if !is_welcome || message.to != self.replica() || self.is_early(&message) {
-            return;
+    /// Takes a peer's message. An invalid one is dropped without any effect.
+    pub fn step(&mut self, mut message: Message) -> Result<(), InvalidMessage> {
+        // Routine: a message for an earlier replica on this node, or its own ReadIndex request forwarded back.
+        if message.to != self.replica() || message.from == self.replica() {
+            return Ok(());
+        }
+        self.validate(&message)?;
+        let cannot_take_over =
+            message.get_msg_type() == MessageType::MsgTimeoutNow && !self.may_campaign();
+        if cannot_take_over || self.is_early(&message) || self.is_stale_rejection(&message) {
+            return Ok(());
         }
         if self.planted.is(Fault::StaleTermAccepted) && message.term != 0 {
             message.term = message.term.max(self.term());
@@ -443,6 +460,7 @@ impl Group {
         // An error means that the sender is no member, or that there is nobody to forward to.
         let _ = self.node.step(message);
         self.clamp_progress(from);
+        Ok(())
     }
 
     /// Whether somebody asks for a vote whose log lacks entries that are in this one: it is refused.
@@ -457,6 +475,11 @@ impl Group {
             self.node.tick();
         }
         self.reads.tick();
+        let raft = &mut self.node.raft;
+        // A learner never campaigns, so raft-rs would let it name a lost leader for ever.
+        if !raft.promotable() && raft.pass_election_timeout() {
+            raft.leader_id = 0;
+        }
         if self.is_leader() {
             self.watch_peers();
         }
@@ -718,6 +741,18 @@ impl Group {
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         self.installing.is_none() && (!self.wins_alone() || log.persisted == log.last_index())
+    }
+
+    /// A follower rejects an entry that it has acknowledged: the message was delayed, or the follower lost data. Sending
+    /// the same append again at once would make a busy loop.
+    fn is_stale_rejection(&self, message: &Message) -> bool {
+        let is_rejection =
+            message.get_msg_type() == MessageType::MsgAppendResponse && message.reject;
+        let progress = self.node.raft.prs().get(message.from);
+        is_rejection
+            && self.is_leader()
+            && message.term == self.term()
+            && progress.is_some_and(|progress| message.index <= progress.matched)
     }
 
     /// raft-rs 0.7 may set the next index to what is matched or below, after a rejection that was delayed (#557).

@@ -42,7 +42,11 @@ impl Group {
         if view.take_snapshot_want() {
             out.push(Action::SnapshotWanted);
         }
+        if self.confirmed_commit.is_none() && self.serves() {
+            self.confirmed_commit = Some(self.committed);
+        }
         if let Some((round, index)) = self.reads.answered(self.committed) {
+            self.confirmed_commit.get_or_insert(index);
             out.push(Action::ReadConfirmed { round, index });
         }
     }

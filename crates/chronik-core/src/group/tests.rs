@@ -252,16 +252,24 @@ fn a_state_group_applies_what_it_had_not() {
 #[test]
 fn a_follower_believes_its_leader_that_it_wants_to_be_elected_again() {
     let mut group = Group::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
-    group.step(message(MessageType::MsgHeartbeat, 2, 5));
+    group
+        .step(message(MessageType::MsgHeartbeat, 2, 5))
+        .unwrap();
     assert_eq!(group.node.raft.leader_id, 2);
     sent(&mut group);
     // What its leader still has of a lease keeps others away, but not itself.
-    group.step(message(MessageType::MsgRequestPreVote, 3, 6));
+    group
+        .step(message(MessageType::MsgRequestPreVote, 3, 6))
+        .unwrap();
     assert_eq!(sent(&mut group), []);
-    group.step(message(MessageType::MsgRequestPreVote, 2, 5));
+    group
+        .step(message(MessageType::MsgRequestPreVote, 2, 5))
+        .unwrap();
     assert_eq!(group.node.raft.leader_id, 2, "it asked before it led");
     sent(&mut group);
-    group.step(message(MessageType::MsgRequestPreVote, 2, 6));
+    group
+        .step(message(MessageType::MsgRequestPreVote, 2, 6))
+        .unwrap();
     assert_eq!(sent(&mut group), [MessageType::MsgRequestPreVoteResponse]);
 }
 
@@ -280,7 +288,9 @@ fn a_candidate_that_lacks_entries_is_told_from_others() {
 fn a_follower_rests_while_its_leader_is_there() {
     let mut group = Group::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
     assert!(!group.rests(|_| true), "nobody leads");
-    group.step(message(MessageType::MsgHeartbeat, 2, 5));
+    group
+        .step(message(MessageType::MsgHeartbeat, 2, 5))
+        .unwrap();
     assert!(group.rests(|replica| replica == 2));
     assert!(!group.rests(|replica| replica != 2));
     sent(&mut group);
@@ -294,7 +304,7 @@ fn a_follower_rests_while_its_leader_is_there() {
         term: 5,
         ..Default::default()
     });
-    group.step(first);
+    group.step(first).unwrap();
     let answers = [MessageType::MsgAppendResponse, MessageType::MsgReadIndex];
     assert_eq!(sent(&mut group), answers);
     assert!(
@@ -308,9 +318,13 @@ fn who_is_there_again_gets_at_once_what_it_lacks() {
     let mut group = Group::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
     group.campaign();
     sent(&mut group);
-    group.step(message(MessageType::MsgRequestPreVoteResponse, 2, 2));
+    group
+        .step(message(MessageType::MsgRequestPreVoteResponse, 2, 2))
+        .unwrap();
     sent(&mut group);
-    group.step(message(MessageType::MsgRequestVoteResponse, 2, 2));
+    group
+        .step(message(MessageType::MsgRequestVoteResponse, 2, 2))
+        .unwrap();
     assert_eq!(sent(&mut group), [MessageType::MsgAppend; 2]);
     group
         .propose([payload("lost")])
@@ -342,7 +356,7 @@ fn an_heir_leads_without_a_question() {
     };
     assert!(messages.iter().all(announces_heir));
     let first = messages.iter().find(|message| message.to == 2);
-    follower.step(first.expect("one for each").clone());
+    follower.step(first.expect("one for each").clone()).unwrap();
     follower.drain(&mut Vec::new());
     let led = Leadership { term: 1, leader: 1 };
     assert_eq!([heir.leadership(), follower.leadership()], [led; 2]);

@@ -178,6 +178,10 @@ impl Log {
         {
             undo.push(self.producers.expire(expiry));
         }
+        if let Some(control) = &control {
+            // Compaction may have erased the batches that led up to its offset.
+            self.end_offset = self.end_offset.max(control.offset());
+        }
         let batches = if control.is_some() { &[] } else { data };
         for batch in batch::each(batches) {
             let (header, _) = batch.expect("the leader checked what it proposed");
@@ -219,6 +223,21 @@ impl Log {
         }
         let last = self.uncommitted.back();
         self.end_offset = last.map_or(self.high_watermark, |entry| entry.end_offset);
+    }
+
+    /// The end offset and the newest epoch (-1 if there is none) that truncating at `index` would leave.
+    pub(super) fn end_before(&self, index: u64) -> (i64, i32) {
+        let at = self
+            .uncommitted
+            .partition_point(|entry| entry.index < index);
+        let last = at.checked_sub(1).map(|at| &self.uncommitted[at]);
+        let replaced = self.uncommitted.range(at..);
+        let replaced_epochs = replaced.filter(|entry| entry.began_epoch).count();
+        let epoch = self.epochs.iter().rev().nth(replaced_epochs);
+        (
+            last.map_or(self.high_watermark, |entry| entry.end_offset),
+            epoch.map_or(-1, |start| start.epoch),
+        )
     }
 
     /// Whether an entry replaces one that is here.

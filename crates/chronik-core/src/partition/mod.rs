@@ -2,10 +2,12 @@
 
 pub mod batch;
 pub mod control;
+pub mod fuzz;
 pub mod log;
 pub mod producers;
 pub mod replica;
 pub mod restore;
+mod validate;
 
 #[cfg(test)]
 mod tests;

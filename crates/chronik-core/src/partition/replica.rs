@@ -13,9 +13,10 @@ use raft::eraftpb::{Entry, Message};
 use super::batch::{self, BatchHeader};
 use super::control::Control;
 use super::log::{Appended, Log, Refused};
+use super::validate::validate;
 use crate::group::{
-    Action, Change, ChangeRefused, Fetch, Group, Install, Leadership, Persist, ProposeRefused,
-    Settings, TransferRefused, Trim,
+    Action, Change, ChangeRefused, Fetch, Group, Install, InvalidMessage, Leadership, Persist,
+    ProposeRefused, Settings, TransferRefused, Trim,
 };
 use crate::wire::Writer;
 
@@ -160,8 +161,9 @@ impl<T> Replica<T> {
         });
     }
 
-    pub fn step(&mut self, message: Message) {
-        self.group.step(message);
+    pub fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
+        validate(&self.group, &self.log, &message)?;
+        self.group.step(message)
     }
 
     pub fn tick(&mut self) {

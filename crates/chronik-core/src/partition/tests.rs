@@ -92,6 +92,16 @@ fn epochs_end_where_the_next_begins() {
 }
 
 #[test]
+fn a_new_replica_applies_a_trim_whose_batches_were_compacted_away() {
+    let mut log = Log::default();
+    // An entry whose batch compaction erased arrives empty.
+    log.entry(2, 1, &[]);
+    log.entry(3, 1, &Control::Trim { offset: 7 }.encode());
+    log.committed(3);
+    assert_eq!((log.start_offset(), log.high_watermark()), (7, 7));
+}
+
+#[test]
 fn a_batch_is_checked_before_it_is_stored() {
     let mut bytes = vec![0; HEADER_LEN + 10];
     bytes[8..12].copy_from_slice(&(HEADER_LEN as i32 + 10 - 12).to_be_bytes());

@@ -3,7 +3,9 @@
 //! A replica learns first, and votes only once it has caught up; whom it replaces leaves in the same step, through a
 //! joint state, so that the group never has fewer voters that can be reached.
 
+use crate::catalog::Catalog;
 use crate::group::{Change, Members, Peer};
+use crate::ids::{GroupUid, NodeId};
 
 /// The changes to propose now; none if the group is as it should be or must wait. `wanted` are the voters that
 /// should be, `learners` those that should only learn, `peers` what the leader knows of the present members,
@@ -68,6 +70,30 @@ pub fn as_they_are(members: &Members, present: impl Fn(u64) -> u64) -> (Vec<u64>
     let learners = learners.filter(|learner| !voters.contains(learner));
     let learners = learners.collect();
     (voters, learners)
+}
+
+/// The name of a Raft group that would have no in-sync majority if `node` lost its data, if there is one.
+pub fn without_majority(
+    catalog: &Catalog,
+    node: NodeId,
+    is_in_sync: impl Fn(GroupUid, NodeId) -> bool,
+) -> Option<String> {
+    let survives = |group: GroupUid, voters: &[NodeId]| {
+        let remains = |voter: &&NodeId| **voter != node && is_in_sync(group, **voter);
+        2 * voters.iter().filter(remains).count() > voters.len()
+    };
+    if !survives(GroupUid::META, &catalog.meta_voters) {
+        return Some("the metadata log".to_owned());
+    }
+    catalog.topics.values().find_map(|topic| {
+        let number = topic.partitions.iter().position(|partition| {
+            // During a reassignment any mix of the old and the new replicas may be the voters.
+            let sets = [&partition.replicas, &partition.before];
+            let mut sets = sets.into_iter().filter(|nodes| nodes.contains(&node));
+            sets.any(|nodes| !survives(partition.group, nodes))
+        })?;
+        Some(format!("partition {}/{number}", topic.name))
+    })
 }
 
 /// Entries that a learner may lack when it becomes a voter.

@@ -90,11 +90,13 @@ impl Machine {
         }
     }
 
+    /// Every message here comes from a correct replica, so validation must accept it.
     pub(crate) fn step(&mut self, message: Message) {
-        match self {
+        let stepped = match self {
             Machine::Records(replica) => replica.step(message),
             Machine::State(state) => state.group.step(message),
-        }
+        };
+        assert_eq!(stepped, Ok(()), "a correct replica sent an invalid message");
     }
 
     pub(crate) fn tick(&mut self) {

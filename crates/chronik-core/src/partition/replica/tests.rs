@@ -87,7 +87,7 @@ impl Three {
             }
             for message in messages {
                 if let Some(replica) = self.replicas[..up].get_mut(message.to as usize - 1) {
-                    replica.step(message);
+                    replica.step(message).unwrap();
                 }
             }
             if is_quiet {

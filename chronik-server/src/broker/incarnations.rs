@@ -1,0 +1,131 @@
+//! Tells another node whether it may use its node id, and confirms that a node's data directory was rolled back.
+
+use std::time::Duration;
+
+use chronik_core::catalog::Ending;
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::plan::membership::without_majority;
+
+use super::Broker;
+use crate::neighbours::{MemberStatus, Reply, Request, RollbackVerdict};
+use crate::raft::LostEntries;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Broker {
+    /// Whether this node exchanges Raft messages with that one: it is in the catalog or in `cluster.peers`.
+    pub(crate) fn is_peer(&self, node: NodeId) -> bool {
+        self.peers.is_member(node)
+    }
+
+    /// The status of the process `boot`, which claims to be this incarnation of `node` (0 with an empty directory).
+    pub(crate) async fn member_status(
+        &self,
+        node: NodeId,
+        incarnation: u64,
+        boot: u64,
+    ) -> MemberStatus {
+        let catalog = self.view().catalog.clone();
+        let ending = catalog.ending(node, incarnation);
+        let status = match ending.filter(|_| incarnation > 0) {
+            Some(Ending::Removed) => return MemberStatus::Removed,
+            Some(Ending::Replaced) => MemberStatus::Replaced,
+            None => MemberStatus::Current,
+        };
+        if !self.is_peer(node) {
+            return status;
+        }
+        // The failure detector may still report the process that a restart has just replaced, so ask the address.
+        match self.peers.hello(node, CALL_TIMEOUT).await {
+            Ok(holder)
+                if holder.boot != boot
+                    && holder.incarnation > 0
+                    && catalog.ending(node, holder.incarnation).is_none() =>
+            {
+                MemberStatus::InUse
+            }
+            Ok(_) => status,
+            Err(_) if self.is_suspected(node).await => status,
+            Err(_) => MemberStatus::Undecided,
+        }
+    }
+
+    /// The metadata leader's verdict on a node that seems to run from an older copy of its data directory. None if this
+    /// node is not the metadata leader.
+    pub(crate) async fn confirm_rollback(
+        &self,
+        node: NodeId,
+        incarnation: u64,
+        lost: Option<LostEntries>,
+    ) -> Option<RollbackVerdict> {
+        self.quorum_here().await?;
+        let ending = self.view().catalog.ending(node, incarnation);
+        let is_confirmed = match (ending, lost) {
+            (Some(ending), _) => ending == Ending::Replaced,
+            (None, Some(lost)) => self.has_lost_entries(node, incarnation, lost).await,
+            (None, None) => false,
+        };
+        if !is_confirmed {
+            return Some(RollbackVerdict::Unconfirmed);
+        }
+        let view = self.view();
+        let is_in_sync =
+            |group, other| !view.away.contains_key(&other) && view.is_in_sync(group, other);
+        Some(match without_majority(&view.catalog, node, is_in_sync) {
+            None => RollbackVerdict::Rejoin,
+            Some(group) => RollbackVerdict::NoMajority(group),
+        })
+    }
+
+    /// Up to which index a node's replica holds the log: its last index if the replica is here, or the committed part of
+    /// what it acknowledged if its leader is here.
+    pub(crate) async fn held_index_here(
+        &self,
+        group: GroupUid,
+        node: NodeId,
+        incarnation: u64,
+    ) -> Option<u64> {
+        let groups = self.shard.inspect().await?.groups;
+        let view = groups.into_iter().find(|view| view.group == group)?;
+        if node == self.settings.node {
+            return Some(view.last);
+        }
+        let of_node = view.progress.iter().filter(|peer| {
+            peer.replica.node() == node && peer.replica.incarnation() == incarnation
+        });
+        // After a reassignment away and back the leader may still list the destroyed replica.
+        let newest = of_node.max_by_key(|peer| peer.replica.times())?;
+        Some(newest.matched.min(view.commit))
+    }
+
+    /// The leader is asked first: a log never loses a committed entry, so a shorter log afterwards is proof.
+    async fn has_lost_entries(&self, node: NodeId, incarnation: u64, lost: LostEntries) -> bool {
+        let held_index = async |asked: NodeId| {
+            let group = lost.group;
+            if asked == self.settings.node {
+                return self.held_index_here(group, node, incarnation).await;
+            }
+            let request = Request::HeldIndex {
+                group,
+                node,
+                incarnation,
+            };
+            match request.send(&self.peers, asked, CALL_TIMEOUT).await? {
+                Reply::HeldIndex(index) => Some(index),
+                _ => None,
+            }
+        };
+        let Some(acknowledged) = held_index(lost.leader).await else {
+            return false;
+        };
+        let last_index = held_index(node).await;
+        last_index.is_some_and(|last_index| last_index < acknowledged)
+    }
+
+    async fn is_suspected(&self, node: NodeId) -> bool {
+        let sights = self.shard.sights().await.unwrap_or_default();
+        sights
+            .iter()
+            .any(|sight| sight.node == node && !sight.is_alive)
+    }
+}
