@@ -91,6 +91,11 @@ fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
             "{key}={value}"
         );
     }
+    if !is_kafka_the_target() {
+        // Refusing it would make MirrorMaker create a tiered topic with the default retention.
+        let tiered = [("remote.storage.enable", Some("true"))];
+        assert_eq!(alter(&mut wire, "real", &tiered), 0);
+    }
     let mut deletions = CONFIGS.map(|(key, _)| (key, None)).to_vec();
     // MirrorMaker sends this one for a source of Kafka 3.
     deletions.push(("message.format.version", None));

@@ -80,9 +80,6 @@ const TOPIC_CONFIGS_HEAD: &str = "
 Set these per topic with Kafka's admin API or `chronikctl topic create | alter`. They are the topic configs of Apache
 Kafka 4.3. Those marked \"No effect\" are stored and described, and change nothing.
 
-To mirror a topic that has `remote.storage.enable=true`, add that key to MirrorMaker's `config.properties.exclude`.
-Otherwise its creation is refused, and the first record creates it with the defaults below (see `topic.auto_create`).
-
 | key | default | meaning |
 |---|---|---|
 ";

@@ -307,8 +307,8 @@ pub const ROWS: &[Row] = &[
         name: "remote.storage.enable",
         kind: Kind::Boolean,
         default: "false",
-        allowed: Allowed::Words(&["false"]),
-        sentence: "Only false is accepted: there is no tiered storage, and a topic sized for it would fill the disks.",
+        allowed: Allowed::Any,
+        sentence: "No effect: there is no tiered storage, so the topic's whole retention must fit on the local disks.",
     },
     Row {
         name: "retention.bytes",
