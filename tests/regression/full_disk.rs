@@ -35,6 +35,20 @@ fn a_full_follower_applies_a_topic_deletion_after_a_restart() {
     nodes.finish();
 }
 
+/// The follower is sent more than its disk holds before its log has written the first of it.
+#[test]
+fn a_follower_that_catches_up_in_one_burst_keeps_its_reserve() {
+    let mut nodes = Nodes::with_small_disks(&[3]);
+    nodes.cluster.node_mut(3).kill().unwrap();
+    nodes.produce("filler", 60 * MIB);
+    nodes.cluster.spawn(&[3]).unwrap();
+    nodes.cluster.await_listening(&[3]).unwrap();
+    nodes.fill(1, &[]);
+    nodes.ctl(&["topic", "delete", "filler", "--yes"]);
+    nodes.await_recovery();
+    nodes.finish();
+}
+
 /// The leader's trim entry is behind records that the follower has no room for, and the follower is too close to the
 /// leader to get a snapshot.
 #[test]
