@@ -12,6 +12,7 @@ use chronik_local::wait;
 use super::operator::{BOUND, await_health, join_proofs, wipe_node};
 use super::{Active, Hold, NemesisFault, Proof, World};
 use crate::scenario::{DataFile, Parameters};
+use crate::target::admin::read_metric;
 use crate::wire::{Connection, error_code, metadata};
 use crate::workload::{HEALTHY_BUT_UNREADABLE, ReadOutcome, TOPIC, read_at};
 
@@ -83,8 +84,9 @@ pub(super) fn replace_disk(
 }
 
 fn judge_reads(world: &mut World, number: u32, file: Option<DataFile>) -> Proof {
-    let address = world.target.node(number).kafka;
-    let found = world.at_clients(|_| find_damage(address, number));
+    let node = world.target.node(number);
+    let (address, admin) = (node.kafka, node.admin);
+    let found = world.at_clients(|_| find_damage(address, admin, number));
     match found.map_err(|late| format!("n{number}: {late}"))? {
         // Bits that flip just anywhere may hit padding.
         None if file.is_none() => Ok("no record was hit".to_owned()),
@@ -111,9 +113,12 @@ fn judge_reads(world: &mut World, number: u32, file: Option<DataFile>) -> Proof 
 /// Reads the node's own replicas to their ends. Returns the first read that meets damage, and where.
 fn find_damage(
     address: SocketAddr,
+    admin: SocketAddr,
     node: u32,
 ) -> Result<Option<(String, ReadOutcome)>, wait::TimedOut> {
     let open = || Connection::open(address, CALL_BOUND).ok();
+    let knows_damage =
+        || read_metric(admin, "chronik_wal_damaged_replicas").is_some_and(|count| count > 0);
     let view = wait::until("the topic's metadata", BOUND, || {
         let view = metadata(&mut open()?, TOPIC, CALL_BOUND).ok()?;
         (!view.partitions.is_empty()).then_some(view)
@@ -135,6 +140,8 @@ fn find_damage(
                     | ReadOutcome::Refused(error_code::KAFKA_STORAGE_ERROR)) => {
                         return Some(Some(found));
                     }
+                    // A follower that knows of its damage sends clients to the leader.
+                    found @ ReadOutcome::Refused(_) if knows_damage() => return Some(Some(found)),
                     // A replica that has just started serves nothing until it has heard from its leader.
                     ReadOutcome::Empty | ReadOutcome::Refused(_) | ReadOutcome::NoAnswer => {
                         return None;
@@ -181,7 +188,8 @@ fn list_candidates(dir: &Path, kind: Option<DataFile>) -> io::Result<Vec<(u64, P
             .retain(|(_, path)| has_extension(path, "seg") && path.with_extension("idx").exists()),
         Some(DataFile::Index) => files.retain(|(_, path)| has_extension(path, "idx")),
         None => {
-            // The largest ones hold the log.
+            // The largest ones hold the log, except for Chronik's spare segments.
+            files.retain(|(_, path)| !path.parent().is_some_and(|dir| dir.ends_with("pool")));
             files.sort_by_key(|(len, _)| std::cmp::Reverse(*len));
             files.truncate(2);
         }
