@@ -68,9 +68,16 @@ impl Broker {
         if !is_confirmed {
             return Some(RollbackVerdict::Unconfirmed);
         }
+        let groups = self.shard.inspect().await?.groups;
+        let meta = groups.iter().find(|view| view.group == GroupUid::META)?;
         let view = self.view();
-        let is_in_sync =
-            |group, other| !view.away.contains_key(&other) && view.is_in_sync(group, other);
+        let is_in_sync = |group, other| {
+            let is_in_isr = match group {
+                GroupUid::META => meta.voters.contains(&view.catalog.replica_on(other)),
+                _ => view.is_in_sync(group, other),
+            };
+            is_in_isr && !view.away.contains_key(&other)
+        };
         Some(match without_majority(&view.catalog, node, is_in_sync) {
             None => RollbackVerdict::Rejoin,
             Some(group) => RollbackVerdict::NoMajority(group),

@@ -1,7 +1,7 @@
 //! Requests of other nodes survive their bytes, and no bytes harm the reader.
 
 use chronik_core::catalog::{Command, Origin};
-use chronik_core::ids::GroupUid;
+use chronik_core::ids::{GroupUid, ReplicaId};
 use proptest::prelude::*;
 
 use super::*;
@@ -22,6 +22,7 @@ fn requests_and_replies_survive_their_bytes() {
             is_leader: true,
             lagging: vec![NodeId(2)],
             settled: 7,
+            voters: vec![ReplicaId::new(NodeId(2), 3)],
         }]),
         Request::HandTo(vec![(GroupUid(1030), NodeId(2))]),
         Request::Quorum,

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::wire::{Reader, WireError, Writer};
 
 use super::compaction::CleanLog;
@@ -23,6 +23,8 @@ pub(crate) struct Leads {
     pub(crate) lagging: Vec<NodeId>,
     /// The version of the catalog in which the move began that came to its end; 0 if none did.
     pub(crate) settled: u64,
+    /// The voters during a reassignment, when the catalog does not say who they are; otherwise empty.
+    pub(crate) voters: Vec<ReplicaId>,
 }
 
 /// What one node tells all others.
@@ -86,12 +88,15 @@ impl Shard {
             let nodes = replica.preference.iter().copied();
             let lagging = nodes.filter(|node| !keeps_up(node)).collect();
             let settled = replica.moving.filter(|_| replica.has_arrived(&catalog));
+            let voters = members.voters.iter().chain(&members.voters_outgoing);
+            let voters = voters.filter(|_| replica.moving.is_some());
             let told = Leads {
                 group: *uid,
                 epoch: replica.epoch(),
                 is_leader: true,
                 lagging,
                 settled: settled.unwrap_or(0),
+                voters: voters.copied().map(ReplicaId).collect(),
             };
             replica.status.set_lagging(&told.lagging);
             leads.insert(*uid, told);
@@ -145,6 +150,7 @@ impl Shard {
             is_leader,
             lagging,
             settled: _,
+            voters,
         } in news
         {
             let Some(status) = self.statuses.get(&group).cloned() else {
@@ -157,7 +163,9 @@ impl Shard {
                 }
                 continue;
             }
-            self.readiness.note_leader(group);
+            if let Some(belong) = &self.belong {
+                self.readiness.note_leader(belong.replica, group, &voters);
+            }
             let is_hosted = self.replicas.contains_key(&group);
             if !is_hosted && epoch >= known.epoch {
                 status.publish(epoch, Some(from));
@@ -196,6 +204,7 @@ impl Leads {
             is_leader: false,
             lagging: Vec::new(),
             settled: 0,
+            voters: Vec::new(),
         }
     }
 
@@ -205,7 +214,8 @@ impl Leads {
             .u8(self.is_leader.into())
             .count(self.lagging.len());
         self.lagging.iter().for_each(|node| _ = out.u64(node.0));
-        out.u64(self.settled);
+        out.u64(self.settled).count(self.voters.len());
+        self.voters.iter().for_each(|voter| _ = out.u64(voter.0));
     }
 
     pub(crate) fn read(input: &mut Reader<'_>) -> Result<Leads, WireError> {
@@ -217,6 +227,9 @@ impl Leads {
                 .map(|_| Ok(NodeId(input.u64()?)))
                 .collect::<Result<_, _>>()?,
             settled: input.u64()?,
+            voters: (0..input.count(8)?)
+                .map(|_| Ok(ReplicaId(input.u64()?)))
+                .collect::<Result<_, _>>()?,
         })
     }
 }

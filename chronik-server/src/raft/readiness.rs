@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use chronik_core::group::Group;
 use chronik_core::ids::{GroupUid, ReplicaId};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
+use super::meta::Meta;
 use super::replica::{Replica, State};
 
 type Replicas = FxHashMap<GroupUid, Replica>;
@@ -16,6 +17,8 @@ pub(super) struct Readiness {
     leaderless_after: Duration,
     /// Partitions that have not caught up yet, and when each was last known to have a leader on any node.
     pending: FxHashMap<GroupUid, Instant>,
+    /// Partitions under reassignment whose leader has reported that no earlier incarnation of this node votes in them.
+    without_old_voter: FxHashSet<GroupUid>,
     /// Since when the metadata replica has been current without interruption. Before that, the list of partitions may be
     /// incomplete, and a missing leader may be this node's own isolation.
     metadata_current_since: Option<Instant>,
@@ -27,6 +30,7 @@ impl Readiness {
         Readiness {
             leaderless_after,
             pending: FxHashMap::default(),
+            without_old_voter: FxHashSet::default(),
             metadata_current_since: None,
             is_ready: false,
         }
@@ -52,9 +56,15 @@ impl Readiness {
     }
 
     /// Another node reports that it leads this partition. It may not have added this node's replica yet.
-    pub(super) fn note_leader(&mut self, group: GroupUid) {
-        if let Some(led_at) = self.pending.get_mut(&group) {
-            *led_at = Instant::now();
+    pub(super) fn note_leader(&mut self, me: ReplicaId, group: GroupUid, voters: &[ReplicaId]) {
+        let Some(led_at) = self.pending.get_mut(&group) else {
+            return;
+        };
+        *led_at = Instant::now();
+        let is_old =
+            |voter: &ReplicaId| voter.node() == me.node() && voter.incarnation() < me.incarnation();
+        if !voters.is_empty() && !voters.iter().any(is_old) {
+            self.without_old_voter.insert(group);
         }
     }
 
@@ -71,7 +81,9 @@ impl Readiness {
         if self.metadata_current_since.is_none() {
             return group == GroupUid::META && self.check_all(me, replicas);
         }
-        if self.pending.contains_key(&group) && is_settled(me, &replicas[&group]) {
+        let replica = &replicas[&group];
+        if self.pending.contains_key(&group) && replica.moving.is_none() && is_settled(me, replica)
+        {
             self.pending.remove(&group);
         }
         self.pending.is_empty() && self.check_all(me, replicas)
@@ -88,18 +100,26 @@ impl Readiness {
         }
         let now = Instant::now();
         let current_since = *self.metadata_current_since.get_or_insert(now);
+        let reassigned = self.may_have_old_voter(me, replicas);
+        for group in &reassigned {
+            self.pending.entry(*group).or_insert(now);
+        }
         self.pending.retain(|group, led_at| {
-            let replica = &replicas[group];
-            if replica.group().leadership().leader != 0 {
+            let Some(replica) = replicas.get(group) else {
+                return reassigned.contains(group);
+            };
+            // A voter relies on the leader's reports, which only a leader that can commit sends.
+            if replica.group().leadership().leader != 0 && !is_voter(replica.group()) {
                 *led_at = now;
             }
-            !is_settled(me, replica)
+            reassigned.contains(group) || !is_settled(me, replica)
         });
         let stays_leaderless =
             |led_at: &Instant| now - current_since.max(*led_at) >= self.leaderless_after;
         self.is_ready = self.pending.values().all(stays_leaderless);
         if self.is_ready {
             self.pending = FxHashMap::default();
+            self.without_old_voter = FxHashSet::default();
         }
         self.is_ready
     }
@@ -115,10 +135,30 @@ impl Readiness {
             str::to_owned,
         ))
     }
+
+    /// Partitions that are being moved to or from this node and may still count on data that it lost in a wipe.
+    fn may_have_old_voter(&self, me: ReplicaId, replicas: &Replicas) -> FxHashSet<GroupUid> {
+        let meta = meta_of(replicas).filter(|_| me.incarnation() > 1);
+        let moving = meta.into_iter().flat_map(|meta| meta.catalog.moving());
+        let here = moving.filter(|(_, _, partition)| partition.holders().contains(&me.node()));
+        let is_open = |group: &GroupUid| {
+            let votes = replicas.get(group).is_some_and(|own| is_voter(own.group()));
+            !votes && !self.without_old_voter.contains(group)
+        };
+        let groups = here.map(|(_, _, partition)| partition.group);
+        groups.filter(is_open).collect()
+    }
+}
+
+fn meta_of(replicas: &Replicas) -> Option<&Meta> {
+    match &replicas.get(&GroupUid::META)?.state {
+        State::Meta(meta) => Some(meta),
+        State::Records(_) => None,
+    }
 }
 
 fn missing_in_metadata(me: ReplicaId, replicas: &Replicas) -> Option<&'static str> {
-    let Some(State::Meta(meta)) = replicas.get(&GroupUid::META).map(|meta| &meta.state) else {
+    let Some(meta) = meta_of(replicas) else {
         return Some("it has not joined a cluster yet");
     };
     let registered = meta.catalog.nodes.get(&me.node());
@@ -135,8 +175,7 @@ fn missing_in_metadata(me: ReplicaId, replicas: &Replicas) -> Option<&'static st
     }
 }
 
-/// A replica that a reassignment adds or removes does not count: the partition does not rely on it, and the reassignment
-/// may be throttled or paused.
+/// A replica that a reassignment adds or removes need not catch up: the reassignment may be throttled or paused.
 fn is_settled(me: ReplicaId, replica: &Replica) -> bool {
     let node = me.node();
     let is_assigned = replica.preference.contains(&node) && !replica.coming.contains(&node);

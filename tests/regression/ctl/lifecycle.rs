@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::{ALL, CHANGE_BOUND, Three};
 use crate::cluster::try_produce;
+use crate::moves::reassign_of;
 use crate::support::{drive, patient, server, test_dir};
 use crate::wire::Wire;
 
@@ -70,6 +71,25 @@ fn a_leaderless_partition_is_reported_and_makes_no_node_unready() {
     let health = three.run(&["health"]);
     assert!(health.stdout.contains("LEADERLESS"), "{health:?}");
     assert!(!health.stdout.contains("NODE_NOT_READY"), "{health:?}");
+    three.finish();
+}
+
+#[test]
+fn a_wiped_node_is_not_ready_while_a_reassignment_still_counts_on_its_lost_replica() {
+    let mut three = Three::with_later(1);
+    create_on(&three, TOPIC, &ALL);
+    three.cluster.node_mut(4).begin().unwrap();
+    // The reassignment cannot finish while its target is down.
+    three.cluster.node_mut(4).stop().unwrap();
+    reassign_of(&three.cluster, TOPIC, 1, &[0], &[1, 2, 4]);
+    three.cluster.node_mut(3).kill().unwrap();
+    three.cluster.node_mut(3).wipe().unwrap();
+    three.cluster.spawn(&[3]).unwrap();
+    await_unready(three.cluster.node(3), "voter in 1 of its partitions");
+    three.cluster.spawn(&[4]).unwrap();
+    three.cluster.await_ready(&[3]).unwrap();
+    three.cluster.node_mut(1).stop().unwrap();
+    produce(&three, TOPIC, &[2, 4]);
     three.finish();
 }
 

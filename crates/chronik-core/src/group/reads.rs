@@ -22,7 +22,8 @@ pub(super) struct Reads {
 #[derive(Debug)]
 struct Asked {
     round: u64,
-    context: u64,
+    /// An answer to this attempt or any later one confirms the round, so a slow leader is not outrun by retries.
+    first_context: u64,
     ticks: u32,
     is_lost: bool,
 }
@@ -57,17 +58,18 @@ impl Reads {
 
     /// The context to ask raft-rs with.
     pub(super) fn ask(&mut self) -> Vec<u8> {
-        let lost = self.asked.take().map(|asked| asked.round);
-        let round = lost.unwrap_or_else(|| {
-            self.is_wanted = false;
-            self.next_round += 1;
-            self.next_round - 1
-        });
         self.contexts += 1;
         let context = self.contexts;
+        let lost = self.asked.take();
+        let lost = lost.map(|asked| (asked.round, asked.first_context));
+        let (round, first_context) = lost.unwrap_or_else(|| {
+            self.is_wanted = false;
+            self.next_round += 1;
+            (self.next_round - 1, context)
+        });
         self.asked = Some(Asked {
             round,
-            context,
+            first_context,
             ticks: 0,
             is_lost: false,
         });
@@ -100,7 +102,7 @@ impl Reads {
         let (Ok(boot), Ok(context)) = (input.u64(), input.u64()) else {
             return;
         };
-        let current = |asked: &mut Asked| boot == self.boot && context == asked.context;
+        let current = |asked: &mut Asked| boot == self.boot && context >= asked.first_context;
         if let Some(asked) = self.asked.take_if(current) {
             self.confirmed = Some((asked.round, index));
         }

@@ -118,16 +118,27 @@ fn a_round_of_reads_is_asked_again_when_its_leader_has_gone_and_when_time_has_pa
     assert!(!reads.are_due());
     reads.tick();
     assert!(reads.are_due());
-    let heard = reads.ask();
-    for context in [&lost, &late] {
-        reads.confirm(context, 3);
-        assert_eq!(reads.answered(9), None);
-    }
-    reads.confirm(&heard, 9);
+    let newest = reads.ask();
+    reads.confirm(&late, 9);
     assert_eq!(reads.answered(8), None, "entry 9 is not here yet");
     assert!(!reads.are_due(), "the second round waits for the first");
     assert_eq!(reads.answered(9), Some((1, 9)));
     assert!(reads.are_due());
+    reads.ask();
+    for context in [&lost, &newest] {
+        reads.confirm(context, 3);
+        assert_eq!(reads.answered(9), None, "it was asked before round 2");
+    }
+}
+
+#[test]
+fn elections_go_on_after_the_largest_plausible_term() {
+    const TERM: u64 = 1 << 30;
+    let mut group = Group::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
+    let mut heartbeat = |from, term| group.step(message(MessageType::MsgHeartbeat, from, term));
+    assert_eq!(heartbeat(2, TERM + 1), Err(InvalidMessage::Term(TERM + 1)));
+    assert_eq!(heartbeat(2, TERM), Ok(()));
+    assert_eq!(heartbeat(3, TERM + 1), Ok(()));
 }
 
 #[test]

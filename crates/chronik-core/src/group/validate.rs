@@ -8,8 +8,12 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 
 use super::{Group, Install};
 
-/// A term is also a Kafka leader epoch, an `i32`. The upper half of that range is left for elections.
-const MAX_TERM: u64 = 1 << 30;
+/// No real history of elections leads beyond this term, so a replica does not jump past it.
+const MAX_PLAUSIBLE_TERM: u64 = 1 << 30;
+/// From a term near that one, elections must still be possible.
+const MAX_TERM_STEP: u64 = 1 << 16;
+/// A term is also a Kafka leader epoch, an `i32`.
+const MAX_TERM: u64 = i32::MAX as u64 - MAX_TERM_STEP;
 /// Far above any real log index or offset, and far below an overflow.
 pub(crate) const MAX_POSITION: u64 = 1 << 62;
 
@@ -46,8 +50,9 @@ impl Group {
         if message.from == 0 {
             return Err(InvalidMessage::NotMember);
         }
+        let max_term = (self.term() + MAX_TERM_STEP).clamp(MAX_PLAUSIBLE_TERM, MAX_TERM);
         // raft-rs treats a message without a term as local.
-        if (message.term == 0) != (kind == MsgReadIndex) || message.term > MAX_TERM {
+        if (message.term == 0) != (kind == MsgReadIndex) || message.term > max_term {
             return Err(InvalidMessage::Term(message.term));
         }
         match kind {
