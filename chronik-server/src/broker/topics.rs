@@ -7,7 +7,7 @@ use chronik_core::catalog::name::{self, NameRefused};
 use chronik_core::catalog::topic_config::{self, ConfigRefused, Row};
 use chronik_core::catalog::{Command, NewTopic, Outcome, Refused, Topic, TopicOutcome};
 use chronik_core::ids::{NodeId, TopicId};
-use chronik_core::plan::placement;
+use chronik_core::plan::placement::{self, Placer};
 use tracing::{info, warn};
 
 use super::{Broker, ProposeError, View};
@@ -67,6 +67,23 @@ impl Broker {
     /// Checks a creation and completes it with defaults, without doing it.
     pub fn plan_topic(&self, spec: &TopicSpec) -> Result<NewTopic, CreateRefused> {
         let view = self.view();
+        self.plan_with(&view, &mut Placer::new(&view.catalog), spec)
+    }
+
+    /// The same for all topics of a request, which are spread over the nodes together.
+    pub fn plan_topics(&self, specs: &[TopicSpec]) -> Vec<Result<NewTopic, CreateRefused>> {
+        let view = self.view();
+        let mut placer = Placer::new(&view.catalog);
+        let plan = |spec| self.plan_with(&view, &mut placer, spec);
+        specs.iter().map(plan).collect()
+    }
+
+    fn plan_with(
+        &self,
+        view: &View,
+        placer: &mut Placer<'_>,
+        spec: &TopicSpec,
+    ) -> Result<NewTopic, CreateRefused> {
         name::check(&spec.name)?;
         if let Some(topic) = view.catalog.topic(&spec.name) {
             return Err(Refused::TopicExists(topic.name.clone()).into());
@@ -78,12 +95,10 @@ impl Broker {
             topic_config::check(key, value)?;
         }
         let partitions = match spec.assignments.is_empty() {
-            true => self.place(&view, spec)?,
-            false => {
-                check_assignments(&view, &spec.assignments).ok_or(CreateRefused::Assignment)?
-            }
+            true => self.place(view, placer, spec)?,
+            false => check_assignments(view, &spec.assignments).ok_or(CreateRefused::Assignment)?,
         };
-        self.check_partition_cap(&view, &spec.name, spec.internal, partitions.len())?;
+        self.check_partition_cap(view, &spec.name, spec.internal, partitions.len())?;
         Ok(NewTopic {
             name: spec.name.clone(),
             id: new_topic_id(),
@@ -99,7 +114,7 @@ impl Broker {
         specs: &[TopicSpec],
         timeout: Duration,
     ) -> Vec<Result<Arc<Topic>, CreateRefused>> {
-        let plans: Vec<_> = specs.iter().map(|spec| self.plan_topic(spec)).collect();
+        let plans = self.plan_topics(specs);
         let wanted: Vec<NewTopic> = plans
             .iter()
             .filter_map(|plan| plan.as_ref().ok().cloned())
@@ -210,7 +225,9 @@ impl Broker {
                 .partitions
                 .first()
                 .map_or(1, |partition| partition.replicas.len());
-            return place(&view, added, factor).ok_or(ExtendRefused::Assignment);
+            let is_away = |node: &NodeId| view.away.contains_key(node);
+            let placed = placement::place(&view.catalog, is_away, added, factor);
+            return placed.ok_or(ExtendRefused::Assignment);
         }
         let placed = check_assignments(&view, assignments).filter(|placed| placed.len() == added);
         placed.ok_or(ExtendRefused::Assignment)
@@ -307,7 +324,12 @@ impl Broker {
         }
     }
 
-    fn place(&self, view: &View, spec: &TopicSpec) -> Result<Vec<Vec<NodeId>>, CreateRefused> {
+    fn place(
+        &self,
+        view: &View,
+        placer: &mut Placer<'_>,
+        spec: &TopicSpec,
+    ) -> Result<Vec<Vec<NodeId>>, CreateRefused> {
         let count = spec.partitions.unwrap_or(self.settings.default_partitions);
         if count == 0 || count > MAX_PARTITIONS {
             return Err(CreateRefused::Partitions(count));
@@ -321,7 +343,8 @@ impl Broker {
             // This node does not know its cluster yet.
             return Err(ProposeError::NotLeader(None).into());
         }
-        let placed = place(view, count as usize, factor as usize);
+        let is_away = |node: &NodeId| view.away.contains_key(node);
+        let placed = placer.place(is_away, count as usize, factor as usize);
         let gets_some = |node: &&NodeId| !catalog.drained.contains(*node);
         placed.ok_or_else(|| CreateRefused::ReplicationFactor {
             wanted: factor,
@@ -334,11 +357,6 @@ fn log_config_warning(topic: &str, key: &str, value: &str) {
     if let Some(warning) = topic_config::warning(key, value) {
         warn!(topic, "{warning}");
     }
-}
-
-fn place(view: &View, partitions: usize, factor: usize) -> Option<Vec<Vec<NodeId>>> {
-    let is_away = |node: &NodeId| view.away.contains_key(node);
-    placement::place(&view.catalog, is_away, partitions, factor)
 }
 
 fn check_assignments(view: &View, assignments: &[Vec<NodeId>]) -> Option<Vec<Vec<NodeId>>> {

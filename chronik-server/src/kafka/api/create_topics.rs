@@ -53,9 +53,11 @@ pub(in crate::kafka) async fn handle(
         names.push((name, spec.map(|spec| specs.push(spec))));
     }
     let mut made = match request.validate_only {
-        true => specs
-            .iter()
-            .map(|spec| planned(call.broker(), call.broker().plan_topic(spec)))
+        true => call
+            .broker()
+            .plan_topics(&specs)
+            .into_iter()
+            .map(|plan| planned(call.broker(), plan))
             .collect(),
         false => create(call, &specs, request.timeout_ms).await,
     }

@@ -23,19 +23,41 @@ pub fn place(
     partitions: usize,
     factor: usize,
 ) -> Option<Vec<Vec<NodeId>>> {
-    let nodes = eligible_nodes(catalog);
-    let mut loads: BTreeMap<NodeId, Load> = nodes.map(|node| (*node, Load::default())).collect();
-    if factor == 0 || loads.len() < factor || catalog.nodes.is_empty() {
-        return None;
+    Placer::new(catalog).place(is_away, partitions, factor)
+}
+
+/// Places the topics of one request: it counts the catalog once, and each topic counts for the next.
+pub struct Placer<'catalog> {
+    catalog: &'catalog Catalog,
+    loads: BTreeMap<NodeId, Load>,
+}
+
+impl<'catalog> Placer<'catalog> {
+    pub fn new(catalog: &'catalog Catalog) -> Self {
+        let nodes = eligible_nodes(catalog);
+        let mut loads = nodes.map(|node| (*node, Load::default())).collect();
+        let present = catalog.topics.values().flat_map(|topic| &topic.partitions);
+        present.for_each(|partition| count(&mut loads, &partition.replicas));
+        Placer { catalog, loads }
     }
-    let present = catalog.topics.values().flat_map(|topic| &topic.partitions);
-    present.for_each(|partition| count(&mut loads, &partition.replicas));
-    let place_one = |_| {
-        let replicas = choose(catalog, &is_away, &loads, factor);
-        count(&mut loads, &replicas);
-        replicas
-    };
-    Some((0..partitions).map(place_one).collect())
+
+    /// As [`place`].
+    pub fn place(
+        &mut self,
+        is_away: impl Fn(&NodeId) -> bool,
+        partitions: usize,
+        factor: usize,
+    ) -> Option<Vec<Vec<NodeId>>> {
+        if factor == 0 || self.loads.len() < factor || self.catalog.nodes.is_empty() {
+            return None;
+        }
+        let place_one = |_| {
+            let replicas = choose(self.catalog, &is_away, &self.loads, factor);
+            count(&mut self.loads, &replicas);
+            replicas
+        };
+        Some((0..partitions).map(place_one).collect())
+    }
 }
 
 /// The replication factor for a new topic. A Raft majority of two replicas is both of them, so they tolerate no

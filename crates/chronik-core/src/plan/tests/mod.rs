@@ -400,3 +400,11 @@ mod rebalance {
         assert_eq!(unknown, Impossible::UnknownNode(NodeId(9)));
     }
 }
+
+#[test]
+fn the_topics_of_one_request_get_different_leaders() {
+    let catalog = cluster(3, 0);
+    let mut placer = placement::Placer::new(&catalog);
+    let leaders = [(); 3].map(|()| placer.place(nobody, 1, 3).unwrap()[0][0]);
+    assert!(leaders[0] != leaders[1] && leaders[1] != leaders[2] && leaders[0] != leaders[2]);
+}
