@@ -1,6 +1,7 @@
 //! Bytes that all connections of the node share: taken before they are held, given back when dropped.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
@@ -15,7 +16,29 @@ const SIZE_CLASSES: [(usize, u64); 3] = [(2 << 20, 4), (16 << 20, 1), (usize::MA
 /// Memory for requests, with a separate budget per size class, so that a request never queues behind much larger ones.
 #[derive(Clone, Debug)]
 pub(super) struct RequestBudget {
-    classes: [Budget; SIZE_CLASSES.len()],
+    classes: [SizeClass; SIZE_CLASSES.len()],
+}
+
+#[derive(Clone, Debug)]
+struct SizeClass {
+    budget: Budget,
+    /// The sum of all [`StalledBytes`] of this class.
+    stalled_bytes: Arc<AtomicUsize>,
+    /// A quarter of the class, or less if that would leave no room for its largest request.
+    stalled_limit_bytes: usize,
+}
+
+/// Counts a request as stalled in its size class until it is dropped.
+#[derive(Debug)]
+pub(super) struct StalledBytes {
+    total: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl Drop for StalledBytes {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 /// How much may be held together.
@@ -70,23 +93,46 @@ impl Budget {
 
 impl RequestBudget {
     pub(super) fn new(total_bytes: u64, largest_request_bytes: usize) -> Self {
-        let budget = |(class_bytes, eighths): (usize, u64)| {
+        let class = |(class_bytes, eighths): (usize, u64)| {
             // One unit more, so that a single request does not make its class look exhausted.
-            let one_request = class_bytes.min(largest_request_bytes) + UNIT_BYTES;
-            Budget::new((total_bytes / 8 * eighths).max(one_request as u64))
+            let largest = class_bytes.min(largest_request_bytes);
+            let bytes = ((total_bytes / 8 * eighths) as usize).max(largest + UNIT_BYTES);
+            SizeClass {
+                budget: Budget::new(bytes as u64),
+                stalled_bytes: Arc::default(),
+                stalled_limit_bytes: (bytes / 4).min(bytes - largest),
+            }
         };
         RequestBudget {
-            classes: SIZE_CLASSES.map(budget),
+            classes: SIZE_CLASSES.map(class),
         }
     }
 
     /// The budget for a request of this length.
     pub(super) fn class_of(&self, len: usize) -> &Budget {
+        &self.size_class(len).budget
+    }
+
+    pub(super) fn count_as_stalled(&self, bytes: usize) -> StalledBytes {
+        let total = self.size_class(bytes).stalled_bytes.clone();
+        total.fetch_add(bytes, Ordering::Relaxed);
+        StalledBytes { total, bytes }
+    }
+
+    /// Whether the class of this length is exhausted, and stalled requests hold enough of it to be a cause.
+    pub(super) fn is_exhausted_by_stalled(&self, len: usize) -> bool {
+        let class = self.size_class(len);
+        class.budget.is_exhausted()
+            && class.stalled_bytes.load(Ordering::Relaxed) >= class.stalled_limit_bytes
+    }
+
+    fn size_class(&self, len: usize) -> &SizeClass {
         &self.classes[SIZE_CLASSES.partition_point(|(largest, _)| *largest < len)]
     }
 
     pub(super) fn held_bytes(&self) -> u64 {
-        self.classes.iter().map(Budget::held_bytes).sum()
+        let budgets = self.classes.iter().map(|class| &class.budget);
+        budgets.map(Budget::held_bytes).sum()
     }
 }
 

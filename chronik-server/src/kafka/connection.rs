@@ -132,10 +132,19 @@ pub(super) async fn serve(
                 None => patrol = line.no_more_requests(),
             },
             () = &mut stop, if line.reading => patrol = line.no_more_requests(),
-            _ = patrol.tick() => line.patrol(reader.deadline())?,
+            _ = patrol.tick() => {
+                // A client is not idle while the node does not read its request.
+                if reader.is_waiting_for_memory() {
+                    line.active_at = Instant::now();
+                }
+                line.patrol(reader.deadline())?;
+            }
             _ = memory_check.tick(), if line.unanswered.needs_checking() || line.is_outbox_full() => {
                 line.check_request_memory(reader.blocks_others())?;
             }
+        }
+        if !line.may_read() {
+            reader.leave_memory_queue();
         }
         if line.is_done() {
             return Ok(if *stopping.borrow() {
@@ -278,7 +287,7 @@ impl Line {
     }
 
     /// While the outbox is full the reader is not polled, so it cannot notice a stalled frame itself.
-    fn check_request_memory(&self, frame_blocks_others: bool) -> Result<(), Ended> {
+    fn check_request_memory(&mut self, frame_blocks_others: bool) -> Result<(), Ended> {
         let is_full = self.is_outbox_full();
         let requests_block_others = self.unanswered.blocks_others(&self.door.requests, is_full);
         match requests_block_others || (is_full && frame_blocks_others) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::AcquireError;
 use tokio::time::{Instant, timeout_at};
@@ -87,7 +88,11 @@ struct Partial {
     bytes: BytesMut,
     granted_bytes: usize,
     share: Option<Share>,
-    deadline: Instant,
+    /// The frame's place in the budget's queue, which outlives the future of [`FrameReader::next`].
+    acquire: Option<BoxFuture<'static, Result<Share, AcquireError>>>,
+    /// How long the frame may take once it has its share.
+    arrival_timeout: Duration,
+    deadline: Option<Instant>,
     /// When the frame got its share or last made [`MIN_PROGRESS_BYTES`] of progress, and how much had arrived by then.
     progress: (Instant, usize),
 }
@@ -105,9 +110,22 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// When the frame that is arriving must be complete; `None` between frames.
+    /// When the frame that is arriving must be complete; `None` between frames and until it has its share.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.partial.as_ref().map(|partial| partial.deadline)
+        self.partial.as_ref()?.deadline
+    }
+
+    pub(super) fn is_waiting_for_memory(&self) -> bool {
+        self.partial
+            .as_ref()
+            .is_some_and(|partial| partial.acquire.is_some())
+    }
+
+    /// Must be called when [`Self::next`] is no longer polled: the queue would assign memory that is never used.
+    pub(super) fn leave_memory_queue(&mut self) {
+        if let Some(partial) = &mut self.partial {
+            partial.acquire = None;
+        }
     }
 
     /// Whether the frame that is arriving has stalled while it holds memory that another request waits for.
@@ -207,15 +225,15 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
         self.intake.advance(4);
         let arrival = Duration::from_secs(len as u64 / self.limits.slowest_bytes_per_s.max(1));
-        let now = Instant::now();
-        let deadline = now + self.limits.arrival_timeout + arrival;
         Ok(Some(Partial {
             len,
             bytes: BytesMut::new(),
             granted_bytes: 0,
             share: None,
-            deadline,
-            progress: (now, 0),
+            acquire: None,
+            arrival_timeout: self.limits.arrival_timeout + arrival,
+            deadline: None,
+            progress: (Instant::now(), 0),
         }))
     }
 
@@ -271,9 +289,17 @@ impl Partial {
             .or_else(|| reserve.try_take(self.len));
         self.share = Some(match free {
             Some(share) => share,
-            None => shared.take(self.len).await?,
+            None => {
+                let acquire = self.acquire.get_or_insert_with(|| {
+                    let (shared, len) = (shared.clone(), self.len);
+                    async move { shared.take(len).await }.boxed()
+                });
+                acquire.await?
+            }
         });
+        self.acquire = None;
         self.progress.0 = Instant::now();
+        self.deadline = Some(self.progress.0 + self.arrival_timeout);
         Ok(())
     }
 
@@ -497,6 +523,28 @@ mod tests {
         assert_eq!(budget.held_bytes(), 1 << 20);
         drop(frame);
         assert_eq!(budget.held_bytes(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_frame_keeps_its_place_and_its_deadline_starts_with_its_share() {
+        let budget = budget();
+        let holder = partly_sent(&budget, INTAKE_BYTES).await;
+        let _other_holder = partly_sent(&budget, INTAKE_BYTES).await;
+        let (mut first, _client) = partly_sent(&budget, INTAKE_BYTES).await;
+        let (mut second, _client) = partly_sent(&budget, INTAKE_BYTES).await;
+        assert!(first.next().now_or_never().is_none());
+        assert_eq!(first.deadline(), None);
+
+        tokio::time::advance(Duration::from_secs(600)).await;
+        drop(holder);
+        assert!(second.next().now_or_never().is_none());
+        assert!(first.next().now_or_never().is_none());
+        assert!(first.deadline().unwrap() > Instant::now());
+        assert!(second.is_waiting_for_memory());
+
+        drop(first);
+        second.leave_memory_queue();
+        assert_eq!(budget.held_bytes(), 1 << 20);
     }
 
     #[tokio::test(start_paused = true)]

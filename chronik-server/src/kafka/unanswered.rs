@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use kafka_protocol::messages::ApiKey;
 use tokio::time::Instant;
 
-use super::budget::{RequestBudget, STALL_TIMEOUT, UNIT_BYTES};
+use super::budget::{RequestBudget, STALL_TIMEOUT, StalledBytes, UNIT_BYTES};
 
 /// What a connection may always keep: the long polls of an ordinary consumer.
 const TOLERATED_BYTES: usize = 8 << 10;
@@ -22,6 +22,7 @@ struct Request {
     api: ApiKey,
     bytes: usize,
     arrived_at: Instant,
+    stalled: Option<StalledBytes>,
 }
 
 impl Unanswered {
@@ -32,6 +33,7 @@ impl Unanswered {
             api,
             bytes,
             arrived_at,
+            stalled: None,
         });
     }
 
@@ -46,18 +48,28 @@ impl Unanswered {
 
     /// Whether the connection should be closed to free memory. A request counts if the client chooses how long it waits,
     /// or if it cannot finish because the client does not read responses. Waiting for a slow disk does not count.
-    pub(super) fn blocks_others(&self, budget: &RequestBudget, is_outbox_full: bool) -> bool {
+    /// Also brings this connection's part of the node's count of stalled bytes up to date.
+    pub(super) fn blocks_others(&mut self, budget: &RequestBudget, is_outbox_full: bool) -> bool {
         let now = Instant::now();
-        let stalled = self.requests.iter().filter(|request| {
+        let is_stalled = |request: &Request| {
             let is_long_poll = matches!(
                 request.api,
                 ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup
             );
             (is_long_poll || is_outbox_full) && now - request.arrived_at > STALL_TIMEOUT
-        });
-        let mut sizes = stalled.map(|request| request.bytes);
-        sizes.clone().sum::<usize>() > TOLERATED_BYTES
-            && sizes.any(|bytes| budget.class_of(bytes).is_exhausted())
+        };
+        let stalled = self.requests.iter().filter(|request| is_stalled(request));
+        let is_tolerated = stalled.map(|request| request.bytes).sum::<usize>() <= TOLERATED_BYTES;
+        for request in &mut self.requests {
+            if is_tolerated || !is_stalled(request) {
+                request.stalled = None;
+            } else if request.stalled.is_none() {
+                request.stalled = Some(budget.count_as_stalled(request.bytes));
+            }
+        }
+        self.requests.iter().any(|request| {
+            request.stalled.is_some() && budget.is_exhausted_by_stalled(request.bytes)
+        })
     }
 }
 
@@ -73,8 +85,9 @@ mod tests {
             unanswered.push(api, len, Instant::now());
             unanswered
         };
-        let (produce, fetch) = (with(ApiKey::Produce, 1 << 20), with(ApiKey::Fetch, 1 << 20));
-        let small_fetch = with(ApiKey::Fetch, 200);
+        let mut produce = with(ApiKey::Produce, 1 << 20);
+        let mut fetch = with(ApiKey::Fetch, 1 << 20);
+        let mut small_fetch = with(ApiKey::Fetch, 200);
         let everything = budget.class_of(1).try_take(4 << 20).unwrap();
         assert!(!fetch.blocks_others(&budget, false));
         tokio::time::advance(2 * STALL_TIMEOUT).await;
@@ -84,5 +97,23 @@ mod tests {
         assert!(produce.blocks_others(&budget, true));
         drop(everything);
         assert!(!fetch.blocks_others(&budget, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_polls_count_only_while_together_they_hold_a_quarter_of_the_class() {
+        let budget = RequestBudget::new(8 << 20, 1 << 20);
+        let mut connections: [Unanswered; 16] = Default::default();
+        for connection in &mut connections {
+            connection.push(ApiKey::Fetch, 64 << 10, Instant::now());
+        }
+        let _everything = budget.class_of(1).try_take(4 << 20).unwrap();
+        tokio::time::advance(2 * STALL_TIMEOUT).await;
+        let [mut last, mut others @ ..] = connections;
+        for connection in &mut others {
+            assert!(!connection.blocks_others(&budget, false));
+        }
+        assert!(last.blocks_others(&budget, false));
+        drop(last);
+        assert!(!others[0].blocks_others(&budget, false));
     }
 }

@@ -10,6 +10,8 @@ use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
+/// The default timeout of admin clients.
+const MAX_ADMIN_TIMEOUT_MS: i32 = 60_000;
 /// What a topic allows to everybody, as bits of Kafka's operation numbers: read, write, create, delete, alter,
 /// describe, describe configs, alter configs.
 pub(in crate::kafka) const TOPIC_OPERATIONS: i32 = bits(&[3, 4, 5, 6, 7, 8, 10, 11]);
@@ -53,9 +55,9 @@ pub(in crate::kafka) fn topic_id(uuid: Uuid) -> TopicId {
     TopicId(uuid.into_bytes())
 }
 
-/// A client's timeout; negative ones leave no time.
+/// A client's timeout; negative ones leave no time. It is capped, because a request holds memory while it waits.
 pub(in crate::kafka) fn timeout(timeout_ms: i32) -> Duration {
-    Duration::from_millis(timeout_ms.max(0) as u64)
+    Duration::from_millis(timeout_ms.clamp(0, MAX_ADMIN_TIMEOUT_MS) as u64)
 }
 
 /// The elements that occur more than once are to be refused: the client cannot mean both.

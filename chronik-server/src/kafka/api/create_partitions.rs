@@ -6,6 +6,7 @@ use chronik_core::catalog::Topic;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
+use tokio::time::Instant;
 
 use super::convert::{node_id, repeated, text, timeout};
 use crate::broker::ExtendRefused;
@@ -18,6 +19,7 @@ pub(in crate::kafka) async fn handle(
     call: &Call,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
+    let deadline = Instant::now() + timeout(request.timeout_ms);
     let twice = repeated(request.topics.iter().map(|topic| topic.name.0.clone()));
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
@@ -26,7 +28,7 @@ pub(in crate::kafka) async fn handle(
                 ErrorCode::InvalidRequest,
                 "the request names this topic more than once".to_owned(),
             )),
-            Err(_) => extend(call, &topic, request.timeout_ms, request.validate_only).await,
+            Err(_) => extend(call, &topic, deadline, request.validate_only).await,
         };
         let result = CreatePartitionsTopicResult::default().with_name(topic.name);
         results.push(match extended {
@@ -42,7 +44,7 @@ pub(in crate::kafka) async fn handle(
 async fn extend(
     call: &Call,
     asked: &CreatePartitionsTopic,
-    timeout_ms: i32,
+    deadline: Instant,
     validate_only: bool,
 ) -> Result<(), Refusal> {
     let topic = growing(call, &asked.name)?;
@@ -64,9 +66,10 @@ async fn extend(
             .map(drop)
             .map_err(refusal),
         false => {
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let extended = call
                 .broker()
-                .add_partitions(&topic, total, &assignments, timeout(timeout_ms))
+                .add_partitions(&topic, total, &assignments, remaining)
                 .await;
             extended.map(drop).map_err(refusal)
         }

@@ -34,11 +34,14 @@ use validation::{Batch, Row};
 const ZSTD_FROM: i16 = 7;
 const NO_ACK: i16 = 0;
 const ALL: i16 = -1;
+/// The default timeout of producers. A request holds its memory while it waits, so a client cannot ask for more.
+const MAX_TIMEOUT_MS: i32 = 30_000;
 
 /// Requests of a connection reach the log in their order: either the batches are handed over within this call, or the
 /// connection reads no further request until they are.
 pub(in crate::kafka) fn start(call: Call, request: ProduceRequest, turns: &mut Turns) -> Reply {
-    let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.max(0) as u64);
+    let timeout = Duration::from_millis(request.timeout_ms.clamp(0, MAX_TIMEOUT_MS) as u64);
+    let deadline = Instant::now() + timeout;
     let acks = request.acks;
     let now_ms = wall_ms();
     let (topics, mut rows) = check_headers(&call, request);
