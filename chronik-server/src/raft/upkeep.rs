@@ -313,11 +313,16 @@ impl Shard {
         }
     }
 
-    /// Whether the metadata group has a leader, and this node has applied an entry of that leader's term.
+    /// Whether the metadata group has a leader, and this node has applied an entry of that leader's term, everything that
+    /// was committed when it started, and everything that it has received since.
     fn has_current_catalog(&self) -> bool {
         self.meta().is_some_and(|meta| {
             let leadership = meta.group.leadership();
-            leadership.leader != 0 && meta.group.term_of(meta.applied) == Some(leadership.term)
+            leadership.leader != 0
+                && meta.group.term_of(meta.applied) == Some(leadership.term)
+                && meta.group.is_caught_up()
+                // Only committed entries are applied, so the commit index is there too.
+                && meta.applied == meta.group.last_index()
         })
     }
 

@@ -18,6 +18,8 @@ use crate::segment::{FORMAT_VERSION, LSN_MAX, check_format};
 const MAGIC: [u8; 8] = *b"CHRONCKP";
 const CHECKED_FROM: usize = 16;
 const GROUPS_FROM: usize = 32;
+/// A group without the content of its blobs: nine numbers and five length prefixes.
+const GROUP_BYTES: usize = 9 * 8 + 5 * 4;
 /// Length prefix of a blob that is not there.
 const ABSENT: u32 = u32::MAX;
 
@@ -47,8 +49,15 @@ impl Checkpoint {
         }
     }
 
+    /// The length of the file.
+    pub(crate) fn file_bytes(&self) -> usize {
+        let blobs = self.groups.iter().flat_map(|(_, group)| blobs_of(group));
+        let blob_bytes: usize = blobs.flatten().map(Bytes::len).sum();
+        GROUPS_FROM + self.groups.len() * GROUP_BYTES + blob_bytes
+    }
+
     fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(GROUPS_FROM + self.groups.len() * 160);
+        let mut out = Vec::with_capacity(self.file_bytes());
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         out.extend_from_slice(&[0; 4]);
@@ -57,6 +66,7 @@ impl Checkpoint {
         for (uid, group) in &self.groups {
             encode_group(*uid, group, &mut out);
         }
+        debug_assert_eq!(out.len(), self.file_bytes());
         let checksum = crc32c::crc32c(&out[CHECKED_FROM..]);
         out[12..16].copy_from_slice(&checksum.to_le_bytes());
         out
@@ -93,6 +103,16 @@ impl Checkpoint {
     }
 }
 
+fn blobs_of(group: &GroupState) -> [Option<&Bytes>; 5] {
+    [
+        Some(&group.create),
+        group.hard_state.as_ref(),
+        group.conf_state.as_ref().map(|(_, blob)| blob),
+        group.snapshot.as_ref(),
+        group.state.as_ref(),
+    ]
+}
+
 fn encode_group(uid: GroupUid, group: &GroupState, out: &mut Vec<u8>) {
     let applied = group.conf_state.as_ref().map_or(0, |(applied, _)| *applied);
     for number in [
@@ -108,14 +128,7 @@ fn encode_group(uid: GroupUid, group: &GroupState, out: &mut Vec<u8>) {
     ] {
         out.extend_from_slice(&number.to_le_bytes());
     }
-    let conf_state = group.conf_state.as_ref().map(|(_, blob)| blob);
-    for blob in [
-        Some(&group.create),
-        group.hard_state.as_ref(),
-        conf_state,
-        group.snapshot.as_ref(),
-        group.state.as_ref(),
-    ] {
+    for blob in blobs_of(group) {
         let len = blob.map_or(ABSENT, |blob| {
             u32::try_from(blob.len()).expect("a blob came from a record")
         });

@@ -10,7 +10,7 @@ use rustc_hash::FxHashMap;
 
 use crate::frame::{RecordHeader, record_bytes};
 use crate::record::{GroupUid, Kind, Trim};
-use crate::sealed::Place;
+use crate::sealed::{PLACE_BYTES, Place, ROW_BYTES};
 use crate::segment::Segment;
 
 /// A group as of the newest record.
@@ -82,7 +82,26 @@ pub(crate) struct SegmentUse {
     /// Bytes the segment can hold or holds, to compare the live ones with.
     pub(crate) written_bytes: u64,
     live_spans: u64,
+    live_entries: u64,
     live_bytes: u64,
+}
+
+impl SegmentUse {
+    /// What a copy of its live entries takes, together with their part of the index file.
+    fn copy_bytes(&self) -> u64 {
+        let index = self.live_spans * PLACE_BYTES as u64 + self.live_entries * ROW_BYTES as u64;
+        self.live_bytes + index
+    }
+}
+
+/// How large one defragmentation copy may be.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CopyLimit {
+    pub(crate) sources: usize,
+    /// For the entries alone.
+    pub(crate) live_bytes: u64,
+    /// For the entries and their index file.
+    pub(crate) disk_bytes: u64,
 }
 
 /// Why a record cannot follow the ones before it.
@@ -128,6 +147,7 @@ impl Ledger {
             sealed,
             written_bytes,
             live_spans: 0,
+            live_entries: 0,
             live_bytes: 0,
         };
         self.segments.insert(number, added);
@@ -259,6 +279,7 @@ impl Ledger {
                 last.last_index = index;
                 last.bytes += bytes;
                 if let Some(used) = self.segments.get_mut(&segment) {
+                    used.live_entries += 1;
                     used.live_bytes += bytes;
                 }
             }
@@ -285,6 +306,7 @@ impl Ledger {
             return;
         };
         used.live_bytes += span.bytes;
+        used.live_entries += span.entries();
         used.live_spans += 1;
         group.spans.push_back(span);
     }
@@ -358,23 +380,25 @@ impl Ledger {
     }
 
     /// Sealed segments whose live share is below `live_percent`, oldest first, while what is
-    /// alive in them fits into `capacity` bytes.
+    /// alive in them stays within `limit`.
     pub(crate) fn sparse_segments(
         &self,
         live_percent: u64,
-        capacity: u64,
-        most: usize,
+        limit: CopyLimit,
         is_readable: impl Fn(u32) -> bool,
     ) -> Vec<u32> {
-        let mut room = capacity;
+        let mut left = limit;
         let mut sparse = Vec::new();
         for used in self.segments.values() {
             let is_sparse = used.live_bytes * 100 < used.written_bytes * live_percent;
             let wanted = used.sealed && used.live_spans > 0 && is_sparse;
             let number = used.segment.short_number();
-            let fits = used.live_bytes <= room && sparse.len() < most;
+            let fits = sparse.len() < limit.sources
+                && used.live_bytes <= left.live_bytes
+                && used.copy_bytes() <= left.disk_bytes;
             if wanted && fits && is_readable(number) {
-                room -= used.live_bytes;
+                left.live_bytes -= used.live_bytes;
+                left.disk_bytes -= used.copy_bytes();
                 sparse.push(number);
             }
         }
@@ -439,6 +463,7 @@ impl Ledger {
                     }
                     if let Some(used) = self.segments.get_mut(&target) {
                         used.live_spans += 1;
+                        used.live_entries += span.entries();
                         used.live_bytes += span.bytes;
                     }
                 }
@@ -452,7 +477,11 @@ fn release(segments: &mut BTreeMap<u32, SegmentUse>, before: Span, after: Option
         return;
     };
     segment.live_bytes -= before.bytes - after.map_or(0, |span| span.bytes);
+    segment.live_entries -= before.entries() - after.map_or(0, |span| span.entries());
     if after.is_none() {
         segment.live_spans -= 1;
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -47,9 +47,12 @@ pub(crate) const DEFRAG_SOURCES: usize = 16;
 /// A segment is defragmented when less than this share of it is alive.
 pub(crate) const SPARSE_PERCENT: u64 = 50;
 
-/// The same on a full disk, where a smaller gain is worth a copy. No copy is longer than this share of a segment, so
-/// that it fits into the space of the ballast together with its index file and a checkpoint.
+/// The same on a full disk, where a smaller gain is worth a copy. A copy that may need the space of the ballast is no
+/// longer than this share of a segment.
 pub(crate) const SPARSE_PERCENT_WHEN_FULL: u64 = 75;
+
+/// Headers, and rounding to whole blocks, of a copy, its index file and a checkpoint.
+pub(crate) const COPY_OVERHEAD_BYTES: u64 = 4 * BLOCK_BYTES as u64;
 
 /// Smallest segment: a header and a few frames.
 pub(crate) const SEGMENT_MIN_BYTES: u64 = 16 * BLOCK_BYTES as u64;

@@ -17,7 +17,7 @@ use crate::segment::FORMAT_VERSION;
 
 const MAGIC: [u8; 8] = *b"CHRONIDX";
 const HEADER_BYTES: usize = 64;
-const PLACE_BYTES: usize = 80;
+pub(crate) const PLACE_BYTES: usize = 80;
 const ROW_COLUMNS_BYTES: usize = 40;
 pub(crate) const ROW_BYTES: usize = ROW_COLUMNS_BYTES + 4;
 

@@ -15,9 +15,10 @@ use crate::io::{
     AlignedBuffer, create_reserved, free_bytes, is_disk_full, open_write, random_salt,
     sync_directory,
 };
-use crate::ledger::Span;
+use crate::ledger::{CopyLimit, Span};
 use crate::limits::{
-    BLOCK_BYTES, DEFRAG_SOURCES, SORTED_BIT, SPARSE_PERCENT, SPARSE_PERCENT_WHEN_FULL,
+    BLOCK_BYTES, COPY_OVERHEAD_BYTES, DEFRAG_SOURCES, SORTED_BIT, SPARSE_PERCENT,
+    SPARSE_PERCENT_WHEN_FULL,
 };
 use crate::notice::{Notice, SegmentChange};
 use crate::options::Options;
@@ -146,12 +147,19 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
             .map(|(uid, state)| (uid, state.clone()))
             .collect();
         let dead = self.ledger.dead_segments(lsn);
-        self.state.backlog.push_back(Job::Checkpoint {
-            checkpoint: Checkpoint { lsn, groups },
-            dead,
-        });
-        self.rewrite(lsn);
-        self.defragment();
+        let checkpoint = Checkpoint { lsn, groups };
+        let checkpoint_bytes = checkpoint.file_bytes() as u64;
+        self.state
+            .backlog
+            .push_back(Job::Checkpoint { checkpoint, dead });
+        // One copy runs at a time. On a full disk, the one that is sure to free space goes first.
+        if self.counters.is_disk_full() {
+            self.defragment(checkpoint_bytes);
+            self.rewrite(lsn);
+        } else {
+            self.rewrite(lsn);
+            self.defragment(checkpoint_bytes);
+        }
         self.hand_out_jobs();
     }
 
@@ -179,7 +187,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         (self.sink)(Notice::Rewritten { group, last_index });
     }
 
-    fn defragment(&mut self) {
+    fn defragment(&mut self, checkpoint_bytes: u64) {
         if self.state.defrag_runs {
             return;
         }
@@ -188,15 +196,27 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
             true => SPARSE_PERCENT_WHEN_FULL,
             false => SPARSE_PERCENT,
         };
-        let capacity = self.options.segment_bytes * SPARSE_PERCENT_WHEN_FULL / 100;
-        let mut sparse =
-            self.ledger
-                .sparse_segments(live_percent, capacity, DEFRAG_SOURCES, is_readable);
+        // The ballast's space must also hold the checkpoint that frees the sources.
+        let ballast_bytes = self.options.segment_bytes;
+        let limit = CopyLimit {
+            sources: DEFRAG_SOURCES,
+            live_bytes: ballast_bytes * SPARSE_PERCENT_WHEN_FULL / 100,
+            disk_bytes: ballast_bytes.saturating_sub(checkpoint_bytes + COPY_OVERHEAD_BYTES),
+        };
+        let mut sparse = self
+            .ledger
+            .sparse_segments(live_percent, limit, is_readable);
         if sparse.is_empty() && !self.counters.is_disk_full() {
-            // What is alive in a segment from before the size was reduced may exceed the capacity.
+            // The ballast may be too small: for a segment from before the size was reduced, or for a large checkpoint.
+            // Such a copy is made only if twice its length is free, or the helper would take the disk to be full.
+            let limit = CopyLimit {
+                sources: 1,
+                live_bytes: u64::MAX,
+                disk_bytes: (free_bytes(&self.layout.log) / 2).saturating_sub(COPY_OVERHEAD_BYTES),
+            };
             sparse = self
                 .ledger
-                .sparse_segments(live_percent, u64::MAX, 1, is_readable);
+                .sparse_segments(live_percent, limit, is_readable);
         }
         if sparse.is_empty() {
             return;
