@@ -156,7 +156,7 @@ config_table! {
         frame_bytes: Size = "100MiB", range "1MiB" to "1GiB", change Restart;
         /// Maximum number of open Kafka connections. It is lowered so that all listeners together use at most half of the hard limit of open files; the log shows the result at start. At the cap, a new connection replaces one that has not sent a request yet, or else is closed.
         connections: u32 = "10000", range "1" to "1000000", change Restart;
-        /// Memory for requests that were read and not yet answered; at least `limits.frame_bytes`. Half is for requests up to 2MiB, an eighth for those up to 16MiB and the rest for larger ones; each part is raised to hold one such request. While a part is exhausted, connections that hold it for a second without progress are closed.
+        /// Memory for requests that were read and not yet answered; at least `limits.frame_bytes`. Half is for requests up to 2MiB, an eighth for those up to 16MiB and the rest for larger ones; each part is raised to hold one such request. While a part is exhausted and stalled clients hold a large share of it, their connections are closed.
         request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
     }
 
