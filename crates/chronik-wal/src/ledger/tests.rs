@@ -1,3 +1,5 @@
+//! Which segments a defragmentation copy may take.
+
 use super::*;
 use crate::jobs::Jobs;
 use crate::open_files::OpenFiles;
