@@ -138,3 +138,24 @@ fn names_with_quotes_survive() {
     drop(DataDir::open(&config).expect("made"));
     DataDir::open(&config).expect("the same cluster");
 }
+
+#[test]
+fn an_interrupted_move_of_rolled_back_data_is_completed_at_the_next_start() {
+    let (_place, config) = place();
+    let path = &config.node.data_dir;
+    let (held, old) = DataDir::open(&config).expect("made");
+    fs::create_dir(path.join(LOG_FOLDER)).expect("a log");
+    held.mark_rolled_back().expect("marked");
+    drop(held);
+    // A crash after the log was moved, and before the identity was.
+    let pending = path.join("rolled-back-pending");
+    fs::rename(path.join(LOG_FOLDER), pending.join(LOG_FOLDER)).expect("moved");
+
+    let (_held, new) = DataDir::open(&config).expect("opened again");
+    assert_eq!((new.incarnation, &new.cluster_id), (0, &old.cluster_id));
+    assert!(!pending.exists());
+    let mut entries = fs::read_dir(path).expect("listed").flatten();
+    let kept = entries.find(|entry| entry.path().join(LOG_FOLDER).is_dir());
+    let kept = Identity::read(&kept.expect("the old data").path());
+    assert_eq!(kept.expect("readable"), Some(old));
+}
