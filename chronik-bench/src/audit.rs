@@ -1,4 +1,4 @@
-//! Is the measurement valid? Each entry can turn red, and then no number of the run counts.
+//! Checks whether a measurement is valid. If any entry is red, all numbers of the run are invalid.
 
 use chronik_local::processors::TAKEN_MAX;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use crate::plan::{Drive, Plan};
 use crate::recorder::Tag;
 
 const LITTLE_TOLERANCE: f64 = 0.05;
-/// Fewer messages than this in flight on average are too few for a law of averages.
+/// Minimum mean number of messages in flight for Little's law, a law of averages, to be checked.
 const LITTLE_MIN_IN_FLIGHT: f64 = 0.5;
 const LITTLE_MIN_SAMPLES: u64 = 500;
 const LATENESS_P99_MAX_US: f64 = 1_000.0;
@@ -21,7 +21,7 @@ const REPLY_QUEUE_AMBER: u64 = 1_000;
 const SMALL_BATCH_MESSAGES: f64 = 5.0;
 const LOOP_FULL_MIN: f64 = 0.9;
 
-/// The entry about how late messages left while there was room for them.
+/// Name of the entry for how late messages were sent while the send queue had capacity.
 pub(crate) const SEND_LATENESS: &str = "send lateness";
 
 /// All checks of one run.
@@ -42,7 +42,7 @@ pub(crate) struct Entry {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Light {
     Green,
-    /// Printed, and no baseline is made of it.
+    /// A warning: it is printed, and the run cannot become a baseline.
     Amber,
     /// The measurement is invalid.
     Red,
@@ -86,7 +86,7 @@ pub(crate) struct Facts {
     pub(crate) intended_acked: u64,
     pub(crate) censored: u64,
     pub(crate) flight_untimed_us: f64,
-    /// How long messages in flight were looked at.
+    /// Time over which the number of messages in flight was sampled.
     pub(crate) flight_s: f64,
     pub(crate) gauge_mean: f64,
     pub(crate) gauge_error: f64,
@@ -112,7 +112,7 @@ pub(crate) struct Facts {
     pub(crate) wire_mb_per_second: f64,
     pub(crate) network_mb_per_second: Option<f64>,
     pub(crate) ceiling_msgs_per_second: Option<f64>,
-    /// Most callbacks that ever waited for a poll thread.
+    /// Peak number of callbacks waiting for a poll thread.
     pub(crate) reply_queue_max: u64,
 }
 
@@ -200,7 +200,7 @@ fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts 
     }
 }
 
-/// Compares what must agree.
+/// Runs all checks on the facts.
 pub(crate) fn judge(facts: &Facts) -> Audit {
     let entries = vec![
         divisors(facts),
@@ -256,8 +256,8 @@ fn divisors(facts: &Facts) -> Entry {
     entry("divisor", red_if(is_wrong), detail)
 }
 
-/// Messages in flight = rate x time in flight; a wrong divisor or a lost sample breaks it. A stall does not: whatever of a
-/// latency lies outside the window is left out.
+/// Messages in flight = rate x time in flight; a wrong divisor or a lost sample breaks it. A stall does not: the part
+/// of a latency that lies outside the window is excluded.
 fn littles_law(facts: &Facts) -> Entry {
     let name = "little's law";
     let Some(mean_us) = facts.service_mean_us else {
@@ -277,7 +277,7 @@ fn littles_law(facts: &Facts) -> Entry {
     }
     let timed_us = facts.service_count as f64 * mean_us;
     let computed = (timed_us + facts.flight_untimed_us) / facts.flight_s / 1e6;
-    // Three standard errors of the gauge: what chance alone explains is no fault.
+    // Allow three standard errors of the gauge, so that sampling noise does not fail the check.
     let allowed = LITTLE_TOLERANCE * facts.gauge_mean + 3.0 * facts.gauge_error;
     let difference = (computed - facts.gauge_mean).abs();
     let detail = format!(
@@ -364,7 +364,7 @@ pub(crate) fn offsets(facts: &Facts) -> Entry {
     } else if facts.is_exclusive && facts.is_idempotent {
         Light::Red
     } else {
-        // Retries without idempotence, or somebody else's records.
+        // Retries without idempotence, or records from another producer.
         Light::Amber
     };
     entry(name, light, detail)
@@ -379,7 +379,7 @@ fn ranges(facts: &Facts) -> Entry {
     entry("no clamps", red_if(is_red), detail)
 }
 
-/// Only messages that had room count: with a full queue the lateness is the cluster's.
+/// Only counts messages that found capacity in the queue: with a full queue, the cluster causes the lateness.
 fn lateness(facts: &Facts) -> Entry {
     let name = SEND_LATENESS;
     let Some(p99_us) = facts.lateness_p99_us.filter(|_| facts.is_open_loop) else {
@@ -410,7 +410,7 @@ fn achieved(facts: &Facts) -> Entry {
         facts.blocked
     );
     let is_short = achieved < ACHIEVED_MIN;
-    // Without room the shortfall is the cluster's fault and a goal is there to judge it.
+    // If sends were blocked, the cluster caused the shortfall, and the SLO judges it.
     let light = match (is_short, facts.blocked > 0) {
         (false, _) => Light::Green,
         (true, true) => Light::Amber,
@@ -444,7 +444,7 @@ fn processors(facts: &Facts) -> Entry {
     entry(name, amber_if(taken > TAKEN_MAX), detail)
 }
 
-/// More than the network can carry was not carried.
+/// Throughput above the network's capacity cannot be real.
 fn wire(facts: &Facts) -> Entry {
     let name = "within the network's speed";
     let Some(network) = facts.network_mb_per_second.filter(|_| !facts.is_co_located) else {
@@ -458,7 +458,7 @@ fn wire(facts: &Facts) -> Entry {
         "{:.1} MB/s on the wire, the interface carries {network:.0}",
         facts.wire_mb_per_second
     );
-    // Both directions are counted, and each has the whole speed.
+    // Both directions are counted, and the link is full duplex.
     entry(
         name,
         red_if(facts.wire_mb_per_second > 2.0 * network),

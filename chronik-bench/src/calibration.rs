@@ -1,4 +1,4 @@
-//! What the generator can do on this machine, as `calibrate` measured it; kept beside the results.
+//! The generator's limits on this machine, as measured by `calibrate` and stored beside the results.
 
 use std::path::{Path, PathBuf};
 
@@ -10,31 +10,31 @@ use crate::store;
 use crate::workload::SizeSpec;
 
 const FILE: &str = "calibration.json";
-/// Results of suites and soaks lie so many folders below those of single runs.
+/// Number of directory levels to search: results of suites and soaks are nested below those of single runs.
 const DEPTH: usize = 3;
-/// Messages of a size further off than this are another ceiling.
+/// A calibration does not apply if the message size differs by more than this factor.
 const SIZE_FACTOR_MAX: f64 = 2.0;
 
-/// The numbers of a machine; bounds from below, because the mock cluster shares the processor.
+/// Calibration of one machine; these are lower bounds, because the mock cluster shares the CPU.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub(crate) struct Calibration {
     pub(crate) measured_utc: String,
     pub(crate) fingerprint: Fingerprint,
     pub(crate) message_bytes: f64,
-    /// Of one producer instance.
+    /// Maximum rate of one producer instance.
     pub(crate) ceiling_msgs_per_second: f64,
-    /// Per core that generator and mock brokers kept busy.
+    /// Maximum rate per core used by the generator and the mock brokers.
     pub(crate) ceiling_msgs_per_second_per_core: f64,
     pub(crate) ceiling_cores_used: f64,
     pub(crate) cpu_s_per_million_msgs: f64,
-    /// From the intended send at a low rate.
+    /// Latency from the intended send time, at a low rate.
     pub(crate) floor_p50_us: f64,
     pub(crate) floor_p99_us: f64,
     pub(crate) lateness_p99_us: f64,
 }
 
 impl Calibration {
-    /// The one that applies here: of this machine, and of messages about as large.
+    /// Returns the calibration that was measured on this machine with a similar message size.
     pub(crate) fn find(out: &Path, size: &SizeSpec) -> Option<Self> {
         let around = out.ancestors().take(DEPTH);
         let found: Self = around
@@ -47,7 +47,7 @@ impl Calibration {
     }
 }
 
-/// Where the calibration of a folder of results is.
+/// Returns the path of the calibration file in a results directory.
 pub(crate) fn path(out: &Path) -> PathBuf {
     out.join(FILE)
 }

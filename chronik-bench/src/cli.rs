@@ -10,10 +10,10 @@ use crate::pacer::{Arrival, ProfileText};
 use crate::units::{self, Rate};
 use crate::workload::{KeySpec, SizeSpec};
 
-/// Measures a Kafka-compatible cluster under honest load.
+/// Benchmarks a Kafka-compatible cluster.
 ///
-/// Without a verb this is `run`. A result is valid only if its own audit says so; the exit code tells:
-/// 0 pass, 1 regression or missed goal, 2 usage, 3 could not run, 4 inconclusive, 5 integrity, 6 invalid, 130 interrupted.
+/// The default subcommand is `run`. A result is valid only if it passes its own audit. Exit codes: 0 pass, 1 regression
+/// or missed goal, 2 usage, 3 could not run, 4 inconclusive, 5 integrity, 6 invalid, 130 interrupted.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 pub(crate) struct Cli {
@@ -35,81 +35,82 @@ An agent reads no files for others, and writes below --out only.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Run one load and report (the default verb)
+    /// Run one load and report (the default subcommand)
     Run(Box<RunArguments>),
     /// Find the highest rate that meets a goal
     FindMax(Box<FindMaxArguments>),
-    /// Load for a long time, account for every record, watch for leaks; can be resumed
+    /// Run a long load, account for every record and watch for leaks; can be resumed
     Soak(Box<SoakArguments>),
     /// Run a suite of workloads against targets in turn; can be resumed
     Suite(SuiteArguments),
-    /// Compare a cluster with a single node, in turn
+    /// Compare a cluster with a single node in alternating runs
     Ratio(Box<RatioArguments>),
-    /// Keep results that later ones are measured against
+    /// Manage the baselines that later results are compared with
     Baseline(BaselineArguments),
-    /// Judge one group of results against another
+    /// Compare one set of results with another
     Compare(CompareArguments),
-    /// Write report.md and report.html of a result again, with overlays of further results
+    /// Regenerate report.md and report.html of a result, optionally overlaying other results
     Report(ReportArguments),
-    /// Add up the results of generators that loaded one cluster at the same time
+    /// Merge the results of generators that loaded one cluster at the same time
     Merge(MergeArguments),
-    /// Read a topic from its start and account for every record of this tool in it
+    /// Read a topic from the beginning and account for every record that this tool wrote to it
     Verify(VerifyArguments),
     /// Find change points in a folder of results
     Trend(TrendArguments),
-    /// Measure what this generator can do on this machine
+    /// Measure the limits of the load generator on this machine
     Calibrate(CalibrateArguments),
-    /// Look for what would spoil a measurement here
+    /// Check this machine for conditions that would distort a measurement
     Doctor(DoctorArguments),
-    /// Make load on this host for runs on other hosts (run --agents)
+    /// Generate load on this host for runs started on other hosts (run --agents)
     #[command(after_help = AGENT_HELP)]
     Agent(AgentArguments),
     /// Print the JSON schema of result.json
     Schema,
 }
 
-/// One load: where to, what, how fast, how long.
+/// Arguments of one load: target, workload, rate and duration.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RunArguments {
     #[command(flatten)]
     pub(crate) load: LoadArguments,
-    /// Hosts that make the load instead of this one, each an equal share of it, as `chronik-bench agent` on them says;
-    /// their results are added up
+    /// Hosts running `chronik-bench agent` that generate the load instead of this one, in equal shares; their results
+    /// are merged
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT")]
     pub(crate) agents: Vec<String>,
-    /// Repeat the whole run so often, each with a result of its own; 1, or 5 against a baseline or another cluster
+    /// Number of times to run, each with its own result; default 1, or 5 against a baseline or another cluster
     #[arg(long, value_name = "K")]
     pub(crate) repeat: Option<u32>,
     /// A goal for the result, for example 'p99<20ms,errors=0'
     #[arg(long)]
     pub(crate) slo: Option<String>,
-    /// Judge the runs (--repeat 5) against this baseline of this machine
+    /// Compare the runs (--repeat 5) with this baseline, recorded on this machine
     #[arg(long, value_name = "NAME")]
     pub(crate) baseline: Option<String>,
     /// Folder of all baselines
     #[arg(long, default_value = "bench-baselines", value_name = "DIR")]
     pub(crate) baselines: PathBuf,
-    /// Brokers of another cluster, for example of the previous build: both are loaded in turn (--repeat 5 each), because
-    /// machines drift, and this one is judged against that one
+    /// Brokers of another cluster to compare this one with, for example the previous build; runs alternate between the
+    /// two (--repeat 5 each), because machine performance drifts
     #[arg(long, value_name = "HOST:PORT,..", conflicts_with = "baseline")]
     pub(crate) interleave: Option<String>,
-    /// What fails against a baseline or another cluster: throughput in percent down, a percentile in percent up
+    /// Regression thresholds against a baseline or another cluster: percent decrease in throughput, percent increase in
+    /// a latency percentile
     #[arg(long, default_value = "throughput=-10,p99=+20")]
     pub(crate) fail_on: String,
-    /// How often a suspected regression is measured again, and confirmed each time, before it counts; 0 leaves it inconclusive
+    /// Number of reruns that must each confirm a suspected regression before it counts; 0 leaves it inconclusive
     #[arg(long, default_value_t = 1)]
     pub(crate) confirm: u32,
     #[command(flatten)]
     pub(crate) output: OutputArguments,
 }
 
-/// What is done to which cluster.
+/// The target cluster and the load to apply.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LoadArguments {
-    /// Brokers to start from, as HOST:PORT,..
+    /// Bootstrap brokers, as HOST:PORT,..
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub(crate) bootstrap_servers: String,
-    /// Topic; with --topics N the names get a number
+    /// Topic name; with --topics N a number is appended
     #[arg(short, long, default_value = "chronik-bench")]
     pub(crate) topic: String,
     #[arg(long, value_enum, default_value_t = Mode::Produce)]
@@ -120,40 +121,40 @@ pub(crate) struct LoadArguments {
     /// Open loop with a changing rate: step:10k@30s,20k@30s, ramp:10k..100k@60s or burst:10k@9s,100k@1s
     #[arg(long)]
     pub(crate) rate_profile: Option<ProfileText>,
-    /// How messages are spread around the rate
+    /// Distribution of send times at the given rate
     #[arg(long, value_enum, default_value_t = Arrival::Uniform)]
     pub(crate) arrival: Arrival,
-    /// Messages outstanding in total in the closed loop; workers in round-trip, connect and metadata
+    /// Total outstanding messages in the closed loop; number of workers in modes round-trip, connect and metadata
     #[arg(long, default_value_t = 64)]
     pub(crate) concurrency: u32,
-    /// Messages outstanding in total before an open loop runs late
+    /// Maximum total outstanding messages in an open loop; beyond it sends are delayed
     #[arg(long, value_parser = units::count, default_value = "500k")]
     pub(crate) max_outstanding: u64,
-    /// Producer instances; auto is one for each two cores, at most four
+    /// Number of producer instances; auto is one per two cores, at most four
     #[arg(long, default_value = "auto")]
     pub(crate) producers: String,
-    /// Consumers of each group
+    /// Number of consumers per group
     #[arg(long, default_value_t = 1)]
     pub(crate) consumers: u32,
-    /// Groups that each read everything (fanout), or that are joined and left all the time (connect)
+    /// Number of groups that each read everything (fanout), or that are continuously joined and left (connect)
     #[arg(long)]
     pub(crate) groups: Option<u32>,
-    /// Most messages per second that consumers take in mode mixed
+    /// Maximum messages per second that consumers read in mode mixed
     #[arg(long)]
     pub(crate) consume_rate: Option<Rate>,
-    /// What mode backlog writes before it reads, in bytes
+    /// Bytes that mode backlog writes before it reads
     #[arg(long, value_parser = units::count, default_value = "1G")]
     pub(crate) backlog: u64,
     /// Number of topics
     #[arg(long, default_value_t = 1)]
     pub(crate) topics: u32,
-    /// Partitions of a topic that has to be created
+    /// Number of partitions if the topic has to be created
     #[arg(long, default_value_t = 6)]
     pub(crate) partitions: u32,
-    /// Replicas of a topic that has to be created; min(3, brokers) without it
+    /// Replication factor if the topic has to be created; default min(3, brokers)
     #[arg(long)]
     pub(crate) replication_factor: Option<u32>,
-    /// Refuse to run if the topic is not there
+    /// Fail if the topic does not exist
     #[arg(long)]
     pub(crate) no_create: bool,
     /// Payload size: 1024, 100..2k or dist:FILE with lines of `size weight`
@@ -162,65 +163,65 @@ pub(crate) struct LoadArguments {
     /// Share of random bytes in a payload: 0 compresses to nothing, 1 not at all
     #[arg(long, default_value_t = 0.5)]
     pub(crate) entropy: f64,
-    /// Keys: none, seq, random:N, zipf:S,N, hot:P, or file:PATH, whose lines each producer takes in turn
+    /// Keys: none, seq, random:N, zipf:S,N, hot:P, or file:PATH, whose lines each producer uses in order
     #[arg(long, default_value = "none")]
     pub(crate) key: KeySpec,
     #[arg(long, default_value = "all")]
     pub(crate) acks: String,
     #[arg(long, default_value = "none")]
     pub(crate) compression: String,
-    /// Time a batch may wait; 0 in the closed loop and 5 in the open loop without it
+    /// Maximum time a batch waits before it is sent; default 0 in the closed loop and 5 in the open loop
     #[arg(long)]
     pub(crate) linger_ms: Option<f64>,
     #[arg(long, value_parser = units::count, default_value = "1000000")]
     pub(crate) batch_size: u64,
-    /// Producers number their batches, so that retries cannot repeat or reorder
+    /// Use idempotent producers, so that retries cannot duplicate or reorder records
     #[arg(long)]
     pub(crate) idempotent: bool,
-    /// Producers commit transactions of so many messages
+    /// Use transactions, each of this many messages
     #[arg(long, value_name = "MESSAGES", num_args = 0..=1, default_missing_value = "1000")]
     pub(crate) transactional: Option<u64>,
-    /// A property of librdkafka; wins over everything else
+    /// A librdkafka property; overrides all other settings
     #[arg(short = 'X', value_name = "KEY=VALUE")]
     pub(crate) properties: Vec<String>,
     /// A file with lines of `key=value` for librdkafka
     #[arg(long, value_name = "FILE")]
     pub(crate) client_config: Option<PathBuf>,
-    /// Load before anything counts: a duration, or auto for until it is steady (at most 2 minutes);
-    /// 5s without it, none in mode consume
+    /// Warm-up before measuring: a duration, or auto to wait for a steady rate (at most 2 minutes); default 5s, none in
+    /// mode consume
     #[arg(long)]
     pub(crate) warmup: Option<String>,
-    /// Length of the window that counts
+    /// Length of the measurement window
     #[arg(long, value_parser = units::duration, default_value = "60s",
         default_value_if("messages", ArgPredicate::IsPresent, "365d"))]
     pub(crate) duration: Duration,
-    /// Ends the window after so many messages instead; in mode consume also after --duration, if that is given
+    /// End the window after this many messages instead; in mode consume also after --duration, if that is given
     #[arg(long, value_parser = units::count)]
     pub(crate) messages: Option<u64>,
-    /// Ends the window as soon as its mean rate is known to 2 percent, after --duration at the latest
+    /// End the window as soon as its mean rate is known to within 2 percent, after --duration at the latest
     #[arg(long)]
     pub(crate) until_steady: bool,
-    /// How long to wait for open messages after the window
+    /// How long to wait for outstanding messages after the window
     #[arg(long, value_parser = units::duration, default_value = "10s")]
     pub(crate) drain: Duration,
     /// Account for the records: counts compares with broker offsets, full reads every record back
     #[arg(long, value_enum, default_value_t = Verify::Counts)]
     pub(crate) verify: Verify,
-    /// Metrics pages of brokers to sample, as http://HOST:PORT/PATH,..
+    /// Broker metrics endpoints to scrape, as http://HOST:PORT/PATH,..
     #[arg(long, value_delimiter = ',', value_name = "URL")]
     pub(crate) brokers_metrics: Vec<String>,
-    /// Local broker processes to sample, as pid:N,..; auto finds who listens on the bootstrap ports
+    /// Local broker processes to sample, as pid:N,..; auto finds the processes listening on the bootstrap ports
     #[arg(long, value_delimiter = ',', default_value = "auto")]
     pub(crate) host_sample: Vec<String>,
-    /// Never spin before a send; the default on machines with up to four cores
+    /// Never busy-wait before a send; the default on machines with up to four cores
     #[arg(long)]
     pub(crate) no_spin: bool,
-    /// Seed of sizes, keys, payloads and arrivals
+    /// Random seed for sizes, keys, payloads and arrivals
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
 }
 
-/// Where results go and what is shown meanwhile.
+/// Where results are written and how progress is shown.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct OutputArguments {
     /// Name of the run
@@ -232,13 +233,13 @@ pub(crate) struct OutputArguments {
     /// Print result.json to standard output (-) or write it to this file as well
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
-    /// Write the seconds as intervals.csv as well
+    /// Also write the per-second statistics to intervals.csv
     #[arg(long)]
     pub(crate) csv: bool,
-    /// What is shown while the load runs; auto is a bar on a terminal and lines elsewhere
+    /// Progress display while the load runs; auto is a bar on a terminal and lines elsewhere
     #[arg(long, value_enum, default_value_t = ProgressStyle::Auto)]
     pub(crate) progress: ProgressStyle,
-    /// A live view on the whole terminal, as --progress tui
+    /// Show a full-screen live view; same as --progress tui
     #[arg(long, conflicts_with = "progress")]
     pub(crate) tui: bool,
 }
@@ -266,19 +267,19 @@ pub(crate) enum ProgressStyle {
 pub(crate) enum Mode {
     /// Producers only
     Produce,
-    /// Consumers only, from the start of the topic
+    /// Consumers only, from the beginning of the topic
     Consume,
-    /// Producers and consumers; latency from the intended send to the receipt
+    /// Producers and consumers; latency from the intended send time to receipt
     E2e,
-    /// One record in flight per worker, from send to own receipt
+    /// One record in flight per worker, timed from its send until the worker consumes it
     RoundTrip,
-    /// Producers and, at a rate of their own, consumers from the start of the topic
+    /// Producers, and consumers that read from the beginning of the topic at their own rate
     Mixed,
     /// Producers and several groups that each read everything
     Fanout,
     /// Write a backlog, then drain it with producers off and on
     Backlog,
-    /// Connections: open, ask for versions, close; and groups: join, leave
+    /// Connections: open, request API versions, close; and groups: join, leave
     Connect,
     /// Topics: create, look up, delete
     Metadata,
@@ -293,17 +294,17 @@ pub(crate) enum Verify {
 
 #[derive(Debug, Args)]
 pub(crate) struct CompareArguments {
-    /// Results of the base line: folders or result.json files, comma separated; a folder of folders is a group
+    /// Baseline results: folders or result.json files, comma separated; a folder of folders is a set of results
     pub(crate) base: String,
     /// Results of the candidate
     pub(crate) candidate: String,
-    /// What fails: throughput in percent down, a percentile in percent up
+    /// Regression thresholds: percent decrease in throughput, percent increase in a latency percentile
     #[arg(long, default_value = "throughput=-10,p99=+20")]
     pub(crate) fail_on: String,
-    /// Independent runs of the candidate, made because it looked slow: without them nothing is a regression
+    /// Independent reruns of a candidate that looked slow; without them nothing is reported as a regression
     #[arg(long, value_name = "DIR")]
     pub(crate) rerun: Option<String>,
-    /// The highest rate that the base can bear: latencies are gated only up to 70 % of it
+    /// Maximum rate that the base can sustain; latencies are gated only up to 70 % of it
     #[arg(long, value_name = "MSG/S", value_parser = units::count)]
     pub(crate) maximum: Option<u64>,
     /// Compare results of different machines; the report is marked
@@ -318,10 +319,10 @@ pub(crate) struct CompareArguments {
 pub(crate) struct ReportArguments {
     /// Folder of the result
     pub(crate) dir: PathBuf,
-    /// Further results drawn into the same plots
+    /// Other results to draw in the same plots
     #[arg(long, value_name = "DIR")]
     pub(crate) overlay: Vec<PathBuf>,
-    /// Write a copy of the page to this file; without one it is in the folder alone
+    /// Also write the HTML report to this file; by default it is only written to the result folder
     #[arg(long, value_name = "FILE", num_args = 0..=1)]
     pub(crate) html: Option<Option<PathBuf>>,
 }
@@ -337,10 +338,10 @@ pub(crate) struct MergeArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct AgentArguments {
-    /// Where runs reach this agent; the default is for this host alone, and port 0 takes a free one
+    /// Address to listen on; the default accepts only local connections, and port 0 picks a free port
     #[arg(long, default_value = "127.0.0.1:9500", value_name = "HOST:PORT")]
     pub(crate) listen: String,
-    /// Folder in which this host keeps its part of results
+    /// Folder for this host's part of the results
     #[arg(long, default_value = "bench-results", value_name = "DIR")]
     pub(crate) out: PathBuf,
 }
@@ -349,13 +350,13 @@ pub(crate) struct AgentArguments {
 pub(crate) struct VerifyArguments {
     /// Topic to read
     pub(crate) topic: String,
-    /// Brokers to start from
+    /// Bootstrap brokers
     #[arg(short, long)]
     pub(crate) bootstrap_servers: String,
-    /// A property of librdkafka
+    /// A librdkafka property
     #[arg(short = 'X', value_name = "KEY=VALUE")]
     pub(crate) properties: Vec<String>,
-    /// Longest time without a record before giving up
+    /// Maximum time without a record before giving up
     #[arg(long, value_parser = units::duration, default_value = "30s")]
     pub(crate) patience: Duration,
 }
@@ -367,7 +368,7 @@ pub(crate) struct FindMaxArguments {
     /// The goal, for example 'p99<25ms,errors=0'
     #[arg(long)]
     pub(crate) slo: String,
-    /// Window of each step; a quarter of it is warm-up
+    /// Measurement window of each step; a warm-up of a quarter of this length precedes it
     #[arg(long, value_parser = units::duration, default_value = "20s")]
     pub(crate) step: Duration,
     /// First rate to try
@@ -381,16 +382,16 @@ pub(crate) struct FindMaxArguments {
 pub(crate) struct SoakArguments {
     #[command(flatten)]
     pub(crate) load: LoadArguments,
-    /// How often the state is written down
+    /// Interval between checkpoints
     #[arg(long, value_parser = units::duration, default_value = "60s")]
     pub(crate) checkpoint: Duration,
-    /// Continue a soak that was killed or interrupted, with the arguments it was started with; repeat secrets given by -X
+    /// Resume a killed or interrupted soak with its original arguments; secrets given by -X must be passed again
     #[arg(long, value_name = "DIR")]
     pub(crate) resume: Option<PathBuf>,
-    /// Resident memory may grow by so many MB per minute
+    /// Maximum allowed growth of resident memory, in MB per minute
     #[arg(long, default_value_t = 1.0)]
     pub(crate) leak_mb_per_minute: f64,
-    /// Open files and threads may grow by so many per minute
+    /// Maximum allowed growth in open files and threads, per minute
     #[arg(long, default_value_t = 0.5)]
     pub(crate) leak_handles_per_minute: f64,
     #[command(flatten)]
@@ -403,19 +404,19 @@ pub(crate) struct SuiteArguments {
     /// 10k-partitions and side-by-side
     #[arg(required_unless_present = "resume")]
     pub(crate) suite: Option<String>,
-    /// Go on with a suite that was interrupted or killed; what is complete is kept
+    /// Resume an interrupted or killed suite; completed runs are kept
     #[arg(long, value_name = "DIR", conflicts_with_all = ["suite", "rounds", "scale"])]
     pub(crate) resume: Option<PathBuf>,
-    /// Rounds; in each one the targets take turns
+    /// Number of rounds; each one runs the targets in turn
     #[arg(long, default_value_t = 3)]
     pub(crate) rounds: u32,
-    /// The chronik-server to start; the release build next to this program without it
+    /// The chronik-server binary to start; default: the release build next to this program
     #[arg(long)]
     pub(crate) server: Option<PathBuf>,
-    /// Where brokers put their data; a temporary folder of --out without it
+    /// Data folder for the brokers; default: a temporary folder under --out
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
-    /// Scale all windows, for a quick look or a long one
+    /// Scale all measurement windows by this factor, for a shorter or longer run
     #[arg(long, default_value_t = 1.0)]
     pub(crate) scale: f64,
     #[command(flatten)]
@@ -426,13 +427,13 @@ pub(crate) struct SuiteArguments {
 pub(crate) struct RatioArguments {
     #[command(flatten)]
     pub(crate) load: LoadArguments,
-    /// Brokers of the single node; --bootstrap-servers names the cluster
+    /// Bootstrap address of the single node; --bootstrap-servers names the cluster
     #[arg(long)]
     pub(crate) standalone: String,
     /// Smallest ratio that passes
     #[arg(long, default_value_t = 0.80)]
     pub(crate) min: f64,
-    /// Runs of each side
+    /// Number of runs per side
     #[arg(long, default_value_t = 5)]
     pub(crate) repeat: u32,
     #[command(flatten)]
@@ -455,15 +456,15 @@ pub(crate) struct BaselineArguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BaselineVerb {
-    /// Keep results under a new name
+    /// Save results as a new baseline
     Save(NewBaseline),
-    /// Names of this machine
+    /// List the baselines of this machine
     List,
     /// Print the results of the current baseline
     Show { name: String },
     /// Replace a baseline; the old one stays in its history
     Promote(NewBaseline),
-    /// All promotions of a name
+    /// List all promotions of a baseline
     History { name: String },
     /// Remove a baseline with its history
     Rm { name: String },
@@ -475,7 +476,7 @@ pub(crate) struct NewBaseline {
     /// At least five results: folders, or a folder of them
     #[arg(required = true)]
     pub(crate) results: Vec<PathBuf>,
-    /// The highest rate that the cluster can bear: latencies are gated only up to 70 % of it
+    /// Maximum rate that the cluster can sustain; latencies are gated only up to 70 % of it
     #[arg(long, value_name = "RATE")]
     pub(crate) maximum: Option<Rate>,
 }
@@ -484,14 +485,14 @@ pub(crate) struct NewBaseline {
 pub(crate) struct TrendArguments {
     /// Folder of results
     pub(crate) dir: PathBuf,
-    /// Only results of this name
+    /// Only use results with this name
     #[arg(long)]
     pub(crate) name: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CalibrateArguments {
-    /// Brokers of the mock cluster
+    /// Number of brokers in the mock cluster
     #[arg(long, default_value_t = 3)]
     pub(crate) mock_brokers: u32,
     #[arg(long, default_value = "1024")]
@@ -505,7 +506,7 @@ pub(crate) struct CalibrateArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArguments {
-    /// A cluster to look at as well
+    /// Also check this cluster
     #[arg(short, long)]
     pub(crate) bootstrap_servers: Option<String>,
 }

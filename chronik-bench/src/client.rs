@@ -44,10 +44,10 @@ const SHOWN_CONSUMER: [&str; 10] = [
 const QUEUE_MESSAGES_MIN: u64 = 100_000;
 const QUEUE_MESSAGES_MAX: u64 = 10_000_000;
 const STATISTICS_INTERVAL_MS: u128 = 5_000;
-/// In milliseconds; with linger L librdkafka would take 2 L by itself, but it does not say so.
+/// In milliseconds; with linger L librdkafka defaults to 2 L, but does not report that value.
 const STICKY_PER_LINGER: f64 = 2.0;
 
-/// What producers, consumers and the admin client are made of.
+/// Configuration of the producers, the consumers and the admin client.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientSettings {
     common: BTreeMap<String, String>,
@@ -65,7 +65,7 @@ impl ClientSettings {
         user: Vec<(String, String)>,
     ) -> Self {
         let default_linger = match drive {
-            // A full loop waits for nobody: lingering would only add to every latency.
+            // A full closed loop has no further messages to wait for: lingering would only add to every latency.
             Drive::Closed { .. } => 0.0,
             Drive::Open { .. } => 5.0,
         };
@@ -78,7 +78,7 @@ impl ClientSettings {
         let statistics_ms = STATISTICS_INTERVAL_MS
             .min(arguments.duration.as_millis() / 4)
             .max(500);
-        // librdkafka refuses messages that could outlive their transaction.
+        // librdkafka rejects a message timeout longer than the transaction timeout.
         let message_timeout = match arguments.transactional {
             Some(_) => "60000",
             None => "300000",
@@ -108,7 +108,7 @@ impl ClientSettings {
         settings
     }
 
-    /// For admin work and reading back, without a load.
+    /// Settings for admin requests and for reading records back, without a load.
     pub(crate) fn for_tools(bootstrap: &str) -> Self {
         Self {
             common: owned([
@@ -122,7 +122,7 @@ impl ClientSettings {
                 ("auto.offset.reset", "earliest".into()),
                 ("enable.auto.commit", "false".into()),
                 ("enable.partition.eof", "true".into()),
-                // The default of a second makes consumers breathe in and out.
+                // The default of one second makes consumers alternate between bursts and pauses.
                 ("fetch.queue.backoff.ms", "10".into()),
             ]),
             user: Vec::new(),
@@ -155,7 +155,7 @@ impl ClientSettings {
         config
     }
 
-    /// What librdkafka says it uses, for the result.
+    /// Returns the effective configuration as reported by librdkafka, for the result.
     pub(crate) fn effective(&self) -> BTreeMap<String, String> {
         let mut shown = read_back(&self.producer(0, None), &SHOWN_PRODUCER, "producer.");
         shown.extend(read_back(
@@ -183,7 +183,7 @@ impl ClientSettings {
     }
 }
 
-/// librdkafka warns when a consumer gets a producer's property; for these prefixes we know whose they are.
+/// librdkafka warns when a consumer gets a producer property; these prefixes are known to belong to one role.
 fn is_of_other_role(key: &str, role: &str) -> bool {
     const PRODUCER: [&str; 10] = [
         "acks",

@@ -1,4 +1,4 @@
-//! One monotonic clock for all threads of a run, and the wall clock read once at the door.
+//! One monotonic clock for all threads of a run, and the wall clock read once at the start.
 
 use std::time::{Instant, SystemTime};
 
@@ -44,7 +44,7 @@ pub(crate) fn wall_now() -> SystemTime {
     SystemTime::now()
 }
 
-/// Seconds since 1970, as far as hosts agree on them.
+/// Seconds since 1970; comparable between hosts only as far as their clocks agree.
 pub(crate) fn unix_s(time: SystemTime) -> f64 {
     time.duration_since(SystemTime::UNIX_EPOCH)
         .map_or(0.0, |since| since.as_secs_f64())
@@ -55,7 +55,7 @@ pub(crate) fn utc(time: SystemTime) -> String {
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
-/// `2026-11-21T15:04:05.123Z`, precise enough to lay loads of a few seconds beside each other.
+/// `2026-11-21T15:04:05.123Z`, precise enough to align loads that last a few seconds.
 pub(crate) fn utc_ms(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }

@@ -1,4 +1,4 @@
-//! Adds the snapshots of all threads up: a row for each second, totals for the run.
+//! Aggregates the snapshots of all threads into one row per second and totals for the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::recorder::{Counters, Snapshot, Tag, Tracks};
 
-/// A row waits for slow threads at most so many seconds; what comes later is in the totals only.
+/// Maximum number of seconds that a row waits for slow threads; later data is only counted in the totals.
 const ROW_PATIENCE_S: u64 = 5;
 
 /// One second of a run, as a line of `intervals.ndjson`.
@@ -19,7 +19,7 @@ pub(crate) struct Row {
     pub(crate) sent: u64,
     pub(crate) acked: u64,
     pub(crate) acked_bytes: u64,
-    /// What the cluster has promised to keep: acknowledged, and committed if there are transactions.
+    /// Records that the cluster must retain: acknowledged, and committed if transactions are used.
     pub(crate) owed: u64,
     pub(crate) failed: u64,
     pub(crate) consumed: u64,
@@ -27,9 +27,9 @@ pub(crate) struct Row {
     pub(crate) operations: u64,
     /// Messages outstanding at the end of the second.
     pub(crate) outstanding: u64,
-    /// Sends that found no room.
+    /// Sends that were blocked by a full queue.
     pub(crate) blocked: u64,
-    /// Percentiles of this second alone, in microseconds, by what is timed.
+    /// Percentiles of this second alone, in microseconds, by latency type.
     pub(crate) latency_us: BTreeMap<String, RowLatency>,
     pub(crate) errors: BTreeMap<String, u64>,
 }
@@ -50,14 +50,14 @@ pub(crate) struct RowLatency {
 pub(crate) struct Interval {
     pub(crate) second: u64,
     pub(crate) counters: Counters,
-    /// What counts, for the histogram log.
+    /// Samples within the measurement window, for the histogram log.
     pub(crate) window: Tracks,
-    /// Everything, for the eye.
+    /// All samples, for display.
     pub(crate) all: Tracks,
     pub(crate) errors: BTreeMap<String, u64>,
 }
 
-/// Snapshots in, intervals and totals out.
+/// Turns snapshots into intervals and totals.
 #[derive(Debug, Default)]
 pub(crate) struct Collector {
     live: BTreeSet<usize>,
@@ -109,7 +109,7 @@ impl Collector {
         }
     }
 
-    /// The next second that nobody will add to any more, also if nothing happened in it.
+    /// Returns the next second that no source will add to any more, even if it is empty.
     pub(crate) fn next_closed(&mut self, now_s: u64) -> Option<Interval> {
         let second = self.closed_before;
         let reported = self
@@ -170,7 +170,7 @@ impl Interval {
 }
 
 impl Row {
-    /// The latency that a person looks at first.
+    /// Returns the most relevant latency, for display.
     pub(crate) fn headline(&self) -> Option<(&str, &RowLatency)> {
         const ORDER: [&str; 9] = [
             "e2e",

@@ -1,5 +1,5 @@
-//! Is the candidate slower? The typical ratio of its runs to the base's, an interval by resampling whole runs, and no
-//! verdict without a rerun.
+//! Decides whether the candidate is slower: takes the typical ratio of its runs to the base's, gets an interval by
+//! resampling whole runs, and requires a rerun to confirm.
 
 use std::str::FromStr;
 
@@ -14,16 +14,16 @@ use crate::units::UnitError;
 
 /// Three runs against three cannot reach p < 0.05 by permutation; five against five can.
 pub(crate) const RUNS_MIN: usize = 5;
-/// Of the baseline's maximum.
+/// Share of the baseline's maximum rate up to which latencies are gated.
 const LATENCY_SHARE_MAX: f64 = 0.7;
 const THROUGHPUT: &str = "throughput";
 const EXPECTED: &str = "gates such as throughput=-10,p99=+20 (percent)";
 
-/// What fails.
+/// Regression thresholds.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Gates {
     gates: Vec<Gate>,
-    /// What the baseline can bear at most; near it latencies are too wild to be judged by.
+    /// Maximum rate that the baseline can sustain; near it latencies are too noisy to gate on.
     maximum_per_second: Option<f64>,
 }
 
@@ -52,13 +52,13 @@ pub(crate) enum Outcome {
     Pass,
     /// Over the threshold, significant, and seen again in a rerun.
     Regressed,
-    /// Over the threshold, but not sure.
+    /// Over the threshold, but not confirmed.
     Inconclusive,
-    /// The runs cannot say anything about it.
+    /// The runs are not suitable for gating this metric.
     NotGated,
 }
 
-/// All gates, and the worst of them.
+/// The findings of all gates, and the worst outcome.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Comparison {
     pub(crate) base_runs: usize,
@@ -77,7 +77,7 @@ impl Default for Gates {
 }
 
 impl Gates {
-    /// The same gates beside a known maximum.
+    /// Returns the same gates with a known maximum rate.
     #[must_use]
     pub(crate) fn below(self, maximum_per_second: Option<f64>) -> Self {
         Self {
@@ -181,8 +181,8 @@ pub(crate) fn compare(
     }
 }
 
-/// Runs during which the host gave the processors to others say nothing about a cluster. They are left out whatever they
-/// say, if enough others remain of each group.
+/// Runs during which the host gave the CPUs to other guests (steal time) say nothing about a cluster. They are excluded
+/// regardless of their numbers, if enough runs remain in each set.
 fn undisturbed<'a>(
     groups: [&'a [BenchResult]; 3],
     remarks: &mut Vec<String>,
@@ -230,7 +230,7 @@ impl Gates {
         };
         let (base_gated, candidate_gated) = (gated(base), gated(candidate));
         if base_gated.is_empty() || candidate_gated.is_empty() {
-            // Numbers that nobody may be judged by are shown all the same.
+            // Numbers that cannot be gated are still shown.
             let shown = |runs: &[&BenchResult]| -> Vec<f64> {
                 runs.iter().filter_map(|run| gate.value(run)).collect()
             };
@@ -420,7 +420,7 @@ mod tests {
         assert_eq!((found.base_runs, found.candidate_runs), (5, 6));
         assert!(found.remarks[0].contains("left out"), "{found:?}");
 
-        // Four others would be too few, so none is left out of either group.
+        // Only four runs would remain, which is too few, so none is excluded from either set.
         base[0].time.processors_taken = Some(0.2);
         let found = compare(&base, &candidate, None, &Gates::default());
         assert_eq!((found.base_runs, found.candidate_runs), (6, 6));

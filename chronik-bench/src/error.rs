@@ -1,4 +1,4 @@
-//! Why a command could not do its work, and which exit code says so.
+//! The errors of commands and their exit codes.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What a verdict is as a number; scripts and nightly runs rely on it.
+//! Exit codes of verdicts; scripts and nightly runs rely on them.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ pub(crate) enum Exit {
     Usage,
     CouldNotRun,
     Inconclusive,
-    /// Records were lost, repeated, reordered or altered.
+    /// Records were lost, duplicated, reordered or corrupted.
     Integrity,
     /// The numbers cannot be trusted.
     Invalid,
@@ -33,7 +33,7 @@ impl Exit {
         }
     }
 
-    /// For a reader who does not know the numbers.
+    /// Returns a human-readable name for the exit code.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Pass => "valid",
@@ -46,7 +46,7 @@ impl Exit {
         }
     }
 
-    /// Of two outcomes the one that must not be missed: lost records before wrong numbers before slow ones.
+    /// Returns the more severe outcome: lost records rank above invalid numbers, which rank above slow ones.
     #[must_use]
     pub(crate) fn worst(self, other: Self) -> Self {
         if self.gravity() >= other.gravity() {

@@ -1,4 +1,4 @@
-//! Which machine made a result: numbers of different ones are different experiments.
+//! Identifies the machine that produced a result: numbers from different machines are not comparable.
 
 use std::fs;
 use std::thread;
@@ -7,10 +7,10 @@ use chronik_check::header::body_hash;
 
 use crate::model::Fingerprint;
 
-/// Half a gigabyte of difference is a kernel's mood, not another machine.
+/// Reported memory varies with the kernel: half a gigabyte of difference does not mean another machine.
 const MEMORY_STEP: u64 = 1 << 30;
 
-/// This machine, next to brokers or not.
+/// Returns the fingerprint of this machine, including whether brokers run on it.
 pub(crate) fn of_this_machine(co_located: bool) -> Fingerprint {
     let name = rustix::system::uname();
     let host = name.nodename().to_string_lossy().into_owned();
@@ -52,7 +52,7 @@ fn memory_bytes() -> u64 {
     kilobytes.unwrap_or(0) * 1024
 }
 
-/// Loopback and most virtual interfaces do not say.
+/// Loopback and most virtual interfaces do not report a speed.
 fn network_mb_per_second() -> Option<f64> {
     let interfaces = fs::read_dir("/sys/class/net").ok()?;
     let megabits = interfaces

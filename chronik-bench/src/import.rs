@@ -1,6 +1,7 @@
-//! Results of other tools as far as `compare` can use them: OpenMessaging Benchmark, and the older chronik-bench.
+//! Imports results of other tools, as far as `compare` can use them: OpenMessaging Benchmark and the older
+//! chronik-bench.
 //!
-//! Neither says which machine made it, and both time from the actual send, so latencies are shown and never gated.
+//! Neither records the machine, and both measure from the actual send, so latencies are shown but never gated.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -11,7 +12,7 @@ use crate::model::{BenchResult, Latency, SCHEMA};
 use crate::stats;
 
 const MILLISECOND_US: f64 = 1e3;
-/// Instead of a fingerprint.
+/// Placeholder for the missing fingerprint.
 const UNKNOWN_MACHINE: &str = "unknown";
 const BASIS: &str = "actual send (as told by the tool it was imported from)";
 
@@ -73,7 +74,7 @@ struct OlderDuration {
     nanos: u32,
 }
 
-/// What another tool wrote; `None` if it is neither of the two.
+/// Imports another tool's result; `None` if it is in neither of the two formats.
 pub(crate) fn import(text: &str) -> Option<BenchResult> {
     let value: Value = serde_json::from_str(text).ok()?;
     if let Ok(found) = OpenMessaging::deserialize(&value) {

@@ -1,4 +1,4 @@
-//! Does a process grow? Slopes over one-minute medians, and when it would be out of memory.
+//! Detects resource leaks: fits slopes to one-minute medians and estimates when a process would run out of memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::sampling::HostRow;
 use crate::stats::{self, Slope};
 
 const MINUTE_S: f64 = 60.0;
-/// Caches fill at the beginning: that is no leak.
+/// The start of a run is skipped: caches filling up are not a leak.
 const SKIPPED_SHARE: f64 = 0.1;
 const SKIPPED_MIN: Duration = Duration::from_secs(5 * 60);
 const LONG_RUN: Duration = Duration::from_secs(5 * 3_600);
@@ -18,7 +18,7 @@ const SKIPPED_MIN_LONG: Duration = Duration::from_secs(30 * 60);
 const MEMORY: &str = "resident bytes";
 const DISK: &str = "bytes on its disk";
 
-/// One number of a sample.
+/// Extracts one value from a sample.
 type Reading = fn(&HostRow) -> Option<f64>;
 
 /// How much growth is allowed.
@@ -39,7 +39,7 @@ pub(crate) struct Leak {
     pub(crate) limit_per_minute: Option<f64>,
     /// The lower bound of the slope is over the limit.
     pub(crate) is_over: bool,
-    /// Until the memory of this machine or the disk is full, at this pace.
+    /// Hours until this machine's memory or the disk is full, at the current growth rate.
     pub(crate) hours_to_exhaustion: Option<f64>,
 }
 
@@ -95,7 +95,7 @@ impl Leak {
             .map_or("none".to_owned(), |limit| self.amount(limit))
     }
 
-    /// A number of this resource: megabytes, or a count.
+    /// Formats a value of this resource: megabytes, or a count.
     pub(crate) fn amount(&self, value: f64) -> String {
         match [MEMORY, DISK].contains(&self.resource.as_str()) {
             true => format!("{:.2} MB", value / 1e6),
@@ -160,7 +160,7 @@ fn hours_left(resource: &str, slope: Slope, latest: &HostRow) -> Option<f64> {
 mod tests {
     use super::*;
 
-    /// Thirty minutes of a process that grows by so many megabytes a minute, with garbage collection for noise.
+    /// Thirty minutes of a process that grows by the given megabytes per minute, with garbage collection as noise.
     fn rows(megabytes_per_minute: f64) -> Vec<HostRow> {
         let mut random = fastrand::Rng::with_seed(2);
         (0..1_800)
@@ -192,7 +192,7 @@ mod tests {
         assert!(memory.is_over, "{}", memory.describe());
         assert!((memory.slope.value / 1e6 - 5.0).abs() < 0.3);
         assert!(memory.hours_to_exhaustion.is_some());
-        // Records that are kept are no leak, but the disk has an end.
+        // Retained records are not a leak, but the disk can still fill up.
         let disk = leaks.iter().find(|leak| leak.resource == DISK).unwrap();
         assert!(!disk.is_over && disk.verdict() == "grows");
         let hours = disk.hours_to_exhaustion.unwrap();

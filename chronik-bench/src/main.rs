@@ -1,4 +1,4 @@
-//! Measures a Kafka-compatible cluster under honest load: parse, dispatch, exit code.
+//! Entry point of the benchmark for Kafka-compatible clusters: parse, dispatch, exit code.
 
 mod audit;
 mod calibration;
@@ -74,7 +74,7 @@ fn dispatch(cli: &Cli) -> Result<Exit, BenchError> {
     }
 }
 
-/// For verbs that look at signals; the others end by them.
+/// Installs handlers for subcommands that check for signals; the others are terminated by them.
 fn signals() -> Result<Signals, BenchError> {
     Signals::install()
         .map_err(|problem| BenchError::CouldNotRun(format!("no signal handlers: {problem}")))

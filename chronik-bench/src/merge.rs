@@ -1,7 +1,7 @@
-//! Adds results up: lives of one soak behind each other, generators of one load beside each other.
+//! Merges results: consecutive incarnations of one soak, or concurrent generators of one load.
 //!
-//! Counts are summed and percentiles come from added histograms, never from averages. Rates are the caller's business,
-//! because only the caller knows whether the windows lay behind or beside each other.
+//! Counts are summed and percentiles come from merged histograms, never from averages. Rates are left to the caller,
+//! because only the caller knows whether the windows were consecutive or concurrent.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::summary::latency_of;
 
 const BROKER_TAG: &str = "broker=";
 
-/// Several results on their way to one.
+/// Accumulates the results to merge.
 #[derive(Debug, Default)]
 pub(crate) struct Sum {
     parts: Vec<BenchResult>,
@@ -29,7 +29,8 @@ impl Sum {
         self.parts.push(result);
     }
 
-    /// One result; what does not add up is the last one's. `part` says what the results are to each other.
+    /// Returns the merged result; fields that cannot be summed come from the last one. `part` names what kind of part
+    /// each result is.
     pub(crate) fn finish(self, part: &str) -> Option<BenchResult> {
         let mut whole = self.parts.last()?.clone();
         let parts = || self.parts.iter();
@@ -46,7 +47,7 @@ impl Sum {
             whole.errors.add(&part.errors);
             whole.integrity.add(&part.integrity);
         }
-        // One that was killed does not know how far the logs grew meanwhile.
+        // A part that was killed does not know how much the logs grew.
         if parts().any(|part| part.integrity.offset_growth.is_none()) {
             whole.integrity.offset_growth = None;
         }
@@ -112,7 +113,7 @@ fn latencies(histograms: &[&(String, Histogram<u64>)], prefix: &str) -> BTreeMap
         .collect()
 }
 
-/// Of each check the worst light that any part had, and whose it was.
+/// Returns the worst status of each check over all parts, and which part had it.
 fn worst_of<'a>(audits: impl Iterator<Item = &'a Audit>, part: &str) -> Audit {
     let gravity = |light: Light| match light {
         Light::Skipped => 0,

@@ -12,7 +12,7 @@ use crate::sampling::GENERATOR;
 use crate::statistics::Spread;
 use crate::units::grouped;
 
-/// The end of a window that the user ended.
+/// End reason of a window that the user interrupted.
 pub(crate) const INTERRUPTED: &str = "interrupted";
 pub(crate) const SCHEMA: &str = "chronik-bench/1";
 
@@ -22,7 +22,7 @@ pub(crate) struct BenchResult {
     /// Always `chronik-bench/1`.
     pub(crate) schema: String,
     pub(crate) name: String,
-    /// Marks the records of this run in their topics: `verify` prints it.
+    /// Identifies the records of this run in their topics; `verify` prints it.
     pub(crate) run: String,
     /// The run was neither interrupted nor cut short.
     pub(crate) complete: bool,
@@ -30,7 +30,7 @@ pub(crate) struct BenchResult {
     pub(crate) time: Time,
     pub(crate) tool: Tool,
     pub(crate) fingerprint: Fingerprint,
-    /// What the generator could do on this machine, if that was measured.
+    /// The generator's limits on this machine, if it was calibrated.
     #[serde(default)]
     pub(crate) calibration: Option<Calibration>,
     pub(crate) target: Target,
@@ -42,7 +42,7 @@ pub(crate) struct BenchResult {
     pub(crate) errors: Errors,
     pub(crate) integrity: Integrity,
     pub(crate) resources: Vec<Resource>,
-    /// How memory and handles of each process grew, if it was watched for long enough (soak).
+    /// Growth of memory and handles of each process, if it was sampled for long enough (soak).
     #[serde(default)]
     pub(crate) leaks: Vec<Leak>,
     /// Results of the same command, if it was repeated.
@@ -55,16 +55,16 @@ pub(crate) struct BenchResult {
 pub(crate) struct Time {
     pub(crate) started_utc: String,
     pub(crate) warmup_s: f64,
-    /// The divisor of all rates.
+    /// Length of the measurement window; the divisor of all rates.
     pub(crate) window_s: f64,
-    /// `duration`, `messages`, `end-of-data`, `silence` (consumers got nothing more before the end), `steady`,
-    /// `interrupted`, or `running` if the tool was killed.
+    /// Why the window ended: `duration`, `messages`, `end-of-data`, `silence` (consumers stopped receiving records
+    /// before the end), `steady`, `interrupted`, or `running` if the tool was killed.
     pub(crate) window_end: String,
-    /// From the end of the window until the last message was decided.
+    /// Time from the end of the window until the last message completed.
     pub(crate) drain_s: f64,
-    /// Wall clock against monotonic clock over the run.
+    /// Drift of the wall clock against the monotonic clock over the run.
     pub(crate) clock_drift_us: f64,
-    /// Share of the processors' time in the window that the host gave to other guests; none if nobody counts it.
+    /// Share of the CPU time in the window that the host gave to other guests (steal time); none if it is not reported.
     #[serde(default)]
     pub(crate) processors_taken: Option<f64>,
 }
@@ -75,7 +75,7 @@ pub(crate) struct Tool {
     pub(crate) librdkafka: String,
 }
 
-/// The machine of the generator; results of different ones are not compared without force.
+/// The machine of the generator; results from different machines are only compared when forced.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub(crate) struct Fingerprint {
     /// A hash of processor, cores, memory and kernel.
@@ -85,7 +85,7 @@ pub(crate) struct Fingerprint {
     pub(crate) cores: u32,
     pub(crate) memory_bytes: u64,
     pub(crate) kernel: String,
-    /// Of the fastest interface that says how fast it is, in 10^6 bytes.
+    /// Speed of the fastest interface that reports one, in 10^6 bytes per second.
     #[serde(default)]
     pub(crate) network_mb_per_second: Option<f64>,
     /// A broker runs on the same machine, so both compete for its cores.
@@ -96,7 +96,7 @@ pub(crate) struct Fingerprint {
 pub(crate) struct Target {
     pub(crate) bootstrap: String,
     pub(crate) cluster_id: Option<String>,
-    /// As told by `--name` or by the suite; the protocol does not say it.
+    /// As given by `--name` or by the suite; the Kafka protocol does not report it.
     pub(crate) software: Option<String>,
     pub(crate) brokers: BTreeMap<String, String>,
     pub(crate) topics: u32,
@@ -124,11 +124,11 @@ pub(crate) struct Workload {
     pub(crate) transaction_messages: Option<u64>,
     pub(crate) pacing: String,
     pub(crate) seed: u64,
-    /// What librdkafka says it uses.
+    /// The effective configuration, as reported by librdkafka.
     pub(crate) client_config: BTreeMap<String, String>,
 }
 
-/// Completions inside the window over its length; megabytes are 10^6 bytes.
+/// Completions inside the window divided by its length; megabytes are 10^6 bytes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub(crate) struct Throughput {
     pub(crate) acked: u64,
@@ -139,10 +139,10 @@ pub(crate) struct Throughput {
     pub(crate) consumed: u64,
     pub(crate) consumed_msgs_per_second: f64,
     pub(crate) consumed_mb_per_second: f64,
-    /// What the mode is about: acknowledged, or consumed where nothing is produced.
+    /// The mode's main rate: acknowledged messages, or consumed ones if nothing is produced.
     pub(crate) headline_per_second: f64,
     pub(crate) achieved_of_target: Option<f64>,
-    /// Over full seconds of the window.
+    /// Spread of the rate over the full seconds of the window.
     pub(crate) spread: RateSpread,
 }
 
@@ -151,23 +151,23 @@ pub(crate) struct RateSpread {
     pub(crate) min: f64,
     pub(crate) median: f64,
     pub(crate) max: f64,
-    /// Standard deviation over mean.
+    /// Standard deviation divided by the mean.
     pub(crate) variation: f64,
 }
 
-/// Percentiles come from merged histograms of messages intended within the window.
+/// Percentiles come from merged histograms of messages whose intended send time is within the window.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub(crate) struct LatencySection {
-    /// Which entry of `by_tag` to look at first.
+    /// The most relevant entry of `by_tag`.
     pub(crate) headline: Option<String>,
     /// `intended send` or `actual send (closed loop)`.
     pub(crate) basis: String,
     pub(crate) by_tag: BTreeMap<String, Latency>,
-    /// Acknowledgements by the broker that gave them.
+    /// Acknowledgement latency per broker.
     pub(crate) by_broker: BTreeMap<String, Latency>,
-    /// Values beyond the histograms' range.
+    /// Number of values beyond the histograms' range.
     pub(crate) clamped: u64,
-    /// Messages still open or not even sent at the end, recorded as at least that long.
+    /// Messages still outstanding or unsent at the end; their wait so far is recorded as a lower bound.
     pub(crate) censored: u64,
 }
 
@@ -188,7 +188,7 @@ pub(crate) struct Latency {
     pub(crate) curve: Vec<(f64, f64)>,
 }
 
-/// Is it my client? Where librdkafka says the time goes.
+/// Breakdown of request latency as reported by librdkafka; shows whether the client is the cause.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub(crate) struct Decomposition {
     pub(crate) client_queue: Spread,
@@ -207,7 +207,7 @@ pub(crate) struct Batches {
 pub(crate) struct Errors {
     pub(crate) failed: u64,
     pub(crate) failed_in_window: u64,
-    /// Failed without an answer that says what became of the record.
+    /// Messages that failed without a response that says whether the record was stored.
     pub(crate) undecided: u64,
     pub(crate) retries: u64,
     pub(crate) request_timeouts: u64,
@@ -230,32 +230,32 @@ pub(crate) struct Integrity {
     pub(crate) reordered: Option<u64>,
     pub(crate) corrupt: Option<u64>,
     pub(crate) foreign: Option<u64>,
-    /// Acknowledged, but neither found nor missed, because not everything could be read.
+    /// Acknowledged records that are neither verified nor lost, because the log could not be read completely.
     #[serde(default)]
     pub(crate) unverified: Option<u64>,
     pub(crate) examples: Vec<String>,
-    /// Broken promises; empty is good.
+    /// Violated guarantees; empty if there are none.
     pub(crate) violations: Vec<String>,
     /// What could not be verified, and why.
     #[serde(default)]
     pub(crate) gaps: Vec<String>,
-    /// Seen, and allowed by the settings of the producer.
+    /// Anomalies that were observed but that the producer's settings allow.
     pub(crate) allowed: Vec<String>,
 }
 
-/// What one process cost within the window.
+/// Resource usage of one process within the window.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub(crate) struct Resource {
     /// `generator`, `broker N`, `pid:N` or a metrics page.
     pub(crate) subject: String,
     pub(crate) cores_used: f64,
-    /// Processor seconds per 10^9 payload bytes of the headline direction.
+    /// CPU seconds per 10^9 payload bytes in the headline direction.
     pub(crate) cpu_s_per_gb: Option<f64>,
-    /// Processor seconds per million messages.
+    /// CPU seconds per million messages.
     pub(crate) cpu_s_per_million_msgs: Option<f64>,
     pub(crate) resident_max_bytes: f64,
     pub(crate) disk_written_mb_per_second: Option<f64>,
-    /// Mean time of a write with its fsync, where a broker's metrics page tells it.
+    /// Mean time of a write including its fsync, if the broker's metrics report it.
     #[serde(default)]
     pub(crate) sync_mean_us: Option<f64>,
     pub(crate) open_files_max: f64,
@@ -266,12 +266,12 @@ pub(crate) struct Resource {
 pub(crate) struct Verdict {
     pub(crate) exit: Option<Exit>,
     pub(crate) code: u8,
-    /// Why, one sentence each.
+    /// Reasons for the verdict, one sentence each.
     pub(crate) reasons: Vec<String>,
 }
 
 impl Workload {
-    /// What drives the load, in a few words.
+    /// Returns a short description of the load.
     pub(crate) fn load(&self) -> String {
         match self.target_msgs_per_second {
             Some(rate) => format!("{}, open, {}/s", self.mode, grouped(rate)),
@@ -281,7 +281,7 @@ impl Workload {
 }
 
 impl Integrity {
-    /// What a reader has to know beside the counts.
+    /// Returns the notes that accompany the counts.
     pub(crate) fn remarks(&self) -> impl Iterator<Item = &String> {
         self.violations
             .iter()
@@ -316,18 +316,18 @@ impl Integrity {
 }
 
 impl BenchResult {
-    /// What reports call it: the software if it is known, else the name.
+    /// Returns the label for reports: the software if it is known, else the name.
     pub(crate) fn label(&self) -> &str {
         let software = self.target.software.as_deref();
         software.unwrap_or(&self.name)
     }
 
-    /// Somebody wanted it to end; what else it says of itself may be worse.
+    /// Whether the user interrupted the run; its verdict may still be something worse.
     pub(crate) fn is_interrupted(&self) -> bool {
         self.time.window_end == INTERRUPTED
     }
 
-    /// What speaks against this result by its own audit and account.
+    /// Returns the verdict and reasons that follow from this result's audit and integrity checks.
     pub(crate) fn doubts(&self) -> (Exit, Vec<String>) {
         let audit = self.audit.red().map(|entry| {
             let reason = format!("audit: {}: {}", entry.name, entry.detail);
@@ -336,7 +336,7 @@ impl BenchResult {
         let violations = self.integrity.violations.iter();
         let integrity =
             violations.map(|violation| (Exit::Integrity, format!("integrity: {violation}")));
-        // Whoever interrupts a run knows that it is not verified.
+        // A user who interrupts a run expects it to be unverified.
         let doubt = match self.is_interrupted() {
             true => Exit::Interrupted,
             false => Exit::Inconclusive,
@@ -352,7 +352,7 @@ impl BenchResult {
         )
     }
 
-    /// What was sampled of the cluster.
+    /// Returns the resource usage of the sampled brokers.
     pub(crate) fn brokers(&self) -> impl Iterator<Item = &Resource> {
         self.resources
             .iter()

@@ -1,4 +1,4 @@
-//! The two questions that librdkafka answers and rdkafka does not pass on.
+//! Two librdkafka calls that rdkafka does not expose.
 
 #![expect(
     unsafe_code,
@@ -8,7 +8,7 @@
 use rdkafka::bindings;
 use rdkafka::message::BorrowedMessage;
 
-/// What is known about a message that failed.
+/// Persistence status of a failed message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     NotPersisted,
@@ -16,7 +16,7 @@ pub(crate) enum Fate {
     Persisted,
 }
 
-/// The broker that answered, if one did.
+/// Returns the broker that responded, if any.
 pub(crate) fn broker_id(message: &BorrowedMessage<'_>) -> i32 {
     // SAFETY: the pointer is valid as long as the message is borrowed, and the call only reads.
     unsafe { bindings::rd_kafka_message_broker_id(message.ptr()) }

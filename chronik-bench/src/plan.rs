@@ -1,4 +1,4 @@
-//! A load whose arguments have been checked once: nothing below has to ask again.
+//! The validated arguments of a load; later code does not check them again.
 
 use std::fs;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::units::share;
 use crate::workload::{KeySpec, SizeSpec};
 
 const PRODUCERS_MAX: u32 = 256;
-/// More cores than this leave one to spin on.
+/// Minimum number of cores at which one can be spared for spinning.
 const SPIN_CORES_MIN: usize = 5;
 const POOL_BYTES: usize = 64 << 20;
 const WARMUP: Duration = Duration::from_secs(5);
-/// What a killed tool may cost in the result; the rows of its seconds are never lost.
+/// Maximum time missing from the result if the tool is killed; the per-second rows are never lost.
 pub(crate) const CHECKPOINT: Duration = Duration::from_secs(60);
 
-/// Everything a load needs to know.
+/// All parameters of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) bootstrap: String,
@@ -48,9 +48,9 @@ pub(crate) struct Plan {
     pub(crate) warmup: Warmup,
     pub(crate) duration: Duration,
     pub(crate) messages: Option<u64>,
-    /// The window ends once the mean rate is known well enough.
+    /// End the window once the mean rate is known precisely enough.
     pub(crate) until_steady: bool,
-    /// The window ends once consumers have everything that was there before it.
+    /// End the window once consumers have read all records that existed before it.
     pub(crate) until_drained: bool,
     pub(crate) drain: Duration,
     pub(crate) verify: Verify,
@@ -58,17 +58,17 @@ pub(crate) struct Plan {
     pub(crate) host_sample: Vec<String>,
     pub(crate) pacing: Pacing,
     pub(crate) seed: u64,
-    /// Marks the records of this load among all others.
+    /// Identifies the records of this load.
     pub(crate) run: u64,
-    /// Tells the tool's runs apart when a load is continued.
+    /// Distinguishes the tool's processes when a load is resumed.
     pub(crate) incarnation: u32,
-    /// How often the result so far is written down.
+    /// Interval at which the interim result is written.
     pub(crate) checkpoint: Duration,
-    /// Where this load waits for those of other hosts.
+    /// Start barrier shared with the loads on other hosts.
     pub(crate) start_line: Option<Arc<StartLine>>,
 }
 
-/// What decides when the next message leaves.
+/// Determines when the next message is sent.
 #[derive(Clone, Debug)]
 pub(crate) enum Drive {
     Closed {
@@ -114,7 +114,7 @@ impl Plan {
         if idempotent && !["all", "-1"].contains(&arguments.acks.as_str()) {
             return Err(usage("--idempotent needs --acks all"));
         }
-        // What is read has to say when it was meant to leave, and whose it is.
+        // Consumed records need a header with their intended send time and their origin.
         let is_recognised = arguments.verify == Verify::Full
             || matches!(arguments.mode, Mode::E2e | Mode::Fanout | Mode::RoundTrip);
         if is_recognised && size.min_bytes() < chronik_check::header::HEADER_LEN {
@@ -181,7 +181,7 @@ impl Plan {
         })
     }
 
-    /// Whether what was acknowledged has to be there.
+    /// Whether acknowledged records must be in the log.
     pub(crate) fn promises_records(&self) -> bool {
         let client = self.client.effective();
         client.get("producer.acks").is_none_or(|acks| acks != "0")
@@ -201,7 +201,7 @@ impl Plan {
         )
     }
 
-    /// Whether the question is how fast records are read that were there before.
+    /// Whether the load measures how fast existing records are read.
     pub(crate) fn measures_reading(&self) -> bool {
         self.mode == Mode::Consume || self.until_drained
     }
@@ -224,7 +224,7 @@ impl Drive {
     }
 }
 
-/// The others wait for each answer, or read what there is.
+/// The other modes wait for each response, or read existing records.
 fn takes_rate(mode: Mode) -> bool {
     !matches!(mode, Mode::Consume | Mode::RoundTrip | Mode::Metadata)
 }
@@ -305,7 +305,7 @@ fn warmup(arguments: &LoadArguments) -> Result<Warmup, BenchError> {
     match (arguments.warmup.as_deref(), arguments.mode) {
         (Some("auto"), _) => Ok(Warmup::Auto),
         (Some(text), _) => Ok(Warmup::Fixed(crate::units::duration(text)?)),
-        // A topic is read once: what a warm-up consumes is gone.
+        // A topic is read once: records consumed in a warm-up would be missing from the measurement.
         (None, Mode::Consume) => Ok(Warmup::Fixed(Duration::ZERO)),
         (None, _) => Ok(Warmup::Fixed(WARMUP)),
     }

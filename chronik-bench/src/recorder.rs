@@ -1,4 +1,4 @@
-//! What one thread of a run counts and times; nobody else touches it, snapshots leave once a second.
+//! The counters and latencies of one thread of a run; private to that thread, which sends a snapshot once a second.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ const LATENCY_MIN_US: u64 = 1;
 const SIGNIFICANT_DIGITS: u8 = 3;
 pub(crate) const INTERVAL_NS: u64 = 1_000_000_000;
 
-/// What a latency is about.
+/// The kind of a latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Tag {
     /// From the intended send to the acknowledgement.
@@ -24,18 +24,18 @@ pub(crate) enum Tag {
     AckService,
     /// From the intended send to the receipt.
     EndToEnd,
-    /// From a send to its own receipt, one record at a time.
+    /// From a record's send until its sender consumes it, one record at a time.
     RoundTrip,
-    /// How late messages left while there was room to send them.
+    /// How late messages were sent while the sender was not blocked.
     Lateness,
     Commit,
     Connect,
-    /// From asking to be in a group to having partitions of it.
+    /// From requesting to join a group until partitions are assigned.
     GroupJoin,
     TopicCreate,
     TopicDelete,
     Metadata,
-    /// Acknowledgements by the broker that gave them.
+    /// Acknowledgement latency per broker.
     Broker(i32),
 }
 
@@ -47,9 +47,9 @@ pub(crate) struct Snapshot {
     /// The thread has ended; nothing follows.
     pub(crate) is_last: bool,
     pub(crate) counters: Counters,
-    /// Latencies that count: of messages intended within the window.
+    /// Measured latencies: those of messages whose intended send time is within the window.
     pub(crate) window: Tracks,
-    /// Latencies before and after it, for the eye.
+    /// Latencies before and after the window, for display only.
     pub(crate) outside: Tracks,
     pub(crate) errors: BTreeMap<String, u64>,
 }
@@ -60,10 +60,10 @@ pub(crate) struct Counters {
     pub(crate) sent: u64,
     pub(crate) acked: u64,
     pub(crate) acked_bytes: u64,
-    /// What the cluster has promised to keep: acknowledged, and committed if there are transactions.
+    /// Records that the cluster must retain: acknowledged, and committed if transactions are used.
     pub(crate) owed: u64,
     pub(crate) failed: u64,
-    /// Failed without an answer that says what became of the record.
+    /// Failed without a response that says whether the record was stored.
     pub(crate) undecided: u64,
     pub(crate) consumed: u64,
     pub(crate) consumed_bytes: u64,
@@ -73,14 +73,15 @@ pub(crate) struct Counters {
     pub(crate) window_consumed: u64,
     pub(crate) window_consumed_bytes: u64,
     pub(crate) window_failed: u64,
-    /// Messages intended inside the window, whatever became of them.
+    /// Messages whose intended send time is inside the window, regardless of their outcome.
     pub(crate) intended: u64,
-    /// Of those, acknowledged ever.
+    /// Of those, the ones acknowledged at any time.
     pub(crate) intended_acked: u64,
     pub(crate) intended_failed: u64,
-    /// Of those, still open at the end; their latency is at least what was recorded.
+    /// Of those, the ones still outstanding at the end; their recorded latency is a lower bound.
     pub(crate) censored: u64,
-    /// Meant for the window and never sent, because there was no room until it ended; timed like those still open.
+    /// Due within the window but never sent, because the sender was blocked until it ended; timed like outstanding
+    /// messages.
     pub(crate) unsent: u64,
     /// Values beyond the histogram's range.
     pub(crate) clamped: u64,
@@ -92,14 +93,14 @@ pub(crate) struct Counters {
     /// Partitions touched by committed or aborted transactions: each holds a marker.
     pub(crate) markers: u64,
     pub(crate) operations: u64,
-    /// Time that messages were out within the window, less what the histogram of the window says. It has all the time of
-    /// those that were sent within, and none of the others'.
+    /// In-flight time of all messages within the window, minus the total in the window's histogram. The histogram has
+    /// the whole latency of messages sent within the window, and nothing of the others.
     pub(crate) flight_untimed_us: i64,
     pub(crate) last_completion_ns: u64,
     pub(crate) first_completion_ns: u64,
 }
 
-/// A few histograms by tag; a linear look is faster than a hash for so few.
+/// A few histograms by tag; for so few, a linear search is faster than hashing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tracks(Vec<(Tag, Histogram<u64>)>);
 
@@ -125,7 +126,7 @@ impl Recorder {
         }
     }
 
-    /// Hands the interval over once it has ended; to be called often, also when nothing happens.
+    /// Sends the snapshot of an interval once it has ended; must be called often, even when idle.
     pub(crate) fn rotate(&mut self, now_ns: u64) {
         if now_ns < self.second_end_ns {
             return;
@@ -198,7 +199,7 @@ impl Recorder {
 impl Drop for Recorder {
     fn drop(&mut self) {
         self.current.is_last = true;
-        // The last interval may wait for room: the load is over.
+        // The load is over, so the last snapshot may block on a full channel.
         let _ = self.reports.send(std::mem::take(&mut self.current));
     }
 }
@@ -280,7 +281,7 @@ impl Tracks {
         self.track(tag).saturating_record(latency_us);
     }
 
-    /// So many that took the same time.
+    /// Records several samples with the same latency.
     pub(crate) fn record_many(&mut self, tag: Tag, latency_us: u64, count: u64) {
         self.track(tag).saturating_record_n(latency_us, count);
     }

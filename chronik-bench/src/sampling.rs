@@ -1,4 +1,5 @@
-//! What brokers and the generator cost while the load runs: `/proc` of local processes, metrics pages of others.
+//! Samples the resource usage of brokers and the generator during a load: `/proc` for local processes, metrics pages
+//! for others.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use crate::load::Shared;
 use crate::topic::BrokerAddress;
 
-/// What this process is called.
+/// Subject name of this process.
 pub(crate) const GENERATOR: &str = "generator";
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Names of a metrics page that are kept; a page may have thousands.
+/// Prefixes of the metrics that are kept; a page may have thousands.
 const KEPT_PREFIXES: [&str; 4] = [
     "process_",
     "chronik_io_",
@@ -31,7 +32,7 @@ const SYNC_LATENCY: &str = "chronik_wal_sync_latency_seconds";
 /// State of a listening socket in `/proc/net/tcp`.
 const LISTENING: &str = "0A";
 
-/// One look at one process, as a line of `hosts.ndjson`.
+/// One sample of one process, as a line of `hosts.ndjson`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub(crate) struct HostRow {
     /// Seconds since the start of the load.
@@ -41,7 +42,7 @@ pub(crate) struct HostRow {
     pub(crate) cpu_seconds: Option<f64>,
     pub(crate) resident_bytes: Option<f64>,
     pub(crate) disk_written_bytes: Option<f64>,
-    /// Of the whole file system that the process keeps its data on.
+    /// Usage of the whole file system that holds the process's data.
     pub(crate) disk_used_bytes: Option<f64>,
     pub(crate) disk_free_bytes: Option<f64>,
     pub(crate) open_files: Option<f64>,
@@ -50,18 +51,18 @@ pub(crate) struct HostRow {
     pub(crate) metrics: BTreeMap<String, f64>,
 }
 
-/// Whom to look at.
+/// The processes and metrics pages to sample.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Subjects {
-    /// Processes of this machine by their names in reports.
+    /// Local broker processes, with their names in reports.
     brokers: BTreeMap<u32, String>,
-    /// Where they keep their data.
+    /// Their data directories.
     folders: BTreeMap<u32, PathBuf>,
     urls: Vec<String>,
 }
 
 impl Subjects {
-    /// `auto` finds the local processes that listen where clients are told to connect.
+    /// `auto` finds the local processes that listen on the advertised broker addresses.
     pub(crate) fn new(host_sample: &[String], urls: &[String], brokers: &[BrokerAddress]) -> Self {
         let mut found = BTreeMap::new();
         for text in host_sample {
@@ -85,7 +86,7 @@ impl Subjects {
         !self.brokers.is_empty()
     }
 
-    /// Looks once a second until the load is finished, and then once more: a short load has an end, too.
+    /// Samples once a second until the load is finished, then once more so that a short load also has a final sample.
     pub(crate) fn watch(&self, shared: &Shared, rows: &SyncSender<HostRow>) {
         let clock = shared.clock();
         let mut next = Instant::now();
@@ -93,7 +94,7 @@ impl Subjects {
             let is_last = shared.is_finished();
             let at_s = clock.now_ns() as f64 / 1e9;
             for row in self.look(at_s) {
-                // Looking is a courtesy: a full channel costs a row, never the load.
+                // Sampling is best effort: a full channel drops a row and never blocks the load.
                 let _ = rows.try_send(row);
             }
             if is_last {
@@ -144,14 +145,15 @@ impl HostRow {
         }
     }
 
-    /// A day of whole pages is gigabytes; what the result needs of them is little.
+    /// Drops the metrics that the result does not need; a day of whole pages would be gigabytes.
     pub(crate) fn without_page(mut self) -> Self {
         self.metrics
             .retain(|name, _| name.starts_with(SYNC_LATENCY));
         self
     }
 
-    /// Seconds that a broker of Chronik has spent on writes with their fsync, and how many there were, since it started.
+    /// Returns the seconds that a Chronik broker has spent on writes including fsync, and their count, since it
+    /// started.
     pub(crate) fn syncs(&self) -> Option<(f64, f64)> {
         let value = |part: &str| self.metrics.get(&format!("{SYNC_LATENCY}_{part}")).copied();
         Some((value("sum")?, value("count")?))
@@ -176,7 +178,7 @@ impl HostRow {
     }
 }
 
-/// Samples of the text format: `name{labels} value`.
+/// Parses samples in the Prometheus text format: `name{labels} value`.
 fn parse_metrics(page: &str) -> BTreeMap<String, f64> {
     page.lines()
         .filter(|line| KEPT_PREFIXES.iter().any(|prefix| line.starts_with(prefix)))
@@ -199,12 +201,12 @@ fn disk_of(folder: &Path) -> Option<(f64, f64)> {
     ))
 }
 
-/// The folder of the largest file that a process has opened to write.
+/// Returns the directory of the largest file that a process has open for writing.
 fn data_folder(pid: u32) -> Option<PathBuf> {
     let entries = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
     let written = entries.filter_map(|entry| {
         let handle = entry.ok()?;
-        // The entry is a link, and what it leads to counts.
+        // The entry is a symlink; use the metadata of its target.
         let about = fs::metadata(handle.path()).ok()?;
         let name = handle.file_name();
         let state = fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", name.to_str()?)).ok()?;
@@ -214,13 +216,13 @@ fn data_folder(pid: u32) -> Option<PathBuf> {
     Some(fs::read_link(largest).ok()?.parent()?.to_path_buf())
 }
 
-/// The last octal digit of a handle's flags is its mode; 0 is reading.
+/// The last octal digit of a descriptor's flags is its access mode; 0 is read-only.
 fn is_written(state: &str) -> bool {
     let flags = state.lines().find_map(|line| line.strip_prefix("flags:"));
     flags.is_some_and(|flags| flags.trim_end().ends_with(['1', '2']))
 }
 
-/// Processes of this machine that listen where brokers do, if the addresses are its own.
+/// Returns the local processes that listen on the brokers' ports, if the addresses belong to this machine.
 fn listeners(brokers: &[BrokerAddress]) -> BTreeMap<u32, String> {
     let ports: BTreeMap<u16, i32> = brokers
         .iter()
@@ -254,7 +256,7 @@ fn is_local(host: &str, port: u16) -> bool {
         .any(|address| std::net::TcpListener::bind((address.ip(), 0)).is_ok())
 }
 
-/// Ports that somebody listens on, each with the inode of its socket.
+/// Returns the listening ports, each with the inode of its socket.
 fn listening_inodes(table: &str) -> Vec<(u16, String)> {
     table
         .lines()

@@ -5,7 +5,8 @@ use rdkafka::error::KafkaError;
 /// What is shown instead of a secret.
 pub(crate) const REDACTED: &str = "***";
 
-/// Parts of property names. They cover what librdkafka marks as sensitive, except paths of files, and Java's JAAS line.
+/// Substrings of secret property names. They cover what librdkafka marks as sensitive, except file paths, plus Java's
+/// JAAS line.
 const SECRET_NAMES: [&str; 9] = [
     "password",
     "passphrase",
@@ -23,12 +24,12 @@ pub(crate) fn is_secret(key: &str) -> bool {
     SECRET_NAMES.iter().any(|name| key.contains(name))
 }
 
-/// The value as it may be shown.
+/// Returns the value, redacted if it is a secret.
 pub(crate) fn redact_value(key: &str, value: &str) -> String {
     if is_secret(key) { REDACTED } else { value }.to_owned()
 }
 
-/// One word of a command line as it may be shown: `KEY=VALUE`, `-XKEY=VALUE` or `-X=KEY=VALUE`.
+/// Redacts one command-line argument: `KEY=VALUE`, `-XKEY=VALUE` or `-X=KEY=VALUE`.
 pub(crate) fn redact_word(word: &str) -> String {
     let mut key_start = 0;
     for (at, _) in word.match_indices('=') {
@@ -41,12 +42,12 @@ pub(crate) fn redact_word(word: &str) -> String {
     word.to_owned()
 }
 
-/// This process's command line as it may be stored.
+/// Returns this process's command line with secrets redacted.
 pub(crate) fn redacted_argv() -> Vec<String> {
     std::env::args().map(|word| redact_word(&word)).collect()
 }
 
-/// A property that is not `KEY=VALUE` as it may be shown: `sasl.password: hunter2` loses all but its key.
+/// Redacts a property that is not `KEY=VALUE`: of `sasl.password: hunter2` only the key is kept.
 pub(crate) fn redact_malformed(line: &str) -> &str {
     let is_of_key = |letter: char| letter.is_ascii_alphanumeric() || "._".contains(letter);
     line.split(|letter| !is_of_key(letter))
@@ -54,7 +55,7 @@ pub(crate) fn redact_malformed(line: &str) -> &str {
         .unwrap_or_default()
 }
 
-/// The error about a refused property quotes its value.
+/// Redacts the value that the error for a rejected property quotes.
 pub(crate) fn redact_error(error: KafkaError) -> KafkaError {
     match error {
         KafkaError::ClientConfig(code, reason, key, value) => {

@@ -1,4 +1,4 @@
-//! SIGINT and SIGTERM end a run in order, a second one ends it now, SIGUSR1 asks for a snapshot.
+//! SIGINT and SIGTERM stop a run gracefully, a second one stops it immediately, and SIGUSR1 requests a snapshot.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,9 +13,9 @@ use signal_hook::flag;
 use crate::error::BenchError;
 use crate::exit::Exit;
 
-/// How long a run that was asked to end may still take for messages that are under way, and for their account.
+/// Maximum time that an interrupted run may still spend on in-flight messages and their verification.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
-/// Work that answers within this is not given up for a signal.
+/// Interval of signal checks; work that completes within it is never abandoned.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// What the user has asked for so far.
@@ -24,7 +24,7 @@ pub(crate) struct Signals {
     interrupted: Arc<AtomicBool>,
     snapshot: Arc<AtomicBool>,
     first: Arc<OnceLock<Instant>>,
-    /// Whatever is there is to be written now.
+    /// Stop now and write the results so far.
     is_over: Arc<AtomicBool>,
 }
 
@@ -37,7 +37,7 @@ impl Signals {
         Ok(signals)
     }
 
-    /// From now on SIGINT and SIGTERM end the program at once, for one that has nothing to put in order.
+    /// Makes SIGINT and SIGTERM exit immediately, for a program that needs no cleanup.
     pub(crate) fn end_at_once() -> io::Result<()> {
         for signal in [SIGINT, SIGTERM] {
             let always = Arc::new(AtomicBool::new(true));
@@ -47,7 +47,7 @@ impl Signals {
         Ok(())
     }
 
-    /// Whether somebody has asked for the end since the last look.
+    /// Whether an interrupt has arrived since the last call.
     pub(crate) fn take_interrupt(&self) -> bool {
         let is_asked = self.interrupted.swap(false, Ordering::Relaxed);
         if is_asked && self.first.set(Instant::now()).is_err() {
@@ -56,13 +56,13 @@ impl Signals {
         is_asked
     }
 
-    /// Whether anybody has ever asked for the end.
+    /// Whether an interrupt has ever arrived.
     pub(crate) fn is_interrupted(&self) -> bool {
         self.first.get().is_some() || self.interrupted.load(Ordering::Relaxed)
     }
 
-    /// For work beside a load: it ends at the first signal that comes while it is done, and soon after one that has ended
-    /// the load.
+    /// Whether work outside a load must stop: at the first signal that arrives during it, or soon after a signal that
+    /// ended the load.
     pub(crate) fn is_over(&self) -> bool {
         if self.take_interrupt() {
             self.is_over.store(true, Ordering::Relaxed);
@@ -71,14 +71,14 @@ impl Signals {
         self.is_over.load(Ordering::Relaxed) || self.first.get().is_some_and(is_late)
     }
 
-    /// Does work that cannot look at signals itself. If it is over before the work is done, the work is left to its fate.
+    /// Runs work that cannot check for signals on its own thread, and abandons it if the run must stop first.
     pub(crate) fn unless_over<Answer: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<Answer, BenchError> + Send + 'static,
     ) -> Result<Answer, BenchError> {
         let (sender, answer) = sync_channel(1);
         thread::spawn(move || {
-            // Nobody listens any more once it is over.
+            // The receiver is gone if the work was abandoned.
             let _ = sender.send(work());
         });
         loop {
@@ -91,12 +91,12 @@ impl Signals {
         }
     }
 
-    /// As SIGINT does.
+    /// Has the same effect as SIGINT.
     pub(crate) fn interrupt(&self) {
         self.interrupted.store(true, Ordering::Relaxed);
     }
 
-    /// As SIGUSR1 does.
+    /// Has the same effect as SIGUSR1.
     pub(crate) fn ask_for_snapshot(&self) {
         self.snapshot.store(true, Ordering::Relaxed);
     }

@@ -24,7 +24,7 @@ struct Condition {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Subject {
-    /// Of the headline latency.
+    /// A statistic of the headline latency.
     Latency(String),
     Errors,
     Throughput,
@@ -135,7 +135,7 @@ fn parse(part: &str) -> Option<Condition> {
     })
 }
 
-/// A percentile by its name; not a number for an unknown one.
+/// Returns a percentile by name; NaN for an unknown name.
 pub(crate) fn percentile(latency: &Latency, name: &str) -> f64 {
     match name {
         "p50" => latency.p50,

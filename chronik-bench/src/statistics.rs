@@ -1,4 +1,4 @@
-//! What librdkafka says about itself, condensed: is the time spent in the client, on the wire or in the broker?
+//! Summarizes librdkafka's statistics, to show whether time is spent in the client, on the wire or in the broker.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +23,12 @@ pub(crate) struct ClientStatistics {
     pub(crate) queue_us: Spread,
     /// Waiting for the socket.
     pub(crate) socket_us: Spread,
-    /// From the socket to the answer: network and broker.
+    /// Time from the socket write to the response: network and broker.
     pub(crate) broker_us: Spread,
     pub(crate) throttle_us: Spread,
     pub(crate) batch_bytes: Spread,
     pub(crate) batch_messages: Spread,
-    /// Most callbacks that ever waited for a poll thread.
+    /// Peak number of callbacks waiting for a poll thread.
     pub(crate) reply_queue_max: u64,
     /// Latest cumulative counts by client.
     latest: BTreeMap<String, Counts>,
@@ -39,15 +39,15 @@ pub(crate) struct ClientStatistics {
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     wire: Wire,
-    /// As the first report had it, or nothing when the client was made if there is no other: what lies between is a rate,
-    /// also if the load ended between two reports.
+    /// The count in the first report, or zero at client creation if there is only one report. The difference gives a
+    /// rate even if the load ended between two reports.
     wire_before: Wire,
     retries: u64,
     timeouts: u64,
     disconnects: i64,
 }
 
-/// Bytes in both directions by the client's own clock.
+/// Bytes in both directions, with a timestamp from the client's own clock.
 #[derive(Clone, Copy, Debug, Default)]
 struct Wire {
     at_us: i64,
@@ -107,7 +107,7 @@ impl ClientStatistics {
         self.latest.insert(report.name, counts);
     }
 
-    /// Of all clients together, in both directions.
+    /// Wire throughput of all clients together, in both directions.
     pub(crate) fn wire_bytes_per_second(&self) -> f64 {
         let clients = self.latest.values();
         clients

@@ -1,4 +1,4 @@
-//! The folder of a result: every file is there from the first second and survives a killed tool.
+//! The folder of a result: every file exists from the first second and survives if the tool is killed.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -20,10 +20,10 @@ use crate::model::BenchResult;
 use crate::sampling::HostRow;
 
 const RESULT: &str = "result.json";
-/// What a crash of the machine may cost.
+/// Interval between fsyncs; bounds the data lost in a machine crash.
 const SYNC_EVERY: Duration = Duration::from_secs(10);
 
-/// An open folder. A disk that fails ends nothing: the first failure is kept and told at the end.
+/// An open result folder. Disk errors do not stop the load: the first one is kept and reported at the end.
 pub(crate) struct Store {
     dir: PathBuf,
     intervals: BufWriter<File>,
@@ -66,7 +66,7 @@ impl Store {
             write_line(&mut self.errors, &line, &mut self.problem);
         }
         self.write_log(interval);
-        // A killed tool leaves whole seconds behind, a killed machine all but the last ten.
+        // If the tool is killed, all complete seconds survive; if the machine crashes, all but the last ten.
         let outcome = self.flush();
         self.keep(outcome);
         if self.last_sync.elapsed() >= SYNC_EVERY {
@@ -156,7 +156,7 @@ pub(crate) fn create_dir(
     Ok(dir)
 }
 
-/// Replaces the result as a whole, so that a reader never sees half of it.
+/// Replaces the result atomically, so that a reader never sees a partial file.
 pub(crate) fn write_result(path: &Path, result: &BenchResult) -> Result<(), BenchError> {
     write_json(path, result)
 }
@@ -179,7 +179,7 @@ pub(crate) fn read_json<State: serde::de::DeserializeOwned>(
     })
 }
 
-/// Whether a folder holds a result, be it that of a load that is under way.
+/// Whether a folder holds a result, including that of a running load.
 pub(crate) fn has_result(dir: &Path) -> bool {
     dir.join(RESULT).is_file()
 }
@@ -203,7 +203,7 @@ pub(crate) fn write_lines(path: &Path, lines: &[impl Serialize]) -> Result<(), B
     fs::write(path, text).map_err(BenchError::file("write", path))
 }
 
-/// All rows of a result's folder; a line cut off by a crash ends them.
+/// Reads all rows of a result's folder, stopping at a line truncated by a crash.
 pub(crate) fn read_rows<Line: serde::de::DeserializeOwned>(
     dir: &Path,
     name: &str,
@@ -216,7 +216,7 @@ pub(crate) fn read_rows<Line: serde::de::DeserializeOwned>(
         .collect())
 }
 
-/// Adds the histograms of a result's log up by tag; a line cut off by a crash ends them.
+/// Merges the histograms of a result's log by tag, stopping at a line truncated by a crash.
 pub(crate) fn read_histograms(dir: &Path, into: &mut Vec<(String, Histogram<u64>)>) {
     let Ok(bytes) = fs::read(dir.join("latency.hlog")) else {
         return;
@@ -243,7 +243,7 @@ pub(crate) fn read_histograms(dir: &Path, into: &mut Vec<(String, Histogram<u64>
     }
 }
 
-/// The standard alphabet; other letters are skipped.
+/// Decodes the standard base64 alphabet; other characters are skipped.
 fn base64(text: &str) -> Vec<u8> {
     const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let values = text

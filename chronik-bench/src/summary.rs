@@ -28,7 +28,7 @@ const MEGABYTE: f64 = 1e6;
 /// Points of the percentile curve per halving of the distance to the maximum.
 const CURVE_STEPS: u32 = 5;
 
-/// What the result is called and what was typed.
+/// The name and other metadata of a result.
 pub(crate) struct Label<'a> {
     pub(crate) name: &'a str,
     pub(crate) software: Option<&'a str>,
@@ -36,7 +36,7 @@ pub(crate) struct Label<'a> {
     pub(crate) calibration: Option<Calibration>,
 }
 
-/// Puts a result together and lets the audit judge it.
+/// Assembles a result and audits it.
 pub(crate) fn summarize(
     plan: &Plan,
     topics: &[TopicLayout],
@@ -207,7 +207,7 @@ fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
     let msgs_per_second = per_second(totals.window_acked);
     let consumed_msgs_per_second = per_second(totals.window_consumed);
     let target = match &plan.drive {
-        // Where a message ends the load, what was due until then is a matter of chance.
+        // If a message rather than a deadline ends the load, the number due by then is arbitrary.
         Drive::Open { profile, .. }
             if measurement.has_window
                 && !matches!(measurement.end, EndReason::Messages | EndReason::EndOfData) =>
@@ -234,7 +234,7 @@ fn throughput(plan: &Plan, measurement: &Measurement) -> Throughput {
     }
 }
 
-/// Messages the profile asks for within the window, by small steps.
+/// Returns the number of messages due within the window, by integrating the profile in small steps.
 fn due_messages(profile: &crate::pacer::Profile, measurement: &Measurement) -> f64 {
     const STEP_NS: u64 = 10_000_000;
     let mut due = 0.0;
@@ -295,7 +295,7 @@ fn latency(plan: &Plan, measurement: &Measurement) -> LatencySection {
         }
     }
     let candidates: &[Tag] = match plan.mode {
-        // How producers fare meanwhile.
+        // Report the producers' latency while the backlog is drained.
         _ if plan.until_drained => &[Tag::AckResponse, Tag::AckService],
         Mode::E2e | Mode::Fanout | Mode::Mixed => &[Tag::EndToEnd, Tag::AckResponse],
         Mode::RoundTrip => &[Tag::RoundTrip],
@@ -343,7 +343,7 @@ fn errors(measurement: &Measurement) -> Errors {
     }
     Errors {
         failed: measurement.totals.failed,
-        // Those that were meant for the window may have failed after it.
+        // Messages due within the window may have failed after it.
         failed_in_window: measurement
             .totals
             .window_failed
@@ -443,7 +443,7 @@ fn judge_account(plan: &Plan, account: &crate::load::AccountReport, integrity: &
     judge("reordered", &ledger.reordered, plan.idempotent);
 }
 
-/// What each process cost between the samples that enclose the window most closely.
+/// Returns each process's resource usage between the samples that enclose the window most closely.
 fn resources(measurement: &Measurement, throughput: &Throughput) -> Vec<Resource> {
     let start_s = measurement.window_start_ns as f64 / 1e9;
     let end_s = measurement.window_end_ns as f64 / 1e9;

@@ -16,22 +16,22 @@ use crate::error::BenchError;
 const ANSWER_BOUND: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// A connection for questions; clones share it.
+/// A client for metadata and admin requests; clones share it.
 #[derive(Clone)]
 pub(crate) struct Cluster {
     bootstrap: String,
     admin: Arc<AdminClient<DefaultClientContext>>,
-    /// Metadata and offsets. A consumer, because a producer that asks for a topic creates it.
+    /// Queries metadata and offsets. A consumer, because a producer's metadata request auto-creates the topic.
     asker: Arc<BaseConsumer>,
 }
 
-/// What a topic turned out to be, whoever created it.
+/// The actual layout of a topic, whether or not this tool created it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TopicLayout {
     pub(crate) name: String,
     pub(crate) partitions: u32,
     pub(crate) replication_factor: u32,
-    /// By partition.
+    /// The leader of each partition.
     pub(crate) leaders: Vec<i32>,
     pub(crate) was_created: bool,
 }
@@ -100,14 +100,15 @@ impl Cluster {
         }))
     }
 
-    /// The topic as it is; an error if it is not there.
+    /// Returns the layout of a topic; an error if it does not exist.
     pub(crate) fn existing_topic(&self, name: &str) -> Result<TopicLayout, BenchError> {
         self.layout(name)?.ok_or_else(|| BenchError::NoTopic {
             topic: name.to_owned(),
         })
     }
 
-    /// The topic as it is, created first where it is missing: auto-creation would give one partition at one replica.
+    /// Returns the layout of a topic, creating it if it is missing: auto-creation would give one partition with one
+    /// replica.
     pub(crate) fn ensure_topic(
         &self,
         name: &str,
@@ -178,8 +179,8 @@ impl Cluster {
         )
     }
 
-    /// First and end offset of a partition that is there. librdkafka learns of another leader from this question, but
-    /// leaves asking again to its users; a broker may not have heard of a new topic yet.
+    /// Returns the start and end offset of an existing partition, with retries: librdkafka learns of a leader change
+    /// from this request but does not retry it, and a broker may not know a new topic yet.
     pub(crate) fn watermarks(&self, topic: &str, partition: i32) -> Result<(i64, i64), BenchError> {
         let begin = Instant::now();
         let client = self.asker.client();

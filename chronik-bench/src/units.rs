@@ -1,10 +1,10 @@
-//! Numbers as people write them: `100k`, `50MB`, `100..2k`, `60s`.
+//! Parses and formats human-readable numbers: `100k`, `50MB`, `100..2k`, `60s`.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// What was written and what would have been understood.
+/// A parse error: the input and the expected format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not {expected}")]
 pub(crate) struct UnitError {
@@ -79,7 +79,7 @@ pub(crate) fn count(text: &str) -> Result<u64, UnitError> {
     Ok(value as u64)
 }
 
-/// What one of several has to do of a whole; the first ones do what is left over.
+/// Returns one worker's share of a total; the remainder goes to the first workers.
 pub(crate) fn share(total: u64, index: u32, of: u32) -> u64 {
     let (index, of) = (u64::from(index), u64::from(of));
     total / of + u64::from(index < total % of)

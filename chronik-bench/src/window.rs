@@ -1,4 +1,4 @@
-//! The stretch of time that counts: known to all threads, set once, on one clock.
+//! The measurement window: shared by all threads, set once, on one clock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +11,7 @@ pub(crate) struct Window {
     end_ns: AtomicU64,
 }
 
-/// Whether a message counts.
+/// Whether a message belongs to the measurement window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Window,
@@ -31,7 +31,7 @@ impl Window {
         Self::fixed(UNKNOWN, UNKNOWN)
     }
 
-    /// Opens in the future, so that no message is ever judged by two rules.
+    /// Opens the window at a future time, so that no message is classified inconsistently.
     pub(crate) fn open(&self, start_ns: u64, end_ns: u64) {
         self.end_ns.store(end_ns, Ordering::Relaxed);
         self.start_ns.store(start_ns, Ordering::Relaxed);

@@ -19,13 +19,14 @@ Examples:
   chronik-chaos replay .chronik/chaos/kill-random-7 --times 10
   chronik-chaos compare power-loss-patient --targets chronik,kafka";
 
-/// Breaks a running cluster on purpose and checks what it kept.
+/// Injects faults into a running cluster and checks its guarantees.
 ///
-/// Starts real processes in namespaces of their own, puts load on them, brings faults, heals, reads everything back
-/// and judges: was an acknowledged record lost, doubled, reordered, altered or shown too early, and was service back
-/// in time?
+/// Starts real processes in their own namespaces, applies load, injects faults, heals them, reads everything back and
+/// checks: was an acknowledged record lost, duplicated, reordered, corrupted or exposed too early, and did service
+/// recover in time?
 ///
-/// Exit codes: 0 pass, 1 too slow, 2 usage, 3 could not run, 4 inconclusive, 5 a promise was broken, 130 interrupted.
+/// Exit codes: 0 pass, 1 too slow, 2 usage, 3 could not run, 4 inconclusive, 5 a guarantee was violated, 130
+/// interrupted.
 #[derive(Debug, Parser)]
 #[command(version, max_term_width = 110, after_help = EXAMPLES)]
 pub(crate) struct Arguments {
@@ -35,45 +36,45 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// What this machine allows, and which faults therefore work here.
+    /// Checks what this machine supports, and so which faults work here.
     Doctor,
-    /// The built-in scenarios and the faults.
+    /// Lists the built-in scenarios and the faults.
     List {
         /// Only scenarios with this tag: pr, rootless, nightly, mutants.
         #[arg(long)]
         tags: Option<String>,
-        /// The bugs that can be planted, instead.
+        /// Lists the bugs that can be planted instead.
         #[arg(long, conflicts_with = "tags")]
         mutants: bool,
     },
     /// Runs one scenario, or all of a suite.
     Run(RunArguments),
-    /// Judges the history of a run again, by today's rules.
+    /// Checks the history of a run again, with the current rules.
     Check {
-        /// The folder of its `report.html`.
+        /// The run's folder, which contains its `report.html`.
         run: PathBuf,
     },
-    /// Repeats the faults of a run, at the same times and places.
+    /// Replays the faults of a run, with the same times and targets.
     Replay {
-        /// The folder of its `report.html`.
+        /// The run's folder, which contains its `report.html`.
         run: PathBuf,
-        /// How often; the hit rate is printed.
+        /// Number of replays; the reproduction rate is printed.
         #[arg(long, default_value_t = 1)]
         times: u32,
         #[command(flatten)]
         place: Place,
     },
-    /// Looks for fewer and shorter faults that still break the same promise.
+    /// Searches for fewer and shorter faults that still violate the same guarantee.
     Shrink {
-        /// The folder of its `report.html`.
+        /// The run's folder, which contains its `report.html`.
         run: PathBuf,
-        /// How long to look.
+        /// Maximum time to search.
         #[arg(long, default_value = "30m")]
         within: Span,
         #[command(flatten)]
         place: Place,
     },
-    /// Random schedules, one after another, until the time is over or a promise is broken.
+    /// Runs random fault schedules until the time is up or a guarantee is violated.
     Fuzz {
         #[arg(long, default_value = "10m")]
         duration: Span,
@@ -81,66 +82,68 @@ pub(crate) enum Command {
         profile: Profile,
         #[arg(long, default_value_t = 3)]
         nodes: u32,
-        /// 0 draws a fresh one.
+        /// Random seed; 0 picks a new one.
         #[arg(long, default_value_t = 0)]
         seed: u64,
         #[command(flatten)]
         place: Place,
     },
-    /// Writes the report of a run anew: one HTML file without network.
+    /// Regenerates the report of a run as one self-contained HTML file.
     Report {
-        /// The folder of its `report.html`.
+        /// The run's folder, which contains its `report.html`.
         run: PathBuf,
     },
-    /// All lines of a history about one place in the log.
+    /// Prints all lines of a history that concern one offset.
     Trace {
-        /// The folder of its `report.html`.
+        /// The run's folder, which contains its `report.html`.
         run: PathBuf,
         /// `TOPIC/PARTITION:OFFSET`.
         #[arg(long)]
         offset: String,
     },
-    /// Two runs side by side.
+    /// Shows two runs side by side.
     Diff { left: PathBuf, right: PathBuf },
-    /// The same scenarios on several targets, in one table.
+    /// Runs the same scenarios on several targets and prints one table.
     Compare {
         #[arg(long, value_delimiter = ',', default_value = "chronik,kafka")]
         targets: Vec<TargetName>,
-        /// Scenarios or files; all of the suite if none is named.
+        /// Scenario names or files; by default the whole suite.
         scenarios: Vec<String>,
         #[arg(long, default_value = "pr")]
         suite: String,
         #[command(flatten)]
         place: Place,
     },
-    /// Plants anomalies in a clean history, and on request mistakes in a real server: each must be noticed.
+    /// Plants anomalies in a clean history, and optionally bugs in a real server; each must be detected.
     ///
-    /// Builds a server that can be broken on purpose, unless one is named.
+    /// Builds a server with bug injection enabled, unless one is given.
     Selftest {
         #[command(flatten)]
         arguments: SelftestArguments,
         #[command(flatten)]
         place: Place,
     },
-    /// Puts a cluster into the situation of a runbook and holds it there, for people and for tests of runbooks.
+    /// Puts a cluster into the situation of a runbook and holds it there, for operator practice and for tests of
+    /// runbooks.
     ///
-    /// Prints where each node listens, then `ready` once the situation is there. A line `heal` on standard input ends
-    /// the situation and prints `healed`; the end of standard input ends the cluster, and what it kept is judged.
+    /// Prints the address of each node, then `ready` once the situation is established. A line `heal` on standard input
+    /// ends the situation and prints `healed`; closing standard input stops the cluster, and the data it retained is
+    /// checked.
     Drill {
-        /// Without one the drills are listed.
+        /// Name of the drill; without one the drills are listed.
         name: Option<String>,
         #[command(flatten)]
         place: Place,
     },
-    /// Undoes what a killed run left behind.
+    /// Cleans up after a killed run.
     Heal {
-        /// One run; without it all runs under `.chronik/chaos`.
+        /// The run to clean up; by default all runs under `.chronik/chaos`.
         run: Option<PathBuf>,
     },
-    /// Makes hosts in namespaces of their own for another program, as long as standard input is open.
+    /// Provides hosts in their own namespaces to another program, for as long as standard input is open.
     ///
     /// Prints `host N ADDRESS NAMESPACE` for the clients' host 0 and one host for each node, then `ready`. Each line
-    /// `cut N` or `join N` on standard input is done and printed again. Needs root.
+    /// `cut N` or `join N` on standard input is executed and echoed. Needs root.
     Hosts {
         #[arg(long, default_value_t = 3)]
         nodes: u32,
@@ -166,22 +169,22 @@ pub(crate) struct RunArguments {
     /// All built-in scenarios with this tag.
     #[arg(long, conflicts_with = "scenarios")]
     pub(crate) suite: Option<String>,
-    /// Overrides the scenario's number of nodes; replicas follow.
+    /// Overrides the scenario's number of nodes; the replication factor is capped to it.
     #[arg(long)]
     pub(crate) nodes: Option<u32>,
-    /// Repeats the decisions of an earlier run.
+    /// Random seed, to repeat the decisions of an earlier run.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// Overrides the time in which faults come.
+    /// Overrides the time during which faults are injected.
     #[arg(long)]
     pub(crate) duration: Option<Span>,
-    /// How often, each time with a new seed unless one is given.
+    /// Number of runs, each with a new seed unless one is given.
     #[arg(long, default_value_t = 1)]
     pub(crate) times: u32,
-    /// Brings all faults, although a promise is broken already.
+    /// Injects all faults even after a guarantee has been violated.
     #[arg(long)]
     pub(crate) keep_going: bool,
-    /// The result as JSON on standard output.
+    /// Prints the result as JSON on standard output.
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
@@ -190,33 +193,33 @@ pub(crate) struct RunArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct SelftestArguments {
-    /// A run whose history is clean; without one a history is made.
+    /// A run with a clean history; without one a history is generated.
     #[arg(long)]
     pub(crate) run: Option<PathBuf>,
-    /// Plants these mistakes into a real server, too, by number or name; `all` stands for every one.
+    /// Also plants these bugs into a real server, by number or name; `all` selects every one.
     #[arg(long, value_delimiter = ',')]
     pub(crate) mutants: Option<Vec<String>>,
-    /// Kills this program in the middle of these faults: nothing may be left behind; `all` stands for every one.
+    /// Kills this program during these faults and checks that nothing is left behind; `all` selects every one.
     #[arg(long, value_delimiter = ',')]
     pub(crate) killed: Option<Vec<String>>,
-    /// How often each scenario that noticed something runs where nothing is planted.
+    /// Number of control runs without a planted bug for each scenario that detected one.
     #[arg(long, default_value_t = 1)]
     pub(crate) clean: u32,
-    /// Writes the matrix as a page.
+    /// Writes the detection matrix as a page to this file.
     #[arg(long)]
     pub(crate) write: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Place {
-    /// `chronik`, `kafka`, or `attach:HOST:PORT` for a cluster that runs already; `attach:FILE` also says how to get at
+    /// `chronik`, `kafka`, or `attach:HOST:PORT` for an existing cluster; `attach:FILE` also describes how to access
     /// its nodes.
     #[arg(long, default_value = "chronik")]
     pub(crate) target: TargetName,
-    /// `chronik-server`; by default the one beside this program.
+    /// Path of `chronik-server`; by default the one next to this program.
     #[arg(long)]
     pub(crate) server: Option<PathBuf>,
-    /// Where runs are kept.
+    /// Folder in which runs are stored.
     #[arg(long, default_value = ".chronik/chaos")]
     pub(crate) out: PathBuf,
     #[arg(long, value_enum, default_value_t = NetChoice::Auto)]
@@ -225,20 +228,20 @@ pub(crate) struct Place {
     /// `chronik-chaos list --mutants` into one that was built with `--features chaos`.
     #[arg(long)]
     pub(crate) mutant: Option<Mutant>,
-    /// Goes on where the same command at the same commit was cut short.
+    /// Resumes an interrupted invocation of the same command at the same commit.
     #[arg(long)]
     pub(crate) resume: bool,
-    /// Says nothing while it runs.
+    /// Prints no progress while running.
     #[arg(long, short)]
     pub(crate) quiet: bool,
 }
 
-/// What is broken.
+/// The system under test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TargetName {
     Chronik,
     Kafka,
-    /// Somebody else's cluster, by an address or a file.
+    /// An existing cluster, given by an address or a file.
     Attach(String),
 }
 
@@ -265,13 +268,13 @@ impl fmt::Display for TargetName {
     }
 }
 
-/// What a fuzzer may break.
+/// Which faults the fuzzer may inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Profile {
-    /// Everything at once; only promises count.
+    /// All faults at once; only safety guarantees are checked.
     Safety,
-    /// A majority stays healthy, and writes must go on.
+    /// A majority stays healthy, and writes must continue.
     Liveness,
-    /// A random part of all faults for each schedule.
+    /// A random subset of all faults for each schedule.
     Swarm,
 }

@@ -1,7 +1,7 @@
-//! Writes what the clients saw, in one order, and lets a checker read over its shoulder.
+//! Records what the clients observed in a total order, and feeds it to an online checker.
 //!
-//! An invocation enters the queue before its request is sent, an end after its answer was read. So the order of the
-//! queue never claims that one operation came after another unless it did.
+//! An invocation is queued before its request is sent, a completion after its response was read. So the queue order
+//! never claims that one operation came after another unless it did.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -16,7 +16,7 @@ use chronik_check::history::{Action, Event, FORMAT, RunInfo, write_line};
 use chronik_check::{Checker, Contract};
 use serde_json::json;
 
-/// Events that may wait for the disk; then clients wait.
+/// Maximum number of events queued for the disk; beyond that, clients block.
 const QUEUE_EVENTS: usize = 1 << 14;
 
 /// Nanoseconds since the start of the run, monotonic.
@@ -41,7 +41,7 @@ impl RunClock {
     }
 }
 
-/// Where clients and faults write down what they do; cheap to clone.
+/// Handle through which clients and faults record what they do; cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Journal {
     pub(crate) clock: RunClock,
@@ -116,7 +116,7 @@ impl Journal {
         }));
     }
 
-    /// Writes down a fault's begin or end, or something else that no rule reads.
+    /// Records the start or end of a fault, or any other note that no checker rule reads.
     pub(crate) fn note(&self, what: &str, text: &str) {
         let line = json!({ "ty": "info", "f": what, "text": text });
         self.enqueue(Entry::Note {
@@ -135,7 +135,7 @@ impl Journal {
         u32::try_from(proc).expect("a run has few clients")
     }
 
-    /// Whether the checker has found a broken promise already.
+    /// Whether the checker has already found a violation.
     pub(crate) fn is_broken(&self) -> bool {
         self.is_broken.load(Ordering::Relaxed)
     }
@@ -187,7 +187,7 @@ impl Writer {
         self.file.flush()
     }
 
-    /// Stamps were taken before the queue gave the events their order.
+    /// Keeps timestamps monotonic: they were taken before the queue ordered the events.
     fn in_order(&mut self, time_ns: u64) -> u64 {
         self.last_time_ns = self.last_time_ns.max(time_ns);
         self.last_time_ns
@@ -198,7 +198,7 @@ impl Writer {
             return;
         };
         if checker.feed(self.line, event).is_err() {
-            // A history that makes no sense is judged at the end, where its fault can be told.
+            // A malformed history is checked at the end, where the error can be reported.
             self.checker = None;
         } else if checker.has_error() {
             self.is_broken.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Breaks a running cluster on purpose and checks what it kept.
+//! Injects faults into a running cluster and checks which guarantees it kept.
 
 mod cli;
 mod commands;

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Tells how a run is going.
+/// Reports the progress of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     is_quiet: bool,
@@ -44,7 +44,7 @@ impl Progress {
 }
 
 pub(crate) fn line(text: impl Display) {
-    // Whoever reads may have seen enough; the exit code and the files still count.
+    // The reader may have closed the pipe; the exit code and the files still count.
     _ = writeln!(io::stdout(), "{text}");
 }
 

@@ -1,4 +1,4 @@
-//! From a scenario and its seed to a list of faults with their times: pure, so that the same seed gives the same list.
+//! Turns a scenario and its seed into a list of timed faults. Pure, so the same seed gives the same list.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::scenario::{Choice, Fault, Parameters, RandomSteps, Scenario};
 use crate::seed::Stream;
 use crate::span::Span;
 
-/// A fault that is going to come.
+/// A fault that is scheduled but not yet injected.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Planned {
     pub(crate) id: String,
@@ -18,7 +18,7 @@ pub(crate) struct Planned {
     pub(crate) whom: Whom,
     pub(crate) lasts: Option<Span>,
     pub(crate) with: Parameters,
-    /// Chance may hit a node that is down already; that says nothing against the run.
+    /// A random fault may hit a node that is already down; that does not invalidate the run.
     pub(crate) may_miss: bool,
 }
 
@@ -38,7 +38,7 @@ pub(crate) enum Edge {
     Healed,
 }
 
-/// Whom it hits: still an expression, or resolved by an earlier run.
+/// The fault's target: still an expression, or resolved by an earlier run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Whom {
     Expression(String),
@@ -48,7 +48,7 @@ pub(crate) enum Whom {
     },
 }
 
-/// A fault that came: a line of `schedule.jsonl`, and what a replay repeats.
+/// An injected fault: one line of `schedule.jsonl`, and what a replay repeats.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Injection {
     pub(crate) id: String,
@@ -63,15 +63,15 @@ pub(crate) struct Injection {
     pub(crate) lasts: Option<Span>,
     #[serde(default)]
     pub(crate) with: Parameters,
-    /// What shows that it had an effect.
+    /// Evidence that it had an effect.
     #[serde(default)]
     pub(crate) proof: Option<String>,
-    /// What shows that it had none.
+    /// Evidence that it had no effect.
     #[serde(default)]
     pub(crate) doubt: Option<String>,
     #[serde(default)]
     pub(crate) may_miss: bool,
-    /// Batches acknowledged before it was at work, and until it was healed.
+    /// Number of batches acknowledged before it took effect, and by the time it was healed.
     #[serde(default)]
     pub(crate) acked_before: u64,
     #[serde(default)]
@@ -84,7 +84,7 @@ pub(crate) struct Injection {
 )]
 pub(crate) struct NoSuchStep(String);
 
-/// Everything that is known before the run begins, in the order of the file and of time.
+/// Plans all faults that are known before the run starts, in file order and time order.
 pub(crate) fn plan(scenario: &Scenario, seed: u64) -> Result<Vec<Planned>, NoSuchStep> {
     let mut planned = Vec::new();
     let mut ids = BTreeSet::new();
@@ -124,7 +124,7 @@ pub(crate) fn plan(scenario: &Scenario, seed: u64) -> Result<Vec<Planned>, NoSuc
     Ok(planned)
 }
 
-/// Draws times, kinds and lengths of chance faults until the end.
+/// Draws times, kinds and durations of random faults until the end of the run.
 fn add_random(planned: &mut Vec<Planned>, random: &RandomSteps, mut chance: Stream, end: f64) {
     let weights: u32 = random.pick.iter().map(|choice| choice.w).sum();
     let mut at = random.from.0.as_secs_f64();
@@ -151,7 +151,7 @@ fn add_random(planned: &mut Vec<Planned>, random: &RandomSteps, mut chance: Stre
     }
 }
 
-/// The choice in whose share of all weights a number falls.
+/// Returns the choice whose share of the total weight contains the drawn number.
 fn weighted(choices: &[Choice], mut drawn: u32) -> Option<&Choice> {
     choices.iter().find(|choice| {
         let is_it = drawn < choice.w;

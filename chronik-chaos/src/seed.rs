@@ -1,4 +1,4 @@
-//! Independent streams of chance from one seed: dropping one event or client does not reshuffle the others.
+//! Independent random streams from one seed: dropping one event or client does not reshuffle the others.
 
 /// A stream of numbers that depends on the run's seed and the stream's own name, and on nothing else.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl Stream {
         (self.next() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// The waiting time to the next of events that happen every `mean` on average.
+    /// Draws the time until the next event, for events that occur every `mean` on average.
     pub(crate) fn exponential(&mut self, mean: f64) -> f64 {
         -mean * (1.0 - self.fraction()).ln()
     }
@@ -57,7 +57,7 @@ impl Stream {
     }
 }
 
-/// A seed nobody chose, for runs that name none.
+/// Returns a random seed, for runs that specify none.
 pub(crate) fn fresh() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     // The standard library keys every hash map anew from the kernel's random numbers.

@@ -1,4 +1,4 @@
-//! The few system calls that no safe library offers: device requests, and a hold on a thread. The only place with
+//! The few system calls that no safe library offers: device ioctls, and suspending a thread. The only place with
 //! `unsafe`.
 #![expect(
     unsafe_code,
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 /// `_IOR('X', 125, __u32)`.
 const EXT4_IOC_SHUTDOWN: libc::Ioctl = 0x8004_587d;
-/// Stop at once: what is in the journal's memory is not written.
+/// Shut down immediately, without flushing the in-memory journal.
 const EXT4_NO_LOG_FLUSH: u32 = 2;
 const LOOP_CTL_GET_FREE: libc::Ioctl = 0x4c82;
 const LOOP_CONFIGURE: libc::Ioctl = 0x4c0a;
@@ -64,7 +64,7 @@ pub(crate) struct LoopDevice {
     _device: File,
 }
 
-/// Attaches a file to a free loop device; somebody else may take a free one first, so it tries again.
+/// Attaches a file to a free loop device; retries if another process takes the device first.
 pub(crate) fn attach_loop(image: &Path) -> io::Result<LoopDevice> {
     const TRIES: u32 = 32;
     let backing = OpenOptions::new().read(true).write(true).open(image)?;
@@ -201,8 +201,8 @@ fn check(result: libc::c_int) -> io::Result<libc::c_int> {
     Ok(result)
 }
 
-/// Stops one thread of another process and waits until it stands still: first it comes back from the disk. The kernel
-/// lets it go on when the calling thread ends, however it does.
+/// Stops one thread of another process and waits until it has stopped, which is after its pending disk I/O returns. The
+/// kernel resumes it when the calling thread exits, for any reason.
 pub(crate) fn stop_thread(thread: u32) -> io::Result<()> {
     let thread = libc::pid_t::try_from(thread).map_err(|_| io::ErrorKind::InvalidInput)?;
     for request in [libc::PTRACE_SEIZE, libc::PTRACE_INTERRUPT] {
@@ -216,13 +216,13 @@ pub(crate) fn stop_thread(thread: u32) -> io::Result<()> {
     }
 }
 
-/// Takes note of what became of a stopped thread; one that was killed cannot go before. False once it is gone.
+/// Polls the status of a stopped thread; a killed thread cannot exit until it is polled. Returns false once it is gone.
 pub(crate) fn is_still_stopped(thread: u32) -> bool {
     let thread = libc::pid_t::try_from(thread).unwrap_or(-1);
     look_at(thread, libc::WNOHANG).is_some_and(|status| status == 0 || libc::WIFSTOPPED(status))
 }
 
-/// What became of a traced thread; 0 if nothing did since the last look.
+/// Returns the wait status of a traced thread; 0 if it has not changed since the last call.
 fn look_at(thread: libc::pid_t, flags: libc::c_int) -> Option<libc::c_int> {
     let mut status = 0;
     // SAFETY: the call writes one number, which lives until it returns.
@@ -230,21 +230,21 @@ fn look_at(thread: libc::pid_t, flags: libc::c_int) -> Option<libc::c_int> {
     (seen >= 0).then_some(status)
 }
 
-/// Leaves namespaces for new ones of the calling thread, or of its next children for process ids.
+/// Moves the calling thread into new namespaces; a new PID namespace applies only to its future children.
 pub(crate) fn unshare(flags: rustix::thread::UnshareFlags) -> io::Result<()> {
     // SAFETY: file descriptors and the working directory stay shared; nothing here relies on threads seeing one
     // another's namespaces.
     unsafe { rustix::thread::unshare_unsafe(flags) }.map_err(Into::into)
 }
 
-/// From now on, and in every program this process becomes, flushes to the disk succeed without happening.
+/// Makes disk flushes return success without flushing, in this process and every program that it executes.
 pub(crate) fn lie_about_flushes() -> io::Result<()> {
     const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
     const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
     let step = |code: u16, jt: u8, k: u32| libc::sock_filter { code, jt, jf: 0, k };
     let calls = [libc::SYS_fsync, libc::SYS_fdatasync, libc::SYS_syncfs];
-    // The number of the call is the first word of what a filter sees.
+    // The system call number is the first word of the filter's input.
     let mut filter = vec![step(LOAD, 0, 0)];
     for (place, call) in calls.iter().enumerate() {
         let to_the_lie = u8::try_from(calls.len() - place).expect("three calls");
@@ -252,7 +252,7 @@ pub(crate) fn lie_about_flushes() -> io::Result<()> {
         filter.push(step(JUMP_IF_EQUAL, to_the_lie, call));
     }
     filter.push(step(RETURN, 0, libc::SECCOMP_RET_ALLOW));
-    // An error number of zero is a success that did nothing.
+    // An errno of zero makes the call succeed without doing anything.
     filter.push(step(RETURN, 0, libc::SECCOMP_RET_ERRNO));
     let program = libc::sock_fprog {
         len: u16::try_from(filter.len()).expect("a short filter"),

@@ -1,5 +1,5 @@
-//! What the lanes between nodes cost: bulk at a fixed rate from one runtime to another, with requests on the control
-//! lane meanwhile. Prints CPU seconds per gigabyte for both sides and the latency of the requests.
+//! Measures the cost of the peer lanes: bulk traffic at a fixed rate from one runtime to another, with concurrent
+//! requests on the control lane. Prints CPU seconds per gigabyte for both sides and the request latency.
 
 #![expect(
     clippy::print_stdout,
@@ -30,10 +30,10 @@ use tokio::sync::watch;
 
 #[derive(Parser)]
 struct Arguments {
-    /// Megabytes per second on the bulk lane; 0 sends as much as fits
+    /// Megabytes per second on the bulk lane; 0 sends as fast as possible
     #[arg(long, default_value_t = 200)]
     rate: u64,
-    /// Bytes of an entry
+    /// Size of an entry in bytes
     #[arg(long, default_value_t = 65536)]
     entry: usize,
     /// How long to measure
@@ -108,7 +108,7 @@ struct Node {
     _belonging: watch::Sender<Belonging>,
 }
 
-/// Counts the bytes of entries and forgets them.
+/// Counts the bytes of entries and discards them.
 struct Counter(Arc<AtomicU64>);
 
 impl Inbox for Counter {
@@ -168,7 +168,7 @@ impl Node {
     }
 }
 
-/// What a shard does: some messages for every turn, then a flush. Returns how often the lane was full.
+/// Sends like a shard: a few messages per loop iteration, then a flush. Returns how often the lane was full.
 fn send(mut peers: Peers, to: NodeId, arguments: &Arguments) -> u64 {
     const TURN: Duration = Duration::from_millis(1);
     let entry = Entry {

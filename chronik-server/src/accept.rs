@@ -40,7 +40,7 @@ pub(crate) struct Connections {
     metrics: Arc<Metrics>,
 }
 
-/// Lets a connection's task say that the connection is in use. A new connection is idle.
+/// Lets a connection's task mark the connection as busy. A new connection is idle.
 #[derive(Clone, Debug)]
 pub(crate) struct Activity(Arc<Usage>);
 
@@ -95,7 +95,7 @@ impl Connections {
             };
             match accepted {
                 Ok((stream, client)) => {
-                    // Without room it is closed at once: a client left in the backlog would hang.
+                    // If no slot can be freed, close it at once: a client left in the backlog would hang.
                     if self.make_room(client).await {
                         let activity = Activity::new(self.created_at);
                         let task = self.tasks.spawn(serve(stream, client, activity.clone()));

@@ -1,5 +1,5 @@
-//! A thread with a runtime of its own, for signs of life: what nodes tell each other, and the beat that the guard hears.
-//! They never wait behind clients' work, and an idle node wakes one thread for them instead of two.
+//! A thread with its own runtime for liveness traffic: messages between nodes, and the heartbeat to the watchdog. They
+//! never wait behind client work, and an idle node wakes one thread for them instead of two.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::limits;
 
-/// The thread, which ends, with everything on it, when this is dropped.
+/// Handle to the thread; dropping it stops the thread and all its tasks.
 pub(crate) struct Aside {
     tasks: Handle,
     running: Option<(oneshot::Sender<Infallible>, JoinHandle<()>)>,

@@ -1,8 +1,9 @@
-//! How a node with an empty directory comes to belong to a cluster: it founds one with others that are empty, or joins.
+//! Bootstrap of a node with an empty data directory: it forms a new cluster with other empty nodes, or joins an
+//! existing one.
 //!
-//! Founders take part in their first life, all with the same list of voters, so a node may be one only if nobody can
-//! hold it for a node that was wiped. Whoever founds names the directories that it saw empty; a node that finds itself
-//! missing there waits for the cluster and joins it with a number of its own.
+//! Founding nodes take part in their first incarnation, all with the same list of voters, so a node may be a founder
+//! only if it cannot be mistaken for a wiped node. A founder lists the data directories that it saw empty; a node that
+//! is missing from that list waits for the cluster and joins it with its own incarnation number.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,32 +20,32 @@ use crate::fencing::ask_member_status;
 use crate::neighbours::{Directory, MemberStatus, Reply, Request, Standing};
 use crate::peer::Peers;
 
-/// What an empty node is told by the others, and what it tells them.
+/// The bootstrap state that an empty node exchanges with its peers.
 pub(crate) struct Birth<'a> {
     pub(crate) config: &'a Config,
     pub(crate) peers: &'a Peers,
     pub(crate) boot: u64,
     pub(crate) standing: &'a watch::Sender<Standing>,
-    /// What is waited for, for operators.
+    /// What the node is waiting for, shown to operators.
     pub(crate) waiting_for: &'a watch::Sender<Option<String>>,
 }
 
 /// Another live process has this node's id.
 pub(crate) struct IdInUse;
 
-/// An answer takes a round trip; a node that is there answers within this.
+/// Timeout for a status request: one round trip, which a running node completes within this time.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
-/// A proposal to the cluster that is joined takes a commit.
+/// Timeout for a join request, which needs a commit in the cluster being joined.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two looks at nodes that are not there: nobody tells when they start.
+/// Poll interval for unreachable nodes: there is no notification when they start.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// A majority waits for the rest so long, so that nodes started together found together.
+/// How long a majority waits for the remaining nodes, so that nodes started together bootstrap together.
 const WAIT_FOR_ALL: Duration = Duration::from_secs(1);
-/// How often the log repeats what is waited for.
+/// How often the reason for waiting is logged again.
 const SAY_AGAIN: Duration = Duration::from_secs(10);
 
 impl Birth<'_> {
-    /// Waits until this node belongs to a cluster, and returns what it is there.
+    /// Waits until this node belongs to a cluster, and returns its identity in that cluster.
     pub(crate) async fn belong(&self, identity: Identity) -> Result<Identity, IdInUse> {
         let mut majority_since = None;
         let mut said_at: Option<Instant> = None;
@@ -101,7 +102,7 @@ impl Birth<'_> {
         standings
     }
 
-    /// Whoever belongs to a cluster lets this node in, with the number of a new life.
+    /// Asks the peers that already belong to a cluster to admit this node with a new incarnation number.
     async fn try_join(
         &self,
         identity: &Identity,
@@ -185,7 +186,7 @@ impl Birth<'_> {
         let nodes = self.config.cluster.nodes();
         let present = answers.len() + 1;
         match present > nodes / 2 {
-            // Somebody began and counts on this node.
+            // Another node has started the bootstrap and counts on this node.
             _ if !founders.is_empty() => Founding::Now,
             true if present == nodes => Founding::Now,
             true if self.needs_all().is_some() => Founding::Not,
@@ -280,11 +281,11 @@ enum Founding {
     Not,
 }
 
-/// Stands for the list of peers, so that nodes with different lists do not found different clusters.
+/// Hash of the peer list, so that nodes with different lists do not form different clusters.
 pub(crate) fn peers_hash(config: &Config) -> u64 {
     let mut ids: Vec<u32> = config.cluster.peers.iter().map(|peer| peer.id).collect();
     ids.sort_unstable();
-    // FNV-1a: the same everywhere, and nobody attacks it.
+    // FNV-1a: identical on every platform, and the input is not adversarial.
     ids.into_iter()
         .flat_map(u32::to_be_bytes)
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| {

@@ -1,12 +1,12 @@
-//! A mistake that a test chose and a clock that it moves. Only a build with the feature `chaos` has any of it.
+//! Fault injection for tests: a chosen bug and a clock offset. Only builds with the feature `chaos` include it.
 
-/// What a test wants broken.
+/// The faults that a test wants injected.
 #[derive(Clone, Debug, Default)]
 pub struct Orders {
-    /// `CHRONIK_CHAOS_MUTANT`: a mistake to make, by its name.
+    /// `CHRONIK_CHAOS_MUTANT`: the name of the bug to inject.
     #[cfg(feature = "chaos")]
     pub mutant: Option<String>,
-    /// `CHRONIK_CLOCK_OFFSET_FILE`: holds milliseconds by which the clock is wrong, and may change at any time.
+    /// `CHRONIK_CLOCK_OFFSET_FILE`: a file with the clock offset in milliseconds, which may change at any time.
     #[cfg(feature = "chaos")]
     pub clock_offset_file: Option<std::path::PathBuf>,
 }
@@ -26,7 +26,7 @@ mod door {
 
     static CLOCK_OFFSET_FILE: OnceLock<PathBuf> = OnceLock::new();
 
-    /// Says what kind of a program this is, and plants what was asked for.
+    /// Warns that this is a fault-injection build, and injects the requested faults.
     pub fn obey(orders: &Orders) -> Result<Planted, UnknownFault> {
         let fault: Option<Fault> = orders.mutant.as_deref().map(str::parse).transpose()?;
         if let Some(file) = &orders.clock_offset_file {
@@ -39,7 +39,7 @@ mod door {
         Ok(fault.map_or(Planted::NOTHING, Planted::new))
     }
 
-    /// By how much the clock is wrong now.
+    /// Returns the current clock offset.
     pub(crate) fn clock_offset_ms() -> i64 {
         let text = CLOCK_OFFSET_FILE.get().map(std::fs::read_to_string);
         let text = text.and_then(Result::ok).unwrap_or_default();
@@ -53,12 +53,12 @@ mod door {
 
     use super::Orders;
 
-    /// Nothing can be planted into this build.
+    /// This build does not support fault injection.
     pub fn obey(_: &Orders) -> Result<Planted, UnknownFault> {
         Ok(Planted::NOTHING)
     }
 
-    /// Nobody moves this build's clock.
+    /// This build has no clock offset.
     pub(crate) fn clock_offset_ms() -> i64 {
         0
     }

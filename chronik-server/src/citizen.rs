@@ -1,4 +1,4 @@
-//! What a node owes its cluster all the time: to be known where it is, and to know where the others are.
+//! Node registration: keeps this node's address registered in the catalog and tracks the addresses of the other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use crate::neighbours::{MemberStatus, Request, Standing};
 use crate::peer::{Belonging, Member, Peers};
 use crate::raft::News;
 
-/// A node in its cluster.
+/// The task that keeps a node registered in its cluster.
 pub(crate) struct Citizen {
     pub(crate) node: Node,
     pub(crate) identity: Identity,
     pub(crate) data_dir: Arc<DataDir>,
-    /// The nodes of the configuration, for as long as the catalog does not know better.
+    /// The nodes from the configuration, used until the catalog overrides them.
     pub(crate) configured: Vec<Member>,
     pub(crate) broker: Broker,
     pub(crate) peers: Peers,
-    /// What there is to tell the others of the groups that are led here.
+    /// Updates to broadcast about the groups that this node leads.
     pub(crate) news: mpsc::Receiver<News>,
     pub(crate) belonging: watch::Sender<Belonging>,
     pub(crate) standing: watch::Sender<Standing>,
@@ -32,7 +32,7 @@ pub(crate) struct Citizen {
 
 const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two attempts to be known, while nobody leads.
+/// Delay between registration attempts while there is no leader.
 const TRY_AGAIN: Duration = Duration::from_millis(100);
 
 impl Citizen {
@@ -60,7 +60,7 @@ impl Citizen {
         }
     }
 
-    /// Learns the cluster's id, once, and where its nodes are.
+    /// Records the cluster id, once, and updates the node addresses.
     async fn follow(&mut self, view: &Arc<View>) {
         let cluster_id = &view.catalog.cluster_id;
         if self.identity.cluster_id.is_empty() && !cluster_id.is_empty() {
@@ -96,7 +96,7 @@ impl Citizen {
         known.is_some_and(|known| **known == self.node)
     }
 
-    /// Tells all nodes at once. Whoever cannot be told now hears it when everything is told again.
+    /// Broadcasts to all nodes concurrently. An unreachable node catches up with the next full broadcast.
     async fn spread(&self, view: &View, news: News) {
         let news = match news {
             News::Leads(leads) => Request::Leads(leads),
@@ -139,7 +139,7 @@ async fn register(broker: &Broker, peers: &Peers, node: &Node) {
     }
 }
 
-/// Returns once the node stops, or once nobody could tell.
+/// Returns once the node stops or the sender is dropped.
 async fn stopped(stopping: &mut watch::Receiver<bool>) {
     _ = stopping.wait_for(|stopping| *stopping).await;
 }

@@ -1,4 +1,4 @@
-//! The wall clock, read at the few doors that need it: timestamps and retention. Nothing else is timed by it.
+//! The wall clock, read only for timestamps and retention. No timer depends on it.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -6,7 +6,7 @@ use chronik_fault::{Fault, Planted};
 
 use crate::chaos::clock_offset_ms;
 
-/// Milliseconds since 1970, as Kafka counts.
+/// Milliseconds since the Unix epoch, as in Kafka timestamps.
 #[expect(
     clippy::disallowed_methods,
     reason = "this is the one reader of the wall clock"
@@ -19,7 +19,7 @@ pub fn wall_ms() -> i64 {
     ms.saturating_add(clock_offset_ms())
 }
 
-/// The time that timers go by, which nobody can set.
+/// The monotonic time used by timers.
 pub fn now(planted: Planted) -> Instant {
     let now = Instant::now();
     if !planted.is(Fault::TimersByWallClock) {

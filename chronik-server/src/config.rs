@@ -1,7 +1,7 @@
-//! Every knob of the server, defined once: parser, defaults, help, explanation and reference come from this table.
+//! Every server setting, defined once: parser, defaults, help, explanation and reference are generated from this table.
 //!
-//! A flag wins over the environment, the environment over the file, the file over the default. This module is the
-//! only one that reads the environment.
+//! A flag overrides the environment, the environment the file, and the file the default. This is the only module that
+//! reads the environment.
 
 mod check;
 pub mod cli;
@@ -26,37 +26,37 @@ pub use value::{
 };
 
 config_table! {
-    /// Who this node is and where it keeps its data.
+    /// Identity and data directory of this node.
     node: Node {
-        /// Number of this node, unique in its cluster; a data directory that belongs to another number is refused.
+        /// Id of this node, unique in its cluster; a data directory that belongs to another id is rejected.
         id: u32 = "1", range "0" to "2147483647", change Birth;
-        /// Rack or zone of this node, told to clients so that they can read from a near replica; empty means none.
+        /// Rack or zone of this node, reported to clients so that they can fetch from a nearby replica; empty means none.
         rack: Option<String> = "", change Restart;
-        /// Directory of everything this node keeps; it is made if missing and locked while in use.
+        /// Directory for all data of this node; it is created if missing and locked while in use.
         data_dir: PathBuf = "./chronik-data", change Restart;
-        /// Whether a second, tiny process watches a node of a cluster: should the node freeze (stopped, traced, dumping its memory), the guard closes its clients' connections after `raft.suspect_after`, so that they go to whoever leads by then.
+        /// Whether a small watchdog process monitors a node of a cluster: if the node freezes (stopped, traced, dumping core), the watchdog closes its client connections after `raft.suspect_after`, so that clients move to the new leaders.
         guard: bool = "true", change Restart;
     }
 
-    /// The clients' door.
+    /// The listener for Kafka clients.
     kafka: Kafka {
         /// Address on which Kafka clients are served; port 0 takes a free one.
         listen: Endpoint = "127.0.0.1:9092", change Restart;
-        /// Address that clients are told to use; empty means the listening address. It must be reachable by clients.
+        /// Address advertised to clients; empty means the listening address. It must be reachable by clients.
         advertised: Option<Endpoint> = "", change Restart;
-        /// Answers that the kernel buffers per connection, which it doubles for its own needs; 0 leaves the size to the kernel. Larger ones pay off on long ways, where one buffer per round trip is all a consumer gets.
+        /// Socket send buffer size per connection, which the kernel doubles for its own overhead; 0 leaves the size to the kernel. Larger buffers help on high-latency links, where a consumer receives at most one buffer per round trip.
         send_buffer_bytes: Size = "512KiB", range "0B" to "64MiB", change Restart;
     }
 
-    /// The door for other nodes.
+    /// The listener for other nodes.
     peer: PeerDoor {
         /// Address on which other nodes of the cluster are served; port 0 takes a free one.
         listen: Endpoint = "127.0.0.1:9192", change Restart;
-        /// Address that other nodes are told to use; empty means this node's entry in `cluster.peers`, or else the listening address.
+        /// Address advertised to other nodes; empty means this node's entry in `cluster.peers`, or else the listening address.
         advertised: Option<Endpoint> = "", change Restart;
     }
 
-    /// The operators' door.
+    /// The admin listener.
     admin: Admin {
         /// Address of the admin API (gRPC, and HTTP as `/openapi.json` describes it), of `/metrics`, `/healthz` and `/readyz`; port 0 takes a free one.
         listen: Endpoint = "127.0.0.1:9292", change Restart;
@@ -64,25 +64,25 @@ config_table! {
 
     /// The cluster this node belongs to.
     cluster: Cluster {
-        /// Identity of the cluster; empty means that it is made at birth. If set, a data directory of another cluster is refused, and the cluster is founded only once all its nodes are there.
+        /// Id of the cluster; empty means that it is generated at bootstrap. If set, a data directory of another cluster is rejected, and the cluster bootstraps only once all its nodes are reachable.
         id: Option<String> = "", change Birth;
         /// Nodes of the cluster as `ID@HOST:PEERPORT`, this one included; empty means a single node.
         peers: Vec<Peer> = "", change Restart;
         /// Which nodes of `cluster.peers` must be present and empty to form a new cluster: a `majority`, or `all`. Set `all` in production: with `majority`, two nodes that lost their disks form a new, empty cluster while the third is down.
         bootstrap: Bootstrap = "majority", change Restart;
-        /// Replicas of a new topic whose creator leaves the choice to the server; empty means 3, or the number of nodes if that is less.
+        /// Replication factor of a new topic that does not specify one; empty means 3, or the number of nodes if that is less.
         default_replication_factor: Option<u16> = "", range "1" to "15", change Restart;
-        /// Replicas that must hold a record before a producer with acks=all is answered; empty means a majority of the default replication factor.
+        /// Number of replicas that must hold a record before a produce request with acks=all is acknowledged; empty means a majority of the default replication factor.
         min_insync_replicas: Option<u16> = "", range "1" to "15", change Restart;
         /// Maximum total of partitions in the cluster, not counting internal topics. Creating topics or partitions beyond it, automatically or by request, fails with POLICY_VIOLATION. The value of the node that receives the request applies.
         max_partitions: u32 = "100000", range "1" to "10000000", change Restart;
     }
 
-    /// What a topic gets when nobody says otherwise.
+    /// Defaults for new topics.
     topic: Topic {
         /// Whether a topic is created when a client asks for one that does not exist.
         auto_create: bool = "true", change Restart;
-        /// Partitions of a topic that is created automatically, or whose creator leaves the choice to the server.
+        /// Number of partitions of a topic that is created automatically or without a partition count.
         default_partitions: u32 = "4", range "1" to "10000", change Restart;
         /// Whether a new topic that asks for 2 replicas gets 3 if the cluster has 3 nodes that are not drained: under Raft, 2 replicas tolerate no failure. Explicit assignments are never changed.
         raise_replication_factor: bool = "true", change Restart;
@@ -90,31 +90,31 @@ config_table! {
 
     /// Consumer groups.
     group: Group {
-        /// How long an empty group waits for more members before its first rebalance, and again while more come; tests set 0s.
+        /// How long an empty group waits for more members before its first rebalance, extended while more members join; tests set 0s.
         initial_rebalance_delay: Duration = "500ms", range "0s" to "5m", change Restart;
-        /// Partitions of the internal topic that keeps committed offsets; fixed when that topic is created.
+        /// Number of partitions of the internal topic that stores committed offsets; fixed when that topic is created.
         offsets_partitions: u32 = "8", range "1" to "1000", change Birth;
     }
 
     /// Consensus.
     raft: Raft {
-        /// Unit of all Raft timers; four times as long for partitions in which nothing happens.
+        /// Unit of all Raft timers; four times as long for idle partitions.
         tick: Duration = "250ms", range "10ms" to "10s", change Restart;
         /// Ticks between two heartbeats of a leader.
         heartbeat_ticks: u32 = "2", range "1" to "1000", change Restart;
-        /// Ticks without a leader before a node stands for election; at least four heartbeats.
+        /// Ticks without a leader before a follower starts an election; at least four heartbeats.
         election_ticks: u32 = "8", range "4" to "10000", change Restart;
-        /// Time between two signs of life that nodes send each other.
+        /// Interval between the heartbeats that nodes send each other.
         peer_ping: Duration = "200ms", range "10ms" to "10s", change Restart;
-        /// Silence of a node after which the groups it leads look for another leader; at least three pings. A node whose disk is that late hands over by itself.
+        /// Time without hearing from a node after which the Raft groups it leads elect another leader; at least three node heartbeats. A node whose disk stalls for that long transfers leadership by itself.
         suspect_after: Duration = "1s", range "100ms" to "1m", change Restart;
-        /// Entries that groups which keep state (the metadata group, and offsets of consumer groups) may write before the node makes a snapshot; the metadata group then lets go of the entries behind its state.
+        /// Number of entries that stateful Raft groups (the metadata group and the consumer offsets partitions) may write before the node takes a snapshot; the metadata group then discards the entries that its snapshot covers.
         snapshot_log_entries: u64 = "10000", range "100" to "10000000", change Restart;
-        /// Bytes that these groups may write before the node makes a snapshot.
+        /// Number of bytes that stateful Raft groups may write before the node takes a snapshot.
         snapshot_log_size: Size = "64MiB", range "64KiB" to "64GiB", change Restart;
-        /// Age of the newest snapshot at which the node makes another one.
+        /// Age of the newest snapshot at which the node takes another one.
         snapshot_interval: Duration = "1h", range "1s" to "365d", change Restart;
-        /// Snapshots that stay: of the node, and of each group that somebody asked for. Older ones go.
+        /// Number of snapshots retained for the node, and for each Raft group for which one was requested. Older ones are deleted.
         snapshot_keep: u32 = "3", range "1" to "1000", change Restart;
         /// How snapshots are compressed: `zstd`, `gzip` or `none`.
         snapshot_compression: SnapshotCompression = "zstd", change Restart;
@@ -122,7 +122,7 @@ config_table! {
 
     /// When a replica counts as in sync with its leader.
     replica: Replica {
-        /// A replica that lacks what its leader had this long ago is out of sync.
+        /// A replica that lacks entries that its leader had this long ago is out of sync.
         lag_max_time: Duration = "10s", range "100ms" to "1h", change Restart;
     }
 
@@ -130,15 +130,15 @@ config_table! {
     wal: Wal {
         /// Size of new segment files; existing segments keep their size and stay readable.
         segment_size: Size = "128MiB", range "8MiB" to "2GiB", change Restart;
-        /// Segment files kept written in advance, so that a new one costs no allocation while records wait. While syncs are large, which gain nothing from it, one is enough. The last one is the reserve for a full disk.
+        /// Number of preallocated segment files, so that rolling to a new segment does not delay writes. While fsyncs are large and gain nothing from preallocation, one is enough. The last one is the reserve for a full disk.
         pool_segments: u32 = "2", range "1" to "64", change Restart;
-        /// How segments are written: `direct` past the page cache, `buffered` through it, `auto` direct wherever it works.
+        /// How segments are written: `direct` bypasses the page cache, `buffered` uses it, `auto` is direct wherever supported.
         io: IoMode = "auto", change Restart;
-        /// Largest frame, which is the most that one sync makes durable.
+        /// Maximum size of a WAL frame, which is the most that one fsync makes durable.
         frame_max: Size = "4MiB", range "2MiB" to "64MiB", change Restart;
-        /// Longest wait of a produce request for those that usually come with it, to share one sync with them. The scarcer processors are, the longer it waits.
+        /// Maximum time a produce request is delayed to share an fsync with the requests that usually arrive with it. The delay grows with CPU load.
         gather_max: Duration = "10ms", range "0s" to "100ms", change Restart;
-        /// Longest wait for more records before a small frame is written.
+        /// Maximum time to wait for more records before a small frame is written.
         linger_max: Duration = "100us", range "0s" to "10ms", change Restart;
     }
 
@@ -146,13 +146,13 @@ config_table! {
     cache: Cache {
         /// Memory for the newest records of all partitions, so that consumers at the tail cause no disk reads.
         tail_bytes: Size = "112MiB", range "8MiB" to "64GiB", change Restart;
-        /// Memory for reading older records of partitions that lie side by side with one read of the disk.
+        /// Memory for reading older records of partitions that are adjacent on disk with a single disk read.
         read_bytes: Size = "40MiB", range "0B" to "64GiB", change Restart;
     }
 
-    /// Bounds of the whole node.
+    /// Node-wide limits.
     limits: Limits {
-        /// Largest request a client may send; requests that carry no records have a lower fixed bound.
+        /// Maximum size of a client request; requests that carry no records have a lower fixed limit.
         frame_bytes: Size = "100MiB", range "1MiB" to "1GiB", change Restart;
         /// Maximum number of open Kafka connections. It is lowered so that all listeners together use at most half of the hard limit of open files; the log shows the result at start. At the cap, a new connection replaces one that has not sent a request yet, or else is closed.
         connections: u32 = "10000", range "1" to "1000000", change Restart;
@@ -162,7 +162,7 @@ config_table! {
 
     /// Removal of old records.
     retention: Retention {
-        /// Time between two looks for records that topics no longer keep; at most 2 seconds while the disk is full.
+        /// Interval between checks for records past their topic's retention; at most 2 seconds while the disk is full.
         check_interval: Duration = "5m", range "100ms" to "1h", change Restart;
         /// Time without a write after which a partition forgets an idempotent producer, like Kafka's `producer.id.expiration.ms`; it may take a tenth and two check intervals longer. Keep it above the producers' `delivery.timeout.ms`, or a late retry is appended twice.
         producer_id_expiration: Duration = "1d", range "1s" to "365d", change Restart;
@@ -176,23 +176,23 @@ config_table! {
         key_bytes: Size = "64MiB", range "1MiB" to "64GiB", change Restart;
     }
 
-    /// What the server says on standard error.
+    /// Logging to standard error.
     log: Log {
-        /// Least severity that is logged (`error`, `warn`, `info`, `debug`, `trace`), or directives such as `info,chronik_server::raft=debug`.
+        /// Minimum severity that is logged (`error`, `warn`, `info`, `debug`, `trace`), or directives such as `info,chronik_server::raft=debug`.
         level: LogFilter = "info", change Restart;
-        /// Shape of log lines: `human`, `json`, or `auto`, which is human on a terminal and JSON otherwise.
+        /// Format of log lines: `human`, `json`, or `auto`, which is human on a terminal and JSON otherwise.
         format: LogFormat = "auto", change Restart;
     }
 }
 
-/// The variables of the process environment that are ours to read.
+/// The environment variables that this server reads.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     /// `CHRONIK_*` variables of this server, in the order of their names.
     pub variables: Vec<(String, OsString)>,
     /// `NO_COLOR` is set to something: see <https://no-color.org>.
     pub no_color: bool,
-    /// What a test wants broken.
+    /// The faults that a test wants injected.
     pub chaos: chaos::Orders,
 }
 
@@ -231,14 +231,14 @@ impl Cluster {
         self.peers.len().max(1)
     }
 
-    /// Replicas of a new topic whose creator leaves the choice to the server.
+    /// Replication factor of a new topic that does not specify one.
     pub fn replication_factor(&self) -> u16 {
         let most = u16::try_from(self.nodes()).unwrap_or(u16::MAX);
         self.default_replication_factor
             .unwrap_or_else(|| REPLICATION_FACTOR.min(most))
     }
 
-    /// Replicas that must hold a record before a producer with acks=all is answered.
+    /// Number of replicas that must hold a record before a produce request with acks=all is acknowledged.
     pub fn in_sync_minimum(&self) -> u16 {
         self.min_insync_replicas
             .unwrap_or_else(|| self.replication_factor() / 2 + 1)
@@ -246,7 +246,7 @@ impl Cluster {
 }
 
 impl Config {
-    /// Where other nodes reach this one, as far as that can be known before a port is bound.
+    /// The address at which other nodes reach this one, as far as it is known before a port is bound.
     pub fn peer_address(&self) -> &Endpoint {
         let own_entry = || self.own_peer().map(|peer| &peer.endpoint);
         let advertised = self.peer.advertised.as_ref().or_else(own_entry);

@@ -32,7 +32,7 @@ pub enum DataDirError {
     InUse {
         /// The directory.
         path: PathBuf,
-        /// The process, if it left its number.
+        /// The process id, if it is recorded in the lock file.
         pid: Option<u32>,
     },
     /// A later version wrote it.
@@ -87,7 +87,7 @@ pub enum DataDirError {
         /// The cluster of the configuration.
         configured: String,
     },
-    /// The file that says whose it is cannot be understood.
+    /// The identity file cannot be parsed.
     #[error("{} is damaged ({reason}); restore it from a copy, because nothing else says whose data this is", path.display())]
     Damaged {
         /// The file.
@@ -95,39 +95,39 @@ pub enum DataDirError {
         /// What is wrong with it.
         reason: String,
     },
-    /// There is a log, but the file that says whose it is has gone.
+    /// There is a log, but the identity file is missing.
     #[error("{} is missing, but there is a log beside it; restore the file, or choose another directory with `node.data_dir`", path.display())]
     IdentityMissing {
         /// The file.
         path: PathBuf,
     },
-    /// Something is in it already.
+    /// The directory is not empty.
     #[error("the data directory {} is not empty", path.display())]
     NotEmpty {
         /// The directory.
         path: PathBuf,
     },
-    /// It was to be restored from a snapshot, and was not to the end.
+    /// A restore from a snapshot did not complete.
     #[error("the data directory {} was only half restored; empty it, and restore it again", path.display())]
     HalfRestored {
         /// The directory.
         path: PathBuf,
     },
-    /// The system says no.
+    /// An I/O operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
         /// What was tried.
         action: &'static str,
         /// On which file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying OS error.
         #[source]
         source: io::Error,
     },
 }
 
 impl DataDir {
-    /// Makes the directory if there is none, takes its lock, and reads or writes whose it is.
+    /// Creates the directory if it is missing, locks it, and reads or writes its identity.
     pub fn open(config: &Config) -> Result<(Self, Identity), DataDirError> {
         let path = config.node.data_dir.clone();
         make(&path)?;
@@ -142,7 +142,7 @@ impl DataDir {
         Ok((Self { path, _lock: lock }, identity))
     }
 
-    /// Refuses a directory that a node uses or that has anything in it, without touching it.
+    /// Rejects a directory that is in use or not empty, without modifying it.
     pub fn check_vacant(path: &Path) -> Result<(), DataDirError> {
         let entries = match fs::read_dir(path) {
             Ok(entries) => entries,
@@ -168,7 +168,7 @@ impl DataDir {
         }
     }
 
-    /// Takes a directory that nobody uses and that has nothing in it, for a node that shall begin with something.
+    /// Locks an unused, empty directory for a node that is to start with restored data.
     pub fn take_vacant(path: &Path) -> Result<Self, DataDirError> {
         make(path)?;
         let lock = Lock::take(path)?;
@@ -185,7 +185,7 @@ impl DataDir {
         })
     }
 
-    /// Writes down what this node came to belong to.
+    /// Persists the cluster identity of this node.
     pub fn belongs(&self, identity: &Identity) -> Result<(), DataDirError> {
         identity.write(&self.path)
     }
@@ -195,7 +195,7 @@ impl DataDir {
         rollback::begin(&self.path)
     }
 
-    /// Where it is.
+    /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -205,7 +205,7 @@ impl DataDir {
 const LOG_FOLDER: &str = "wal";
 /// The folder of snapshots inside the data directory.
 pub(crate) const SNAPSHOTS_FOLDER: &str = "snapshots";
-/// What a node begins with that was restored, until its log has it.
+/// The initial state of a restored node, kept until its log contains it.
 pub(crate) const RESTORED_FILE: &str = "restored.snap";
 
 fn make(path: &Path) -> Result<(), DataDirError> {
@@ -232,7 +232,7 @@ fn birth(path: &Path, config: &Config) -> Result<Identity, DataDirError> {
             path: path.join(identity::FILE),
         });
     }
-    // Whoever restores writes the identity last.
+    // A restore writes the identity last.
     if path.join(RESTORED_FILE).exists() {
         return Err(DataDirError::HalfRestored {
             path: path.to_owned(),

@@ -1,7 +1,7 @@
-//! A second, tiny process that watches this one. Whoever is stopped, traced or busy dumping its memory keeps its
-//! connections open and says nothing, and clients wait for it by their own long timeouts although others lead by now.
-//! The guard hears the node's beat. When that stays away, the guard hangs up on the node's clients and answers the door
-//! only to shut it again, until the node runs on.
+//! A small watchdog process that monitors this one. A process that is stopped, traced or dumping core keeps its
+//! connections open without responding, so clients wait out their own long timeouts although other nodes lead by now.
+//! The watchdog receives heartbeats from the node. When they stop, it closes the node's client connections, and accepts
+//! and closes new ones, until the node resumes.
 
 mod sockets;
 #[cfg(test)]
@@ -22,25 +22,25 @@ use tracing::{debug, warn};
 use crate::limits::{GUARD_BEAT, GUARD_LOOK};
 use sockets::Door;
 
-/// What a guard is told on its command line.
+/// The command-line arguments of the watchdog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ward {
     /// The process that is watched.
     pub process: i32,
-    /// Where it listens for clients.
+    /// The port on which it listens for clients.
     pub port: u16,
-    /// Silence after which others take over.
+    /// Time without heartbeats after which other nodes take over.
     pub silence: Duration,
 }
 
-/// The guard of this process; it ends when this process does.
+/// The watchdog of this process; it exits when this process does.
 pub(crate) struct Guard {
     process: Child,
     beats: OwnedFd,
 }
 
 impl Guard {
-    /// Starts the guard of a node that listens for clients at `kafka`.
+    /// Starts the watchdog of a node that listens for clients at `kafka`.
     pub(crate) fn start(kafka: SocketAddr, silence: Duration) -> io::Result<Guard> {
         let mut process = Command::new(std::env::current_exe()?)
             .arg("guard")
@@ -51,16 +51,17 @@ impl Guard {
             .stdout(Stdio::null())
             .spawn()?;
         let beats = OwnedFd::from(process.stdin.take().expect("the pipe was asked for"));
-        // A guard that does not read must not stop the node.
+        // A watchdog that does not read must not block the node.
         rustix::io::ioctl_fionbio(&beats, true)?;
         let guard = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
-        // Where only ancestors may take descriptors, others have to be named; elsewhere this is refused and not needed.
+        // Where only ancestors may take file descriptors, the watchdog must be allowed explicitly; elsewhere this call
+        // fails and is not needed.
         let named = guard.map(|guard| set_ptracer(PTracer::ProcessID(guard)));
         debug!(guard = process.id(), ?named, "the guard watches");
         Ok(Guard { process, beats })
     }
 
-    /// Beats for as long as there is a guard: without one the node runs on.
+    /// Sends heartbeats as long as the watchdog exists; the node keeps running without it.
     pub(crate) async fn beat(mut self) {
         let mut beat = interval(GUARD_BEAT);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -79,7 +80,7 @@ impl Guard {
     }
 }
 
-/// A process that restarts in place would otherwise keep the old guard as a zombie.
+/// A process that restarts in place would otherwise keep the old watchdog as a zombie.
 impl Drop for Guard {
     fn drop(&mut self) {
         _ = self.process.kill();
@@ -87,7 +88,7 @@ impl Drop for Guard {
     }
 }
 
-/// The guard's own life, until the node's end of the pipe is closed.
+/// The main loop of the watchdog; runs until the node's end of the pipe is closed.
 pub fn keep(ward: Ward) -> io::Result<()> {
     let beats = io::stdin();
     let mut silence = Silence::default();
@@ -110,7 +111,7 @@ enum Heard {
     End,
 }
 
-/// Listens for a moment.
+/// Polls briefly for a heartbeat.
 fn hear(beats: &io::Stdin) -> io::Result<Heard> {
     let mut look = [PollFd::new(beats, PollFlags::IN)];
     let moment = Timespec::try_from(GUARD_LOOK).expect("it is a moment");
@@ -125,13 +126,13 @@ fn hear(beats: &io::Stdin) -> io::Result<Heard> {
     })
 }
 
-/// For how long nothing was heard.
+/// Time since the last heartbeat.
 #[derive(Clone, Copy, Debug, Default)]
 struct Silence(Duration);
 
 impl Silence {
-    /// A look in vain counts if it took as long as it should: on a machine that gives the guard no time, the node may
-    /// get none either, and is as well as it can be.
+    /// An empty poll counts only if it did not overrun: if the machine starves the watchdog of CPU, the node may be
+    /// starved too rather than frozen.
     fn lasts(&mut self, look: Duration) {
         if look < 2 * GUARD_LOOK {
             self.0 += GUARD_LOOK;

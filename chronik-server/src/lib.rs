@@ -1,7 +1,6 @@
-//! The broker's rooms: the clients' door, the domain, the shell around Raft, the
-//! door to other nodes and the operators' door.
+//! The broker's components: the Kafka listener, the domain layer, the Raft shell, the peer transport and the admin API.
 //!
-//! The program is `main.rs`; this library exists so that fuzz targets and tests enter by the same doors.
+//! The binary is `main.rs`; this library exists so that fuzz targets and tests use the same entry points.
 
 mod accept;
 pub mod admin;

@@ -1,4 +1,4 @@
-//! Bounds that are nobody's choice, with the proofs that they fit together. What operators may choose is in `config`.
+//! Fixed limits, with compile-time assertions that they are consistent. Configurable limits are in `config`.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::{kafka, peer};
 
 /// Threads that run connections.
 pub const RUNTIME_WORKERS: usize = 2;
-/// Threads that wait for files.
+/// Threads for blocking file I/O.
 pub const RUNTIME_BLOCKING_THREADS: usize = 4;
 
 /// Decompressed size up to which a batch counts as small. No client's default settings make larger ones.
@@ -23,7 +23,7 @@ pub const LARGE_BATCH_BYTES: usize = 128 << 20;
 pub const SMALL_BATCH_THREADS: usize = 2;
 /// Threads that decompress large batches.
 pub const LARGE_BATCH_THREADS: usize = 1;
-/// Produce and ListOffsets each have their own. They come on top of the threads that wait for files.
+/// Produce and ListOffsets each have their own, in addition to the threads for blocking file I/O.
 pub const DECOMPRESSION_THREADS: usize = 2 * (SMALL_BATCH_THREADS + LARGE_BATCH_THREADS);
 
 /// Segment and index files that stay open for reads, however many the process may open.
@@ -37,15 +37,15 @@ pub fn open_log_files() -> usize {
 
 /// The largest request that carries no records; group members and topic lists are far smaller.
 pub const CONTROL_FRAME_BYTES: usize = 16 << 20;
-/// Requests of one connection that are read and not yet answered.
+/// Maximum number of requests of one connection that were read and not yet responded to.
 pub const CONNECTION_REQUESTS: usize = 128;
-/// Answers that wait for a slow reader before nothing more is read from it.
+/// Bytes of responses queued for a slow reader before its connection is no longer read.
 pub const CONNECTION_OUTBOX_BYTES: usize = 1 << 20;
-/// Silence after which a connection is closed; Kafka's clients expect ten minutes.
+/// Idle time after which a connection is closed; Kafka's clients expect ten minutes.
 pub const CONNECTION_IDLE: Duration = Duration::from_secs(600);
-/// How long a client may refuse to take any byte.
+/// How long a client may go without accepting any byte of a response.
 pub const CONNECTION_WRITE: Duration = Duration::from_secs(30);
-/// How long a request may take to arrive, besides its length at the slowest speed.
+/// Time allowed for a request to arrive, on top of its transfer time at the slowest rate.
 pub const REQUEST_ARRIVAL: Duration = Duration::from_secs(30);
 /// The slowest sender that is served.
 pub const SLOWEST_BYTES_PER_S: u64 = 64 << 10;
@@ -55,11 +55,11 @@ pub const CONNECTION_DRAIN: Duration = Duration::from_secs(5);
 /// Connections that may wait to be accepted. Beyond it the kernel drops attempts, and clients retry after a second.
 pub const LISTEN_BACKLOG: i32 = 4096;
 
-/// How often a node tells its guard that it runs.
+/// Interval of a node's heartbeats to its watchdog.
 pub const GUARD_BEAT: Duration = Duration::from_millis(100);
-/// How long the guard listens at once.
+/// Timeout of one watchdog poll for a heartbeat.
 pub const GUARD_LOOK: Duration = Duration::from_millis(200);
-/// Admin connections at the same time.
+/// Maximum number of concurrent admin connections.
 pub const ADMIN_CONNECTIONS: usize = 64;
 /// Header lines of an admin request.
 pub const ADMIN_HEADERS: usize = 64;
@@ -67,25 +67,25 @@ pub const ADMIN_HEADERS: usize = 64;
 pub const ADMIN_BUFFER_BYTES: usize = 16 << 10;
 /// Bytes of an admin request's body.
 pub const ADMIN_BODY_BYTES: usize = 64 << 10;
-/// Bytes of a plan of moves: some 50 for each of 20,000 partitions.
+/// Maximum size of a reassignment plan: about 50 bytes for each of 20,000 partitions.
 pub const ADMIN_PLAN_BYTES: usize = 1 << 20;
-/// Bytes of a snapshot that travel at once, between nodes and to operators.
+/// Size of the chunks in which a snapshot is sent, between nodes and to operators.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
-/// Things that happened and are remembered for operators.
+/// Number of events retained for operators.
 pub const EVENTS: usize = 4096;
-/// How often a node looks whether something happened.
+/// How often a node checks for new events.
 pub const EVENTS_EVERY: Duration = Duration::from_millis(250);
-/// A stream of events ends after so long: its caller goes on with another one.
+/// Maximum duration of an event stream; the caller then opens a new one.
 pub const EVENTS_STREAM_LIFETIME: Duration = Duration::from_secs(45);
 /// Requests in progress on one admin connection.
 pub const ADMIN_STREAMS: u32 = 16;
-/// Consumer groups that one question about all of them describes at once.
+/// Number of consumer groups described concurrently in a request for all of them.
 pub const ADMIN_GROUPS_AT_ONCE: usize = 64;
-/// How long the head of an admin request may take, the pause before it included.
+/// Time allowed for the head of an admin request to arrive, including the idle time before it.
 pub const ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an admin connection may live, whatever it does.
+/// Maximum lifetime of an admin connection, regardless of activity.
 pub const ADMIN_CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
-/// How long admin answers in progress may take once the door closes.
+/// How long admin responses in progress may take once the listener closes.
 pub const ADMIN_DRAIN: Duration = Duration::from_secs(1);
 
 /// Maximum number of open connections per listener. Together they take at most half of the process's file
@@ -128,7 +128,7 @@ impl ConnectionCaps {
     }
 }
 
-/// The bounds of the clients' door: what operators chose and what they cannot.
+/// Returns the limits of the Kafka listener, both configured and fixed.
 pub fn kafka(config: &Config, caps: ConnectionCaps) -> kafka::Limits {
     let limits = &config.limits;
     kafka::Limits {
@@ -152,21 +152,21 @@ pub fn kafka(config: &Config, caps: ConnectionCaps) -> kafka::Limits {
 
 // A client that is silent because its request takes long to arrive is not idle.
 const _: () = assert!(CONNECTION_IDLE.as_secs() > REQUEST_ARRIVAL.as_secs());
-// A reader is given up before its own request would be, so that its answers do not pile up behind it.
+// A slow reader times out before its own request would, so that its responses do not pile up.
 const _: () = assert!(CONNECTION_WRITE.as_secs() <= REQUEST_ARRIVAL.as_secs());
-// Requests in progress end before operators' tools lose patience: Kubernetes kills after thirty seconds.
+// Requests in progress end before the shutdown grace period does: Kubernetes kills after thirty seconds.
 const _: () = assert!(CONNECTION_DRAIN.as_secs() + ADMIN_DRAIN.as_secs() < 30);
 // Idempotent clients keep five requests in flight; a bound below that would stall every one of them.
 const _: () = assert!(CONNECTION_REQUESTS >= 5);
-// One beat that is late is no silence.
+// One late heartbeat must not count as silence.
 const _: () = assert!(GUARD_LOOK.as_millis() >= 2 * GUARD_BEAT.as_millis());
-// All admin connections together hold little memory, since they are served before anybody is authenticated.
+// All admin connections together hold little memory, since they are served before authentication.
 const _: () = assert!(EVENTS_STREAM_LIFETIME.as_secs() < ADMIN_CONNECTION_LIFETIME.as_secs());
 const _: () = assert!(ADMIN_CONNECTIONS * ADMIN_BUFFER_BYTES <= 4 << 20);
 // The HTTP library refuses buffers below eight kibibytes.
 const _: () = assert!(ADMIN_BUFFER_BYTES >= 8 << 10);
 const _: () = assert!(ADMIN_HEADER_TIMEOUT.as_secs() < ADMIN_CONNECTION_LIFETIME.as_secs());
-// Reading files must not starve: one thread recovers the log while others answer.
+// File reads must not starve: one thread recovers the log while others serve requests.
 const _: () = assert!(RUNTIME_BLOCKING_THREADS > 1);
 // These limits also serve as zstd window sizes.
 const _: () = assert!(SMALL_BATCH_BYTES.is_power_of_two() && LARGE_BATCH_BYTES.is_power_of_two());

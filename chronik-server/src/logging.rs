@@ -1,4 +1,4 @@
-//! What the server says on standard error: human on a terminal, JSON otherwise.
+//! Logging to standard error: human-readable on a terminal, JSON otherwise.
 
 mod digest;
 
@@ -47,7 +47,7 @@ pub fn start(log: &Log, no_color: bool) -> LogControl {
     }
 }
 
-/// Changes what is logged, while the process runs, and knows what was complained of.
+/// Changes the log level at runtime, and gives access to the digest of warnings and errors.
 pub struct LogControl {
     handle: Handle<Targets, Registry>,
     level: Mutex<String>,
@@ -71,28 +71,28 @@ impl LogControl {
         &self.digest
     }
 
-    /// What decides, as it was written.
+    /// Returns the current log filter, as it was written.
     pub fn level(&self) -> String {
         let level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
         level.clone()
     }
 
-    /// Whether something can be a level.
+    /// Validates a log filter.
     pub fn check(level: &str) -> Result<(), ValueError> {
         LogFilter::read(level).map(|_| ())
     }
 
-    /// Logs at another level from now on, and returns the one before.
+    /// Sets the log filter and returns the previous one.
     pub fn set(&self, level: &str) -> Result<String, ValueError> {
         let filter = LogFilter::read(level)?;
         let mut present = self.level.lock().unwrap_or_else(PoisonError::into_inner);
-        // An error means that nothing logs any more: the process ends.
+        // An error means that the subscriber is gone because the process is exiting.
         _ = self.handle.reload(filter.targets());
         Ok(std::mem::replace(&mut *present, level.to_owned()))
     }
 }
 
-/// An error with everything that led to it.
+/// Formats an error with its chain of causes.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

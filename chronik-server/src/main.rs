@@ -23,7 +23,7 @@ use tracing::{error, warn};
 const FAILED: u8 = 1;
 /// The command line or the configuration is wrong: trying again does not help.
 const MISUSED: u8 = 2;
-/// The storage failed or holds what must not be touched: somebody has to look at it.
+/// The storage failed or holds data that must not be touched; an operator has to investigate.
 const STORAGE_FAILED: u8 = 70;
 
 fn main() -> ExitCode {
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
         Ok(Invocation::Print(document)) => print(&text_of(document)),
         Ok(Invocation::Guard(ward)) => guard(ward),
         Err(error) => {
-            // Help and version are such errors too, and know that they are none.
+            // Help and version are reported as errors too, but carry a success exit code.
             let _ = error.print();
             ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(MISUSED))
         }
@@ -73,7 +73,7 @@ fn serve(loaded: Loaded, no_color: bool, chaos: &chaos::Orders) -> ExitCode {
     };
     let metrics = Arc::new(Metrics::default());
     let outcome = runtime.block_on(server::run(loaded, planted, metrics, log));
-    // What still runs was told to stop and did not in time, so nothing waits for it here.
+    // Tasks that still run were told to stop and did not in time, so do not wait for them.
     runtime.shutdown_background();
     match outcome {
         Ok(Exit::Stop) => ExitCode::SUCCESS,
@@ -130,7 +130,7 @@ fn check(sources: Sources) -> ExitCode {
     }
 }
 
-/// For programs as much as for people: what was done, or why not, is one object.
+/// Prints the result or the error as one JSON object, for both programs and people.
 fn restore(loaded: &Loaded, wish: &Wish) -> ExitCode {
     match restore::run(&loaded.config, wish) {
         Ok(restoration) => print(&format!("{}\n", json!(restoration))),
@@ -183,7 +183,7 @@ fn exit_code(error: &ServerError) -> u8 {
     }
 }
 
-/// Says what is wrong with the configuration, before there is a log to say it in.
+/// Prints configuration errors, before logging is initialized.
 fn refuse(error: &ConfigError) -> ExitCode {
     for line in logging::chain(error).lines() {
         let _ = writeln!(io::stderr(), "chronik-server: {line}");
@@ -191,7 +191,7 @@ fn refuse(error: &ConfigError) -> ExitCode {
     ExitCode::from(MISUSED)
 }
 
-/// A reader that closes the pipe early has read enough.
+/// A broken pipe is not an error: the reader has read enough.
 fn print(text: &str) -> ExitCode {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => ExitCode::from(FAILED),

@@ -33,7 +33,7 @@ metrics_table! {
         ready: Gauge = "chronik_ready";
     }
 
-    /// The clients' door.
+    /// The Kafka listener.
     kafka: KafkaMetrics {
         /// Client connections open now.
         connections: Gauge = "chronik_kafka_connections";
@@ -41,17 +41,17 @@ metrics_table! {
         accepted: Counter = "chronik_kafka_connections_accepted_total";
         /// Client connections closed, by the reason.
         closed: Family<Closing, Counter> = "chronik_kafka_connections_closed_total";
-        /// Requests answered, by API.
+        /// Requests completed, by API.
         requests: Family<ApiKey, Counter> = "chronik_kafka_requests_total";
-        /// Time from the last byte of a request to its answer, by API; long polls wait on purpose.
+        /// Time from the last byte of a request to its response, by API; includes the intentional wait of long polls.
         request_latency: Family<ApiKey, Seconds> = "chronik_kafka_request_latency_seconds";
-        /// Errors in answers, by Kafka's error number; one answer may carry several.
+        /// Errors in responses, by Kafka error code; one response may carry several.
         errors: Family<ErrorNumber, Counter> = "chronik_kafka_errors_total";
         /// Bytes read from and written to clients.
         bytes: Family<Direction, Counter> = "chronik_kafka_bytes_total";
-        /// Requests read and not yet answered.
+        /// Requests read and not yet responded to.
         requests_in_flight: Gauge = "chronik_kafka_requests_in_flight";
-        /// Memory of requests read and not yet answered.
+        /// Memory held by requests read and not yet responded to.
         request_bytes_in_flight: Gauge = "chronik_kafka_request_bytes_in_flight";
     }
 
@@ -79,17 +79,17 @@ metrics_table! {
     fetch: FetchMetrics {
         /// Time a fetch spends in each phase.
         latency: Family<FetchPhase, Seconds> = "chronik_fetch_latency_seconds";
-        /// Bytes of records handed to clients.
+        /// Bytes of records returned to clients.
         bytes: Counter = "chronik_fetch_bytes_total";
-        /// Fetches that wait for records now.
+        /// Fetches currently waiting for records.
         waiting: Gauge = "chronik_fetch_waiting";
-        /// Reads answered from memory.
+        /// Reads served from memory.
         cache_hits: Counter = "chronik_fetch_cache_hits_total";
         /// Reads that went to the log's files.
         cache_misses: Counter = "chronik_fetch_cache_misses_total";
     }
 
-    /// Topics and groups.
+    /// Topics and consumer groups.
     catalog: CatalogMetrics {
         /// Topics, internal ones included.
         topics: Gauge = "chronik_topics";
@@ -107,9 +107,9 @@ metrics_table! {
     raft: RaftMetrics {
         /// Raft groups with a replica on this node.
         groups: Gauge = "chronik_raft_groups";
-        /// Groups this node leads.
+        /// Raft groups that this node leads.
         leader_count: Gauge = "chronik_raft_leader_count";
-        /// Groups this node follows.
+        /// Raft groups in which this node is a follower.
         follower_count: Gauge = "chronik_raft_follower_count";
         /// Elections won by replicas of this node.
         election_count: Counter = "chronik_raft_election_count";
@@ -119,83 +119,83 @@ metrics_table! {
         damaged_messages: Counter = "chronik_raft_damaged_messages_total";
         /// Raft messages that were dropped because their sender is not a member or their content is implausible.
         invalid_messages: Counter = "chronik_raft_invalid_messages_total";
-        /// Bytes sent to replicas on the move, so that they catch up.
+        /// Catch-up bytes sent to replicas that are being reassigned.
         catch_up_bytes: Counter = "chronik_raft_catch_up_bytes_total";
-        /// States kept in place of log entries.
+        /// Raft snapshots taken to replace log entries.
         snapshot_count: Counter = "chronik_raft_snapshot_count";
-        /// Size of the newest such state.
+        /// Size of the newest Raft snapshot.
         snapshot_size: Gauge = "chronik_raft_snapshot_size_bytes";
-        /// Time from a state that another node sent to its being durable here.
+        /// Time from receiving a Raft snapshot from another node until it is durable here.
         snapshot_apply_latency: Milliseconds = "chronik_raft_snapshot_apply_latency_ms";
     }
 
-    /// Files with the state of the node, or of a group.
+    /// Snapshot files of the node or of a Raft group.
     snapshot: SnapshotMetrics {
-        /// Files that are kept.
+        /// Snapshot files retained.
         files: Gauge = "chronik_snapshot_files";
-        /// Size of all of them.
+        /// Total size of the snapshot files.
         bytes: Gauge = "chronik_snapshot_files_bytes";
-        /// When the newest one of the node was made, in seconds since 1970.
+        /// Creation time of the newest node snapshot, in seconds since the Unix epoch.
         newest: Gauge = "chronik_snapshot_newest_timestamp_seconds";
-        /// Time to make one.
+        /// Time to create a snapshot.
         make_time: Seconds = "chronik_snapshot_make_seconds";
-        /// Attempts that came to nothing.
+        /// Failed attempts to create a snapshot.
         failures: Counter = "chronik_snapshot_failures_total";
     }
 
-    /// Compaction by keys.
+    /// Log compaction.
     compaction: CompactionMetrics {
-        /// Passes over a partition that came to their end.
+        /// Completed compaction passes over a partition.
         passes: Counter = "chronik_compaction_passes_total";
     }
 
-    /// Other nodes, by their number.
+    /// Other nodes, by node id.
     peer: PeerMetrics {
-        /// Group messages sent to a node.
+        /// Raft messages sent to a node.
         sent: Family<PeerNode, Counter> = "chronik_peer_messages_sent_total";
-        /// Bytes of the group messages sent to a node.
+        /// Bytes of the Raft messages sent to a node.
         sent_bytes: Family<PeerNode, Counter> = "chronik_peer_bytes_sent_total";
-        /// Group messages received from a node.
+        /// Raft messages received from a node.
         received: Family<PeerNode, Counter> = "chronik_peer_messages_received_total";
-        /// Bytes of the group messages received from a node.
+        /// Bytes of the Raft messages received from a node.
         received_bytes: Family<PeerNode, Counter> = "chronik_peer_bytes_received_total";
-        /// Group messages for a node that were dropped, because its breaker is open, its queue full, or its connection lost.
+        /// Raft messages for a node that were dropped because its circuit breaker is open, its queue is full, or its connection was lost.
         dropped: Family<PeerNode, Counter> = "chronik_peer_messages_dropped_total";
         /// Connections to a node that were lost.
         disconnects: Family<PeerNode, Counter> = "chronik_peer_disconnects_total";
-        /// Time from a ping to its answer.
+        /// Round-trip time of a node heartbeat.
         round_trip: Family<PeerNode, Seconds> = "chronik_peer_round_trip_seconds";
-        /// 1 while a node gives signs of life, 0 while it is suspected.
+        /// 1 while a node responds to heartbeats, 0 while it is suspected of failure.
         alive: Family<PeerNode, State> = "chronik_peer_alive";
-        /// The breaker of a node: 0 closed, 1 half open, 2 open. No records are sent unless it is closed, and nothing at all if the node does not answer.
+        /// Circuit breaker state of a node: 0 closed, 1 half open, 2 open. No records are sent unless it is closed, and nothing at all if the node does not respond.
         breaker: Family<PeerNode, State> = "chronik_circuit_breaker_state";
     }
 
-    /// The shard threads, which own the groups.
+    /// The shard threads, which own the Raft groups.
     shard: ShardMetrics {
         /// Time the shards spent working; a rate near 1 per thread means that they are the bottleneck.
         busy: SecondsCounter = "chronik_shard_busy_seconds_total";
-        /// Time of one turn of the loop.
+        /// Duration of one iteration of the event loop.
         cycle: Seconds = "chronik_shard_cycle_seconds";
         /// Events handled, by kind.
         events: Family<EventKind, Counter> = "chronik_shard_events_total";
     }
 
-    /// Bounded queues between the rooms.
+    /// Bounded queues between components.
     queue: QueueMetrics {
-        /// Entries that waited when the queue was last looked at.
+        /// Queue depth at the last sample.
         depth: Family<Queue, Gauge> = "chronik_queue_depth";
-        /// Most entries that ever waited.
+        /// Highest queue depth observed.
         depth_peak: Family<Queue, Peak> = "chronik_queue_depth_peak";
-        /// Entries refused because the queue was full.
+        /// Entries rejected because the queue was full.
         refused: Family<Queue, Counter> = "chronik_queue_refused_total";
     }
 
-    /// Waits for something outside the process's memory.
+    /// Disk and network waits.
     io: IoMetrics {
-        /// Duration of operations that ended in time.
+        /// Duration of operations that completed in time.
         duration: Family<Operation, Seconds> = "chronik_io_duration_seconds";
-        /// Operations given up because they took too long.
+        /// Operations that timed out.
         timeouts: Family<Operation, Counter> = "chronik_io_timeouts_total";
     }
 
@@ -207,13 +207,13 @@ metrics_table! {
         frames: Counter = "chronik_wal_frames_total";
         /// Records written.
         records: Counter = "chronik_wal_records_total";
-        /// Syncs completed.
+        /// Fsyncs completed.
         syncs: Counter = "chronik_wal_syncs_total";
-        /// Time of a write with its sync.
+        /// Time of a write including its fsync.
         sync_latency: SecondsSummary = "chronik_wal_sync_latency_seconds";
         /// Segment files, by state.
         segments: Family<SegmentState, Gauge> = "chronik_wal_segments";
-        /// Segment files used again.
+        /// Segment files recycled.
         recycled: Counter = "chronik_wal_segments_recycled_total";
         /// Checkpoints written.
         checkpoints: Counter = "chronik_wal_checkpoints_total";
@@ -221,7 +221,7 @@ metrics_table! {
         defragmented: Counter = "chronik_wal_defragmented_bytes_total";
         /// 1 if frames bypass the page cache, 0 if they go through it.
         direct_io: Gauge = "chronik_wal_direct_io";
-        /// 1 while no further segment can be had.
+        /// 1 while no further segment can be allocated.
         disk_full: Gauge = "chronik_wal_disk_full";
         /// Times that damaged data was found on disk; a replica counts once for each damaged file.
         damage_found: Counter = "chronik_wal_damage_found_total";
@@ -229,24 +229,24 @@ metrics_table! {
         damaged_replicas: Gauge = "chronik_wal_damaged_replicas";
     }
 
-    /// The process, read when the metrics are.
+    /// The process, sampled when the metrics are scraped.
     process: ProcessMetrics {
         /// CPU time used, user and system.
         cpu: SecondsCounter = "process_cpu_seconds_total";
         /// Resident memory.
         resident_memory: Gauge = "process_resident_memory_bytes";
-        /// Most resident memory there ever was.
+        /// Peak resident memory.
         resident_memory_peak: Gauge = "process_resident_memory_peak_bytes";
         /// Open file descriptors.
         open_files: Gauge = "process_open_fds";
         /// Threads.
         threads: Gauge = "process_threads";
-        /// When the process started, in seconds since 1970.
+        /// When the process started, in seconds since the Unix epoch.
         start_time: Gauge = "process_start_time_seconds";
     }
 }
 
-/// What the process uses.
+/// Resource usage of the process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     pub resident_bytes: u64,
@@ -257,7 +257,7 @@ pub struct Usage {
 }
 
 impl Metrics {
-    /// What the process uses now.
+    /// Returns the current resource usage of the process.
     pub async fn process_now(self: &Arc<Self>) -> Usage {
         let metrics = self.clone();
         let read = move || {
@@ -289,7 +289,7 @@ impl Metrics {
 }
 
 impl QueueMetrics {
-    /// How many entries waited when the queue was looked at.
+    /// Records a sample of the queue's depth.
     pub fn note(&self, queue: Queue, waiting: u64) {
         let depth = i64::try_from(waiting).unwrap_or(i64::MAX);
         self.depth.at(queue).set(depth);
@@ -298,14 +298,14 @@ impl QueueMetrics {
 }
 
 impl RaftMetrics {
-    /// A state of so many bytes stands for entries from now on.
+    /// Records a snapshot of `state_bytes` that replaces log entries.
     pub fn note_snapshot(&self, state_bytes: usize) {
         self.snapshot_count.increment();
         self.snapshot_size.set_len(state_bytes);
     }
 }
 
-/// Nothing is ordered by a metric: it only has to arrive some time.
+/// Metrics synchronize nothing: an update only has to become visible eventually.
 const RELAXED: Ordering = Ordering::Relaxed;
 
 #[cfg(test)]

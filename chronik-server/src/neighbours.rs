@@ -1,4 +1,4 @@
-//! What other nodes ask of this one, besides the messages of groups: how it stands, to take part, to propose.
+//! Requests between nodes other than Raft messages, such as bootstrap probes, joins and forwarded proposals.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -18,15 +18,15 @@ use crate::metrics::Metrics;
 use crate::peer::{GroupMessage, Inbox, Liveness, Peers};
 use crate::raft::{CleanLog, Leads, LostEntries, ShardHandle};
 
-/// A random number of a data directory: it tells a wiped node from the one that it was.
+/// The random id of a data directory: it distinguishes a wiped node from its earlier self.
 pub type Directory = [u8; 16];
 
-/// What a node with an empty directory needs to know of another.
+/// The bootstrap state of a node, as reported to a node with an empty directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It belongs to nothing yet.
+    /// It belongs to no cluster yet.
     Empty { directory: Directory },
-    /// It founds a cluster with those who were empty when it looked.
+    /// It is bootstrapping a cluster with the nodes that were empty when it probed them.
     Founding { seen: Vec<(NodeId, Directory)> },
     /// It belongs to a cluster.
     Member { cluster_id: Arc<str> },
@@ -57,25 +57,25 @@ pub(crate) enum RollbackVerdict {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
-    /// How do you stand? `peers` stands for whom the asking node is configured with.
+    /// Asks for the receiver's bootstrap state. `peers` is a fingerprint of the sender's configured peer list.
     Probe { peers: u64 },
-    /// May I take part, with this empty directory?
+    /// Asks to join the cluster with this empty directory.
     Join { directory: Directory },
     /// For the leader of the metadata group.
     Propose(Proposal),
-    /// What this node leads, as far as it is news.
+    /// Leader and ISR changes in the groups that the sender leads.
     Leads(Vec<Leads>),
-    /// How far the compacted logs are clean that this node holds.
+    /// The compaction progress of the logs that the sender hosts.
     Clean(Vec<CleanLog>),
     /// Whether the asking node's disk is full.
     Full(bool),
     /// All groups whose replica on the asking node is damaged.
     Damaged(Vec<GroupUid>),
-    /// Let these nodes lead these groups, which this node leads.
+    /// Asks the receiver to transfer leadership of these groups to these nodes.
     HandTo(Vec<(GroupUid, NodeId)>),
-    /// How does the metadata group stand, which this node leads?
+    /// Asks the metadata leader for the quorum status.
     Quorum,
-    /// What an operator wants to know, or wants done.
+    /// A forwarded admin request.
     Admin(Bytes),
     /// May the process `boot` act as this incarnation of the sender? 0 stands for an empty directory.
     MemberStatus { incarnation: u64, boot: u64 },
@@ -95,31 +95,32 @@ pub(crate) enum Request {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
     Standing(Standing),
-    /// The number of the life that the node begins, and where.
+    /// The incarnation assigned to the node, and the cluster it joined.
     Admitted {
         incarnation: u64,
         cluster_id: Arc<str>,
     },
-    /// It is on its way into the log.
+    /// The request was accepted; a proposal is on its way into the log.
     Taken,
     /// Ask this node instead, if any is known.
     NotLeader(Option<NodeId>),
     Refused(String),
     Quorum(Quorum),
-    /// For the desk that asked.
+    /// The response to a forwarded admin request.
     Admin(Bytes),
     MemberStatus(MemberStatus),
     Rollback(RollbackVerdict),
     HeldIndex(u64),
 }
 
-/// The door for other nodes' requests and messages. What needs rooms that do not exist yet is refused.
+/// Handles requests and messages from other nodes. Requests that need components that have not started yet are
+/// rejected.
 pub struct Neighbours {
     standing: watch::Receiver<Standing>,
-    /// For whom this node is configured.
+    /// Fingerprint of this node's configured peer list.
     peers: u64,
     rooms: OnceLock<Rooms>,
-    /// What became known of others and nobody was told yet: there was nobody, or no room for it.
+    /// Liveness changes not yet delivered to the shard, because it did not exist yet or its queue was full.
     untold: Mutex<BTreeMap<NodeId, Liveness>>,
     metrics: Arc<Metrics>,
 }
@@ -145,9 +146,9 @@ impl Neighbours {
         }
     }
 
-    /// From here on groups are reached and proposals taken.
+    /// Starts delivering Raft messages and accepting proposals.
     pub(crate) fn open(&self, shard: ShardHandle, broker: Broker, desk: Arc<Desk>) {
-        // Rooms are built once in the life of a process.
+        // The components are created once per process.
         _ = self.rooms.set(Rooms {
             shard,
             broker,
@@ -156,7 +157,8 @@ impl Neighbours {
         self.tell_changes();
     }
 
-    /// Only changes are noticed, so none may get lost: the newest one of each node is told until it is taken.
+    /// Liveness is edge-triggered, so no change may be lost: the newest one of each node is retried until the shard
+    /// accepts it.
     fn tell_changes(&self) {
         let Some(rooms) = self.rooms.get() else {
             return;
@@ -166,7 +168,7 @@ impl Neighbours {
     }
 
     fn standing(&self, peers: u64) -> Reply {
-        // Who founds a cluster must agree on its nodes; whoever joins one may be new to all of them.
+        // Nodes that bootstrap a cluster must agree on its peer list; a joining node may be new to all members.
         let is_member = matches!(*self.standing.borrow(), Standing::Member { .. });
         if peers != self.peers && !is_member {
             return Reply::Refused(
@@ -265,7 +267,7 @@ impl Inbox for Neighbours {
                 untold.insert(node, change);
             }
             Liveness::Unreachable(_) => {
-                // Raft notices it by itself, only later.
+                // If this is lost, Raft detects it by itself, only later.
                 if let Some(rooms) = self.rooms.get() {
                     rooms.shard.liveness(change);
                 }
@@ -429,7 +431,7 @@ impl Reply {
                 cluster_id,
             } => _ = out.u8(4).u64(*incarnation).text(cluster_id),
             Reply::Taken => _ = out.u8(5),
-            // No node has the number of all ones.
+            // `u64::MAX` is never a node id.
             Reply::NotLeader(leader) => {
                 _ = out.u8(6).u64(leader.map_or(u64::MAX, |leader| leader.0));
             }

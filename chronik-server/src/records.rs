@@ -16,7 +16,7 @@ pub use validate::{InvalidBatch, RecordRules, validate};
 /// The most that a decoder holds at once: one snappy block, or one zstd window.
 const DECODER_BUFFER_BYTES: usize = 64 << 20;
 const READ_BUFFER_BYTES: usize = 8 << 10;
-/// In front of blocks with lengths; without it, snappy data is one block.
+/// Precedes length-prefixed blocks; without it, snappy data is a single block.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// The magic and two version numbers.
 const XERIAL_HEADER_BYTES: usize = 16;
@@ -95,7 +95,7 @@ fn read_compressed<'a>(
     Ok(RecordReader::new(header, source))
 }
 
-/// All records of a batch without their compression, as long as they are not too large.
+/// Returns the decompressed records of a batch, unless they exceed the size limit.
 pub fn unfolded(batch: &[u8]) -> Result<Vec<u8>, RecordsError> {
     let header = BatchHeader::read(batch)?;
     let folded = &batch[HEADER_LEN..header.len()];
@@ -104,7 +104,7 @@ pub fn unfolded(batch: &[u8]) -> Result<Vec<u8>, RecordsError> {
     Ok(records)
 }
 
-/// Compresses records again. Of zstd there is only a decoder here: `None`, and they stay as they are.
+/// Recompresses records. For zstd only a decoder is available: returns `None`, and the records stay as they are.
 pub fn fold(compression: Compression, records: &[u8]) -> Option<Vec<u8>> {
     let written = "memory takes every write";
     match compression {
@@ -139,7 +139,8 @@ fn fold_snappy(records: &[u8]) -> Vec<u8> {
     out
 }
 
-/// What was compressed, as a stream that fails with [`RecordsError::Greedy`] beyond `limit_bytes`, a power of two.
+/// Returns the decompressed data as a stream that fails with [`RecordsError::Greedy`] beyond `limit_bytes`, a power of
+/// two.
 pub(crate) fn unfold(
     compression: Compression,
     folded: &[u8],
@@ -160,7 +161,7 @@ pub(crate) fn unfold(
     })
 }
 
-/// Unlike `Read::take`, it tells the limit from the end of the data.
+/// Unlike `Read::take`, it distinguishes reaching the limit from the end of the data.
 struct Limited<R> {
     decoder: R,
     limit_bytes: usize,

@@ -1,4 +1,4 @@
-//! Binds all listeners first, builds the rooms, and orders the shutdown.
+//! Binds all listeners first, then builds the components, and sequences the shutdown.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -64,15 +64,16 @@ pub enum Exit {
     Restart,
 }
 
-/// How long others may take to lead what this node led.
+/// Timeout for transferring this node's leadership to other nodes at shutdown.
 const HAND_OVER: Duration = Duration::from_secs(3);
-/// How long clients go on being answered once others lead: they are told whom to go to while they still have this
-/// connection. If a quick rolling restart takes all connections of a client at once, it begins anew.
+/// How long clients are still served after the leadership transfer, so that they learn the new leaders over their
+/// existing connection. A client that loses all its connections at once in a fast rolling restart has to bootstrap
+/// again.
 const FAREWELL: Duration = Duration::from_millis(500);
-/// How long clients may take to be answered once the node stops.
+/// Timeout for draining client requests at shutdown.
 const DRAIN: Duration = Duration::from_secs(10);
 
-/// Serves until a signal asks for the end. Every listener is bound before anything is waited for.
+/// Serves until a signal requests shutdown. All listeners are bound before anything else is awaited.
 pub async fn run(
     loaded: Loaded,
     planted: Planted,
@@ -87,7 +88,8 @@ pub async fn run(
     let mut signals = Signals::new().map_err(ServerError::System)?;
     let (stop, stopping) = watch::channel(false);
     let (readiness, ready) = watch::channel(Readiness::starting());
-    // Operators are told until the very end that the node stops, and other nodes are heard.
+    // These run until the very end: the admin API reports that the node is stopping, and peer messages are still
+    // received.
     let mut side = JoinSet::new();
     let aside = Aside::start().map_err(ServerError::System)?;
     let about = about(&config, settings, &doors.addresses);
@@ -234,7 +236,8 @@ pub async fn run(
     outcome
 }
 
-/// Nobody takes over from a node that is alone: its clients may as well wait for it.
+/// Starts the watchdog, except in a single-node cluster: no other node could take over, so its clients may as well
+/// wait.
 fn guard(config: &Config, listening: &Addresses) -> Option<Guard> {
     if !config.node.guard || config.cluster.peers.len() < 2 {
         return None;
@@ -245,7 +248,7 @@ fn guard(config: &Config, listening: &Addresses) -> Option<Guard> {
         .ok()
 }
 
-/// What this node has of the others.
+/// This node's handles for communicating with the other nodes.
 struct Outside {
     boot: u64,
     peers: Peers,
@@ -262,7 +265,7 @@ impl Outside {
         caps: ConnectionCaps,
         metrics: &Arc<Metrics>,
     ) -> (Self, Transport) {
-        // Two lives of a process never have the same.
+        // Unique for every start of the process.
         let boot = uuid::Uuid::new_v4().as_u64_pair().0;
         let standing = watch::Sender::new(standing_of(identity));
         let belonging = watch::Sender::new(Belonging {
@@ -302,7 +305,7 @@ impl Outside {
     }
 }
 
-/// The way of this node into its cluster, and its life there.
+/// The node's lifecycle: bootstrapping or joining its cluster, then running as a member.
 struct Life {
     config: Config,
     identity: Identity,
@@ -319,7 +322,7 @@ struct Life {
 }
 
 impl Life {
-    /// Runs until the node stops, and asks for that through `exit` if this process may not act as its node.
+    /// Runs until the node stops. Requests shutdown through `exit` if this process may not act as its node.
     async fn run(
         self,
         exit: oneshot::Sender<Result<Exit, ServerError>>,
@@ -375,7 +378,7 @@ impl Life {
         }
     }
 
-    /// Returns once this node belongs to a cluster, and has written that down.
+    /// Returns once this node is a member of a cluster and has persisted its identity.
     async fn belong(&self) -> Result<Identity, ServerError> {
         if self.identity.incarnation > 0 {
             return Ok(self.identity.clone());
@@ -416,7 +419,7 @@ async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
     Ok(Exit::Restart)
 }
 
-/// What this node is in the groups of its cluster.
+/// Returns this node's identity in the Raft groups of its cluster.
 fn belong(config: &Config, identity: &Identity) -> Belong {
     let founders = identity.founders.iter().map(|id| NodeId((*id).into()));
     let known = [Some(&identity.cluster_id), config.cluster.id.as_ref()];
@@ -467,7 +470,7 @@ fn configured(config: &Config) -> Vec<Member> {
     config.cluster.peers.iter().map(member).collect()
 }
 
-/// The three doors, bound.
+/// The three bound listeners.
 struct Doors {
     kafka: TcpListener,
     peer: TcpListener,
@@ -475,7 +478,7 @@ struct Doors {
     addresses: Addresses,
 }
 
-/// Where the doors listen, as far as others are told.
+/// The addresses of the listeners, as reported to other nodes and clients.
 struct Addresses {
     kafka: SocketAddr,
     peer: SocketAddr,
@@ -517,7 +520,7 @@ async fn bind(key: &'static str, endpoint: &Endpoint) -> Result<TcpListener, Ser
     })
 }
 
-/// Connections have what their listener has. A failure costs speed and memory of the kernel, nothing else.
+/// Accepted connections inherit the listener's send buffer size. A failure only costs speed and kernel memory.
 fn bound_send_buffers(listener: &TcpListener, bytes: usize) {
     if bytes == 0 {
         return;
@@ -527,7 +530,8 @@ fn bound_send_buffers(listener: &TcpListener, bytes: usize) {
     }
 }
 
-/// SIGTERM and SIGINT alike. A file that reaches its size limit is an error of a write, and no silent death.
+/// Treats SIGTERM and SIGINT alike. Catches SIGXFSZ, so that reaching the file size limit fails the write instead of
+/// silently killing the process.
 struct Signals {
     terminate: tokio::signal::unix::Signal,
     interrupt: tokio::signal::unix::Signal,
@@ -621,11 +625,11 @@ fn this_node(config: &Config, identity: &Identity, listening: &Addresses) -> Nod
     }
 }
 
-/// What operators are told of this node, whatever state it is in.
+/// Returns the node information that is available to operators in any state.
 fn about(config: &Config, settings: Vec<Setting>, listening: &Addresses) -> About {
     let (kafka_host, kafka_port) = kafka_address(config, listening);
     let peer = config.peer_address();
-    // A node that listens everywhere is found where clients find it.
+    // A node that listens on a wildcard address is reached at the host advertised to clients.
     let listens_everywhere = |ip: IpAddr| ip.is_unspecified();
     let admin_host = match config.admin.listen.host() {
         host if host.parse().is_ok_and(listens_everywhere) => &kafka_host,
@@ -642,7 +646,7 @@ fn about(config: &Config, settings: Vec<Setting>, listening: &Addresses) -> Abou
     }
 }
 
-/// Where clients are told to find this node.
+/// Returns the address advertised to clients.
 fn kafka_address(config: &Config, listening: &Addresses) -> (String, u16) {
     match &config.kafka.advertised {
         Some(endpoint) => (endpoint.host().to_owned(), endpoint.port()),
@@ -684,7 +688,7 @@ fn coordinator_options(config: &Config, planted: Planted) -> coordinator::Option
     }
 }
 
-/// Tells operators whether clients can be served, and if not, what is missing, until the node stops.
+/// Publishes to operators whether clients can be served, and if not, what is missing, until the node stops.
 async fn announce(
     mut health: watch::Receiver<Health>,
     mut waits_for: watch::Receiver<Option<String>>,

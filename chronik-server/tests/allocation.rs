@@ -1,6 +1,6 @@
-//! No request makes the node hold more memory than its own bytes can justify, whatever they say.
+//! No request makes the node hold more memory than its size justifies, whatever its contents claim.
 //!
-//! One test in a process of its own: the allocator counts for the whole process.
+//! This is a single test in its own process, because the allocator counts for the whole process.
 #![expect(
     unsafe_code,
     reason = "a global allocator cannot be written without it"
@@ -17,11 +17,11 @@ use chronik_server::records;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-/// A frame may cost this often its length, and this much more.
+/// A frame may cost this multiple of its length, plus this much slack.
 const FACTOR: usize = 8;
 const SLACK_BYTES: usize = 16 << 20;
 
-/// Counts what is held now and the most that was ever held.
+/// Tracks the current and the peak allocated bytes.
 struct Counting {
     held_bytes: AtomicUsize,
     peak_bytes: AtomicUsize,
@@ -43,7 +43,7 @@ impl Counting {
         self.held_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// The most that `work` held at any time, besides what was there before.
+    /// Returns the peak bytes that `work` held, beyond what was allocated before.
     fn peak_of<T>(&self, work: impl FnOnce() -> T) -> usize {
         let before = self.held_bytes.load(Ordering::Relaxed);
         self.peak_bytes.store(before, Ordering::Relaxed);
@@ -102,7 +102,7 @@ fn the_largest_counts_in_every_place() {
     }
 }
 
-/// Megabytes of the smallest elements there are.
+/// Megabytes of the smallest possible elements.
 fn elements_that_grow() {
     for (key, version) in dispatch::served() {
         for fill in [0u8, 1, 2] {
@@ -156,7 +156,7 @@ fn a_liars_length() {
     }
 }
 
-/// Batches that unfold to far more than they are.
+/// Batches that decompress to far more than their size.
 fn bombs() {
     let zeros = vec![0; 64 << 20];
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());

@@ -73,7 +73,7 @@ fn invalid_raft_messages_are_dropped_and_counted() {
         .unwrap();
     }
 
-    // The false heartbeat was not taken for a rollback, and nothing was stored that would stop the next start.
+    // The forged heartbeat was not mistaken for a rollback, and nothing was stored that would prevent the next start.
     cluster.node_mut(3).begin().unwrap();
     cluster.node_mut(1).stop().unwrap();
     cluster.node_mut(1).begin().unwrap();

@@ -1,4 +1,4 @@
-//! The command line: words, flags and their help, and nothing else.
+//! The command line definition: subcommands, flags and their help, and nothing else.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use crate::commands::{
 use crate::output::{Colour, Format};
 use crate::tui;
 
-/// Sees and steers a Chronik cluster from a command line.
+/// Inspects and manages a Chronik cluster from the command line.
 ///
-/// Answers go to standard output, everything else to standard error.
+/// Results go to standard output, everything else to standard error.
 #[derive(Debug, Parser)]
 #[command(name = "chronikctl", version, after_long_help = EXITS, propagate_version = false)]
 pub(crate) struct Cli {
@@ -45,7 +45,7 @@ Start here:
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Everywhere")]
 pub(crate) struct Global {
-    /// Named cluster to talk to
+    /// Named cluster to connect to
     #[arg(short = 'c', long, global = true, value_name = "NAME")]
     pub(crate) context: Option<String>,
     /// Admin addresses, instead of the context's
@@ -54,7 +54,7 @@ pub(crate) struct Global {
     /// Kafka addresses, instead of the context's
     #[arg(short = 's', long, global = true, value_name = "HOST:PORT,..")]
     pub(crate) server: Option<String>,
-    /// Form of the answer
+    /// Output format
     #[arg(
         short,
         long,
@@ -64,10 +64,10 @@ pub(crate) struct Global {
         help = "Form of the answer: table, wide, json, jsonl, yaml or tsv"
     )]
     pub(crate) output: Option<Format>,
-    /// Columns of tables, in this order
+    /// Table columns to show, in this order
     #[arg(long, global = true, value_name = "NAME,..", value_delimiter = ',')]
     pub(crate) columns: Vec<String>,
-    /// Tables without their first line
+    /// Omit the header line of tables
     #[arg(long, global = true)]
     pub(crate) no_headers: bool,
     /// When to use colours
@@ -81,36 +81,36 @@ pub(crate) struct Global {
         help = "When to use colours: auto, always or never"
     )]
     pub(crate) color: Colour,
-    /// Bound of each call
+    /// Timeout for each request
     #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub(crate) timeout: Duration,
-    /// Bound of each connection
+    /// Timeout for establishing each connection
     #[arg(long, global = true, value_name = "TIME", default_value = "2s", value_parser = duration)]
     pub(crate) connect_timeout: Duration,
-    /// Ask again and again
+    /// Repeat the command periodically
     #[arg(short, long, global = true, value_name = "TIME", num_args = 0..=1, require_equals = true,
           default_missing_value = "1s", value_parser = pause,
           help = "Ask again and again; -w=5s for another pause than a second")]
     pub(crate) watch: Option<Duration>,
-    /// With -w: lines below each other instead of frames
+    /// With -w: append lines instead of redrawing the screen
     #[arg(long, global = true)]
     pub(crate) plain: bool,
 }
 
-/// What a command that changes something wants to know.
+/// Confirmation flags of commands that change something.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Consent")]
 pub(crate) struct Consent {
-    /// Say what would be done, and do nothing
+    /// Show what would be done without doing it
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub(crate) yes: bool,
-    /// The context's name, for protected contexts in scripts
+    /// The context's name, to confirm a change to a protected context in scripts
     #[arg(long, value_name = "CONTEXT")]
     pub(crate) confirm: Option<String>,
-    /// What a check that fails means
+    /// How to treat a failed check
     #[arg(
         long,
         value_name = "HOW",
@@ -119,12 +119,12 @@ pub(crate) struct Consent {
         help = "What a check that fails means: strict refuses, warn goes on"
     )]
     pub(crate) checks: Checks,
-    /// Go on although a group would lose its quorum or its last replica
+    /// Proceed even if a Raft group would lose its quorum or its last replica
     #[arg(long)]
     pub(crate) force_unsafe: bool,
 }
 
-/// What a check that fails means.
+/// How to treat a failed check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Checks {
     #[default]
@@ -134,40 +134,40 @@ pub(crate) enum Checks {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Nodes, leaders, and the verdict
+    /// Shows nodes, leaders and overall health
     #[command(
         after_help = "Examples:\n  chronikctl status\n  chronikctl status --extra\n  chronikctl status -w\n  chronikctl status -o json | jq .data.health.healthy"
     )]
     Status(status::Args),
-    /// Whether everything is as it should be; exits 10 if not
+    /// Checks whether the cluster is healthy; exits 10 if not
     #[command(
         after_help = "Examples:\n  chronikctl health\n  chronikctl health --wait=1m --expect-nodes 3"
     )]
     Health(health::Args),
-    /// One figure for a monitoring system: exits 0 ok, 1 warning, 2 critical, 3 unknown
+    /// Checks one metric for a monitoring system: exits 0 ok, 1 warning, 2 critical, 3 unknown
     #[command(
         after_help = "Examples:\n  chronikctl check raft\n  chronikctl check disk --warn 70 --crit 85\n  chronikctl check lag --crit 5000 -f prometheus\n  chronikctl check clock -f json"
     )]
     Check(check::Args),
-    /// Waits until something is so; exits 10 if it takes too long
+    /// Waits for a condition; exits 10 on timeout
     #[command(subcommand)]
     Wait(wait::Wait),
-    /// Why something is as it is, with what the nodes say of it
+    /// Explains the state of a resource, with evidence from the nodes
     #[command(subcommand)]
     Explain(explain::Explain),
     /// Raft groups: the metadata group and one for each partition
     #[command(subcommand)]
     Raft(raft::Raft),
-    /// Who leads how many partitions
+    /// Partition leadership per node
     #[command(subcommand)]
     Leaders(leaders::Leaders),
     /// Partitions of all topics
     #[command(subcommand, alias = "partitions")]
     Partition(partition::Partition),
-    /// Moves of replicas: plans, and operations that carry them out
+    /// Replica reassignments: plans, and the operations that execute them
     #[command(subcommand)]
     Rebalance(rebalance::Rebalance),
-    /// What happens, as it happens
+    /// Streams cluster events as they happen
     #[command(
         after_help = "Examples:\n  chronikctl events\n  chronikctl events --since 10m --kind LEADER_CHANGED,LEADER_LOST\n  chronikctl events -o jsonl --for 1m"
     )]
@@ -175,13 +175,13 @@ pub(crate) enum Command {
     /// Members of the cluster
     #[command(subcommand, alias = "nodes")]
     Node(node::Node),
-    /// Files with the state of nodes, and nodes that begin with them
+    /// Snapshots of node state, and restoring nodes from them
     #[command(subcommand, alias = "snapshots")]
     Snapshot(snapshot::Snapshot),
     /// Topics
     #[command(subcommand, alias = "topics")]
     Topic(topic::Topic),
-    /// Settings of the nodes
+    /// Node settings
     #[command(subcommand, alias = "configs")]
     Config(config::Config),
     /// Consumer groups
@@ -205,52 +205,52 @@ pub(crate) enum Command {
     /// The cluster as a whole, and clusters on this machine
     #[command(subcommand)]
     Cluster(cluster::Cluster),
-    /// Named clusters
+    /// Named clusters to connect to
     #[command(subcommand, alias = "contexts")]
     Context(context::Context),
-    /// Calls a method of the admin API and prints its JSON as it is
+    /// Calls a method of the admin API and prints the raw JSON response
     #[command(
         after_help = "Examples:\n  chronikctl api get raft/status all=true\n  chronikctl api post raft/step-down group=orders/0 --dry-run\n  chronikctl api get /openapi.json"
     )]
     Api(api::Args),
-    /// The JSON Schema of a kind of answer
+    /// Prints the JSON Schema of an output kind
     #[command(after_help = "Examples:\n  chronikctl schema\n  chronikctl schema RaftStatus")]
     Schema(schema::Args),
-    /// All commands, for programs
+    /// Lists all commands in machine-readable form
     #[command(after_help = "Examples:\n  chronikctl help-json | jq '.commands[].path'")]
     HelpJson(help_json::Args),
-    /// A script that completes words on the command line
+    /// Prints a shell completion script
     #[command(
         after_help = "Examples:\n  source <(chronikctl completions bash)\n  chronikctl completions fish > ~/.config/fish/completions/chronikctl.fish"
     )]
     Completions(completions::Args),
-    /// What somebody needs to look at a cluster from afar
+    /// Collects and analyzes support bundles
     #[command(subcommand)]
     Bundle(bundle::Bundle),
-    /// Looks for everything that is wrong, with what shows it and what to do; exits 10 if there is something
+    /// Diagnoses problems, with evidence and remedies; exits 10 if it finds any
     #[command(
         after_help = "Examples:\n  chronikctl doctor\n  chronikctl doctor --since 1h -o json | jq '.data.findings[].code'"
     )]
     Doctor(doctor::Args),
-    /// What was changed from here
+    /// Lists the changes made from this machine
     #[command(
         after_help = "Examples:\n  chronikctl journal --since 1d\n  chronikctl journal -n 100 -o jsonl"
     )]
     Journal(journal::Args),
-    /// Writes the pages of the manual
+    /// Writes the man pages
     #[command(after_help = "Examples:\n  chronikctl man ~/.local/share/man/man1")]
     Man(man::Args),
-    /// The versions of this program and of the nodes
+    /// Shows the versions of this program and of the nodes
     #[command(after_help = "Examples:\n  chronikctl version\n  chronikctl version --nodes")]
     Version(version::Args),
 }
 
-/// Bytes in a second; none is no limit.
+/// Bytes per second; `None` means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate(pub(crate) Option<u64>);
 
 impl fmt::Display for Rate {
-    /// As a command line has it.
+    /// Formats the rate in command line syntax.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             None => f.write_str("none"),
@@ -285,7 +285,7 @@ pub(crate) fn rate(text: &str) -> Result<Rate, String> {
     Ok(Rate(Some(bytes)))
 }
 
-/// A time that passes: without any, there would be no end of questions.
+/// Parses a non-zero interval: zero would send requests without a pause.
 fn pause(text: &str) -> Result<Duration, String> {
     match duration(text)? {
         Duration::ZERO => Err("a pause takes some time; try 1s".to_owned()),

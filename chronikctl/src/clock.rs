@@ -1,4 +1,4 @@
-//! The wall clock, for the time in answers and in the journal; nothing is timed by it.
+//! The wall clock, for timestamps in output and in the journal; it is never used to measure durations.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -21,7 +21,7 @@ pub(crate) fn now() -> String {
     rfc3339(wall_ms())
 }
 
-/// A time in UTC with milliseconds.
+/// Formats a time in UTC with milliseconds.
 pub(crate) fn rfc3339(ms: u64) -> String {
     let (days, in_day) = (ms / MS_PER_DAY, ms % MS_PER_DAY);
     let (year, month, day) = civil(days);
@@ -30,7 +30,7 @@ pub(crate) fn rfc3339(ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}.{millis:03}Z")
 }
 
-/// The date so many days after 1970-01-01, counted in eras of 400 years that begin in March.
+/// Returns the date `days` days after 1970-01-01, using 400-year eras that begin in March.
 fn civil(days: u64) -> (u64, u64, u64) {
     let shifted = days + 719_468;
     let (era, of_era) = (shifted / 146_097, shifted % 146_097);
@@ -47,7 +47,7 @@ fn civil(days: u64) -> (u64, u64, u64) {
     (year, month, day)
 }
 
-/// The moment that is written so, with or without a fraction, in UTC.
+/// Parses a UTC timestamp in that format, with or without fractional seconds.
 pub(crate) fn ms_of(text: &str) -> Option<u64> {
     let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
     let mut date = date.splitn(3, '-').map(|part| part.parse::<u64>().ok());
@@ -71,7 +71,7 @@ pub(crate) fn ms_of(text: &str) -> Option<u64> {
     Some(days(year, month, day) * MS_PER_DAY + in_day)
 }
 
-/// Days since 1970-01-01: the way back from [`civil`].
+/// Returns the days since 1970-01-01: the inverse of [`civil`].
 fn days(year: u64, month: u64, day: u64) -> u64 {
     let year = year - u64::from(month <= 2);
     let (era, of_era) = (year / 400, year % 400);

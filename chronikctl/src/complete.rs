@@ -1,6 +1,6 @@
-//! What a shell asks while somebody types: commands and flags, and the names that the cluster knows.
+//! Completes commands, flags and names from the cluster for a shell.
 //!
-//! A cluster that does not answer at once has no names: whoever types does not wait for it.
+//! If the cluster does not respond quickly, no names are offered, so that the user is not kept waiting.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::config::{self, Environment, Settings};
 use crate::exit::Failure;
 use crate::session::Session;
 
-/// What a word may be the name of.
+/// The kind of object that an argument names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Noun {
     Topic,
@@ -28,14 +28,14 @@ enum Noun {
     Context,
 }
 
-/// The variable by which the script of [`write_script`] says that it is a shell that asks.
+/// The environment variable that the script from [`write_script`] sets to request completions.
 const VARIABLE: &str = "CHRONIKCTL_COMPLETE";
-/// Nobody waits longer for a word.
+/// Timeout for fetching completion candidates.
 const PATIENCE: Duration = Duration::from_millis(800);
-/// Flags that say which cluster is meant.
+/// Flags that select the cluster.
 const CLUSTER_FLAGS: [&str; 5] = ["-c", "--context", "--admin", "-s", "--server"];
 
-/// Answers and ends, if a shell asks; returns if a person typed a command.
+/// Prints completions and exits if invoked by a shell for completion; returns otherwise.
 pub(crate) fn answer_a_shell() {
     CompleteEnv::with_factory(command)
         .var(VARIABLE)
@@ -43,7 +43,7 @@ pub(crate) fn answer_a_shell() {
         .complete();
 }
 
-/// What a shell has to run once.
+/// Writes the registration script that a shell has to run once.
 pub(crate) fn write_script(shell: &str, script: &mut Vec<u8>) -> std::io::Result<()> {
     let shells = clap_complete::env::Shells::builtins();
     match shells.completer(shell) {
@@ -54,7 +54,7 @@ pub(crate) fn write_script(shell: &str, script: &mut Vec<u8>) -> std::io::Result
     }
 }
 
-/// The command line, with the names that fit each word.
+/// Returns the command tree with completion candidates attached to its arguments.
 fn command() -> clap::Command {
     let groups = |sub: clap::Command| {
         let noun = sub.get_name().to_owned();
@@ -122,7 +122,7 @@ fn names(noun: Noun) -> Result<Vec<String>, Failure> {
     asked.unwrap_or_else(|_| Ok(Vec::new()))
 }
 
-/// The flags among the words of a line that say which cluster is meant.
+/// Extracts the flags that select the cluster from a command line.
 fn cluster_flags(words: impl Iterator<Item = String>) -> Vec<String> {
     let mut flags = Vec::new();
     let mut words = words.peekable();

@@ -1,5 +1,5 @@
-//! Where values come from: a flag wins over the environment, that over the context, that over the default. This is the
-//! only reader of the environment.
+//! Resolves settings in order of precedence: flag, environment, context, default. This is the only reader of the
+//! environment.
 
 use std::fs;
 use std::io::{self, IsTerminal};
@@ -13,7 +13,7 @@ use crate::context::{Context, ContextFile, Kind, Sources};
 use crate::exit::Failure;
 use crate::output::{Colour, Format, Paint, Printer, note};
 
-/// The variables that are ours to read, with what they stand for.
+/// The environment variables that this program reads, with their meanings.
 pub(crate) const VARIABLES: &[(&str, &str)] = &[
     ("CHRONIKCTL_CONTEXT", "the context, as -c"),
     ("CHRONIKCTL_ADMIN", "admin addresses, as --admin"),
@@ -26,7 +26,7 @@ pub(crate) const VARIABLES: &[(&str, &str)] = &[
     ),
 ];
 
-/// What the process was given besides its arguments.
+/// The process environment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Environment {
     context: Option<String>,
@@ -49,10 +49,10 @@ pub(crate) struct Settings {
     pub(crate) printer: Printer,
     pub(crate) bounds: Bounds,
     pub(crate) context: Context,
-    /// Where its values come from.
+    /// Where the context's values come from.
     pub(crate) sources: Sources,
     pub(crate) watch: Option<Duration>,
-    /// Answers that are asked for again stand below each other.
+    /// In watch mode, each new output is printed below the previous one.
     pub(crate) plain: bool,
     pub(crate) paths: Paths,
     pub(crate) user: String,
@@ -65,7 +65,7 @@ pub(crate) struct Paths {
     pub(crate) journal: PathBuf,
     /// Where local clusters keep their data.
     pub(crate) clusters: PathBuf,
-    /// Where programs are looked for.
+    /// The search path for executables.
     pub(crate) programs: Vec<PathBuf>,
 }
 
@@ -133,7 +133,7 @@ impl Settings {
     }
 }
 
-/// How failures are told that happen before everything is known.
+/// Builds the printer, which also reports failures that occur before the settings are complete.
 pub(crate) fn printer(global: &Global, environment: &Environment) -> Result<Printer, Failure> {
     let is_terminal = io::stdout().is_terminal();
     let is_painted = match global.color {
@@ -157,7 +157,7 @@ pub(crate) fn printer(global: &Global, environment: &Environment) -> Result<Prin
     })
 }
 
-/// The form of answers: as typed, or as the environment has it.
+/// Returns the output format from the flag, or else from the environment.
 pub(crate) fn format(typed: Option<Format>, environment: &Environment) -> Result<Format, Failure> {
     let Some(name) = environment.output.as_ref().filter(|_| typed.is_none()) else {
         return Ok(typed.unwrap_or_default());
@@ -179,7 +179,7 @@ fn context(
     ];
     let forgotten = exported.iter().find(|(_, value)| value.is_some());
     if let (Some(name), Some((variable, _))) = (&global.context, forgotten) {
-        // Or a forgotten export sends the command to another cluster than the one that was typed.
+        // Otherwise a forgotten export would send the command to a different cluster than the one on the command line.
         return Err(Failure::usage(format!(
             "both -c {name} and {variable} say which cluster is meant"
         ))
@@ -230,7 +230,7 @@ fn context(
             context
         }
     };
-    // What is typed stands alone: an address that was exported may be of another cluster.
+    // An address flag disables both exported addresses, which may belong to another cluster.
     let exported_admin = environment
         .admin
         .as_ref()
@@ -250,7 +250,7 @@ fn context(
         context.kind = Kind::Chronik;
         context.is_given = true;
         context.cluster_id = None;
-        // Those of the context may be another cluster's: this one says where it serves clients.
+        // The context's bootstrap addresses may belong to another cluster; this cluster reports its own.
         context.bootstrap.clear();
         sources.bootstrap.clear();
     }
@@ -277,7 +277,7 @@ fn context(
     Ok((context, sources))
 }
 
-/// The contexts that are written down; none is no mistake.
+/// Reads the stored contexts; a missing file is not an error.
 pub(crate) fn read_contexts(file: &Path) -> Result<ContextFile, Failure> {
     let text = match fs::read_to_string(file) {
         Ok(text) => text,
@@ -294,7 +294,7 @@ pub(crate) fn read_contexts(file: &Path) -> Result<ContextFile, Failure> {
     })
 }
 
-/// Says which keys nobody understands here.
+/// Warns about keys that this version does not know.
 fn warn_of_unknown(known: &ContextFile, file: &Path) {
     for key in known.unknown_keys() {
         let file = file.display();
@@ -312,7 +312,7 @@ fn project_context() -> Result<Option<String>, Failure> {
     for directory in here.ancestors() {
         let file = directory.join(".chronik.toml");
         if let Ok(text) = fs::read_to_string(&file) {
-            // Without it another cluster would be meant, and nobody would know.
+            // Ignoring the file would silently select another cluster.
             let unclear = |why: String| {
                 Failure::usage(format!("{} cannot be understood: {why}", file.display()))
                     .hint("context = \"NAME\"")

@@ -1,4 +1,4 @@
-//! Named clusters: where they are, what they are, and how careful to be with them.
+//! Named clusters: their addresses, type and protection level.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ pub(crate) struct ContextFile {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) current: Option<String>,
     pub(crate) contexts: BTreeMap<String, Context>,
-    /// What another version may know: it is told, and stays.
+    /// Keys that another version may know: they cause a warning and are preserved.
     #[serde(flatten)]
     unknown: toml::Table,
 }
@@ -33,17 +33,17 @@ pub(crate) struct Context {
     pub(crate) admin: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) bootstrap: Vec<String>,
-    /// Pinned at first use: an answer of another cluster is refused.
+    /// Pinned at first use: a response from another cluster is rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_id: Option<String>,
-    /// Changes want the context's name, not only a yes.
+    /// Changes must be confirmed with the context's name, not just a yes.
     pub(crate) protect: bool,
-    /// Changes are refused.
+    /// Changes are rejected.
     pub(crate) read_only: bool,
-    /// Addresses came from flags or the environment: nothing of it is written down.
+    /// The addresses came from flags or the environment, so nothing is persisted.
     #[serde(skip)]
     pub(crate) is_given: bool,
-    /// What another version may know: it is told, and stays.
+    /// Keys that another version may know: they cause a warning and are preserved.
     #[serde(flatten)]
     #[schemars(skip)]
     pub(crate) unknown: toml::Table,
@@ -52,24 +52,24 @@ pub(crate) struct Context {
 /// Where the values of a context come from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Sources {
-    /// What chose it.
+    /// What selected the context.
     pub(crate) context: String,
     pub(crate) admin: String,
     pub(crate) bootstrap: String,
-    /// Where contexts are kept.
+    /// The file in which contexts are stored.
     pub(crate) file: String,
 }
 
-/// What answers at the addresses.
+/// The kind of cluster at the addresses.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum,
 )]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
-    /// The admin API, and Kafka's protocol
+    /// The admin API and the Kafka protocol
     #[default]
     Chronik,
-    /// Kafka's protocol alone
+    /// The Kafka protocol only
     Kafka,
 }
 
@@ -93,7 +93,7 @@ impl ContextFile {
         own.chain(contexts).collect()
     }
 
-    /// Writes the file as a whole: a half-written one is never read.
+    /// Writes the file atomically, so that a partial write is never read.
     pub(crate) fn write(&self, file: &Path) -> Result<(), Failure> {
         let failed = |error: &dyn std::fmt::Display| {
             Failure::usage(format!("cannot write {}: {error}", file.display()))

@@ -1,10 +1,10 @@
-//! What a command ends with: one mapping for every output format.
+//! Maps command outcomes to exit codes, the same for every output format.
 
 use chronik_admin::{AdminError, Code};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// How a command that got its answer ends.
+/// The outcome of a command that produced a result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Done and, for a mutation, verified.
@@ -12,28 +12,28 @@ pub(crate) enum Verdict {
     Yes,
     /// At least one of several items failed.
     SomeFailed,
-    /// The answer is no: unhealthy, not verified, waited in vain.
+    /// A negative result: unhealthy, not verified, or the wait timed out.
     No,
-    /// It must not be done now.
+    /// The action is not allowed now.
     Refused,
-    /// What monitoring systems understand, and nothing else: 0 ok, 1 warning, 2 critical, 3 unknown.
+    /// An exit code for monitoring systems: 0 ok, 1 warning, 2 critical, 3 unknown.
     Monitor(u8),
 }
 
-/// How a command that got no answer ends.
+/// The outcome of a command that failed without a result.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) error: AdminError,
-    /// The exit code, where it is not that of the error.
+    /// Overrides the error's exit code.
     exit: Option<u8>,
 }
 
-/// A failure in words for programs.
+/// A machine-readable error.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ErrorBody<'a> {
     code: Code,
     message: &'a str,
-    /// The next command to type.
+    /// Suggested next command.
     hint: &'a str,
     retryable: bool,
 }
@@ -89,7 +89,7 @@ impl Failure {
         }
     }
 
-    /// Ctrl-C, when what was ordered may go on by itself.
+    /// Ctrl-C, while the submitted request may still be running.
     pub(crate) fn interrupted(message: impl Into<String>) -> Failure {
         Failure {
             error: AdminError::new(Code::Deadline, message),

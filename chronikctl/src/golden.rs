@@ -1,4 +1,5 @@
-//! Answers as people read them, letter by letter: one node is dead, one group has no leader, one replica lags, some move.
+//! Golden tests of human-readable output, for a cluster with one dead node, one leaderless Raft group, one lagging
+//! replica and some reassignments.
 
 use chronik_admin::v1::{
     ClusterView, Disk, Health, Leader, Move, MoveCheck, MoveState, NodeRow, NodeStatus, Operation,
@@ -372,7 +373,7 @@ SNAPSHOT STATE OF CAUSE AGE GROUPS INDEX TERM SIZE
     assert_eq!(rows.len(), 4);
 }
 
-/// Blanks between columns depend on the widest cell: what matters here are the cells and their order.
+/// Collapses column padding, which depends on the widest cell; only the cells and their order matter here.
 fn squeezed(text: &str) -> Vec<String> {
     let line = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
     text.lines().map(line).collect()

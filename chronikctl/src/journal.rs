@@ -1,4 +1,4 @@
-//! What was done from here: one line of JSON for each change, never rewritten.
+//! The append-only journal of changes made from this machine, one JSON line per change.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -9,7 +9,7 @@ use crate::clock;
 use crate::output::note;
 use crate::session::Session;
 
-/// Writes down a change and what came of it. A journal that cannot be written stops nothing, but is told.
+/// Records a change and its outcome. A failure to write the journal is reported but is not fatal.
 pub(crate) fn write(session: &Session, cluster_id: &str, request_id: &str, outcome: &str) {
     let command = match &session.instead {
         Some(command) => command.split(' ').map(str::to_owned).collect(),

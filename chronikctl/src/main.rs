@@ -1,4 +1,4 @@
-//! Parses, asks, prints, and turns the outcome into an exit code.
+//! Parses the command line, runs the command, prints the result and maps it to an exit code.
 
 mod cli;
 mod clock;
@@ -63,7 +63,7 @@ fn run(cli: &Cli, environment: &Environment) -> Result<Verdict, Failure> {
         }
         match commands::run(&session, &cli.command).await? {
             Said::Answer(answer) => {
-                // The process ends: to take a long answer apart would only take time.
+                // The process is about to exit, so dropping a large result would only waste time.
                 let answer = Box::leak(answer);
                 session.settings.printer.answer(answer)?;
                 Ok(answer.verdict)
@@ -71,7 +71,7 @@ fn run(cli: &Cli, environment: &Environment) -> Result<Verdict, Failure> {
             Said::Printed(verdict) => Ok(verdict),
         }
     });
-    // A lookup of a name may still run on another thread: nobody waits for it.
+    // A DNS lookup may still be running on another thread; do not wait for it.
     runtime.shutdown_background();
     outcome
 }

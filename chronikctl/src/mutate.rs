@@ -1,4 +1,4 @@
-//! The one way to change anything: checks, plan, confirmation, act, wait, verify, journal.
+//! The single path for every change: checks, plan, confirmation, execution, wait, verification, journal.
 
 use std::future::Future;
 
@@ -12,26 +12,26 @@ use crate::journal;
 use crate::output::{self, Answer, Tone, note};
 use crate::session::Session;
 
-/// What a command is about to do, known before it does it.
+/// What a command is about to do, determined before it acts.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct Plan {
     pub(crate) context: String,
-    /// Whether the context wants its name for a yes.
+    /// Whether confirmation requires the context's name.
     pub(crate) protected: bool,
     pub(crate) cluster_id: String,
-    /// One sentence.
+    /// One-sentence description of the action.
     pub(crate) action: String,
-    /// What was looked at, and what it said.
+    /// The checks that were run, with their results.
     pub(crate) checks: Vec<Check>,
-    /// What will be different, one line each.
+    /// The planned changes, one per line.
     pub(crate) changes: Vec<String>,
-    /// What to type to see what became of it.
+    /// The command that shows the outcome.
     pub(crate) look_with: String,
-    /// The word that a repetition is found by.
+    /// The ID by which a retried request is recognized.
     pub(crate) request_id: String,
 }
 
-/// Something that must be so.
+/// A precondition and its result.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct Check {
     pub(crate) name: String,
@@ -39,7 +39,7 @@ pub(crate) struct Check {
     pub(crate) message: String,
 }
 
-/// What a line begins with that says what will be different.
+/// Prefix of a line that describes a change.
 pub(crate) const CHANGE: &str = "  change   ";
 
 impl Plan {
@@ -78,7 +78,7 @@ impl Plan {
         answer
     }
 
-    /// What a person reads before deciding.
+    /// Returns the lines shown before the confirmation prompt.
     fn lines(&self) -> Vec<(Tone, String)> {
         let checks = self.checks.iter().map(|check| match check.passed {
             true => (
@@ -96,7 +96,7 @@ impl Plan {
     }
 }
 
-/// Does what the plan says, if the checks and the person agree. `act` acts, waits and verifies.
+/// Executes the plan if the checks pass and the operator confirms. `act` executes, waits and verifies.
 pub(crate) async fn carry_out(
     session: &Session,
     consent: &Consent,
@@ -112,9 +112,9 @@ pub(crate) async fn carry_out(
     confirm(session, consent, &plan)?;
     let outcome = tokio::select! {
         biased;
-        // What was begun knows best how to go on after an interruption.
+        // Polled first: the action knows best how to resume after an interruption.
         outcome = act => outcome,
-        // An error means that nobody can interrupt.
+        // An error means that the signal handler is unavailable, so no interruption can occur.
         Ok(()) = tokio::signal::ctrl_c() => Err(interrupted(&plan)),
     };
     let told = match &outcome {
@@ -125,10 +125,10 @@ pub(crate) async fn carry_out(
     outcome
 }
 
-/// Checks whose failure means that something is lost, or that nothing works any more.
+/// Checks whose failure means data loss or unavailability.
 const UNSAFE: [&str; 2] = ["WOULD_LOSE_QUORUM", "LAST_REPLICA"];
 
-/// Whether a check that failed forbids to go on.
+/// Returns an error if a failed check blocks the change.
 fn weigh(failed: &Check, consent: &Consent) -> Result<(), Failure> {
     let message = format!("{}: {}", failed.name, failed.message);
     let is_unsafe = UNSAFE.contains(&failed.name.as_str());

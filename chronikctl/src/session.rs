@@ -1,4 +1,4 @@
-//! One command's conversation with a cluster: finds a node that answers, and makes sure that it is the right cluster.
+//! One command's session with a cluster: finds a responsive node and checks the cluster ID.
 
 use std::future::Future;
 
@@ -10,10 +10,10 @@ use crate::context::Kind;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 
-/// Settings, and ways to the cluster.
+/// Settings, and access to the cluster.
 pub(crate) struct Session {
     pub(crate) settings: Settings,
-    /// The command that does what is done here, where no command line says it.
+    /// The equivalent command, for actions that do not come from the command line.
     pub(crate) instead: Option<String>,
 }
 
@@ -25,7 +25,7 @@ impl Session {
         }
     }
 
-    /// Asks the nodes of the context until one answers; a silent one costs little while others are there.
+    /// Queries the context's nodes until one responds; an unreachable node adds little delay if others are up.
     pub(crate) async fn ask<T, F>(
         &self,
         question: impl Fn(Client) -> F,
@@ -47,7 +47,7 @@ impl Session {
         answer.map_err(|refusals| combine(refusals, &context.admin))
     }
 
-    /// Refuses the answer of another cluster than the context's, and remembers a cluster that is seen first.
+    /// Rejects a response from a cluster other than the context's, and pins the cluster ID on first contact.
     pub(crate) fn check_cluster(&self, cluster_id: &str) -> Result<(), Failure> {
         let context = &self.settings.context;
         match &context.cluster_id {
@@ -64,7 +64,7 @@ impl Session {
         }
     }
 
-    /// Kafka's protocol, at the context's addresses or where the admin API says that clients are served.
+    /// Connects a Kafka client to the context's addresses, or to the Kafka listeners that the admin API reports.
     pub(crate) async fn kafka(&self) -> Result<Kafka, Failure> {
         let context = &self.settings.context;
         let bootstrap = match context.bootstrap.is_empty() {
@@ -83,7 +83,7 @@ impl Session {
         Kafka::connect(&bootstrap, self.settings.bounds).await
     }
 
-    /// The same, of the cluster that the context means.
+    /// Connects a Kafka client and checks that the cluster is the context's.
     pub(crate) async fn own_kafka(&self) -> Result<Kafka, Failure> {
         let kafka = self.kafka().await?;
         self.check_cluster(&kafka.cluster_id)?;
@@ -103,7 +103,7 @@ impl Session {
     }
 }
 
-/// One failure that says what every node said.
+/// Combines the errors of all nodes into one failure.
 fn combine(mut refusals: Vec<AdminError>, addresses: &[String]) -> Failure {
     let hint = "is it running? chronikctl cluster up starts one here; chronikctl context show says where this looks";
     match refusals.len() {
@@ -116,7 +116,8 @@ fn combine(mut refusals: Vec<AdminError>, addresses: &[String]) -> Failure {
             only.into()
         }
         _ => {
-            // A node that answers, if only that it is not ready, tells more than one that does not.
+            // An error from a node that responds, even if only that it is not ready, is more informative than an
+            // unreachable one.
             let place = refusals
                 .iter()
                 .position(|error| error.code != Code::Unreachable);

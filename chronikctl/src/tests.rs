@@ -1,4 +1,4 @@
-//! The command line against its own catalogue: nothing is listed that is not there, and nothing lacks its help.
+//! Checks the command line against its catalogue: every listed command exists and has help text.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ fn every_example_is_understood() {
 fn what_changes_something_can_be_tried_without_changing_it() {
     let document = help_json::document();
     for command in document["commands"].as_array().unwrap() {
-        // What changes this machine only is done at once, unless a node depends on it or something is lost.
+        // Changes that affect only this machine run immediately, unless a node depends on them or data is lost.
         let is_local = command["needs"] == "nothing"
             && command["impact"] != "destructive"
             && command["path"] != "snapshot restore";

@@ -1,4 +1,4 @@
-//! Command lines that make no sense: told in the form that was asked for, wherever in the line it was.
+//! Reports invalid command lines in the requested output format, wherever on the line that was given.
 
 use std::process::ExitCode;
 
@@ -11,19 +11,19 @@ use crate::config::{self, Environment};
 use crate::exit::Failure;
 use crate::output::{Format, Printer};
 
-/// What can be told of a line that cannot be understood as a whole.
+/// What can be recovered from a command line that does not parse.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Meant {
-    /// The words of the command, as far as there is one.
+    /// The subcommand path, as far as it is valid.
     path: Vec<String>,
-    /// The form of the answer.
+    /// The requested output format.
     format: Option<Format>,
 }
 
-/// Help and versions, which are no mistakes, and mistakes.
+/// Prints help or version output, which are not errors, or a usage error.
 pub(crate) fn tell(error: &clap::Error, environment: &Environment) -> ExitCode {
     if !error.use_stderr() {
-        // Whoever reads no further has read enough.
+        // A reader that closes the pipe early is not an error.
         _ = error.print();
         return ExitCode::SUCCESS;
     }
@@ -38,14 +38,14 @@ pub(crate) fn tell(error: &clap::Error, environment: &Environment) -> ExitCode {
         return ExitCode::from(check::unasked(&printer, &failure));
     }
     match format {
-        // People get the words of the parser, with the usage and in colours.
+        // Text formats get clap's own message, with usage and colours.
         Format::Table | Format::Wide | Format::Tsv => _ = error.print(),
         Format::Json | Format::Jsonl | Format::Yaml => printer.failure(&failure),
     }
     ExitCode::from(failure.code())
 }
 
-/// The parser's words without its usage, and where to read more.
+/// Builds a failure from clap's message without the usage, with a hint to the help.
 fn failure(error: &clap::Error, path: &[String]) -> Failure {
     let message = match error.kind() {
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => "a command is missing".to_owned(),
@@ -55,7 +55,7 @@ fn failure(error: &clap::Error, path: &[String]) -> Failure {
     Failure::usage(message).hint(words.join(" "))
 }
 
-/// What stands before the usage, on one line.
+/// Returns the text before the usage, on one line.
 fn sentence(rendered: &str) -> String {
     let told = rendered.split("\n\n");
     let told = told.take_while(|part| !part.starts_with("Usage:") && !part.starts_with("For more"));
@@ -64,7 +64,7 @@ fn sentence(rendered: &str) -> String {
     told.trim_start_matches("error: ").to_owned()
 }
 
-/// Reads past what is wrong.
+/// Parses leniently, skipping invalid arguments.
 fn meant(mut words: impl Iterator<Item = String>) -> Meant {
     let root = Cli::command();
     let mut command = &root;
@@ -88,14 +88,14 @@ fn meant(mut words: impl Iterator<Item = String>) -> Meant {
             meant.path.push(sub.get_name().to_owned());
             command = sub;
         } else {
-            // What follows is below something that does not exist.
+            // The remaining words belong to an unknown subcommand.
             is_known = false;
         }
     }
     meant
 }
 
-/// The flag of a word that takes a value, and the value if it is in the same word.
+/// Returns the value-taking flag in a word, and its value if that is in the same word.
 fn valued<'a>(
     word: &str,
     command: &'a Command,
@@ -114,7 +114,7 @@ fn valued<'a>(
         };
         return Some((find(&|flag| flag.get_long() == Some(name))?, value));
     }
-    // Flags without values may stand before it in the same word.
+    // Flags without values may precede it in the same word.
     word.char_indices().skip(1).find_map(|(place, letter)| {
         let flag = find(&|flag| flag.get_short() == Some(letter))?;
         let rest = &word[place + letter.len_utf8()..];

@@ -1,5 +1,5 @@
-//! Whether what was ordered is so: looked at again and again, in the words of every node that answers. One that took the
-//! order knows it before the others.
+//! Verifies that a change has taken effect by polling every reachable node. The node that accepted the request knows of
+//! it before the others.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,14 +11,14 @@ use crate::exit::Failure;
 use crate::kafka::Kafka;
 use crate::output::plural;
 
-/// What is not so yet, by its name, and what a node says of it instead.
+/// Items that have not taken effect yet, by name, with what a node reports instead.
 pub(crate) type Late = BTreeMap<String, String>;
 
-/// Nodes that are there hear of a change in no time.
+/// Verification timeout; reachable nodes learn of a change almost immediately.
 pub(crate) const WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Looks until it is so. After this time the last look counts.
+/// Polls until the condition holds. After the timeout, returns the last result.
 pub(crate) async fn look_until<T>(
     within: Duration,
     is_so: impl Fn(&T) -> bool,
@@ -34,7 +34,7 @@ pub(crate) async fn look_until<T>(
     }
 }
 
-/// Asks every broker until none says that anything is late. Whoever does not answer is not asked again.
+/// Polls every broker until none reports a pending item. A broker that does not respond is not polled again.
 pub(crate) async fn by_brokers(
     kafka: &mut Kafka,
     within: Duration,
@@ -49,7 +49,7 @@ pub(crate) async fn by_brokers(
                     let said = said.into_iter();
                     late.extend(said.map(|(name, why)| (name, format!("node {broker}: {why}"))));
                 }
-                // With nobody left to ask, nothing is known.
+                // With no broker left to ask, nothing can be verified.
                 Err(failure) if brokers.len() == 1 => return Err(failure),
                 Err(_) => brokers.retain(|other| *other != broker),
             }
@@ -59,7 +59,7 @@ pub(crate) async fn by_brokers(
     .await
 }
 
-/// The same of topics, in the metadata of each broker.
+/// Verifies topics against each broker's metadata.
 pub(crate) async fn of_topics(
     kafka: &mut Kafka,
     topics: &[String],
@@ -76,7 +76,8 @@ pub(crate) async fn of_topics(
     .await
 }
 
-/// What a topic lacks that is there as a whole: it is known, and somebody leads each of so many partitions.
+/// Returns why a topic is not ready yet. It is ready when it is known and has the expected number of partitions, each
+/// with a leader.
 pub(crate) fn what_is_missing(
     topic: &MetadataResponseTopic,
     partitions: Option<i32>,

@@ -1,4 +1,4 @@
-//! The same question again and again: frames on a terminal, lines elsewhere.
+//! Repeats a read-only command: as redrawn frames on a terminal, and as lines otherwise.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::exit::{Failure, Verdict};
 use crate::output::{Format, Printer, Tone, note, print};
 use crate::session::Session;
 
-/// The cursor goes home, and what is below goes away.
+/// Moves the cursor home and clears the screen below it.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-/// Asks until the reader has gone. A question that fails is shown and asked again.
+/// Repeats the command until the reader closes the pipe. A failure is shown and the command is retried.
 pub(crate) async fn run(
     session: &Session,
     command: &Command,
@@ -49,7 +49,7 @@ pub(crate) async fn run(
     }
 }
 
-/// As many lines as the screen has.
+/// Truncates the text to the screen height.
 fn frame(text: &str) -> String {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
     let rows = size.map_or(24, |size| usize::from(size.ws_row)).max(2);

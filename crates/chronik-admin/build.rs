@@ -1,4 +1,4 @@
-//! Makes Rust of the contract: one definition gives the gRPC messages, their JSON form and its schema.
+//! Generates Rust from the protobuf file: one definition gives the gRPC messages, their JSON form and its schema.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use prost::Message;
 use prost_types::FileDescriptorSet;
 
-/// JSON is serde's, not proto3's own mapping: there 64-bit integers would be strings, and comparisons in `jq` would lie.
+/// JSON uses serde, not proto3's mapping, in which 64-bit integers are strings and comparisons in `jq` would be wrong.
 const JSON: &str = "#[derive(serde::Serialize, serde::Deserialize, schemars::JsonSchema)]";
 
 const CONTRACT: &str = "proto/chronik/admin/v1/admin.proto";
@@ -25,7 +25,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .type_attribute(".", JSON)
         .message_attribute(".", "#[serde(default)]")
         .btree_map(".");
-    // A word that is misspelt in a question must not be passed over.
+    // A misspelt field in a request must not be silently ignored.
     for question in questions(&files) {
         builder = builder.message_attribute(question, "#[serde(deny_unknown_fields)]");
     }
@@ -33,7 +33,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What is asked, in contrast to what is answered.
+/// Returns the names of the request messages, as opposed to responses.
 fn questions(files: &FileDescriptorSet) -> Vec<String> {
     let messages = files.file.iter().flat_map(|file| {
         let package = file.package().to_owned();

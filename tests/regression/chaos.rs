@@ -22,7 +22,7 @@ step = [
 expect = { acked_max_during = { cut = 3 } }
 "#;
 
-/// The commands of its target's file only leave a trace, so the node is frozen all the time.
+/// The commands in this scenario's target file only record that they ran, so the node is frozen all the time.
 const THEIRS: &str = r#"
 name = "theirs"
 duration = "10m"
@@ -34,7 +34,7 @@ step = [
 ]
 "#;
 
-/// The only node comes back empty and calls itself healthy.
+/// The only node restarts with an empty disk and reports itself healthy.
 const WIPED_ALONE: &str = r#"
 name = "wiped-alone"
 duration = "2m"
@@ -45,9 +45,9 @@ expect = { recover_max = "1s", final_max = "1s" }
 "#;
 
 const BOUND: Duration = Duration::from_secs(60);
-/// Nothing was found, and the run is no proof.
+/// Exit code: no violation was found, but the run proves nothing.
 const INCONCLUSIVE: i32 = 4;
-/// A promise was broken.
+/// Exit code: a safety guarantee was violated.
 const SAFETY: i32 = 5;
 
 #[test]
@@ -149,7 +149,7 @@ fn somebody_elses_nodes_go_on_when_the_tool_is_killed() {
     cluster.stop().unwrap();
 }
 
-/// Without privileges it makes a user namespace of its own.
+/// Without privileges the tool creates its own user namespace.
 #[test]
 fn nobody_needs_to_be_root() {
     if has_hosts() {
@@ -171,7 +171,7 @@ fn readers_may_leave() {
     assert!(output.status.success(), "{}", said(&output));
 }
 
-/// What a release is built like has no way to make a mistake on purpose.
+/// A server built like a release contains no deliberately injectable bugs.
 #[test]
 fn a_server_for_clients_cannot_be_broken_on_purpose() {
     let program = fs::read(server()).unwrap();
@@ -188,7 +188,7 @@ fn passes(arguments: &[&str]) {
     ends_well(Command::new(chaos()).args(arguments), dir.path());
 }
 
-/// Runs the tool with this checkout's server, and with its runs in a folder that goes away.
+/// Runs the tool with this checkout's server, writing its runs to a temporary directory.
 fn ends_well(command: &mut Command, dir: &Path) {
     command.arg("--server").arg(server());
     command.arg("--out").arg(dir.join("runs"));
@@ -197,7 +197,7 @@ fn ends_well(command: &mut Command, dir: &Path) {
     assert!(output.status.success() || is_excused, "{}", said(&output));
 }
 
-/// Whether all that is wrong with the only run is that the machine kept the tool itself waiting.
+/// Whether the single run's only problem is that the machine stalled the tool itself.
 fn had_no_time(runs: &Path) -> bool {
     let folders = fs::read_dir(runs).unwrap().flatten();
     let results = folders.filter_map(|run| fs::read(run.path().join("result.json")).ok());
@@ -220,12 +220,12 @@ fn said(output: &Output) -> String {
     )
 }
 
-/// Hosts of their own need the device of which their cables are made.
+/// Separate simulated hosts need the TUN device for their network links.
 fn has_hosts() -> bool {
     Path::new("/dev/net/tun").exists()
 }
 
-/// Loop devices and limits of disks are root's.
+/// Loop devices and disk limits require root.
 pub(crate) fn can_break_disks() -> bool {
     rustix::process::getuid().is_root() && Path::new("/dev/loop-control").exists()
 }

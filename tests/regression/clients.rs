@@ -1,4 +1,4 @@
-//! Unmodified foreign clients: each one produces with every codec, consumes, and administers.
+//! Unmodified third-party clients: each one produces with every codec, consumes, and makes admin requests.
 
 use std::fmt::Write as _;
 use std::io::Write as _;

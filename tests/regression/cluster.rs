@@ -24,10 +24,10 @@ use crate::wire::Wire;
 const TOPIC: &str = "three";
 const PARTITIONS: usize = 3;
 const ALL: [usize; 3] = [1, 2, 3];
-/// No change of leaders takes longer, not even on a busy machine.
+/// Upper bound for a leader change, even on a busy machine.
 const CHANGE_BOUND: Duration = Duration::from_secs(60);
 
-/// Kafka's numbers of refusals after which a client asks for the leader again.
+/// Kafka error codes after which a client looks up the leader again.
 const RETRIABLE: [i16; 6] = [3, 5, 6, 7, 14, 19];
 
 #[test]
@@ -54,7 +54,7 @@ fn a_cold_start_in_every_order_serves_on_every_node() {
     }
 }
 
-/// Whoever creates a topic waits for no election. What was led once is led again only by those who are elected.
+/// Topic creation does not wait for an election. After its initial leader, a partition only gets elected leaders.
 #[test]
 fn new_partitions_are_led_from_birth_and_in_no_other_life() {
     if is_kafka_the_target() {
@@ -106,7 +106,7 @@ fn two_nodes_serve_and_the_third_one_may_come_later() {
     three.finish();
 }
 
-/// Whoever waits until a node is ready may stop the next one.
+/// Once a node is ready, the operator may stop the next one.
 #[test]
 fn a_node_that_came_late_and_is_ready_makes_up_for_the_loss_of_another() {
     let mut three = Three::new();
@@ -141,7 +141,7 @@ fn one_node_of_three_refuses_and_says_why() {
     three.spawn(&[1]).unwrap();
     three.await_ready(&[1, 2]).unwrap();
     three.produce_with_two_replicas(2);
-    // Who restarts alone still knows whom it misses.
+    // A node that restarts alone still knows which peers are unreachable.
     for node in [1, 2] {
         three.node_mut(node).kill().unwrap();
     }
@@ -154,7 +154,7 @@ fn one_node_of_three_refuses_and_says_why() {
     three.finish();
 }
 
-/// Others may lead by now. librdkafka asks the node that it used last, and would stay with this one.
+/// Other nodes may be leaders by now. librdkafka queries the node that it used last, and would stay with this one.
 #[test]
 fn who_asks_a_node_without_a_majority_once_more_is_sent_elsewhere() {
     if is_kafka_the_target() {
@@ -211,7 +211,7 @@ fn the_loss_of_a_leader_loses_no_record() {
     three.finish();
 }
 
-/// It would keep its connections open and say nothing, and clients would wait for it by their own timeouts.
+/// A frozen leader would keep its connections open without responding, and clients would wait until their own timeouts.
 #[test]
 fn a_frozen_leader_is_left_out_and_its_clients_are_hung_up_on() {
     if is_kafka_the_target() {
@@ -259,7 +259,7 @@ fn nodes_that_stop_in_order_one_after_the_other_lose_nothing() {
     three.finish();
 }
 
-/// A client that loses all its connections at once, as in a quick rolling restart, begins anew and takes its time.
+/// A client that loses all its connections at once, as in a quick rolling restart, bootstraps again, which is slow.
 #[test]
 fn a_node_that_stops_tells_its_clients_who_leads_before_it_hangs_up() {
     if is_kafka_the_target() {
@@ -292,21 +292,21 @@ fn a_node_that_stops_tells_its_clients_who_leads_before_it_hangs_up() {
 #[test]
 fn a_wiped_node_comes_back_with_everything() {
     if is_kafka_the_target() {
-        // Its folder would have to be formatted again.
+        // Kafka's data directory would have to be formatted again.
         return;
     }
     let mut three = Three::new();
     three.start().unwrap();
     three.create_topic(3);
     three.produce(1, 0, "before");
-    // A node that came late to the founding learns first. Without it, two of three copies would be lost with the disk.
+    // A node that missed bootstrap starts as a learner. Without it, two of three copies would be lost with the disk.
     three.await_settled();
     three.node_mut(2).kill().unwrap();
     three.node_mut(2).wipe().unwrap();
     three.node_mut(2).begin().unwrap();
-    // All of them: what leaders tell others may be older than the wiped node's new life.
+    // Check every node: the ISR that leaders broadcast may predate the wiped node's new incarnation.
     ALL.into_iter().for_each(|id| three.await_in_sync(id));
-    // With the wiped node as half of the majority, what it holds must be whole.
+    // With the wiped node as half of the majority, its log must be complete.
     three.node_mut(3).kill().unwrap();
     three.produce(1, 0, "after");
     three.await_records(0, &["before", "after"]);
@@ -341,7 +341,7 @@ struct Three {
 }
 
 impl Three {
-    /// None of them runs yet.
+    /// Does not start the nodes.
     fn new() -> Self {
         let dir = test_dir();
         let cluster = if is_kafka_the_target() {
@@ -358,14 +358,14 @@ impl Three {
         }
     }
 
-    /// With three replicas, asked of this node.
+    /// Creates the topic with three replicas through this node.
     fn create_topic(&self, id: usize) {
         let mut wire = Wire::connect_to(self.node(id).kafka_address());
         assert_eq!(try_create(&mut wire, TOPIC, ALL.len()), 0);
         self.await_all_led(id);
     }
 
-    /// In which epoch of its leaders each partition is, as this node says.
+    /// Returns the leader epoch of each partition, according to this node.
     fn epochs(&self, id: usize) -> Vec<i32> {
         let everything = MetadataRequest::default().with_topics(None);
         let mut wire = Wire::connect_to(self.node(id).kafka_address());
@@ -374,7 +374,7 @@ impl Three {
         partitions.map(|partition| partition.leader_epoch).collect()
     }
 
-    /// A topic that two nodes can hold, and a record in it.
+    /// Creates a topic that two nodes can host, and produces a record to it.
     fn produce_with_two_replicas(&self, id: usize) {
         const SMALL: &str = "small";
         let mut wire = Wire::connect_to(self.node(id).kafka_address());
@@ -388,12 +388,12 @@ impl Three {
         self.produce_to(id, TOPIC, partition, value);
     }
 
-    /// Finds the leader by asking this node, and produces until it is acknowledged, as clients do. What a client does
-    /// not try again fails the test.
+    /// Finds the leader through this node and retries the produce until it is acknowledged, as clients do. A
+    /// non-retriable error fails the test.
     fn produce_to(&self, id: usize, topic: &str, partition: usize, value: &str) {
-        /// Nobody was ever given such a number.
+        /// Producer ids in a range that is never assigned.
         static PRODUCERS: AtomicU64 = AtomicU64::new(1 << 48);
-        // A leader that steps down refuses what may be in its log already.
+        // A leader that steps down may reject a batch that is already in its log.
         let producer = PRODUCERS.fetch_add(1, Ordering::Relaxed);
         let batch = Bytes::from(batch_of(producer, value.as_bytes()));
         wait::until("an acknowledged record", CHANGE_BOUND, || {
@@ -408,8 +408,8 @@ impl Three {
         .unwrap();
     }
 
-    /// Waits until the leader shows exactly these records. Whoever asks right after a change of leaders may be sent to
-    /// the last one, which shows what it knows; what was acknowledged must come to light on the next one.
+    /// Waits until the leader returns exactly these records. Right after a leader change, a client may be sent to the
+    /// previous leader, which returns what it has; acknowledged records must appear on the new one.
     fn await_records(&self, partition: usize, expected: &[&str]) {
         let mut last_seen = Vec::new();
         let outcome = wait::until("exactly the acknowledged records", CHANGE_BOUND, || {
@@ -425,7 +425,7 @@ impl Three {
         );
     }
 
-    /// Every node tells the same brokers, topics and leaders.
+    /// Waits until every node reports the same brokers, topics and leaders.
     fn agree(&self) {
         wait::until("nodes that agree", CHANGE_BOUND, || {
             let views: Option<Vec<Metadata>> = ALL
@@ -455,10 +455,10 @@ impl Three {
         .unwrap();
     }
 
-    /// Stops in order and fails on error lines that nobody announced.
+    /// Shuts down gracefully and fails on unexpected error log lines.
     fn finish(mut self) {
         if is_kafka_the_target() {
-            // A combined broker and controller waits for minutes for a quorum that stops, too.
+            // A combined broker and controller waits for minutes for a quorum that is shutting down too.
             return;
         }
         self.cluster
@@ -480,7 +480,7 @@ impl Three {
         .unwrap();
     }
 
-    /// Waits until this node tells all replicas of the topic to be in sync.
+    /// Waits until this node reports all replicas of the topic in the ISR.
     fn await_in_sync(&self, id: usize) {
         self.await_metadata(id, "all replicas in sync", |metadata| {
             let partitions = metadata.partitions(TOPIC);
@@ -490,7 +490,7 @@ impl Three {
         .unwrap();
     }
 
-    /// Waits until all members of all groups vote, and every node knows it.
+    /// Waits until all members of all Raft groups are voters, and every node knows it.
     fn await_settled(&self) {
         let admin = self.node(1).admin_address().expect("an admin door");
         wait::until("settled groups", CHANGE_BOUND, || {
@@ -506,7 +506,7 @@ impl Three {
         .unwrap();
     }
 
-    /// None while nobody leads, or while the leader does not run.
+    /// None while there is no leader, or while the leader is not running.
     fn leader_address(&self, id: usize, topic: &str, partition: usize) -> Option<SocketAddr> {
         let metadata = self.metadata(id, Some(&[topic]))?;
         let partitions = metadata.partitions(topic);
@@ -537,7 +537,7 @@ fn name(topic: &str) -> TopicName {
     TopicName(StrBytes::from_string(topic.to_owned()))
 }
 
-/// Kafka's error number; 0 is none.
+/// Returns the Kafka error code; 0 is success.
 pub(crate) fn try_create(wire: &mut Wire, topic: &str, replicas: usize) -> i16 {
     let topic = CreatableTopic::default()
         .with_name(name(topic))
@@ -549,7 +549,7 @@ pub(crate) fn try_create(wire: &mut Wire, topic: &str, replicas: usize) -> i16 {
     wire.ask(5, &request).topics[0].error_code
 }
 
-/// Kafka's error number; 0 is none.
+/// Returns the Kafka error code; 0 is success.
 pub(crate) fn try_produce(wire: &mut Wire, topic: &str, partition: usize, value: &str) -> i16 {
     try_append(wire, topic, partition, batch(value.as_bytes()).into())
 }
@@ -560,7 +560,7 @@ pub(crate) fn try_append(wire: &mut Wire, topic: &str, partition: usize, batch: 
     append(wire, topic, partition, batch, ALL_REPLICAS).0
 }
 
-/// Kafka's error number, and where the batch is.
+/// Returns the Kafka error code and the batch's base offset.
 pub(crate) fn append(
     wire: &mut Wire,
     topic: &str,
@@ -583,7 +583,7 @@ pub(crate) fn append(
     (placed.error_code, placed.base_offset)
 }
 
-/// The values of one partition, or Kafka's error number.
+/// Returns the values of one partition, or the Kafka error code.
 fn try_read(wire: &mut Wire, partition: usize) -> Result<Vec<String>, i16> {
     let wanted = FetchPartition::default()
         .with_partition(i32::try_from(partition).unwrap())
@@ -606,7 +606,7 @@ fn try_read(wire: &mut Wire, partition: usize) -> Result<Vec<String>, i16> {
 
 /// The values of batches with one small record each.
 fn values(mut records: &[u8]) -> Vec<String> {
-    /// Length, attributes, two deltas, the length of a key that is none.
+    /// Length, attributes, two deltas, and the length of a null key.
     const RECORD_HEAD_LEN: usize = 5;
     const BATCH_HEAD_LEN: usize = 61;
     let mut values = Vec::new();

@@ -12,13 +12,13 @@ use crate::support::{drive, is_kafka_the_target, python, server, test_dir};
 const TOPIC: &str = "compacted";
 const ALL: [usize; 3] = [1, 2, 3];
 const BOUND: Duration = Duration::from_secs(120);
-/// Of 500 bytes each on average: more than two segments.
+/// Records of 500 bytes on average: more than two segments in total.
 const RECORDS: u64 = 40_000;
 
 #[test]
 fn the_newest_value_of_each_key_survives() {
     if is_kafka_the_target() {
-        // It never compacts the segment that it writes to, which is a gigabyte.
+        // Kafka never compacts the active segment, which is a gigabyte.
         return;
     }
     let dir = test_dir();
@@ -52,7 +52,7 @@ fn the_newest_value_of_each_key_survives() {
     run.cluster.node_mut(2).begin().unwrap();
     run.write("snappy");
     run.await_in_sync();
-    // Now the wiped node leads, with what it was given.
+    // Make the wiped node the leader, serving the data that was replicated to it.
     reassign_of(&run.cluster, TOPIC, 1, &[0], &[2, 1, 3]);
     await_settled(&run.cluster, 1);
     run.cluster.await_leader(1, TOPIC, 0, &[2]).unwrap();
@@ -76,7 +76,7 @@ impl Run {
         self.client("write", &[&self.model(), &seed, &records, codec]);
     }
 
-    /// Compares what a consumer sees with the model, and returns how many records that were.
+    /// Compares what a consumer sees with the model, and returns the number of records read.
     fn verify(&self) -> u64 {
         let output = self.client("verify", &[&self.model()]);
         let line = output.lines().last().expect("a last line");
@@ -86,7 +86,7 @@ impl Run {
     }
 
     fn await_compacted(&self) {
-        // What is in the segment that is not full yet is all there, and less than one load.
+        // The active segment is not compacted, but holds less than one round of writes.
         let is_compacted = || (self.verify() < RECORDS).then_some(());
         wait::until("a compacted topic", BOUND, is_compacted).unwrap();
     }

@@ -44,7 +44,7 @@ fn connect_copies_a_file_through_a_topic_and_goes_on_after_a_restart() {
     await_lines(&sink, &lines(0..LINES), &worker);
     drop(worker);
 
-    // Connectors, offsets and tasks are known again from the topics alone.
+    // Connectors, offsets and tasks are restored from the topics alone.
     broker.kill_and_restart();
     let more = fs::OpenOptions::new().append(true).open(&source);
     more.unwrap()
@@ -98,7 +98,7 @@ impl Worker {
         Worker { child, log }
     }
 
-    /// The end of what it said.
+    /// Returns the tail of the worker's log.
     pub(crate) fn log(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
@@ -157,7 +157,7 @@ fn create(rest: SocketAddr, connector: &serde_json::Value) {
     .unwrap();
 }
 
-/// A worker that was killed repeats what it had not noted as done; nothing else may be missing or new.
+/// A killed worker repeats the lines whose offsets it had not committed; nothing may be missing or otherwise new.
 fn await_lines(sink: &Path, expected: &str, worker: &Worker) {
     let distinct = |text: &str| -> BTreeSet<String> { text.lines().map(str::to_owned).collect() };
     let expected = distinct(expected);
@@ -167,7 +167,7 @@ fn await_lines(sink: &Path, expected: &str, worker: &Worker) {
     .unwrap_or_else(|late| panic!("{late}\n{}", worker.log()));
 }
 
-/// Status and body of an answer; none if nobody answers yet.
+/// Returns the status and body of the response; none if the server does not respond yet.
 fn ask(rest: SocketAddr, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(rest).ok()?;
     stream.set_read_timeout(Some(BOUND)).ok()?;

@@ -43,7 +43,7 @@ fn four_hundred_trickling_connections_hold_up_no_other_client() {
     allow_files(2_000);
     let broker = start(&[]);
     let mut trickling = send_from(&broker, 200, &partial_produce(100 * MIB, 300 << 10));
-    // Of the same size as ordinary requests: these have to be closed.
+    // These are the same size as ordinary requests, so the node has to close them.
     trickling.extend(send_from(&broker, 200, &partial_produce(MIB, 300 << 10)));
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -176,7 +176,7 @@ fn at_the_cap_clients_in_use_stay_and_a_new_one_is_closed() {
     let broker = start(&[("limits.connections", "4")]);
     let request = ApiVersionsRequest::default();
     let mut served = Vec::new();
-    // Connections of the start may not have been noticed as closed yet.
+    // The node may not have noticed yet that the connections from startup are closed.
     wait::until("four clients", BOUND, || {
         let mut wire = Wire::connect(&broker);
         if wire.is_answered(0, &request) {
@@ -211,7 +211,7 @@ fn assert_served(address: SocketAddr) {
     }
 }
 
-/// Connections that each sent as much of `bytes` as the node took, and read nothing.
+/// Opens connections that each send as much of `bytes` as the node accepts, and read nothing.
 fn send_from(broker: &Broker, connections: usize, bytes: &[u8]) -> Vec<TcpStream> {
     let send = || {
         let mut connection = TcpStream::connect(broker.kafka_address()).unwrap();

@@ -1,4 +1,4 @@
-//! What Kafka's own clients and tools rely on in passing: requests that look odd, and what they must be answered.
+//! Corner cases that Kafka's own clients and tools rely on: odd-looking requests and their required responses.
 
 use std::time::Duration;
 
@@ -37,13 +37,13 @@ const POLICY_VIOLATION: i16 = 44;
 const TOPIC_RESOURCE: i8 = 2;
 const NODE_RESOURCE: i8 = 4;
 const DELETE: i8 = 1;
-/// No change takes longer, not even on a busy machine.
+/// Upper bound for any change, even on a busy machine.
 const CHANGE_BOUND: Duration = Duration::from_secs(60);
 
 #[test]
 fn who_closes_a_fetch_session_is_not_kept_waiting() {
     let broker = Broker::start();
-    // As a Java consumer says it when it closes, but with all the patience there is.
+    // The request that a Java consumer sends when it closes, but with a very long maximum wait.
     let request = FetchRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_session_epoch(-1)
@@ -62,7 +62,7 @@ fn no_time_leads_to_a_record_that_was_deleted() {
     create(&mut wire, "times", "delete");
     produce(&mut wire, "times", 0..10);
     assert_eq!(delete_below(&mut wire, "times", 5), 0);
-    // Record 2 is of this time, and still in the batch that begins the log.
+    // Record 2 has this timestamp, and is still in the log's first batch.
     assert_eq!(offset_at(&mut wire, "times", 2_000), 5);
     assert_eq!(offset_at(&mut wire, "times", 7_000), 7);
     const NEWEST: i64 = -3;
@@ -86,7 +86,7 @@ fn topics_that_only_look_internal_are_made_when_they_are_named() {
     let mut wire = Wire::connect(&broker);
     let asked = ["__debezium-heartbeat.orders", "__transaction_state"];
     let topic = |topic: &str| MetadataRequestTopic::default().with_name(Some(name(topic)));
-    // Each is named many times, and answered once.
+    // Each topic is requested many times and appears once in the response.
     let topics = asked.iter().cycle().take(1_000).map(|name| topic(name));
     let request = MetadataRequest::default()
         .with_topics(Some(topics.collect()))
@@ -208,7 +208,7 @@ fn create(wire: &mut Wire, topic: &str, policy: &'static str) {
     assert_eq!(wire.ask(5, &request).topics[0].error_code, 0);
 }
 
-/// One batch, in which each record is a second younger than the one before.
+/// Produces one batch in which each record's timestamp is a second after the previous one.
 fn produce(wire: &mut Wire, topic: &str, offsets: std::ops::Range<i64>) {
     let record = |offset: i64| Record {
         transactional: false,

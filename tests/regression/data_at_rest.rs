@@ -162,8 +162,8 @@ fn leadership_leaves_a_damaged_replica_and_does_not_come_back() {
     let refused = transfer(leader, &dir, preferred);
     assert!(refused.stderr.contains("TARGET_DAMAGED"), "{refused:?}");
 
-    // The round of balancing that gives the restarted node its partitions of the witness topic would give it the damaged
-    // one, too.
+    // The leader balancing round that returns the witness topic's partitions to the restarted node would return the
+    // damaged one, too.
     let term_before = leader_epoch(&cluster, preferred);
     cluster.await_first_leaders(&ALL, "witness").unwrap();
     assert_eq!(leader_epoch(&cluster, preferred), term_before);
@@ -310,7 +310,7 @@ fn small_segments(dir: &TestDir) -> ChronikOptions {
     patient(dir).with("wal.segment_size", "8MiB")
 }
 
-/// Three nodes with the records in a sealed segment, and the preferred leader of their partition.
+/// Starts three nodes with the records in a sealed segment. Also returns the preferred leader of their partition.
 fn three_replicas(dir: &TestDir) -> (Cluster, usize) {
     let options = small_segments(dir).with_numbered("node.rack", "rack-");
     let mut cluster = options.cluster(ALL.len()).unwrap();
@@ -333,7 +333,7 @@ fn lead_on(cluster: &Cluster, dir: &TestDir, id: usize) {
     let node = cluster.node(id);
     let health = chronikctl(node, dir, &["health", "--wait=1m"]);
     assert_eq!(health.code, 0, "{health:?}");
-    // It is refused if the node has become the leader by itself.
+    // The transfer is rejected if the node has already become the leader.
     transfer(node, dir, id);
     cluster.await_leader(id, TOPIC, 0, &[id]).unwrap();
     wait::until("the new leader to serve", BOUND, || {
@@ -407,7 +407,7 @@ fn flip_payload(node: &Node) {
     flip(&first_segment(node, "seg"), value(VICTIM).as_bytes(), 50);
 }
 
-/// Flips one bit at a distance from the first place where the file has these bytes.
+/// Flips one bit at a distance from the first occurrence of these bytes in the file.
 fn flip(path: &Path, near: &[u8], distance: isize) {
     let bytes = fs::read(path).unwrap();
     let found = bytes.windows(near.len()).position(|window| window == near);

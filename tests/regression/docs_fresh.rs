@@ -1,4 +1,4 @@
-//! The generated references say what the code says.
+//! The generated reference documents match the code.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Reads at replicas that do not lead: near the client, and never behind what was acknowledged.
+//! Fetching from followers: in the client's rack, and never behind what was acknowledged.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -28,7 +28,7 @@ use crate::wire::Wire;
 const TOPIC: &str = "near";
 const ALL: [usize; 3] = [1, 2, 3];
 const BOUND: Duration = Duration::from_secs(60);
-/// The first version whose clients may be sent to followers.
+/// The first Fetch version whose clients may be redirected to followers.
 const FETCH_VERSION: i16 = 11;
 const NOT_LEADER: i16 = 6;
 
@@ -132,7 +132,7 @@ fn a_leader_without_a_majority_tells_no_end() {
     for other in others() {
         cluster.node(other).pause().unwrap();
     }
-    // For all that it knows, another one leads by now and has acknowledged more.
+    // As far as this node knows, another node may be the leader by now and have acknowledged more.
     let (error, offset) = end(&mut wire);
     assert_ne!(error, 0, "it claims to end at {offset}");
     for other in others() {
@@ -147,7 +147,7 @@ fn a_leader_without_a_majority_tells_no_end() {
     finish(&mut cluster);
 }
 
-/// Clients hear of a new leader before it has committed anything.
+/// Clients learn of a new leader before it has committed anything.
 #[test]
 fn a_new_leader_lets_its_readers_wait_and_refuses_none() {
     const MOVES: usize = 5;
@@ -169,7 +169,7 @@ fn a_new_leader_lets_its_readers_wait_and_refuses_none() {
         is_over.store(true, Relaxed);
         readers.map(|reader| reader.join().unwrap()).concat()
     });
-    // While nobody leads, readers are sent to look for who does.
+    // While there is no leader, consumers get an error that makes them look up the leader.
     let others: Vec<i16> = errors
         .into_iter()
         .filter(|error| *error != NOT_LEADER)
@@ -178,7 +178,7 @@ fn a_new_leader_lets_its_readers_wait_and_refuses_none() {
     finish(&mut cluster);
 }
 
-/// Asks one node for the first record, for the one after the last, and for the end, again and again.
+/// Repeatedly asks one node for the first record, the one after the last, and the end offset.
 fn errors_of_reading(cluster: &Cluster, node: usize, is_over: &AtomicBool) -> Vec<i16> {
     let mut wire = Wire::connect_to(cluster.node(node).kafka_address());
     let mut errors = Vec::new();
@@ -193,7 +193,7 @@ fn errors_of_reading(cluster: &Cluster, node: usize, is_over: &AtomicBool) -> Ve
     errors
 }
 
-/// Three nodes that run, each in a rack of its own, and a topic with a replica on each.
+/// Starts three nodes, each in its own rack, and creates a topic with a replica on each.
 fn three_racks() -> (Cluster, TestDir) {
     let dir = test_dir();
     let mut cluster = patient(&dir)
@@ -244,7 +244,7 @@ fn produce(wire: &mut Wire, value: &str) {
     assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
 }
 
-/// The first answer that is no refusal: a follower that cannot reach its leader at once sends its readers away.
+/// Returns the first successful response: a follower that cannot reach its leader immediately rejects fetches.
 fn read_at_once(wire: &mut Wire, offset: i64) -> Bytes {
     wait::until("an answer", BOUND, || {
         let (error, records) = fetch(wire, offset);
@@ -253,7 +253,7 @@ fn read_at_once(wire: &mut Wire, offset: i64) -> Bytes {
     .unwrap()
 }
 
-/// A fetch that does not wait: Kafka's error number, and the records.
+/// Fetches without waiting. Returns the Kafka error code and the records.
 fn fetch(wire: &mut Wire, offset: i64) -> (i16, Bytes) {
     let found = fetch_partition(wire, offset);
     (found.error_code, found.records.unwrap_or_default())
@@ -275,7 +275,7 @@ fn fetch_partition(wire: &mut Wire, offset: i64) -> PartitionData {
     answer.responses[0].partitions[0].clone()
 }
 
-/// Where the log ends, says a node: Kafka's error number, and the offset.
+/// Asks a node for the latest offset. Returns the Kafka error code and the offset.
 fn end(wire: &mut Wire) -> (i16, i64) {
     const LATEST: i64 = -1;
     let topic = ListOffsetsTopic::default()
@@ -289,7 +289,7 @@ fn end(wire: &mut Wire) -> (i16, i64) {
     (found.error_code, found.offset)
 }
 
-/// What a node has sent to those who read there.
+/// Returns the bytes that a node has sent to consumers.
 fn fetched_bytes(cluster: &Cluster, id: usize) -> u64 {
     counter(cluster.node(id), "chronik_fetch_bytes_total")
 }

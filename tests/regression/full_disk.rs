@@ -16,9 +16,9 @@ use crate::support::{TestDir, counter, drive, patient, test_dir};
 const ALL: [usize; 3] = [1, 2, 3];
 const FULL: &str = "chronik_wal_disk_full";
 const BOUND: Duration = Duration::from_secs(120);
-/// How long a producer retries while it is refused.
+/// How long a producer retries while its requests are rejected.
 const REFUSAL_MS: u32 = 3_000;
-/// Records of 1 KiB.
+/// Number of 1 KiB records per MiB.
 const MIB: usize = 1024;
 
 #[test]
@@ -35,7 +35,7 @@ fn a_full_follower_applies_a_topic_deletion_after_a_restart() {
     nodes.finish();
 }
 
-/// The follower is sent more than its disk holds before its log has written the first of it.
+/// The follower is sent more than its disk holds before its log has written any of it.
 #[test]
 fn a_follower_that_catches_up_in_one_burst_keeps_its_reserve() {
     let mut nodes = Nodes::with_small_disks(&[3]);
@@ -49,8 +49,8 @@ fn a_follower_that_catches_up_in_one_burst_keeps_its_reserve() {
     nodes.finish();
 }
 
-/// The leader's trim entry is behind records that the follower has no room for, and the follower is too close to the
-/// leader to get a snapshot.
+/// The leader's trim entry comes after records that the follower has no space for, and the follower lags too little to
+/// get a snapshot.
 #[test]
 fn a_full_follower_applies_shorter_retention() {
     let nodes = Nodes::with_small_disks(&[3]);
@@ -229,7 +229,7 @@ impl SmallDisk {
         SmallDisk { holder, root }
     }
 
-    /// Takes the space that is too small for a segment.
+    /// Fills the remaining space, which is too small for a segment.
     fn use_up(&self) {
         let refused = fs::write(self.root.join("other"), vec![0; 60 << 20]).unwrap_err();
         assert_eq!(refused.kind(), std::io::ErrorKind::StorageFull);

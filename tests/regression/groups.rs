@@ -1,4 +1,4 @@
-//! Consumer groups over crashes: generations go on, committed offsets stay, and their log does not grow for ever.
+//! Consumer groups across crashes: generations continue, committed offsets survive, and their log stays bounded.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const GROUP: &str = "workers";
 const PARTITIONS: i32 = 100;
 /// Enough commits of all partitions that the coordinator keeps its state instead of their records.
 const COMMITS: i64 = 800;
-/// Committed records are let go after the next checkpoint, which comes every few seconds.
+/// Commit records are trimmed after the next checkpoint, which happens every few seconds.
 const TRIM_BOUND: Duration = Duration::from_secs(60);
 const NO_ERROR: i16 = 0;
 const NOT_COORDINATOR: i16 = 16;
@@ -151,7 +151,7 @@ fn commit(wire: &mut Wire, member: &str, generation: i32, offset: i64) -> i16 {
     errors.find(|error| *error != NO_ERROR).unwrap_or(NO_ERROR)
 }
 
-/// What the group committed, by partition. A coordinator that loads may ask to come back.
+/// Returns the group's committed offsets by partition. Retries while the coordinator is loading.
 fn fetch(wire: &mut Wire) -> Vec<i64> {
     let request = OffsetFetchRequest::default()
         .with_group_id(group())

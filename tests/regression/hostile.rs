@@ -1,4 +1,5 @@
-//! Hostile clients: whatever they send, hold open or refuse to read, the node serves everybody else in bounded memory.
+//! Hostile clients: whatever they send, hold open or refuse to read, the node serves all other clients in bounded
+//! memory.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -16,7 +17,7 @@ const TOPIC: &str = "witness";
 const CLOSE_BOUND: Duration = Duration::from_secs(30);
 /// Neither half-sent requests nor idle connections may cost more than this.
 const RESIDENT_LIMIT_BYTES: u64 = 256 << 20;
-/// Readers that do not read may besides pin what the caches and the limits of requests allow.
+/// Consumers that do not read may additionally pin what the caches and the request limits allow.
 const RESIDENT_LIMIT_WITH_READERS_BYTES: u64 = 512 << 20;
 const CROWD: usize = 5_000;
 
@@ -77,7 +78,7 @@ fn a_crowd_of_idle_and_half_sent_requests_is_held_in_little_memory() {
     for number in 0..CROWD {
         let mut connection = connect(&broker);
         match number % 3 {
-            // A produce request of a hundred megabytes, of which ten bytes come.
+            // A produce request of a hundred megabytes, of which only ten bytes are sent.
             0 => connection.write_all(&[&announced[..], &[0, 0, 0, 9, 0, 0]].concat()),
             1 => connection.write_all(&[0]),
             _ => Ok(()),
@@ -119,7 +120,7 @@ fn readers_that_do_not_read_are_bounded() {
             let mut reader = connect(&broker);
             reader.set_nonblocking(true).expect("a socket option");
             let fetch = framed(&request(1, 4, &fetch_body("large")));
-            // As many requests as the node takes before it stops reading from a client that does not read.
+            // Send as many requests as the node accepts before it applies backpressure to a client that does not read.
             let mut left = &fetch.repeat(200)[..];
             while let Ok(count) = reader.write(left) {
                 left = &left[count..];
@@ -167,7 +168,7 @@ impl Witness {
     }
 }
 
-/// Small and repeatable: which bytes are sent must not differ between runs.
+/// A small deterministic generator: the bytes sent must not differ between runs.
 struct Noise(u64);
 
 impl Noise {
@@ -208,7 +209,7 @@ fn connect(broker: &Broker) -> TcpStream {
     connection
 }
 
-/// Sends bytes and the end of the stream, and waits until the node has closed its side, with or without an answer.
+/// Sends bytes and the end of the stream, and waits until the node has closed its side, with or without a response.
 fn answer_or_close(broker: &Broker, bytes: &[u8]) {
     let mut connection = connect(broker);
     // The node may have closed already: then there is nothing left to send.
@@ -267,7 +268,7 @@ fn resident_peak(broker: &Broker) -> u64 {
     peak
 }
 
-/// The crowd's sockets live in this process.
+/// Raises the open file limit, because this process holds all the client sockets.
 pub(crate) fn allow_files(files: u64) {
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= files) {

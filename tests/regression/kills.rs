@@ -1,5 +1,5 @@
-//! Random nodes die every five seconds under three idempotent producers: nothing acknowledged is lost, doubled or out of
-//! order, and the replicas are the same bytes afterwards.
+//! Random nodes are killed every five seconds under three idempotent producers: nothing acknowledged is lost,
+//! duplicated or reordered, and the replicas are byte-identical afterwards.
 //!
 //! A sample of half a minute; `CHRONIK_KILL_MINUTES=10 cargo test -p regression kills -- --nocapture` is the long run.
 
@@ -25,9 +25,9 @@ const NODES: usize = 3;
 const PARTITIONS: i32 = 6;
 const SAMPLE: Duration = Duration::from_secs(30);
 const KILL_EVERY: Duration = Duration::from_secs(5);
-/// No healing takes longer.
+/// Upper bound for recovery.
 const BOUND: Duration = Duration::from_secs(200);
-/// The first version whose clients may be sent to followers.
+/// The first Fetch version whose clients may be redirected to followers.
 const FETCH_VERSION: i16 = 11;
 const FETCH_BYTES: i32 = 8 << 20;
 
@@ -54,7 +54,7 @@ fn wiping_every_node_in_turn_and_waiting_only_for_readiness_loses_nothing() {
     });
 }
 
-/// Runs three foreign producers while `break_nodes` kills nodes and returns how many.
+/// Runs three third-party producers while `break_nodes` kills nodes and returns the number of kills.
 fn assert_nothing_is_lost(break_nodes: impl FnOnce(&mut Cluster) -> u32) {
     let dir = test_dir();
     let mut cluster = ChronikOptions::new(server(), dir.path())
@@ -118,7 +118,8 @@ fn length() -> Duration {
     minutes.map_or(SAMPLE, |minutes| Duration::from_secs_f64(minutes * 60.0))
 }
 
-/// Everything acknowledged is where it was said to be, nothing is there twice, and numbers grow. Returns the count.
+/// Checks that every acknowledged record is at its acknowledged offset, none is duplicated, and numbers increase.
+/// Returns the count.
 fn judge(told: &[Told], partition: i32, records: &[(i64, String)]) -> usize {
     let mut places: BTreeMap<(&str, u64), i64> = BTreeMap::new();
     let mut latest: HashMap<&str, u64> = HashMap::new();
@@ -141,7 +142,7 @@ fn judge(told: &[Told], partition: i32, records: &[(i64, String)]) -> usize {
         let acks = told.acks.iter().filter(|((to, _), _)| *to == partition);
         for ((_, number), offset) in acks {
             let found = places.get(&(told.name, *number)).copied();
-            // A duplicate that a retry was answered for may not know its offset.
+            // The response to a retried duplicate may not carry its offset.
             let is_there = found.is_some_and(|found| *offset < 0 || found == *offset);
             assert!(
                 is_there,
@@ -172,7 +173,7 @@ fn await_in_sync(cluster: &Cluster) {
             found.is_some_and(|found| {
                 let mut partitions = found.partitions(TOPIC).iter();
                 partitions.all(|known| {
-                    // Else leadership moves once more, in the middle of the reading.
+                    // Otherwise leadership moves once more while the test is reading.
                     let leads_for_good =
                         known.leader.is_some() && known.leader == known.replicas.first().copied();
                     leads_for_good && known.in_sync.len() == NODES
@@ -206,7 +207,7 @@ fn read_all(cluster: &Cluster, node: usize, partition: i32) -> Bytes {
     }
 }
 
-/// The records, and where the partition ends.
+/// Returns the records and the high watermark.
 fn fetch(wire: &mut Wire, partition: i32, offset: i64) -> (Bytes, i64) {
     let wanted = FetchPartition::default()
         .with_partition(partition)
@@ -229,7 +230,7 @@ fn fetch(wire: &mut Wire, partition: i32, offset: i64) -> (Bytes, i64) {
     )
 }
 
-/// Each whole batch, and the offset after it; what is cut off at the end is left out.
+/// Returns each complete batch and the offset after it; a truncated batch at the end is omitted.
 fn whole_batches(mut bytes: &[u8]) -> Vec<(&[u8], i64)> {
     const LENGTH_AT: usize = 8;
     const BEFORE_LENGTH_COUNTS: usize = 12;
@@ -266,7 +267,7 @@ fn name() -> TopicName {
     TopicName(StrBytes::from_static_str(TOPIC))
 }
 
-/// One producer that was told of numbers 0 and 1 at the offsets 0 and 1.
+/// One producer whose numbers 0 and 1 were acknowledged at offsets 0 and 1.
 fn two_told() -> Vec<Told> {
     vec![Told {
         name: "a",

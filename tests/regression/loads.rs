@@ -1,4 +1,5 @@
-//! Idempotent producers of three client libraries, in processes of their own, and what they were told.
+//! Idempotent producers of three client libraries, each in its own process, and the acknowledgements that they
+//! received.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -14,7 +15,7 @@ use crate::support::{JAVA_CLIENTS, java, python};
 const RATE: &str = "50";
 /// Clients give up after two minutes, and closing waits for that.
 const BOUND: Duration = Duration::from_secs(200);
-/// Acknowledgements that wait to be read while a test thread starts a node.
+/// Number of acknowledgements that may queue up while a test thread starts a node.
 const LINES: usize = 1 << 20;
 
 /// A producer in another process.
@@ -26,7 +27,7 @@ pub(crate) struct Load {
     told: Told,
 }
 
-/// What a producer said at its end.
+/// A producer's final report.
 #[derive(Default)]
 pub(crate) struct Told {
     pub(crate) name: &'static str,
@@ -36,7 +37,7 @@ pub(crate) struct Told {
 }
 
 impl Load {
-    /// One of each library, once each of them has had a record acknowledged.
+    /// Starts one producer per library, and waits until each has had a record acknowledged.
     pub(crate) fn of_all(cluster: &Cluster, topic: &str, partitions: i32) -> Vec<Load> {
         let libraries = ["librdkafka", "java", "kafka-python"];
         let mut loads = libraries.map(|name| Load::start(name, cluster, topic, partitions));

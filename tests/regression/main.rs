@@ -1,4 +1,5 @@
-//! The one integration binary: real processes, unmodified foreign clients, and the rules of this repository.
+//! The single integration test binary: real processes, unmodified third-party clients, and the rules of this
+//! repository.
 
 #![expect(
     clippy::print_stdout,

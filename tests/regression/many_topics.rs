@@ -1,4 +1,4 @@
-//! Ten thousand topics: created, listed, written, and all there again after a crash.
+//! Ten thousand topics: created, listed, written, and all recovered after a crash.
 
 use crate::support::{Broker, JAVA_CLIENTS, drive, java};
 

@@ -95,7 +95,7 @@ fn keys(partition: usize, round: usize) -> impl Iterator<Item = Vec<u8>> {
     (0..RECORDS_PER_ROUND).map(move |number| format!("{partition}-{round}-{number}").into_bytes())
 }
 
-/// One batch for each partition, which Kafka compresses as the topic says.
+/// Produces one batch per partition, which Kafka compresses as the topic's config specifies.
 fn produce_round(kafka: &Cluster, round: usize) {
     for partition in 0..PARTITIONS {
         let records = (0..).zip(keys(partition, round));
@@ -118,7 +118,7 @@ fn produce_round(kafka: &Cluster, round: usize) {
     }
 }
 
-/// Waits until every partition of the copy has the keys of so many rounds. MirrorMaker may repeat records.
+/// Waits until every partition of the copy has the keys of this many rounds. MirrorMaker may repeat records.
 fn await_copy(chronik: &Cluster, rounds: usize, mirror_maker: &Worker) {
     for partition in 0..PARTITIONS {
         let expected: BTreeSet<Vec<u8>> = (0..rounds)

@@ -1,4 +1,4 @@
-//! Replicas, leaders and nodes that move while clients run.
+//! Replica reassignment, leader changes and node replacement while clients run.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Stdio};
@@ -44,7 +44,7 @@ fn leaders_are_where_elections_put_them() {
     let leader = cluster.await_leader(1, TOPIC, 0, &[1, 2, 3]).unwrap();
     let next = leader % 3 + 1;
     let other = next % 3 + 1;
-    // The same replicas in another order: another one is preferred.
+    // The same replicas in another order change the preferred leader.
     reassign(&cluster, leader, &[0], &[next, other, leader]);
     await_settled(&cluster, leader);
     let mut wire = Wire::connect_to(cluster.node(other).kafka_address());
@@ -56,7 +56,7 @@ fn leaders_are_where_elections_put_them() {
         .with_timeout_ms(30_000);
     let answer = wire.ask(2, &request);
     let error = answer.replica_election_results[0].partition_result[0].error_code;
-    // 84: balancing was faster.
+    // 84 (ELECTION_NOT_NEEDED): automatic leader balancing got there first.
     assert!([0, 84].contains(&error), "{error}");
     cluster.await_leader(other, TOPIC, 0, &[next]).unwrap();
     let again = wire.ask(2, &request);
@@ -88,11 +88,11 @@ fn a_fourth_node_takes_the_place_of_one_that_leaves() {
         .unwrap();
     assert_eq!(unregister(&cluster, 1), STILL_HOLDS);
     let all: Vec<i32> = (0..PARTITIONS).collect();
-    // Another node may hear of the moves so late that it has none to wait for.
+    // Another node may learn of the reassignments so late that it has none to wait for.
     reassign(&cluster, 2, &all, &[4, 2, 3]);
     await_settled(&cluster, 2);
     assert_eq!(unregister(&cluster, 1), 0);
-    // Another node votes instead before this one goes.
+    // Another node replaces this one as a voter before it stops.
     wait::until("three other voters", BOUND, || {
         let (voters, observers) = quorum(&cluster, 2);
         (voters == [2, 3, 4] && observers.is_empty()).then_some(())
@@ -109,8 +109,8 @@ fn a_fourth_node_takes_the_place_of_one_that_leaves() {
     finish(cluster, &[]);
 }
 
-/// A checkpoint is older than what follows it in the log. Whoever starts from one that still names this node as the
-/// only holder of a partition must not begin the partition again: it would lead at once, and acknowledge.
+/// A checkpoint is older than the log after it. A node that starts from one that still lists it as a partition's only
+/// replica must not recreate the partition: it would become the leader immediately and acknowledge writes.
 #[test]
 fn what_moved_away_is_not_begun_again_after_all_nodes_crashed() {
     let dir = test_dir();
@@ -149,7 +149,7 @@ fn what_moved_away_is_not_begun_again_after_all_nodes_crashed() {
     std::fs::write(&checkpoint, older).unwrap();
     cluster.spawn(&[old]).unwrap();
     cluster.await_listening(&[old]).unwrap();
-    // Long enough for a replica without peers to lead.
+    // Long enough for a replica without peers to become the leader.
     for _ in 0..20 {
         let mut wire = Wire::connect_to(cluster.node(old).kafka_address());
         assert_ne!(try_produce(&mut wire, TOPIC, 0, "lost"), 0);
@@ -202,7 +202,7 @@ impl Load {
         writeln!(self.input, "{word}").expect("the load listens");
     }
 
-    /// The first line with this beginning.
+    /// Waits for the first line with this prefix.
     pub(crate) fn await_line(&self, beginning: &'static str) -> String {
         wait::until(beginning, BOUND, || {
             let lines = self.lines.lock().unwrap();
@@ -297,7 +297,7 @@ fn unregister(cluster: &Cluster, node: i32) -> i16 {
         .error_code
 }
 
-/// Who votes in the metadata group, and who only learns.
+/// Returns the voters and the learners of the metadata group.
 fn quorum(cluster: &Cluster, asked: usize) -> (Vec<i32>, Vec<i32>) {
     let topic = TopicData::default()
         .with_topic_name(name("__cluster_metadata"))
@@ -334,7 +334,7 @@ fn produce(cluster: &Cluster, leader: usize, value: &str) {
     assert_eq!(try_produce(&mut wire, TOPIC, 0, value), 0);
 }
 
-/// What a node ordered to be written before is on its disk afterwards.
+/// Writes a record on this node, so that all its earlier writes are on disk afterwards.
 fn write_something_on(cluster: &Cluster, node: usize) {
     const LATER: &str = "later";
     let mut wire = Wire::connect_to(cluster.node(node).kafka_address());

@@ -1,4 +1,4 @@
-//! The wire itself, spoken by hand: order of answers, answers that must not be, and refusals with their numbers.
+//! The wire protocol, encoded by hand: response order, requests that must get no response, and error codes.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,17 +12,17 @@ use crate::support::Broker;
 const PRODUCE: i16 = 0;
 const FETCH: i16 = 1;
 const API_VERSIONS: i16 = 18;
-/// No answer takes longer than this, not even on a busy machine.
+/// Upper bound for any response, even on a busy machine.
 const ANSWER_BOUND: Duration = Duration::from_secs(60);
 const TOPIC: &str = "wire";
-/// Where the answer to a fetch of one partition, version 4, has its error.
+/// Position of the error code in a version 4 Fetch response for one partition.
 const ERROR_OF_FETCH: usize = 4 + 4 + 2 + TOPIC.len() + 4 + 4;
 
 #[test]
 fn answers_leave_in_the_order_of_requests() {
     let broker = started();
     let mut client = Client::connect(&broker);
-    // The fetch waits for a record at the end of the log; everything behind it is done long before.
+    // The fetch waits for a record at the end of the log; all later requests complete long before it.
     client.send(FETCH, 4, 0, &fetch(0, 30_000));
     for number in 1..=60 {
         match number % 3 {
@@ -75,7 +75,7 @@ fn a_client_from_the_future_learns_what_is_spoken() {
     assert_eq!(answer, [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
     client.send(API_VERSIONS, 0, 2, &[]);
     assert_eq!(client.receive().1[..2], [0, 0]);
-    // Produce version 2 is shown, so that old clients compress, but its layout is gone.
+    // Produce version 2 is advertised so that old clients compress, but it is not supported.
     client.send(PRODUCE, 2, 3, &[]);
     assert!(client.is_closed());
     broker.finish();
@@ -178,7 +178,7 @@ fn started() -> Broker {
         "allow.auto.create.topics=true",
     ]);
     run("kcat -L", &mut kcat).unwrap_or_else(|failed| panic!("{failed}"));
-    // It ends when the topic is named, which may be before somebody leads it.
+    // kcat exits once the metadata lists the topic, which may be before it has a leader.
     let mut client = Client::connect(&broker);
     wait::until("a partition that is served", ANSWER_BOUND, || {
         client.send(FETCH, 4, 0, &fetch(0, 0));
@@ -221,7 +221,7 @@ fn one_partition(body: &mut Vec<u8>) {
     body.extend(0i32.to_be_bytes());
 }
 
-/// The base offset or the error of a produce answer, version 3, with one partition.
+/// Returns the base offset or the error of a version 3 Produce response with one partition.
 fn produced(answer: &[u8]) -> Result<i64, i16> {
     let row = &answer[4 + 2 + TOPIC.len() + 4 + 4..];
     match i16::from_be_bytes([row[0], row[1]]) {
@@ -250,7 +250,7 @@ pub(crate) fn batch(value: &[u8]) -> Vec<u8> {
     batch
 }
 
-/// The same, appended once however often it is sent: `producer` has sent nothing else.
+/// An idempotent batch, appended once however often it is sent: `producer` has sent nothing else.
 pub(crate) fn batch_of(producer: u64, value: &[u8]) -> Vec<u8> {
     let mut batch = batch(value);
     batch[43..51].copy_from_slice(&producer.to_be_bytes());

@@ -1,4 +1,4 @@
-//! Produce and fetch at the edges: positions, tombstones, keys, and a consumer that waits at the end.
+//! Edge cases of produce and fetch: positions, tombstones, keys, and a consumer that waits at the log end.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! Crashes in the middle of a load: what was acknowledged is there exactly once, and offsets have no gaps.
+//! Crashes under load: every acknowledged record is present exactly once, and offsets have no gaps.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use crate::support::{Broker, JAVA_CLIENTS, drive, java, python};
 
 const RECORDS: u32 = 40_000;
-/// The broker is killed when so many records are acknowledged.
+/// The broker is killed after these numbers of acknowledged records.
 const KILL_AFTER: [u32; 2] = [8_000, 24_000];
 
 #[test]

@@ -1,7 +1,7 @@
-//! Every runbook is followed: `chronik-chaos drill` makes its situation, and its commands must say what it says they do.
+//! Executes every runbook: `chronik-chaos drill` creates its situation, and its commands must print what it shows.
 //!
-//! A runbook names its drill and shows commands with what they print. `..` stands for anything, `# exit 10` for another end
-//! than success. What follows the heading `Afterwards` is run once the cause is gone.
+//! A runbook names its drill and shows commands with their output. `..` matches anything, and `# exit 10` gives an exit
+//! code other than success. The commands after the heading `Afterwards` are run once the fault is healed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,24 +21,24 @@ use crate::support::{TestDir, chaos, server, test_dir};
 const DRILL: &str = "`chronik-chaos drill ";
 const AFTERWARDS: &str = "## Afterwards";
 const ANYTHING: &str = "..";
-/// What a cluster shows of its situation may take some looks; no runbook asks for more patience than this.
+/// Maximum time for which a command is retried until the cluster shows what the runbook says.
 const SHOWN_WITHIN: Duration = Duration::from_secs(45);
-/// Nodes start, recover and are read to their ends within this, also on a busy machine.
+/// Upper bound for nodes to start, recover and be read to the end, even on a busy machine.
 const SAYS_WITHIN: Duration = Duration::from_secs(180);
-/// A drill says a dozen.
+/// A drill prints about a dozen lines.
 const LINES_MAX: usize = 1_000;
-/// What the tool ends with when a run proves neither good nor bad.
+/// The tool's exit code for an inconclusive run.
 const INCONCLUSIVE: i32 = 4;
 
 /// A command of a runbook.
 struct Step {
     line: String,
     exit: i32,
-    /// Each in its own line of the answer, in this order.
+    /// Expected output, each on its own line, in this order.
     shown: Vec<String>,
 }
 
-/// A cluster in trouble.
+/// A cluster with an injected fault.
 struct Drill {
     tool: Child,
     says: Receiver<String>,
@@ -82,7 +82,7 @@ fn a_node_without_memory() {
     }
 }
 
-/// None is forgotten, neither here nor in the list that people begin with.
+/// No runbook is missing from these tests or from the runbook index.
 #[test]
 fn every_runbook_is_listed_and_followed() {
     let index = read("README");
@@ -119,12 +119,12 @@ fn read(name: &str) -> String {
     fs::read_to_string(folder().join(format!("{name}.md"))).expect("a runbook")
 }
 
-/// The commands of all blocks with a console in them.
+/// Returns the commands of all console code blocks.
 fn steps(text: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let blocks = text.split("```console\n").skip(1);
     for line in blocks.flat_map(|block| block.split("```").next().unwrap_or_default().lines()) {
-        // A block may stand inside of a list.
+        // A block may be indented inside a list.
         let line = line.trim();
         match line.strip_prefix("$ ") {
             Some(typed) => {
@@ -181,7 +181,7 @@ impl Drill {
         drill
     }
 
-    /// What it says before this line, which must come.
+    /// Returns the drill's output before this line, which must appear.
     fn lines_until(&mut self, last: &str) -> Vec<String> {
         let mut lines = Vec::new();
         while let Ok(line) = self.says.recv_timeout(SAYS_WITHIN) {
@@ -205,7 +205,7 @@ impl Drill {
         }
     }
 
-    /// The command as a person types it, whose context says where the cluster is.
+    /// Builds the command as an operator types it, adding the cluster addresses that a context would supply.
     fn typed(&self, line: &str, dir: &TestDir) -> Command {
         let mut words = line.split(' ');
         assert_eq!(words.next(), Some("chronikctl"), "{line}");
@@ -222,8 +222,8 @@ impl Drill {
         self.lines_until("healed");
     }
 
-    /// Nothing that was acknowledged is lost, whatever the runbook did. That the fault was hardly felt on a slow machine is
-    /// no failure.
+    /// Asserts that nothing acknowledged is lost, whatever the runbook did. A fault that had little effect on a slow
+    /// machine is not a failure.
     fn end(mut self) {
         drop(self.tool.stdin.take());
         let mut said = Vec::new();
@@ -241,13 +241,13 @@ impl Drill {
 
 impl Drop for Drill {
     fn drop(&mut self) {
-        // Its nodes end with it.
+        // The drill's nodes exit with it.
         let _ = self.tool.kill();
         let _ = self.tool.wait();
     }
 }
 
-/// Whether each of these is in a line of its own, in order.
+/// Whether each expected line matches its own line of output, in order.
 fn is_shown(expected: &[String], answer: &str) -> bool {
     let mut lines = answer.lines();
     expected
@@ -256,7 +256,7 @@ fn is_shown(expected: &[String], answer: &str) -> bool {
         .all(|line| lines.any(|found| resembles(line, found)))
 }
 
-/// Pieces between two dots each are found in order; spaces do not count.
+/// Whether the pieces between double dots occur in order, ignoring differences in whitespace.
 fn resembles(expected: &str, found: &str) -> bool {
     let plain = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let found = plain(found);

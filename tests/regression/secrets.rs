@@ -54,7 +54,7 @@ fn error_messages_hold_no_secret() {
     assert!(run(&out, &format!("suite {}", suite.display())).contains("--client-config"));
 }
 
-/// Returns what the tool printed, after checking that and all files below `out`.
+/// Returns the tool's output, after checking it and all files below `out` for the secret.
 fn run(out: &Path, line: &str) -> String {
     fs::create_dir_all(out).unwrap();
     let mut command = Command::new(bench());

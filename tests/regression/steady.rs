@@ -1,4 +1,5 @@
-//! Three nodes in their everyday life: clients that go where they should, and a replica whose line becomes too narrow.
+//! Three nodes in steady state: clients that stay with the right leaders, and a replica whose network link is
+//! throttled.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -51,7 +52,7 @@ fn clients_of_three_libraries_are_hardly_ever_sent_elsewhere() {
 
 #[test]
 fn a_replica_that_lags_must_keep_up_for_a_while_before_it_counts_again() {
-    /// Half the time that it may lag. It has to keep up for all of that time, but nodes count it in coarse steps.
+    /// Half the maximum lag time. A replica has to keep up for all of that time, but nodes measure it in coarse steps.
     const SOON: Duration = Duration::from_millis(500);
     let dir = test_dir();
     let options = patient(&dir)
@@ -82,15 +83,15 @@ fn a_replica_that_lags_must_keep_up_for_a_while_before_it_counts_again() {
     let taken = mended.elapsed();
     println!("in sync again {taken:?} after its line was mended");
     assert!(taken > SOON);
-    // What was refused is not in the log.
+    // The rejected records are not in the log.
     assert_eq!(produce(&mut wire, FROM_ALL, 10), (0, 9));
     drop(nodes);
 }
 
-/// Whether the line that leads to a node is narrow.
+/// Whether the link to a node is throttled.
 type Line = Arc<AtomicBool>;
 
-/// Three nodes that run, and reach each other through lines of which each can be made narrow.
+/// Starts three nodes that reach each other through links that can be throttled individually.
 fn start_with_lines(options: &ChronikOptions) -> (Vec<Process>, [Doors; 3], [Line; 3]) {
     let doors = ALL.map(|_| Doors::free().unwrap());
     let mut launches = options.launches(&doors).unwrap();
@@ -118,7 +119,7 @@ fn start_with_lines(options: &ChronikOptions) -> (Vec<Process>, [Doors; 3], [Lin
     (nodes, doors, lines)
 }
 
-/// Ends with the test's process.
+/// The proxy runs until the test process exits.
 fn lay_line(begin: SocketAddr, end: SocketAddr) -> Line {
     let is_narrow = Line::default();
     let (listener, line) = (TcpListener::bind(begin).unwrap(), Arc::clone(&is_narrow));
@@ -146,7 +147,7 @@ fn carry(caller: TcpStream, to: SocketAddr, is_narrow: &Line) {
     });
 }
 
-/// Passes on what is sent, 64 KiB a second while the line is narrow.
+/// Forwards bytes, at 64 KiB a second while the link is throttled.
 fn squeeze(
     mut from: &TcpStream,
     mut to: &TcpStream,
@@ -166,7 +167,7 @@ fn squeeze(
     }
 }
 
-/// Kafka's error number, and where the record is.
+/// Returns the Kafka error code and the record's offset.
 fn produce(wire: &mut Wire, acks: i16, len: usize) -> (i16, i64) {
     append(wire, TOPIC, 0, batch(&vec![0; len]).into(), acks)
 }
@@ -178,7 +179,7 @@ fn await_in_sync(leader: &Doors, count: usize) {
     .unwrap();
 }
 
-/// The partition as a node tells it.
+/// Returns the partition's metadata according to a node.
 fn seen_from(node: &Doors) -> Option<Partition> {
     let found = probe::metadata(node.kafka, Some(&[TOPIC])).ok()?;
     found.partitions(TOPIC).first().cloned()

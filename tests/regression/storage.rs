@@ -1,4 +1,4 @@
-//! Storage that fails: a node that cannot write stops and says why, a full disk refuses writes and nothing else.
+//! Storage failures: a node that cannot write stops and logs why; a full disk rejects writes and nothing else.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ use crate::support::{Broker, drive, python, server, test_dir};
 
 const TOPIC: &str = "kept";
 const STOP_BOUND: Duration = Duration::from_secs(20);
-/// A client that is refused shall not try for long; others have the time that kcat gives by default.
+/// Short timeout for a client that is expected to be rejected; others use kcat's default.
 const REFUSAL_MS: u32 = 5_000;
 const DEFAULT_MS: u32 = 300_000;
 
@@ -75,7 +75,7 @@ fn a_full_disk_refuses_writes_serves_reads_and_recovers() {
     broker.stop().expect("an orderly stop");
 }
 
-/// A program that runs the server with `data` on a file system of its own, in a namespace that ends with it.
+/// Returns a script that runs the server with `data` on its own file system, in a namespace that ends with the server.
 pub(crate) fn small_disk(data: &Path) -> PathBuf {
     fs::create_dir_all(data).expect("a mount point");
     let program = data.with_file_name("server-on-a-small-disk");

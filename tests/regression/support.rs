@@ -1,4 +1,4 @@
-//! What every test needs: a fresh broker, the drivers of the foreign clients, and a check of the log at the end.
+//! Shared test support: a fresh broker, the drivers of the third-party clients, and a final check of the log.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -24,7 +24,7 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    /// A fresh broker: Chronik, or Apache Kafka when `CHRONIK_TEST_TARGET=kafka` proves the drivers.
+    /// Starts a fresh broker: Chronik, or Apache Kafka when `CHRONIK_TEST_TARGET=kafka` validates the drivers.
     pub(crate) fn start() -> Self {
         let dir = test_dir();
         let node = if is_kafka_the_target() {
@@ -58,7 +58,7 @@ impl Broker {
             .unwrap_or_else(|refused| panic!("{}", chain(&refused)));
     }
 
-    /// Stops in order and fails on error lines that nobody announced.
+    /// Shuts down gracefully and fails on unexpected error log lines.
     pub(crate) fn finish(mut self) {
         self.node
             .stop()
@@ -101,12 +101,12 @@ impl Drop for Broker {
     }
 }
 
-/// Whether the drivers are being proven against Apache Kafka.
+/// Whether the drivers are being validated against Apache Kafka.
 pub(crate) fn is_kafka_the_target() -> bool {
     choice("CHRONIK_TEST_TARGET").is_some_and(|target| target == "kafka")
 }
 
-/// What whoever started the tests has chosen.
+/// Reads a test option from the environment.
 #[expect(
     clippy::disallowed_methods,
     reason = "a test binary has no other way to be given a choice"
@@ -130,13 +130,13 @@ pub(crate) fn bench() -> PathBuf {
     built("chronik-bench")
 }
 
-/// The tool that breaks clusters, of this checkout.
+/// The fault injection tool of this checkout.
 pub(crate) fn chaos() -> PathBuf {
     built("chronik-chaos")
 }
 
-/// All programs are built once, and together: each alone would want its dependencies with other features, and cargo
-/// would compile most of them again. So would programs without a test.
+/// All programs are built once, together: built separately, or without a test target, they would enable other features
+/// in their dependencies, and cargo would recompile most of them.
 fn built(program: &str) -> PathBuf {
     static BUILT: OnceLock<()> = OnceLock::new();
     BUILT.get_or_init(|| {
@@ -151,23 +151,24 @@ fn built(program: &str) -> PathBuf {
     target_dir().join("debug").join(program)
 }
 
-/// A folder that goes with its test, or stays under the test's name if that fails: the nodes' logs are in it.
+/// A directory that is removed with its test, or kept under the test's name on failure, because it holds the nodes'
+/// logs.
 pub(crate) struct TestDir(TempDir);
 
-/// A folder on the disk the build lies on; system-wide temporary folders may be in memory.
+/// Creates a directory on the build's disk; system-wide temporary directories may be in memory.
 pub(crate) fn test_dir() -> TestDir {
     TestDir(TempDir::new_in(FOLDERS).expect("a folder for the test"))
 }
 
-/// Nodes that give nobody up for a few seconds of silence: machines that run tests stop for so long now and then. Who is
-/// dead is noticed at once all the same.
+/// Options for nodes whose failure detector tolerates a few seconds of silence, because test machines occasionally
+/// stall that long. A dead node is still detected immediately.
 pub(crate) fn patient(dir: &TestDir) -> ChronikOptions {
     ChronikOptions::new(server(), dir.path())
         .with("raft.suspect_after", "5s")
         .with("raft.election_ticks", "20")
 }
 
-/// What a node has counted. Only a series with labels may be missing: it begins with its first event.
+/// Returns a node's counter. Only a series with labels may be missing: it appears with its first event.
 pub(crate) fn counter(node: &Node, series: &str) -> u64 {
     let admin = node.admin_address().expect("an admin door");
     let page = probe::http_ok(admin, "/metrics").expect("metrics");
@@ -194,7 +195,7 @@ impl Drop for TestDir {
             .unwrap_or("test")
             .replace("::", "-");
         let kept = Path::new(FOLDERS).join(format!("failed-{test}"));
-        // Of each test the last failure is kept.
+        // Only the last failure of each test is kept.
         let _ = fs::remove_dir_all(&kept);
         if fs::rename(self.path(), &kept).is_ok() {
             println!("what the test wrote is in {}", kept.display());

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use chronik_local::workspace_dir;
 
-/// What `chronik-core` may depend on: nothing that does I/O, tells the time or makes chance.
+/// What `chronik-core` may depend on: nothing that does I/O, reads the clock or generates randomness.
 const CORE_DEPENDENCIES: [&str; 9] = [
     "bytes",
     "chronik-fault",
@@ -146,7 +146,7 @@ fn assert_clean(what: &str, sources: &[PathBuf], forbidden: &[&str]) {
     }
 }
 
-/// Lines that name something forbidden, with their numbers; comments may.
+/// Returns the lines that use a forbidden name, with their line numbers; comments are exempt.
 fn offences(text: &str, forbidden: &[&str]) -> Vec<String> {
     let is_offence = |line: &str| {
         let code = line.split("//").next().unwrap_or_default();
@@ -214,7 +214,7 @@ fn sources_below(dir: &Path) -> Vec<PathBuf> {
     files_below(dir, ".rs")
 }
 
-/// Files of the checkout; what was built or fetched is not ours.
+/// Returns files of the checkout, excluding what was built or downloaded.
 fn files_below(dir: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut dirs = vec![dir.to_path_buf()];

@@ -92,7 +92,7 @@ fn all_topic_configs_of_kafka_can_be_set_and_deleted() {
         );
     }
     if !is_kafka_the_target() {
-        // Refusing it would make MirrorMaker create a tiered topic with the default retention.
+        // Rejecting it would make MirrorMaker create a tiered topic with the default retention.
         let tiered = [("remote.storage.enable", Some("true"))];
         assert_eq!(alter(&mut wire, "real", &tiered), 0);
     }
@@ -259,7 +259,7 @@ pub(crate) fn create(wire: &mut Wire, topic: CreatableTopic) -> CreatableTopicRe
     result
 }
 
-/// One partition with one replica. Kafka answers before its broker hosts the partition, so this waits for that.
+/// One partition with one replica. Kafka responds before its broker hosts the partition, so this waits for that.
 pub(crate) fn create_topic(wire: &mut Wire, name: &str, configs: &[(&str, &str)]) {
     create(wire, new_topic(name, 1, 1, configs));
     wait::until("the new partition", BOUND, || {

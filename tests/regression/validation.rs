@@ -67,7 +67,7 @@ fn retention_and_lookups_do_not_trust_the_max_timestamp_of_a_batch() {
         });
         assert_eq!(start.unwrap(), 2, "{topic}");
         assert_eq!(list_offset(&mut wire, topic, now), 2, "{topic}");
-        // The decoder verifies the renewed checksum.
+        // The decoder verifies the recomputed checksum.
         let fetched = fetch_records(&mut wire, topic, 0, 2).unwrap();
         let timestamps: Vec<i64> = fetched.iter().map(|record| record.timestamp).collect();
         let expected = if *topic == "untimed" {
@@ -322,7 +322,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-/// A valid batch of one keyed record whose value is so many MiB of zeros, one gzip member for each.
+/// A valid batch of one keyed record whose value is this many MiB of zeros, one gzip member per MiB.
 fn gzip_of_zeros(mebibytes: usize) -> Vec<u8> {
     let mut fields = vec![0, 0, 0, 2, b'k'];
     varint(&mut fields, (mebibytes << 20) as i64);

@@ -1,4 +1,4 @@
-//! A client that says exactly what a test wants: one request, one answer, no retries and no opinions.
+//! A minimal client that sends exactly what a test specifies: one request, one response, no retries and no other logic.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,7 +10,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, Str
 
 use crate::support::Broker;
 
-/// No answer of a test takes longer, not even that of a join.
+/// Upper bound for any response in a test, even to a join.
 const ANSWER_BOUND: Duration = Duration::from_secs(60);
 
 pub(crate) struct Wire {
@@ -40,13 +40,13 @@ impl Wire {
         self.receive::<R>(version)
     }
 
-    /// Whether there is an answer; none means that the node hung up.
+    /// Whether a response arrives; false means that the node closed the connection.
     pub(crate) fn is_answered<R: Request>(&mut self, version: i16, request: &R) -> bool {
         let sent = self.write(version, request);
         sent.and_then(|()| self.read()).is_ok()
     }
 
-    /// Sends without waiting; answers come in the same order.
+    /// Sends without waiting; responses arrive in the same order.
     pub(crate) fn send<R: Request>(&mut self, version: i16, request: &R) {
         self.write(version, request).expect("the broker reads");
     }

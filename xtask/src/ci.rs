@@ -1,4 +1,4 @@
-//! What a machine runs at night: everything a change must pass, then what takes longer.
+//! The nightly run: everything a change must pass, then the longer checks.
 
 use crate::{Outcome, compat, fuzz, test};
 

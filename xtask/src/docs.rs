@@ -1,4 +1,4 @@
-//! Writes the references that are made from the code.
+//! Writes the reference documents that are generated from the code.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Why a command ended badly.
+//! The errors of a command.
 
 use std::io;
 use std::path::PathBuf;

@@ -23,7 +23,7 @@ const INSTRUMENTATION: [&str; 8] = [
     "-Ccodegen-units=1",
 ];
 const RESIDENT_MIB_MAX: u32 = 2048;
-/// One input may not keep a target busy for longer.
+/// Maximum time that a target may spend on one input.
 const INPUT_SECONDS_MAX: u32 = 10;
 
 #[derive(Args)]
@@ -31,7 +31,7 @@ pub(crate) struct Options {
     /// How long each target runs
     #[arg(long, default_value_t = 60)]
     pub(crate) seconds: u32,
-    /// The targets to run; all of them without any
+    /// The targets to run; all of them if none is given
     pub(crate) targets: Vec<String>,
 }
 
@@ -74,7 +74,7 @@ fn build(triple: &str) -> Outcome {
     step::run("build the fuzz targets", &mut build)
 }
 
-/// Runs targets side by side, and tells of each when all have ended.
+/// Runs targets concurrently, and reports on each when all have finished.
 fn fuzz(triple: &str, targets: &[String], seconds: u32) -> Outcome {
     output::heading(&format!("fuzz {} for {seconds} s", targets.join(" and ")));
     let ended: Vec<_> = thread::scope(|scope| {
@@ -82,7 +82,7 @@ fn fuzz(triple: &str, targets: &[String], seconds: u32) -> Outcome {
             let run = move || run_target(triple, target, seconds);
             scope.spawn(run)
         });
-        // All of them begin before the first one is waited for.
+        // Start all of them before waiting for the first.
         let running: Vec<_> = running.collect();
         let ended = running.into_iter().map(ScopedJoinHandle::join);
         ended.map(|ended| ended.expect("no panic")).collect()

@@ -1,4 +1,4 @@
-//! The developer's commands: thin doors to what the packages, cargo and foreign tools do.
+//! The developer's commands: thin wrappers around the packages, cargo and third-party tools.
 
 mod bench;
 mod ci;
@@ -35,19 +35,19 @@ enum Command {
     Down,
     /// Run every check and test that a change must pass
     Test(test::Options),
-    /// Run what the nightly machine runs: the tests, longer fuzzing, and the foreign suites
+    /// Run the nightly checks: the tests, longer fuzzing, and the third-party client suites
     Ci,
-    /// Run a foreign client's own test suite against a node
+    /// Run a third-party client's own test suite against a node
     Compat(compat::Options),
-    /// Ask the admin API of three nodes thousands of questions, made of its own document
+    /// Send the admin API of three nodes thousands of requests generated from its OpenAPI document
     Schemathesis(schemathesis::Options),
-    /// Measure against a peer on the same disk
+    /// Benchmark against a reference system on the same disk
     Bench(bench::Options),
     /// Build and run the fuzz targets
     Fuzz(fuzz::Options),
-    /// Simulate clusters under faults, many seeds of them
+    /// Simulate clusters under faults, over many seeds
     Sim(sim::Options),
-    /// Write the generated references again
+    /// Regenerate the reference documents
     Docs,
 }
 
@@ -73,7 +73,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// What every command ends in.
+/// The result of every command.
 type Outcome = Result<(), XtaskError>;
 
 #[cfg(test)]

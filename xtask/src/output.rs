@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::io::{self, Write};
 
-/// A line for the person at the terminal, who may have seen enough.
+/// Prints a line, ignoring errors because the reader may have closed the pipe.
 pub(crate) fn line(text: &str) {
     _ = writeln!(io::stdout(), "{text}");
 }

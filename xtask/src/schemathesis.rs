@@ -1,4 +1,5 @@
-//! The admin API under questions that nobody thought of: what its document describes, and what it does not.
+//! Fuzzes the admin API with generated requests, both those that its OpenAPI document allows and those that it does
+//! not.
 
 use std::path::PathBuf;
 
@@ -13,10 +14,10 @@ const NODES: usize = 3;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Questions to each operation
+    /// Number of requests per operation
     #[arg(long, default_value_t = 300)]
     questions: u32,
-    /// Where the questions come from
+    /// Seed for generating the requests
     #[arg(long, default_value_t = 1)]
     seed: u32,
     /// A server to test instead of this checkout's
@@ -53,5 +54,5 @@ pub(crate) fn run(options: &Options) -> Outcome {
     }
 }
 
-/// Events have no end, and a member that leaves ends the test.
+/// The event stream never ends, and removing a node would end the test.
 const PASSED_OVER: &str = "/v1/cluster/events|/v1/placement/remove-node";

@@ -12,7 +12,7 @@ pub(crate) struct Options {
     /// The first seed
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Plant each known fault in turn, and require that a seed catches it
+    /// Inject each known bug in turn, and require that a seed catches it
     #[arg(long)]
     mutants: bool,
 }

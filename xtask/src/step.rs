@@ -63,15 +63,15 @@ pub(crate) fn server(named: Option<&Path>) -> Result<PathBuf, XtaskError> {
     }
 }
 
-/// Builds one of our programs as a user would run it. Of the whole workspace, or the next program would want
-/// dependencies with other features, and compile them again.
+/// Builds one of our programs in release mode. Selects the whole workspace; otherwise the next program would enable
+/// other features in the dependencies and recompile them.
 pub(crate) fn release(program: &str) -> Result<PathBuf, XtaskError> {
     let mut build = cargo(&["build", "--release", "--workspace", "--bin", program]);
     run(&format!("build {program} (release)"), &mut build)?;
     Ok(target_dir().join("release").join(program))
 }
 
-/// A folder in one of those under the build directory, gone when it is dropped.
+/// Creates a temporary directory in a work directory under the build directory; it is removed when dropped.
 pub(crate) fn temp_dir(name: &str) -> Result<tempfile::TempDir, XtaskError> {
     let within = work_dir(name)?;
     tempfile::tempdir_in(&within).map_err(XtaskError::file("make a folder in", &within))

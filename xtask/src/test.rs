@@ -1,4 +1,4 @@
-//! Every check and test that a change must pass, from cheap to dear.
+//! Every check and test that a change must pass, cheapest first.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,7 +13,7 @@ use crate::{Outcome, fuzz, output, step};
 
 const DENY_VERSION: &str = "0.20.2";
 const FUZZ_SECONDS: u32 = 15;
-/// Without it the simulator is no target.
+/// The simulator target only exists with this feature.
 const SIMULATOR: &str = "chronik-core/plant";
 
 #[derive(Args)]
@@ -41,7 +41,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     step::run("clippy", &mut clippy)?;
     let were_advisories_checked = check_dependencies(&deny, options.require_advisories)?;
     let mut tally = Tally::default();
-    // Always the whole workspace: a part of it would want dependencies with other features, and compile them again.
+    // Always the whole workspace: a part of it would enable other features in the dependencies and recompile them.
     let mut simulator = step::cargo(&["test", "--workspace", "--test", "simulator", "--locked"]);
     simulator.args(["--features", SIMULATOR]);
     step::run_watched("simulator", &mut simulator, |line| tally.add(line))?;
@@ -128,8 +128,8 @@ fn check_format() -> Outcome {
     )
 }
 
-/// The fuzz targets are a package of their own, with a lock file that nothing else touches: one that is out of date is
-/// told now, and not when they are built.
+/// The fuzz targets are a separate package, with a lock file that nothing else updates: report an outdated one now, not
+/// when they are built.
 fn check_fuzz_lock() -> Outcome {
     let mut tree = step::cargo(&["tree", "--locked", "--depth", "0", "--manifest-path"]);
     step::run(
@@ -192,7 +192,7 @@ impl Tally {
         self.ignored += count("ignored");
     }
 
-    /// In the words of cargo, so that whoever counts tests finds them.
+    /// Formats the totals as cargo does, so that tools that count tests find them.
     fn summary(&self) -> String {
         format!(
             "test result: ok. {} passed; {} failed; {} ignored",

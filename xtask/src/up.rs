@@ -1,4 +1,4 @@
-//! Builds what a user would run, and lets the operators' tool start nodes on localhost, which it leaves running.
+//! Builds the release binaries, and has chronikctl start nodes on localhost and leave them running.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,7 +10,7 @@ use crate::{Outcome, output, step};
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
 }
@@ -38,7 +38,7 @@ pub(crate) fn tool() -> Command {
     Command::new(target_dir().join("release/chronikctl"))
 }
 
-/// Where clusters of this checkout keep their data, each number of nodes in a folder of its own.
+/// Returns where this checkout's clusters keep their data, with one directory per cluster size.
 pub(crate) fn root_dir() -> PathBuf {
     workspace_dir().join(".chronik")
 }

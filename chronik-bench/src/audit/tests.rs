@@ -1,8 +1,8 @@
-//! Each entry of the audit is turned red on purpose, and nothing else turns with it.
+//! Turns each audit entry red on purpose and checks that no other entry changes with it.
 
 use super::*;
 
-/// A run about which everything is right.
+/// A run that passes every check.
 fn sound() -> Facts {
     Facts {
         is_open_loop: true,

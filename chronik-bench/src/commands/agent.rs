@@ -1,4 +1,4 @@
-//! `agent`: makes load for runs on other hosts, one at a time.
+//! `agent`: generates load for runs on other hosts, one at a time.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -21,15 +21,15 @@ use crate::output;
 use crate::plan::Plan;
 use crate::signals::Signals;
 
-/// A run asks several times a second how it goes; one that is silent for so long is gone, and its load ends.
+/// A run polls several times a second; after this long without a request it is considered dead and its load is stopped.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What is done for the run that is connected.
+/// State of the work for the connected run.
 enum Work {
     None,
     Load(Load),
-    /// Where the result is.
+    /// Directory of the result.
     Done(PathBuf),
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn run(arguments: &AgentArguments) -> Result<Exit, BenchError> {
     let address = listener.local_addr().map_err(failed)?;
     output::line(&format!("listening on {address}"));
     loop {
-        // Whoever comes meanwhile waits in the listener's queue.
+        // Other clients wait in the listen backlog meanwhile.
         let (stream, caller) = listener.accept().map_err(failed)?;
         output::note(&format!("{caller} is here"));
         let mut work = Work::None;
@@ -58,7 +58,7 @@ pub(crate) fn run(arguments: &AgentArguments) -> Result<Exit, BenchError> {
     }
 }
 
-/// Answers until the connection ends.
+/// Serves requests until the connection closes.
 fn serve(mut stream: &TcpStream, work: &mut Work, out: &Path) -> io::Result<Infallible> {
     fleet::bound(stream, PATIENCE)?;
     loop {
@@ -138,7 +138,7 @@ impl Work {
         }
     }
 
-    /// Nobody waits for the load any more.
+    /// Stops the load, whose result is no longer awaited.
     fn end(self) {
         let Self::Load(load) = self else {
             return;

@@ -48,7 +48,7 @@ fn drain(load: &LoadArguments) -> Result<Plan, BenchError> {
     Ok(plan)
 }
 
-/// Readers take the backlog again while producers keep their rate.
+/// Consumers read the backlog again while producers keep their rate.
 fn drain_under_load(load: &LoadArguments) -> Result<Plan, BenchError> {
     let mut plan = Plan::of(&LoadArguments {
         mode: Mode::Mixed,

@@ -1,4 +1,4 @@
-//! `baseline`: results that others are measured against, as files per machine; they move by `promote` only.
+//! `baseline`: reference results, stored as files per machine and changed only by `promote`.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -22,7 +22,7 @@ use crate::units::grouped;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Promotion {
     promoted_utc: String,
-    /// The highest rate that the cluster could bear, as find-max found it.
+    /// Maximum rate that the cluster could sustain, as found by find-max.
     #[serde(default)]
     pub(crate) maximum_per_second: Option<f64>,
     pub(crate) results: Vec<BenchResult>,
@@ -94,7 +94,7 @@ fn append(dir: &Path, new: &NewBaseline) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// A baseline is made of valid runs, enough of them, of this machine.
+/// Checks that there are enough runs, all valid and from this machine.
 fn check(results: &[BenchResult]) -> Result<(), BenchError> {
     let refuse = |why: String| Err(BenchError::Usage(format!("no baseline: {why}")));
     if results.len() < RUNS_MIN {

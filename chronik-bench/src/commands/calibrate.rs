@@ -1,4 +1,4 @@
-//! `calibrate`: what this generator can do on this machine, against librdkafka's own mock cluster.
+//! `calibrate`: measures the generator's limits on this machine, against librdkafka's mock cluster.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `compare`: two groups of stored results, one verdict.
+//! `compare`: compares two sets of stored results and gives a verdict.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ fn split(paths: &str) -> Vec<PathBuf> {
     paths.split(',').map(PathBuf::from).collect()
 }
 
-/// Results of files, folders, and folders of folders.
+/// Reads results from files, folders, and folders of folders.
 pub(crate) fn read_group(paths: &[PathBuf]) -> Result<Vec<BenchResult>, BenchError> {
     let mut results = Vec::new();
     for path in paths {
@@ -52,7 +52,7 @@ pub(crate) fn read_group(paths: &[PathBuf]) -> Result<Vec<BenchResult>, BenchErr
             let result = read_result(&dir)?;
             match result.complete {
                 true => results.push(result),
-                // Its rates are those of a moment, or of none.
+                // An incomplete run's rates cover only a moment, or no time at all.
                 false => output::note(&format!("left out, as it did not end: {}", dir.display())),
             }
         }
@@ -65,7 +65,7 @@ pub(crate) fn read_group(paths: &[PathBuf]) -> Result<Vec<BenchResult>, BenchErr
     }
 }
 
-/// A result of ours, or one of another tool.
+/// Reads a result written by this tool or by another one.
 fn read_file(path: &Path) -> Result<BenchResult, BenchError> {
     let text = fs::read_to_string(path).map_err(BenchError::file("read", path))?;
     match import(&text) {
@@ -74,7 +74,7 @@ fn read_file(path: &Path) -> Result<BenchResult, BenchError> {
     }
 }
 
-/// Folders below that hold a result, oldest first by their names.
+/// Returns the subfolders that hold a result, sorted by name and so oldest first.
 pub(crate) fn result_dirs(dir: &Path) -> Result<Vec<PathBuf>, BenchError> {
     let entries = fs::read_dir(dir).map_err(BenchError::file("read", dir))?;
     let mut dirs: Vec<PathBuf> = entries

@@ -1,4 +1,4 @@
-//! `doctor`: what on this machine would spoil a measurement, and what to do about it.
+//! `doctor`: finds conditions on this machine that would distort a measurement, and suggests fixes.
 
 use std::fs;
 use std::thread;
@@ -22,7 +22,7 @@ const OPEN_FILES_MIN: u64 = 8_192;
 const CORES_MIN: u32 = 4;
 const DRIFT_MAX_US: f64 = 200.0;
 
-/// One thing that was looked at.
+/// Outcome of one check.
 struct Sign {
     is_good: bool,
     what: String,

@@ -1,4 +1,4 @@
-//! `find-max`: the highest rate that meets a goal. Gallop, then bisect, then hold the answer.
+//! `find-max`: finds the highest rate that meets a goal. Searches exponentially, then bisects, then confirms the rate.
 
 use std::fs;
 
@@ -18,14 +18,14 @@ use crate::slo::Slo;
 use crate::store::write_json;
 use crate::units::{Rate, grouped, latency};
 
-/// The answer is known to this share of itself.
+/// Relative precision of the result.
 const PRECISION: f64 = 0.03;
 const GALLOP: f64 = 2.0;
 const HOLDS: u32 = 3;
-/// A step must send what it was asked to.
+/// Minimum share of its target rate that a step must achieve.
 const ACHIEVED_MIN: f64 = 0.99;
 const STEPS_MAX: usize = 40;
-/// The p99 at the knee, over that of the lowest rate.
+/// Ratio of the p99 at the knee to the p99 at the lowest rate.
 const KNEE: f64 = 2.0;
 
 /// One rate that was tried.
@@ -47,7 +47,7 @@ struct Search {
     goal: String,
     maximum_per_second: Option<f64>,
     held: u32,
-    /// The generator and not the cluster gave up first.
+    /// The generator reached its limit before the cluster did.
     is_generator_bound: bool,
     /// Above this rate latency grows faster than the rate.
     knee_per_second: Option<f64>,
@@ -61,7 +61,7 @@ enum Purpose {
     Hold,
 }
 
-/// A search on its way.
+/// A search in progress.
 struct Seeker<'a> {
     arguments: &'a FindMaxArguments,
     signals: &'a Signals,
@@ -82,7 +82,7 @@ pub(crate) fn run(arguments: &FindMaxArguments, signals: &Signals) -> Result<Exi
         exit: Exit::Pass,
     };
     match seeker.seek() {
-        // The steps that were made are told all the same.
+        // The completed steps are still reported.
         Ok(()) | Err(BenchError::Interrupted) => {}
         Err(failed) => return Err(failed),
     }
@@ -109,7 +109,7 @@ impl Seeker<'_> {
                 false => bad = middle,
             }
         }
-        // An answer that was met once may be luck: it has to hold.
+        // Meeting the goal once may be luck: confirm the rate with repeated runs.
         while good > 0.0 && self.search.held < HOLDS && self.has_steps_left() {
             match self.meets_goal_at(good, Purpose::Hold)? {
                 true => self.search.held += 1,
@@ -201,7 +201,7 @@ fn step(result: &BenchResult, slo: &Slo, rate: f64, purpose: Purpose) -> Step {
             grouped(rate)
         ));
     }
-    // Latency counts from the intended send, so a goal that was met by a late generator was met all the more.
+    // Latency is measured from the intended send time, so a late generator cannot invalidate a goal that was met.
     let is_met = reasons.is_empty();
     let lateness = format!("audit: {SEND_LATENESS}");
     let doubts = result.verdict.reasons.iter();

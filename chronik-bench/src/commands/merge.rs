@@ -1,7 +1,7 @@
-//! `merge`: results of generators that loaded one cluster at the same time become one.
+//! `merge`: merges the results of generators that loaded one cluster at the same time.
 //!
-//! Every latency was measured on the clock of one generator; only the seconds of the plots are laid beside each other by
-//! wall clocks, so hosts whose clocks differ show it there and nowhere else.
+//! Every latency was measured on the clock of one generator; only the per-second plots are aligned by wall clock, so
+//! clock skew between hosts affects nothing else.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +20,7 @@ use crate::report::{self, Story};
 use crate::sampling::HostRow;
 use crate::store::{self, plain, write_lines};
 
-/// Windows that overlap by less than this share did not load together.
+/// Minimum overlap of the windows, as a share, for the loads to count as concurrent.
 const OVERLAP_MIN: f64 = 0.9;
 
 /// One generator: its result, and when its load began by its own wall clock.
@@ -59,7 +59,7 @@ pub(crate) fn check_overlap(parts: &[Part]) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Fills the folder of a result that was added up.
+/// Writes a merged result to its folder.
 pub(crate) fn write(dir: &Path, whole: &Story) -> Result<(), BenchError> {
     store::write_result(&dir.join("result.json"), &whole.result)?;
     write_lines(&dir.join("intervals.ndjson"), &whole.rows)?;
@@ -91,7 +91,7 @@ impl Part {
     }
 }
 
-/// The common stretch of all windows over the longest of them.
+/// Returns the length of the intersection of all windows divided by that of the longest.
 fn overlap(parts: &[Part]) -> f64 {
     let windows = || parts.iter().map(Part::window);
     let start = windows().map(|window| window.0).fold(f64::MIN, f64::max);
@@ -102,7 +102,7 @@ fn overlap(parts: &[Part]) -> f64 {
     (end - start) / longest
 }
 
-/// One result of generators that loaded at the same time.
+/// Merges the results of generators that ran at the same time.
 pub(crate) fn merge(parts: &[Part], name: &str) -> Result<Story, BenchError> {
     let origin_s = parts
         .iter()
@@ -137,10 +137,10 @@ pub(crate) fn merge(parts: &[Part], name: &str) -> Result<Story, BenchError> {
     })
 }
 
-/// Counts add up; of percentiles of one second the worst is kept, because they cannot be added.
+/// Counts are summed; percentiles cannot be, so the worst of each second is kept.
 fn add_row(whole: &mut Row, part: &Row, second: u64) {
     whole.second = second;
-    // A second counts if it does for everybody.
+    // A second is in the window only if it is for every generator.
     if whole.phase.is_empty() || part.phase != "window" {
         part.phase.clone_into(&mut whole.phase);
     }
@@ -170,7 +170,7 @@ fn add_row(whole: &mut Row, part: &Row, second: u64) {
     }
 }
 
-/// Each generator's own rate over its own window: generators that load together add up.
+/// Sums each generator's rate over its own window, since the generators ran concurrently.
 fn add_rates(whole: &mut BenchResult, parts: &[Part]) {
     let total = |of: fn(&BenchResult) -> f64| -> f64 {
         parts.iter().map(|part| of(&part.story.result)).sum()
@@ -195,7 +195,7 @@ fn add_rates(whole: &mut BenchResult, parts: &[Part]) {
         .iter()
         .map(|part| part.story.result.workload.producers)
         .sum();
-    // Each of them saw the whole topic grow; and what it saw of the brokers is in its own result.
+    // Each generator saw the growth of the whole topic, and its broker samples stay in its own result.
     whole.integrity.offset_growth = None;
     whole.resources = Vec::new();
     whole.repeats = parts
@@ -204,10 +204,10 @@ fn add_rates(whole: &mut BenchResult, parts: &[Part]) {
         .collect();
 }
 
-/// Holds the records of all generators against the growth of the logs, for those that looked before anybody began: alone
-/// none of them can tell its own records from those of the others.
+/// Checks the records of all generators against the growth of the logs, for generators that read the offsets before any
+/// load began: a single generator cannot tell its own records from those of the others.
 pub(crate) fn check_offsets(whole: &mut BenchResult, parts: &[Part]) {
-    // Who looked last saw everything.
+    // The generator that read the offsets last saw all records.
     let growths = parts
         .iter()
         .filter_map(|part| part.story.result.integrity.offset_growth);

@@ -1,4 +1,4 @@
-//! One file for each verb.
+//! One file per subcommand.
 
 pub(crate) mod agent;
 pub(crate) mod backlog;

@@ -1,4 +1,4 @@
-//! `ratio`: a cluster against a single node, run by run in turn, with an interval on the ratio.
+//! `ratio`: compares a cluster with a single node in alternating runs, with a confidence interval on the ratio.
 
 use crate::cli::{LoadArguments, OutputArguments, RatioArguments};
 use crate::commands::run::{in_turn, publish, run_once};
@@ -26,7 +26,7 @@ pub(crate) fn run(arguments: &RatioArguments, signals: &Signals) -> Result<Exit,
             false => singles.push(result),
         }
     }
-    // A ratio of runs that lost records or do not hold is none.
+    // The ratio is meaningless if a run lost records or is invalid.
     let exits = clusters.iter().chain(&singles);
     let exits = exits.filter_map(|result| result.verdict.exit);
     Ok(exits.fold(judge(arguments, &clusters, &singles), Exit::worst))

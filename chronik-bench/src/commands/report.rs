@@ -1,4 +1,4 @@
-//! `report`: writes the reports of a stored result again, with further results over it.
+//! `report`: regenerates the reports of a stored result, optionally overlaying other results.
 
 use std::fs;
 

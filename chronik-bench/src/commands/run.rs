@@ -32,7 +32,7 @@ struct Side<'a> {
     load: LoadArguments,
     name: String,
     slo: Option<&'a Slo>,
-    /// Hosts that make the load, if this one does not.
+    /// Agents that generate the load, if this host does not.
     agents: &'a [String],
     results: Vec<BenchResult>,
     dirs: Vec<PathBuf>,
@@ -52,7 +52,8 @@ fn is_judged(arguments: &RunArguments) -> bool {
     arguments.baseline.is_some() || arguments.interleave.is_some()
 }
 
-/// Runs the same load so often; the cluster that is measured comes first, then the one it is measured against, if any.
+/// Runs the same load the requested number of times; the cluster under test comes first, then the one it is compared
+/// with, if any.
 fn run_sides<'a>(
     arguments: &'a RunArguments,
     slo: Option<&'a Slo>,
@@ -84,7 +85,7 @@ fn run_sides<'a>(
     Ok(sides)
 }
 
-/// Whose turn it is, by number: machines drift, so the sides take turns, also at going first.
+/// Returns the side indexes in run order. Machine performance drifts, so the sides alternate, also in which goes first.
 pub(crate) fn in_turn(sides: usize, rounds: u32) -> impl Iterator<Item = usize> {
     (0..rounds.max(1)).flat_map(move |round| {
         (0..sides).map(move |turn| match round % 2 {
@@ -106,7 +107,7 @@ impl<'a> Side<'a> {
         }
     }
 
-    /// Runs all parts of the load once, or as many as the user lets it.
+    /// Runs all parts of the load once, unless interrupted.
     fn run(&mut self, output: &OutputArguments, signals: &Signals) -> Result<(), BenchError> {
         for part in parts(&self.load)? {
             let output = OutputArguments {
@@ -134,7 +135,7 @@ impl<'a> Side<'a> {
         self.results.iter().any(BenchResult::is_interrupted)
     }
 
-    /// The worst that any run said of itself.
+    /// Returns the worst verdict of all runs.
     fn exit(&self) -> Exit {
         let verdicts = self.results.iter();
         verdicts
@@ -151,7 +152,7 @@ fn exit_of(sides: &[Side<'_>]) -> Exit {
     sides.iter().map(Side::exit).fold(Exit::Pass, Exit::worst)
 }
 
-/// Tells each result of a command about the others.
+/// Lists all results of the command in each of them.
 fn introduce(results: &mut [BenchResult], dirs: &[PathBuf]) -> Result<(), BenchError> {
     if results.len() < 2 {
         return Ok(());
@@ -167,7 +168,7 @@ fn introduce(results: &mut [BenchResult], dirs: &[PathBuf]) -> Result<(), BenchE
     Ok(())
 }
 
-/// Compares with a baseline or with the other side, and measures again before anything is called slower.
+/// Compares with a baseline or with the other side, and reruns before reporting a regression.
 fn judge_sides(
     arguments: &RunArguments,
     mut sides: Vec<Side<'_>>,
@@ -194,7 +195,7 @@ fn judge_sides(
         }
         base.append(&mut results_of_others(&mut again));
         comparison = compare(&base, results, Some(&again[0].results), &gates);
-        // One that does not confirm it is enough to doubt it.
+        // A single rerun that does not confirm the regression is enough to reject it.
         if comparison.exit != Exit::Fail {
             break;
         }
@@ -203,7 +204,7 @@ fn judge_sides(
     Ok(comparison.exit)
 }
 
-/// Takes the runs of the cluster that this one is measured against.
+/// Takes the results of the cluster that this one is compared with.
 fn results_of_others(sides: &mut Vec<Side<'_>>) -> Vec<BenchResult> {
     sides.drain(1..).flat_map(|side| side.results).collect()
 }
@@ -215,7 +216,7 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// What its result is called.
+    /// Returns the name of this part's result.
     pub(crate) fn name(&self, whole: &str) -> String {
         match self.name {
             Some(part) => format!("{whole}-{part}"),
@@ -241,7 +242,7 @@ pub(crate) struct Done {
     pub(crate) dir: PathBuf,
 }
 
-/// A missed goal is a verdict like any other.
+/// Records a missed goal in the verdict.
 fn judge(slo: &Slo, done: &mut Done) -> Result<(), BenchError> {
     let missed = slo.missed(&done.result);
     if missed.is_empty() {
@@ -258,7 +259,7 @@ fn judge(slo: &Slo, done: &mut Done) -> Result<(), BenchError> {
     report::write(&done.dir, &[])
 }
 
-/// Runs one load from its arguments to its stored result.
+/// Runs one load and stores its result.
 pub(crate) fn run_once(
     load: &LoadArguments,
     output: &OutputArguments,
@@ -268,7 +269,7 @@ pub(crate) fn run_once(
     run_plan(&plan, output, None, signals)
 }
 
-/// Runs a plan that may come from elsewhere.
+/// Runs a plan that the caller has already built.
 pub(crate) fn run_plan(
     plan: &Plan,
     output: &OutputArguments,
@@ -315,7 +316,7 @@ pub(crate) fn run_plan(
     })
 }
 
-/// Shows a result as the arguments ask for.
+/// Prints or writes a result according to the output arguments.
 pub(crate) fn publish(result: &BenchResult, output: &OutputArguments) -> Result<(), BenchError> {
     match output.json.as_deref().map(|path| (path, path.to_str())) {
         Some((_, Some("-"))) => {
@@ -331,7 +332,7 @@ pub(crate) fn publish(result: &BenchResult, output: &OutputArguments) -> Result<
     Ok(())
 }
 
-/// Both audiences of a load.
+/// Sends the events of a load to both the result store and the progress display.
 struct RunSink<'a> {
     plan: &'a Plan,
     topics: &'a [TopicLayout],
@@ -394,7 +395,7 @@ pub(crate) fn topics(plan: &Plan, cluster: &Cluster) -> Result<Vec<TopicLayout>,
         .collect()
 }
 
-/// What the load is, for whoever watches it.
+/// Describes the load for the progress display.
 fn title(plan: &Plan) -> String {
     format!(
         "{} at {}",
@@ -410,7 +411,7 @@ fn expected(plan: &Plan) -> Option<Duration> {
     }
 }
 
-/// Settings for questions only.
+/// Client settings for queries only, without a load.
 pub(crate) fn tool_client(
     bootstrap: &str,
     properties: &[String],

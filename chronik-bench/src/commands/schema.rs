@@ -1,4 +1,4 @@
-//! Prints the JSON schema of `result.json`, which is made from the types that write it.
+//! Prints the JSON schema of `result.json`, which is derived from the types that write it.
 
 use schemars::schema_for;
 

@@ -1,4 +1,5 @@
-//! `soak`: a fixed load for hours, every record accounted for, slopes of memory, handles and disk; survives its own death.
+//! `soak`: runs a fixed load for hours, accounts for every record and tracks the growth of memory, handles and disk;
+//! can resume after being killed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,11 +30,11 @@ use crate::store::{self, read_json, write_json, write_lines};
 use crate::units::{grouped, spell};
 
 const STATE: &str = "soak.json";
-/// Longest time without a record while the records of a killed life are read back.
+/// Maximum time without a record while the records of a killed incarnation are read back.
 const READ_BACK_PATIENCE: Duration = Duration::from_secs(30);
 const TRANSACTIONS_ENDED: Duration = Duration::from_secs(30);
 
-/// What a resumed soak has to know.
+/// State needed to resume a soak.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct State {
     argv: Vec<String>,
@@ -41,26 +42,26 @@ struct State {
     lives: Vec<Life>,
 }
 
-/// One life of the tool.
+/// One incarnation of the tool.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Life {
     started_utc: String,
     started_unix_s: f64,
     incarnation: u32,
-    /// Of a life that was killed before it could account for its records itself.
+    /// Set if the incarnation was killed before it could verify its own records.
     read_back: Option<ReadBack>,
 }
 
-/// What the next life found of the records of one that was killed.
+/// What the next incarnation found when it read back the records of a killed one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ReadBack {
     read: u64,
     duplicated: u64,
     reordered: u64,
     corrupt: u64,
-    /// Between the first and the last record of a writer: lost, or never sent.
+    /// Records missing between a producer's first and last record: lost, or never sent.
     missing: u64,
-    /// Before the first: retention has taken them.
+    /// Records before the first one: deleted by retention.
     retired: u64,
     problem: Option<String>,
 }
@@ -110,7 +111,7 @@ fn restore_secrets(stored: &mut [String], given: &[String]) -> Result<(), BenchE
     Ok(())
 }
 
-/// Runs what is left, then reports over all lives.
+/// Runs the remaining time, then reports over all incarnations.
 fn live(
     dir: &Path,
     mut state: State,
@@ -154,14 +155,14 @@ fn load(arguments: &SoakArguments) -> Result<LoadArguments, BenchError> {
         return Err(BenchError::Usage("soak needs a fixed --rate".to_owned()));
     }
     if load.mode == Mode::Produce {
-        // Reading while writing bounds both the memory of the account and the retention that is needed.
+        // Consuming while producing bounds both the memory of the ledger and the retention that is needed.
         load.mode = Mode::E2e;
     }
     load.verify = Verify::Full;
     Ok(load)
 }
 
-/// A killed tool takes its account with it, but its records say whose they are.
+/// A killed incarnation loses its ledger, but its records identify their writer.
 fn read_back_killed(
     dir: &Path,
     state: &mut State,
@@ -179,7 +180,7 @@ fn read_back_killed(
         output::note(&format!("reading back what life {} wrote", at + 1));
         let read_back = ReadBack::of(plan, &result, signals);
         if signals.is_interrupted() {
-            // The next life reads it again.
+            // The next incarnation repeats the read-back.
             return Err(BenchError::Interrupted);
         }
         state.lives[at].read_back = Some(read_back);
@@ -219,7 +220,7 @@ impl ReadBack {
         }
     }
 
-    /// Puts into the result of the killed life what it could not say itself. Records that may be absent explain gaps.
+    /// Adds the read-back findings to the result of the killed incarnation. Records that may be absent explain gaps.
     fn tell(&self, result: &mut BenchResult, absent: u64, acked: u64) {
         let integrity = &mut result.integrity;
         let is_idempotent = result
@@ -227,7 +228,7 @@ impl ReadBack {
             .client_config
             .get("producer.enable.idempotence")
             .is_some_and(|value| value == "true");
-        // Acknowledged and not there, or a gap that no failed send explains.
+        // Acknowledged but not found, or a gap that no failed send explains.
         let lost = self
             .missing
             .saturating_sub(absent)
@@ -260,8 +261,8 @@ impl ReadBack {
     }
 }
 
-/// A new producer of the same name makes the cluster abort what the old one has left open. Where that fails, reading back
-/// says what is missing.
+/// A new producer with the same transactional id makes the cluster abort the old one's open transaction. If that fails,
+/// the read-back reports what is missing.
 fn end_transactions(plan: &Plan, run: u64) {
     for index in 0..plan.producers {
         let id = transactional_id(run, index);
@@ -274,7 +275,7 @@ fn end_transactions(plan: &Plan, run: u64) {
     }
 }
 
-/// The newest folder of a life; none of one that ended before its load began.
+/// Returns the newest folder of an incarnation; none if it ended before its load began.
 fn life_dir(dir: &Path, life: &Life) -> Option<PathBuf> {
     let mark = format!("-life-{}-", life.incarnation);
     let entries = fs::read_dir(dir).ok()?;
@@ -283,7 +284,7 @@ fn life_dir(dir: &Path, life: &Life) -> Option<PathBuf> {
         .max()
 }
 
-/// Whole seconds of the window that are on disk, over all lives.
+/// Whole seconds of the window that are stored on disk, over all incarnations.
 fn measured_s(dir: &Path, state: &State) -> f64 {
     let dirs = state.lives.iter().filter_map(|life| life_dir(dir, life));
     dirs.map(|dir| {
@@ -293,7 +294,7 @@ fn measured_s(dir: &Path, state: &State) -> f64 {
     .sum()
 }
 
-/// One report over all lives: rows and samples behind each other, histograms added up.
+/// Writes one report over all incarnations: rows and samples are concatenated, histograms are merged.
 fn conclude(dir: &Path, state: &State, arguments: &SoakArguments) -> Result<Exit, BenchError> {
     let mut whole = merge(dir, state)?;
     let limits = LeakLimits {
@@ -333,12 +334,13 @@ fn merge(dir: &Path, state: &State) -> Result<Story, BenchError> {
         } = Story::read(&life_dir)?;
         let all = |of: fn(&Row) -> u64| life_rows.iter().map(of).sum::<u64>();
         let counted = || life_rows.iter().filter(|row| row.phase == "window");
-        // A life that was killed has counted on since it wrote its result for the last time.
+        // A killed incarnation kept counting after it last wrote its result.
         result.throughput.acked = counted().map(|row| row.acked).sum();
         result.throughput.consumed = counted().map(|row| row.consumed).sum();
         result.errors.failed = all(|row| row.failed);
         if let Some(read_back) = &life.read_back {
-            // What waited in the tool when it was killed was never sent, and what was not committed is not there.
+            // Records still queued in the tool when it was killed were never sent, and uncommitted ones are not
+            // visible.
             let queued = life_rows.last().map_or(0, |row| row.outstanding);
             let owed = all(|row| row.owed);
             // A commit may be on disk before the acknowledgements that it covers.
@@ -386,7 +388,7 @@ fn merge(dir: &Path, state: &State) -> Result<Story, BenchError> {
     })
 }
 
-/// Each life is another process of the tool; the brokers stay who they are.
+/// Each incarnation is a new process of the tool; the brokers keep their identity.
 fn subject(name: String, life: usize) -> String {
     match name == GENERATOR && life > 0 {
         true => format!("{GENERATOR} of life {}", life + 1),

@@ -1,4 +1,4 @@
-//! `trend`: change points in a history of results, for the creep that no single comparison sees.
+//! `trend`: finds change points in a history of results, to catch slow drift that no single comparison shows.
 
 use crate::cli::TrendArguments;
 use crate::commands::compare::result_dirs;

@@ -1,4 +1,4 @@
-//! `verify`: reads a whole topic and judges every record of this tool in it by its own header.
+//! `verify`: reads a whole topic and checks every record written by this tool against its own header.
 
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
@@ -21,9 +21,9 @@ pub(crate) struct Reading<'a> {
     pub(crate) bootstrap: &'a str,
     pub(crate) client: &'a ClientSettings,
     pub(crate) topics: &'a [String],
-    /// Only those of this run, or those of all runs.
+    /// Restricts the check to the records of one run; otherwise all runs are checked.
     pub(crate) run: Option<u64>,
-    /// Longest time without a record before giving up.
+    /// Maximum time without a record before giving up.
     pub(crate) patience: Duration,
     pub(crate) signals: &'a Signals,
 }
@@ -47,7 +47,7 @@ pub(crate) fn run(arguments: &VerifyArguments, signals: &Signals) -> Result<Exit
     Ok(print(&accounts).worst(unverified))
 }
 
-/// What was not read is neither whole nor broken.
+/// Reports records that were not read as unverified, neither intact nor lost.
 fn tell_rest(outcome: &Outcome, accounts: &mut RunAccounts, signals: &Signals) -> Exit {
     let (Some(problem), Some(unread)) = (&outcome.problem, outcome.unread) else {
         return Exit::Pass;
@@ -79,7 +79,8 @@ impl Reading<'_> {
             let keeper = scope.spawn(move || RunAccounts::keep(&taken));
             let mut outcome = self.read(&topics, &from, &to, &pieces);
             if outcome.as_ref().is_ok_and(|read| read.problem.is_none()) {
-                // Somebody may write meanwhile: neighbours of the last records came later into other partitions.
+                // A producer may still be writing: records adjacent to the last ones read may have reached other
+                // partitions later.
                 let ask = {
                     let topics = topics.clone();
                     move || cluster.end_offsets(&topics)

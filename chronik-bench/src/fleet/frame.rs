@@ -75,7 +75,7 @@ mod tests {
             let bytes = [&length.to_be_bytes(), bytes.as_slice()].concat();
             let mut rest = bytes.as_slice();
             prop_assert!(read::<Question>(&mut rest).is_err());
-            // Whoever announces too much is not listened to.
+            // A frame that declares an excessive length is rejected without reading its body.
             prop_assert!(length <= FRAME_BYTES_MAX || rest.len() == bytes.len() - 4);
         }
     }

@@ -1,4 +1,4 @@
-//! One load from several hosts: an agent on each of them makes its share, and this program adds the results up.
+//! Runs one load from several hosts: an agent on each generates its share, and this program merges the results.
 
 mod frame;
 mod words;
@@ -30,25 +30,25 @@ use crate::signals::Signals;
 use crate::store;
 use crate::topic::Cluster;
 
-/// What of a result's folder is needed to add it up.
+/// The files of a result's folder that are needed to merge it.
 pub(crate) const FILES: [&str; 4] = [
     "result.json",
     "intervals.ndjson",
     "latency.hlog",
     "hosts.ndjson",
 ];
-/// A day of seconds fits several times.
+/// Several times the size of a day of per-second rows.
 const FILE_BYTES_MAX: u64 = 4 << 30;
 const ANSWER_BOUND: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const CLOCK_QUESTIONS: usize = 16;
 
-/// What a run says to its agents. Each question has one answer.
+/// Requests from a run to its agents. Each has one response.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Question {
     Clock,
-    /// Make ready for the share `index` of this load.
+    /// Prepare to run share `index` of this load.
     Load {
         words: Vec<String>,
         index: u32,
@@ -56,7 +56,7 @@ pub(crate) enum Question {
     },
     Start,
     Progress,
-    /// End in order, or at once if asked again.
+    /// Stop gracefully, or immediately if sent again.
     Stop,
     Files,
 }
@@ -71,7 +71,7 @@ pub(crate) enum Answer {
     Ready,
     Running,
     Done,
-    /// So many bytes of each of [`FILES`] follow.
+    /// The contents of [`FILES`] follow, with these lengths in bytes.
     Files {
         lengths: [u64; FILES.len()],
     },
@@ -90,18 +90,18 @@ struct Agent<'a> {
 #[derive(Clone, Copy, Debug)]
 struct ClockOffset {
     offset_s: f64,
-    /// The truth is at most so far away: half of the shortest round trip.
+    /// Maximum error of the offset: half of the shortest round trip.
     bound_s: f64,
 }
 
-/// Runs a load on all agents at once, from its arguments to one stored result.
+/// Runs a load on all agents at once and stores one merged result.
 pub(crate) fn run(
     addresses: &[String],
     plan: &Plan,
     output: &OutputArguments,
     signals: &Signals,
 ) -> Result<Done, BenchError> {
-    // Else the agent that creates them would take all records in them for its own.
+    // Create the topics here, or the agent that creates them would treat all records in them as its own.
     topics(plan, &Cluster::connect(&plan.bootstrap, &plan.client)?)?;
     let mut agents: Vec<Agent<'_>> = addresses
         .iter()
@@ -167,7 +167,7 @@ fn prepare(agents: &mut [Agent<'_>], plan: &Plan) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Asks until nobody is busy. An agent that fails ends the load: the connections to all others end with it.
+/// Polls until no agent is busy. If one agent fails, the load ends and the connections to all others are closed.
 fn await_all(
     agents: &mut [Agent<'_>],
     signals: &Signals,
@@ -250,7 +250,7 @@ impl<'a> Agent<'a> {
         ))
     }
 
-    /// Copies the result of this agent, and lays it on our clock.
+    /// Copies the result of this agent and shifts its times to the local clock.
     fn collect(&mut self, dir: &Path) -> Result<Part, BenchError> {
         fs::create_dir_all(dir).map_err(BenchError::file("make the folder", dir))?;
         let answer = self.ask(&Question::Files)?;
@@ -273,7 +273,7 @@ impl<'a> Agent<'a> {
     }
 }
 
-/// The first address of a name that answers.
+/// Connects to the first resolved address that accepts the connection.
 fn connect(address: &str) -> io::Result<TcpStream> {
     let mut outcome = Err(io::Error::from(io::ErrorKind::NotFound));
     for found in address.to_socket_addrs()? {
@@ -287,7 +287,7 @@ fn connect(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Nobody waits for longer than this for the other side, and small messages leave at once.
+/// Sets the read and write timeouts, and disables Nagle's algorithm so that small messages are sent at once.
 pub(crate) fn bound(stream: &TcpStream, patience: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(patience))?;

@@ -1,4 +1,4 @@
-//! A load as words of a command line, on its way to an agent that may not trust them.
+//! Encodes a load as command-line arguments for an agent, which treats them as untrusted.
 
 use std::num::NonZeroU32;
 
@@ -10,9 +10,9 @@ use crate::error::BenchError;
 use crate::secrets;
 use crate::units::share;
 
-/// Kinds of values that are read from files while the words are parsed.
+/// Prefixes of values that are read from files while the arguments are parsed.
 const FILES: [&str; 2] = ["file:", "dist:"];
-/// First words of properties that name no files, no commands and no libraries.
+/// First name components of properties that cannot refer to files, commands or libraries.
 const PROPERTIES: [&str; 24] = [
     "acks",
     "batch",
@@ -39,7 +39,7 @@ const PROPERTIES: [&str; 24] = [
     "socket",
     "sticky",
 ];
-/// Others of that kind.
+/// Security properties that are equally harmless.
 const PROPERTIES_OF_SECURITY: [&str; 5] = [
     "sasl.mechanism",
     "sasl.mechanisms",
@@ -48,7 +48,7 @@ const PROPERTIES_OF_SECURITY: [&str; 5] = [
     "security.protocol",
 ];
 
-/// What this program was told about its load; where results go and how they are judged stays here.
+/// Returns the load arguments of this command line; output and verdict options are not forwarded.
 pub(super) fn of_this_command() -> Vec<String> {
     words(&Cli::command().get_matches())
 }
@@ -76,7 +76,7 @@ fn words(matches: &ArgMatches) -> Vec<String> {
     words
 }
 
-/// Reads the words of somebody else. They can say what is sent, and name nothing that lies on this host.
+/// Parses untrusted arguments. They may define the load but must not refer to anything on this host.
 pub(crate) fn parse(words: &[String]) -> Result<LoadArguments, BenchError> {
     let refuse = |what: &str| {
         let why = format!("{what}: an agent touches no files, programs or libraries for others");
@@ -109,14 +109,14 @@ pub(crate) fn parse(words: &[String]) -> Result<LoadArguments, BenchError> {
     }
 }
 
-/// The options of a load and no others; the last of equal ones counts.
+/// Accepts only load options; if one is repeated, the last wins.
 fn command() -> Command {
     LoadArguments::augment_args(Command::new("load"))
         .no_binary_name(true)
         .args_override_self(true)
 }
 
-/// What one of several generators does of a load.
+/// Returns one generator's share of a load.
 pub(crate) fn share_of(load: LoadArguments, index: u32, generators: NonZeroU32) -> LoadArguments {
     let count = f64::from(generators.get());
     let whole = |total: u64| share(total, index, generators.get());
@@ -127,7 +127,7 @@ pub(crate) fn share_of(load: LoadArguments, index: u32, generators: NonZeroU32) 
         concurrency: whole(load.concurrency.into()) as u32,
         max_outstanding: whole(load.max_outstanding),
         messages: load.messages.map(whole),
-        // Else all of them would send the same keys and bytes.
+        // Otherwise all generators would send the same keys and bytes.
         seed: load.seed.wrapping_add(index.into()),
         ..load
     }

@@ -1,4 +1,4 @@
-//! The one owner of the ledger: producers tell it what was acknowledged, readers what they found.
+//! The single owner of the ledger: producers report acknowledged records to it, and consumers the records they read.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::Receiver;
@@ -7,15 +7,16 @@ use chronik_check::header::{Header, HeaderFault};
 use chronik_check::history::Value;
 use chronik_check::{Ledger, LedgerReport, Tally};
 
-/// So many records travel to the account in one piece.
+/// Number of records sent to the ledger in one batch.
 pub(crate) const READ_BATCH: usize = 512;
 
-/// News for the ledger.
+/// An update to the ledger.
 #[derive(Debug)]
 pub(crate) enum AccountEvent {
     Acked(Vec<Value>),
     Read(Vec<ReadRecord>),
-    /// What is read from here on was written later: it may fill gaps, and what is missing among it may be under way.
+    /// Records read from here on were written later: they may fill gaps, and records missing among them may still be in
+    /// flight.
     LaterRecords,
 }
 
@@ -25,7 +26,7 @@ pub(crate) struct ReadRecord {
     pub(crate) place: u32,
     pub(crate) offset: u64,
     pub(crate) found: Result<Value, HeaderFault>,
-    /// Only where records of several runs are read.
+    /// Only used when records of several runs are read.
     pub(crate) run: u64,
 }
 
@@ -35,23 +36,23 @@ pub(crate) struct RunAccounts {
     pub(crate) runs: BTreeMap<u64, LedgerReport>,
     pub(crate) corrupt: Tally,
     pub(crate) foreign: u64,
-    /// Sequences before the first one that was met of each writer: retention may have taken them.
+    /// Sequence numbers before the first one seen from each producer: retention may have deleted them.
     pub(crate) before_first: u64,
 }
 
-/// The judged account and what is outside of it.
+/// The ledger's findings and the records that it does not cover.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AccountReport {
     pub(crate) ledger: LedgerReport,
     /// Records of other runs or other programs.
     pub(crate) foreign: u64,
-    /// Acknowledged and not found, but not all of the log was read: they are neither safe nor lost.
+    /// Acknowledged records that were not found while part of the log was unread: neither verified nor lost.
     pub(crate) unverified: u64,
-    /// Why not all of it was read.
+    /// Why the log was not read completely.
     pub(crate) problem: Option<String>,
 }
 
-/// Takes news until all senders of them are gone.
+/// Processes events until all senders are dropped.
 pub(crate) fn keep(events: &Receiver<AccountEvent>) -> AccountReport {
     let mut ledger = Ledger::default();
     let mut foreign = 0;
@@ -78,19 +79,19 @@ pub(crate) fn keep(events: &Receiver<AccountEvent>) -> AccountReport {
 }
 
 impl AccountReport {
-    /// Not all of the log was read: of `unread` offsets, or of nobody knows how many.
+    /// Records that part of the log was not read: `unread` offsets, or an unknown number.
     pub(crate) fn was_cut_short(&mut self, unread: Option<u64>, problem: String) {
         self.unverified = excuse(&mut self.ledger.lost, unread);
         self.problem = Some(problem);
     }
 }
 
-/// Takes out of the missing records as many as may lie where nobody has read, and tells how many these are.
+/// Subtracts from the missing records as many as may be in the unread part, and returns that number.
 fn excuse(missing: &mut Tally, unread: Option<u64>) -> u64 {
     let excused = unread.unwrap_or(u64::MAX).min(missing.count);
     if excused > 0 {
         missing.count -= excused;
-        // Nobody can tell which of them they are.
+        // It is unknown which of the missing records these are.
         missing.examples.clear();
     }
     excused
@@ -105,8 +106,8 @@ impl RunAccounts {
             .sum()
     }
 
-    /// Takes records until the reader is gone. What lies between a writer's first and last sequence was sent, so a gap is a
-    /// loss or a send that failed: only the run's own result can tell which.
+    /// Processes records until the reader is dropped. Everything between a producer's first and last sequence number
+    /// was sent, so a gap is a loss or a failed send: only the run's own result can tell which.
     pub(crate) fn keep(events: &Receiver<AccountEvent>) -> Self {
         let mut ledgers: BTreeMap<u64, Ledger> = BTreeMap::new();
         let mut spans: BTreeMap<(u64, u32, u32), (u64, u64)> = BTreeMap::new();
@@ -160,7 +161,7 @@ impl RunAccounts {
     }
 }
 
-/// What a payload says, if it belongs to this run.
+/// Decodes the header of a payload and checks that it belongs to this run.
 pub(crate) fn examine(payload: &[u8], run: u64) -> Result<Header, HeaderFault> {
     let header = Header::decode(payload)?;
     match header.run == run {
@@ -227,7 +228,8 @@ mod tests {
     #[test]
     fn a_topic_that_is_written_meanwhile_has_no_gaps() {
         let (sender, events) = sync_channel(3);
-        // The end of the first partition was asked for before record 1 came, that of the second after record 2 did.
+        // The end offset of the first partition was fetched before record 1 arrived, that of the second after record 2
+        // did.
         let first = vec![read(0, 0, 0), read(1, 0, 2)];
         let later = vec![read(0, 1, 1), read(0, 2, 4)];
         sender.send(AccountEvent::Read(first)).unwrap();

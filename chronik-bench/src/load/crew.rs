@@ -1,4 +1,4 @@
-//! The threads of a load, each with its own clients and recorder, made before the clock starts.
+//! The worker threads of a load, each with its own clients and recorder, created before the clock starts.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,10 +32,10 @@ use crate::units::share;
 use crate::workload::{Keys, PayloadPool, PoolOptions};
 
 const TRANSACTIONS_READY: Duration = Duration::from_secs(60);
-/// One group is enough to judge the log.
+/// One consumer group is enough to verify the log.
 const ACCOUNT_GROUP: u32 = 0;
 
-/// Where the threads send what they know.
+/// Channels on which the worker threads report.
 #[derive(Clone)]
 pub(crate) struct Outlets {
     pub(crate) snapshots: SyncSender<Snapshot>,
@@ -53,15 +53,15 @@ pub(crate) struct Crew {
     sources: usize,
 }
 
-/// One thread to be.
+/// A worker thread that has not been spawned yet.
 struct Member {
-    /// Drivers end by themselves; the others serve until the load is finished.
+    /// Drivers exit by themselves; the other threads run until the load is finished.
     is_driver: bool,
     /// Work that takes time and must be done before the clock starts.
     prepare: Box<dyn FnOnce() -> Box<dyn FnOnce() + Send> + Send>,
 }
 
-/// What is needed to make members.
+/// Builder for the worker threads.
 struct Muster<'a> {
     plan: &'a Plan,
     stage: &'a Stage<'a>,
@@ -108,7 +108,8 @@ impl Crew {
         Ok(muster.crew)
     }
 
-    /// Starts all threads, waits until each is ready, and lets them go at once, with those of other hosts if there are any.
+    /// Starts all threads, waits until each is ready, and releases them together, in sync with other hosts if there are
+    /// any.
     pub(crate) fn start<'scope>(
         &mut self,
         scope: &'scope Scope<'scope, '_>,
@@ -174,13 +175,13 @@ impl Crew {
             .sum()
     }
 
-    /// Whether everything is read that was there when the load began.
+    /// Whether all records that existed when the load began have been read.
     pub(crate) fn are_readers_at_end(&self) -> bool {
         let mut readers = self.readers.iter();
         !self.readers.is_empty() && readers.all(|reader| reader.is_at_end.load(Ordering::Relaxed))
     }
 
-    /// Where the readers that keep the account have stopped; `None` if one of them has not.
+    /// Returns the offsets at which the verifying consumers stopped; `None` if one of them is still running.
     pub(crate) fn account_stopped_at(&self) -> Option<Offsets> {
         let readers = self.readers.iter();
         let mut stopped_at = Offsets::new();
@@ -506,7 +507,7 @@ fn all_partitions(topics: &[TopicLayout]) -> Vec<(String, i32)> {
     topics.iter().flat_map(of_topic).collect()
 }
 
-/// Deals partitions out to consumers like cards.
+/// Assigns partitions to consumers round-robin.
 fn shares(from: &Offsets, consumers: u32) -> Vec<Offsets> {
     let mut shares = vec![Offsets::new(); consumers as usize];
     for (number, (place, offset)) in from.iter().enumerate() {

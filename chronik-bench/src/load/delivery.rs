@@ -1,4 +1,4 @@
-//! The receiving half of a producer: its poll thread judges and times every message exactly once.
+//! The receiving half of a producer: its poll thread classifies and times every message exactly once.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -24,21 +24,21 @@ use crate::recorder::{Recorder, Tag};
 use crate::window::Phase;
 
 const POLL_SLICE: Duration = Duration::from_millis(20);
-/// After the end of the load: messages that were given up are reported within one of them.
+/// Maximum number of polls after the load ends; purged messages are reported within them.
 const LAST_POLLS: u32 = 250;
-/// Acknowledgements go to the account in pieces.
+/// Acknowledgements are sent to the ledger in batches of this size.
 const ACKED_BATCH: usize = 512;
 const LATENESS_BITS: u32 = 24;
 const LATENESS_MAX_US: u64 = (1 << LATENESS_BITS) - 1;
 
-/// Intended send time and lateness in the one word that travels with a message: 40 bits of microseconds are twelve days.
+/// Intended send time and lateness, packed into a message's delivery opaque: 40 bits of microseconds are twelve days.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SendTimes {
     pub(crate) intended_us: u64,
     pub(crate) lateness_us: u64,
 }
 
-/// What librdkafka calls back; it runs on the poll thread only.
+/// The librdkafka callback context; it runs only on the poll thread.
 pub(crate) struct Deliveries {
     pub(crate) shared: Arc<Shared>,
     pub(crate) gate: Arc<Gate>,
@@ -46,7 +46,7 @@ pub(crate) struct Deliveries {
     pub(crate) transaction: Option<Arc<OpenTransaction>>,
 }
 
-/// What the poll thread owns.
+/// State owned by the poll thread.
 struct Desk {
     recorder: Recorder,
     account: Option<SyncSender<AccountEvent>>,
@@ -55,11 +55,11 @@ struct Desk {
 }
 
 thread_local! {
-    /// The callback gets no owner, so its thread is the owner.
+    /// Thread-local, because the callback has no mutable access to its context.
     static DESK: RefCell<Option<Desk>> = const { RefCell::new(None) };
 }
 
-/// Polls until the load is finished and every message is decided.
+/// Polls until the load is finished and every message has a delivery report.
 pub(crate) fn poll_loop(
     producer: &BaseProducer<Deliveries>,
     recorder: Recorder,
@@ -120,11 +120,11 @@ impl SendTimes {
 
 impl ClientContext for Deliveries {
     fn log(&self, _level: RDKafkaLogLevel, _facility: &str, _message: &str) {
-        // Errors arrive through `error` and are counted; the log would repeat them without a number.
+        // Errors arrive through `error` and are counted; the log would only repeat them without a count.
     }
 
     fn stats_raw(&self, statistics: &[u8]) {
-        // Parsed elsewhere; a report that finds no room is followed by another.
+        // Parsed on another thread; if the channel is full, this report is dropped and another follows.
         let _ = self.statistics.try_send(statistics.to_vec());
     }
 
@@ -174,14 +174,14 @@ impl Desk {
         }
     }
 
-    /// Only accounts ask for it.
+    /// Returns the message's header value, only if a ledger is kept.
     fn value_of(&self, message: &BorrowedMessage<'_>) -> Option<Value> {
         self.account.as_ref()?;
         let header = Header::decode(message.payload()?).ok()?;
         Some(header.value)
     }
 
-    /// From now on the cluster owes this record.
+    /// From now on the cluster must retain this record.
     fn promise(&mut self, value: Option<Value>) {
         self.recorder.counters().owed += 1;
         self.acked.extend(value);
@@ -220,7 +220,7 @@ impl Desk {
         self.recorder.error(client_error_name(error));
     }
 
-    /// A message that is still open has taken at least this long.
+    /// Records the latency; for a message that is still outstanding it is a lower bound.
     fn time(&mut self, phase: Phase, times: SendTimes, now_ns: u64) {
         let response_us = (now_ns / 1_000).saturating_sub(times.intended_us);
         let service_us = response_us.saturating_sub(times.lateness_us);
@@ -239,7 +239,7 @@ impl Desk {
         }
     }
 
-    /// How much of the window a message was out that is decided now.
+    /// Returns how much of the window a message that completes now spent in flight.
     fn flight_within_us(&self, times: SendTimes, now_ns: u64) -> i64 {
         let window = self.recorder.window();
         let sent_us = times.intended_us + times.lateness_us;
@@ -254,7 +254,7 @@ impl Desk {
             && !self.acked.is_empty()
             && let Some(account) = &self.account
         {
-            // The account may be behind: waiting here is honest, forgetting would not be.
+            // Block if the ledger is behind: dropping acknowledgements would falsify the verification.
             let _ = account.send(AccountEvent::Acked(std::mem::take(&mut self.acked)));
         }
     }

@@ -1,4 +1,5 @@
-//! How far a reader has come, partition by partition: a live topic has no end, only one that it had at some time.
+//! Tracks a consumer's progress per partition towards end offsets that were taken at one time, since a live topic has
+//! no fixed end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -8,17 +9,17 @@ use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 
 use crate::topic::Offsets;
 
-/// Asking a consumer for its positions costs a lock for each partition.
+/// Querying a consumer's positions takes a lock per partition.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Compaction may have taken the last records, and then no position reaches the end. A broker that has just become the
-/// leader may know of an earlier end for a moment.
+/// How long a partition EOF must hold to count as the end. Compaction may have removed the last records, so that no
+/// position reaches the end offset; but a new leader may briefly report an earlier end.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
-/// The partitions that are not read to their ends yet.
+/// The partitions that have not been read to their end offsets yet.
 #[derive(Debug)]
 pub(crate) struct Ends {
     left: BTreeMap<(String, i32), Stretch>,
-    /// Numbers of partitions that two topics have: an end of partition names no topic.
+    /// Partition numbers that occur in two topics: a partition EOF event does not name its topic.
     ambiguous: BTreeSet<i32>,
     next_look: Instant,
 }
@@ -28,7 +29,7 @@ struct Stretch {
     position: i64,
     /// Exclusive.
     end: i64,
-    /// When the broker had nothing more, and the position that was seen next.
+    /// Time of the last partition EOF, and the position that was observed next.
     met_end: Option<(Instant, Option<i64>)>,
 }
 
@@ -60,21 +61,21 @@ impl Ends {
         self.left.is_empty()
     }
 
-    /// Where the partitions that are left go on.
+    /// Returns the next offset to read in each remaining partition.
     pub(crate) fn positions(&self) -> Offsets {
         let left = self.left.iter();
         left.map(|(place, stretch)| (place.clone(), stretch.position))
             .collect()
     }
 
-    /// Offsets between the positions and the ends: at most so many records are unread.
+    /// Returns the number of offsets between the positions and the ends: an upper bound on the unread records.
     pub(crate) fn unread(&self) -> u64 {
         let left = self.left.values();
         left.map(|stretch| stretch.end.abs_diff(stretch.position))
             .sum()
     }
 
-    /// The broker says that a partition of this number has nothing more for now.
+    /// Handles a partition EOF event for this partition number.
     pub(crate) fn met_end(&mut self, partition: i32, now: Instant) {
         if self.ambiguous.contains(&partition) {
             return;
@@ -88,7 +89,7 @@ impl Ends {
         }
     }
 
-    /// Compares with the consumer's positions, if it is time. They count markers of transactions, which no poll returns.
+    /// Checks the consumer's positions, if a check is due. They include transaction markers, which no poll returns.
     pub(crate) fn look<Context: ConsumerContext>(
         &mut self,
         consumer: &BaseConsumer<Context>,
@@ -106,7 +107,7 @@ impl Ends {
             stretch.position = stretch.position.max(position);
             match &mut stretch.met_end {
                 Some((_, at @ None)) => *at = Some(position),
-                // There was more after all; another end will be met.
+                // More records arrived after the EOF; another EOF will follow.
                 Some((_, Some(at))) if position > *at => stretch.met_end = None,
                 _ => {}
             }
@@ -118,7 +119,7 @@ impl Ends {
     }
 }
 
-/// Where a consumer goes on, as far as it has read anything.
+/// Returns the consumer's position in each partition from which it has read.
 pub(crate) fn positions<Context: ConsumerContext>(consumer: &BaseConsumer<Context>) -> Offsets {
     let Ok(list) = consumer.position() else {
         return Offsets::new();
@@ -152,7 +153,7 @@ mod tests {
         let from = offsets([("a", 0, 0), ("a", 1, 5), ("a", 2, 0)]);
         let mut ends = Ends::new(&from, &offsets([("a", 0, 10), ("a", 1, 5), ("a", 2, 10)]));
         assert_eq!(ends.unread(), 20);
-        // One partition is at its end again and again, and says nothing about the other.
+        // Repeated EOFs on one partition say nothing about the other.
         for _ in 0..5 {
             ends.met_end(0, now);
             ends.compare(&offsets([("a", 0, 12)]), now + MOMENT);
@@ -169,7 +170,7 @@ mod tests {
         let to = offsets([("a", 0, 10)]);
         let mut ends = Ends::new(&offsets([("a", 0, 0)]), &to);
         ends.met_end(0, now);
-        // The end that was met was not the last one.
+        // That EOF was not the final one.
         ends.compare(&offsets([("a", 0, 3)]), now + MOMENT);
         ends.compare(&offsets([("a", 0, 7)]), now + 2 * MOMENT);
         ends.compare(&offsets([("a", 0, 7)]), now + 2 * SETTLED_AFTER);

@@ -1,11 +1,11 @@
-//! How many messages one sender may have outstanding: the sender waits at the gate, deliveries open it.
+//! Limits the outstanding messages of one sender: it blocks at the limit, and delivery reports free capacity.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-/// A missed wake costs at most this.
+/// Maximum delay caused by a missed wakeup.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
 /// Shared by one sender and its poll thread.
@@ -35,12 +35,12 @@ impl Gate {
         self.outstanding() < self.limit
     }
 
-    /// Only the sender enters, so that nothing can fill the room it saw.
+    /// Only the sender takes slots, so a slot that it saw free stays free.
     pub(crate) fn enter(&self) {
         self.outstanding.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// One message is decided.
+    /// Frees the slot of a completed message.
     pub(crate) fn leave(&self) {
         self.outstanding.fetch_sub(1, Ordering::SeqCst);
         if self.is_awaited.load(Ordering::SeqCst)
@@ -51,7 +51,7 @@ impl Gate {
         }
     }
 
-    /// Waits a moment for room; the caller looks again.
+    /// Waits briefly for a free slot; the caller must check again.
     pub(crate) fn await_room(&self) {
         self.sender.get_or_init(thread::current);
         self.is_awaited.store(true, Ordering::SeqCst);

@@ -1,4 +1,4 @@
-//! What a load leaves behind: numbers without an opinion.
+//! The raw measurements of a load, before any verdict.
 
 use std::collections::BTreeMap;
 
@@ -19,23 +19,23 @@ pub(crate) enum EndReason {
     Messages,
     /// The end of the topic.
     EndOfData,
-    /// Consumers got nothing more, before the end of the topic.
+    /// Consumers stopped receiving records before the end of the topic.
     Silence,
-    /// The mean rate is known well enough.
+    /// The mean rate is known precisely enough.
     Steady,
     Interrupted,
     /// It has not ended: these are the numbers so far.
     Running,
 }
 
-/// How many messages were outstanding, looked at from outside.
+/// The number of outstanding messages, as sampled by the main thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Gauge {
     pub(crate) samples: u64,
     pub(crate) mean: f64,
-    /// Of the mean, from batches of samples, because neighbours resemble each other.
+    /// Standard error of the mean, computed from batches because consecutive samples are correlated.
     pub(crate) standard_error: f64,
-    /// From the first look to the last.
+    /// Time from the first sample to the last.
     pub(crate) seconds: f64,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Measurement {
     pub(crate) window_end_ns: u64,
     pub(crate) drained_ns: u64,
     pub(crate) end: EndReason,
-    /// The window was open long enough to say anything.
+    /// The window was open long enough to give a result.
     pub(crate) has_window: bool,
     pub(crate) totals: Counters,
     pub(crate) window: Tracks,
@@ -58,17 +58,17 @@ pub(crate) struct Measurement {
     pub(crate) statistics: ClientStatistics,
     pub(crate) offsets_before: Offsets,
     pub(crate) offsets_after: Offsets,
-    /// Why it is not known how far the logs have grown.
+    /// Why the growth of the logs is unknown.
     pub(crate) offsets_problem: Option<String>,
     pub(crate) account: Option<AccountReport>,
-    /// Acknowledged messages that consumers had not got when they were waited for no longer.
+    /// Acknowledged messages that consumers had not received when the drain timed out.
     pub(crate) unread: u64,
-    /// Messages nobody heard of again, even after they were given up.
+    /// Messages without a delivery report, even after they were purged.
     pub(crate) undecided_at_end: u64,
     pub(crate) brokers: Vec<BrokerAddress>,
     pub(crate) is_co_located: bool,
     pub(crate) drift_us: f64,
-    /// Share of the window's processor time that other guests of the host had.
+    /// Share of the window's CPU time taken by other guests of the host (steal time).
     pub(crate) processors_taken: Option<f64>,
 }
 

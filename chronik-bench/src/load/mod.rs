@@ -1,4 +1,5 @@
-//! Runs one load: makes the crew of threads, starts them together, watches, drains, and hands over what was measured.
+//! Runs one load: creates the worker threads, starts them together, monitors and drains them, and returns the
+//! measurement.
 
 mod account;
 mod crew;
@@ -39,7 +40,7 @@ use crate::topic::{Cluster, Offsets, TopicLayout};
 use crew::{Crew, Outlets};
 use watch::{Inlets, Watch};
 
-/// News that nobody has taken yet; a full channel makes its writers keep their counts a little longer.
+/// Channel capacities; while a channel is full, its writers keep their counts a little longer.
 const SNAPSHOTS_MAX: usize = 4_096;
 const STATISTICS_MAX: usize = 256;
 const ACCOUNT_MAX: usize = 1_024;
@@ -48,25 +49,25 @@ const READ_BACK_PATIENCE: Duration = Duration::from_secs(30);
 const MARKERS_WITHIN: Duration = Duration::from_secs(10);
 const MARKERS_LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Whoever shows or stores a load while it runs.
+/// Displays or stores the progress of a running load.
 pub(crate) trait Sink {
     fn phase(&mut self, phase: &str);
     fn interval(&mut self, interval: &Interval, row: &Row);
     fn host(&mut self, row: &HostRow);
-    /// What has been measured so far, from the first second on: a tool that is killed leaves this behind.
+    /// Receives the measurement so far, from the first second on, so that it survives if the tool is killed.
     fn checkpoint(&mut self, so_far: &Measurement);
-    /// The same, because the user asked.
+    /// Like a checkpoint, but requested by the user.
     fn snapshot(&mut self, so_far: &Measurement);
 }
 
-/// A cluster, topics that are there, and who is to be told.
+/// The environment of a load: the cluster, its existing topics, and the signal flags.
 pub(crate) struct Stage<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) topics: &'a [TopicLayout],
     pub(crate) signals: &'a Signals,
 }
 
-/// Runs the plan on the stage.
+/// Runs the plan against the cluster.
 pub(crate) fn execute(
     plan: &Plan,
     stage: &Stage<'_>,
@@ -109,7 +110,7 @@ pub(crate) fn execute(
         let mut measurement =
             Watch::new(plan, &crew, clock, before).run(&inlets, stage.signals, sink);
         watcher.join().expect("the sampler does not panic");
-        // A cluster that is gone by now has no offsets to compare with, and the load is still worth a report.
+        // If the cluster is unreachable by now, there are no offsets to compare with, but the load is still reported.
         match offsets_after(plan, stage, &shared.last_written()) {
             Ok(offsets) => measurement.offsets_after = offsets,
             Err(failed) => measurement.offsets_problem = Some(chain(&failed)),
@@ -135,7 +136,7 @@ pub(crate) fn execute(
     })
 }
 
-/// Live readers that keep the account may be behind at the end; where there are none, everything is left to read.
+/// Reads what the live verifying consumers had not reached by the end, or everything if there were none.
 fn read_back(
     plan: &Plan,
     stage: &Stage<'_>,
@@ -177,8 +178,8 @@ fn end_offsets(plan: &Plan, stage: &Stage<'_>) -> Result<Offsets, BenchError> {
     stage.signals.unless_over(ask)
 }
 
-/// Brokers write the markers of a transaction after they have said that it is committed, and a log ends for its readers
-/// where a transaction without one begins.
+/// Waits for transaction markers: brokers write them after acknowledging the commit, and until then the last stable
+/// offset stays at the start of the transaction.
 fn offsets_after(
     plan: &Plan,
     stage: &Stage<'_>,
@@ -195,7 +196,7 @@ fn offsets_after(
     }
 }
 
-/// The account numbers all partitions of all topics in a row.
+/// Numbers all partitions of all topics consecutively for the ledger.
 pub(crate) fn places(topics: &[TopicLayout]) -> BTreeMap<String, u32> {
     let mut next = 0;
     topics

@@ -1,4 +1,4 @@
-//! Loads without records: connections and group members that come and go, topics that are created, looked up and deleted.
+//! Loads without records: connection churn, group joins and leaves, and topic creation, lookup and deletion.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -28,7 +28,7 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024;
 const JOIN_BOUND_NS: u64 = 60_000_000_000;
 const JOIN_SLICE: Duration = Duration::from_millis(5);
 
-/// Opens a connection, asks for the versions, closes it, and so on.
+/// Repeatedly opens a connection, sends ApiVersions and closes it.
 pub(crate) struct Connector {
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) shared: Arc<Shared>,
@@ -40,7 +40,7 @@ pub(crate) struct Connector {
     pub(crate) worker: u32,
 }
 
-/// Creates a topic, looks it up, deletes it, and so on.
+/// Repeatedly creates a topic, looks it up and deletes it.
 pub(crate) struct TopicWorker {
     pub(crate) cluster: Cluster,
     pub(crate) shared: Arc<Shared>,
@@ -51,7 +51,7 @@ pub(crate) struct TopicWorker {
     pub(crate) worker: u32,
 }
 
-/// Joins a group, leaves it, and so on.
+/// Repeatedly joins a group and leaves it.
 pub(crate) struct Joiner {
     pub(crate) client: ClientSettings,
     pub(crate) group: String,
@@ -60,7 +60,7 @@ pub(crate) struct Joiner {
     pub(crate) recorder: Recorder,
 }
 
-/// Notices when the group has given partitions.
+/// Detects when the group has assigned partitions.
 #[derive(Default)]
 struct Membership {
     has_joined: AtomicBool,
@@ -119,7 +119,7 @@ impl Connector {
 
 impl ClientContext for Membership {
     fn log(&self, _level: RDKafkaLogLevel, _facility: &str, _message: &str) {
-        // What goes wrong ends in the bound on joining, which is counted.
+        // Errors surface as a join timeout, which is counted.
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads a stretch of a topic after the load and tells the account what is there.
+//! Reads an offset range of a topic after the load and reports its records to the ledger.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -18,32 +18,32 @@ use crate::topic::Offsets;
 
 const POLL_SLICE: Duration = Duration::from_millis(50);
 
-/// What to read, for whom.
+/// The offset ranges to read, and the run to verify.
 pub(crate) struct ReadBack<'a> {
     pub(crate) client: &'a ClientSettings,
     pub(crate) from: &'a Offsets,
     /// Exclusive.
     pub(crate) to: &'a Offsets,
-    /// Whose records count; `None` takes those of all runs.
+    /// The run whose records count; `None` means all runs.
     pub(crate) run: Option<u64>,
     pub(crate) places: &'a BTreeMap<String, u32>,
-    /// Longest time without a record.
+    /// Maximum time without a record.
     pub(crate) patience: Duration,
     pub(crate) signals: &'a Signals,
 }
 
-/// How far it came.
+/// How far the read-back got.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) records: u64,
-    /// Offsets that were not reached: at most so many records are unread. `None` if nobody knows.
+    /// Number of offsets not reached: an upper bound on the unread records. `None` if unknown.
     pub(crate) unread: Option<u64>,
-    /// Why not all of them were.
+    /// Why some offsets were not reached.
     pub(crate) problem: Option<String>,
 }
 
 impl Outcome {
-    /// What was read in two stretches.
+    /// Combines the outcomes of two ranges.
     pub(crate) fn and(self, next: Self) -> Self {
         Self {
             records: self.records + next.records,
@@ -62,7 +62,7 @@ impl Outcome {
 }
 
 impl ReadBack<'_> {
-    /// Reads to the end, or until nothing comes any more, or until nobody wants to wait.
+    /// Reads until the end offsets, the idle timeout or an interrupt.
     pub(crate) fn run(&self, account: &SyncSender<AccountEvent>) -> Result<Outcome, BenchError> {
         let mut ends = Ends::new(self.from, self.to);
         if ends.are_met() {

@@ -26,26 +26,26 @@ use crate::topic::Offsets;
 const POLL_SLICE: Duration = Duration::from_millis(20);
 const RATE_SLICE: Duration = Duration::from_millis(1);
 
-/// Passes statistics on and keeps librdkafka's log quiet.
+/// Forwards statistics and suppresses librdkafka's log.
 pub(crate) struct ReaderContext {
     pub(crate) statistics: SyncSender<Vec<u8>>,
 }
 
-/// A consumer and the desk of its thread.
+/// A consumer and the state of its thread.
 pub(crate) struct Reader {
     pub(crate) consumer: BaseConsumer<ReaderContext>,
     pub(crate) from: Offsets,
-    /// Where reading is over, if it is at all.
+    /// The end offsets at which reading stops, if any.
     pub(crate) ends: Option<Ends>,
     pub(crate) desk: ReaderDesk,
 }
 
-/// What happens to a record once it is there.
+/// State for processing received records.
 pub(crate) struct ReaderDesk {
     pub(crate) shared: Arc<Shared>,
     pub(crate) recorder: Recorder,
     pub(crate) account: Option<SyncSender<AccountEvent>>,
-    /// The account's number of a topic's first partition.
+    /// The ledger's index of each topic's first partition.
     pub(crate) places: BTreeMap<String, u32>,
     /// Whether records of this run are timed.
     pub(crate) times: bool,
@@ -55,16 +55,16 @@ pub(crate) struct ReaderDesk {
     pub(crate) batch: Vec<ReadRecord>,
 }
 
-/// What the main thread wants to know of a reader at any time.
+/// Status of a reader, which the main thread may read at any time.
 #[derive(Debug, Default)]
 pub(crate) struct ReaderStatus {
     pub(crate) group: u32,
     pub(crate) consumed: AtomicU64,
     /// Records of this run.
     pub(crate) own: AtomicU64,
-    /// Everything is read that was there when the load began.
+    /// All records that existed when the load began have been read.
     pub(crate) is_at_end: AtomicBool,
-    /// Where it stopped.
+    /// The offsets at which the reader stopped.
     pub(crate) stopped_at: OnceLock<Offsets>,
 }
 
@@ -94,7 +94,7 @@ impl ClientContext for ReaderContext {
     }
 
     fn stats_raw(&self, statistics: &[u8]) {
-        // A report that finds no room is followed by another.
+        // If the channel is full, this report is dropped and another follows.
         let _ = self.statistics.try_send(statistics.to_vec());
     }
 
@@ -193,7 +193,7 @@ impl ReaderDesk {
             && !self.batch.is_empty()
             && let Some(account) = &self.account
         {
-            // The account may be behind: then reading waits for it.
+            // If the ledger is behind, this blocks the reader.
             let _ = account.send(AccountEvent::Read(std::mem::take(&mut self.batch)));
         }
     }

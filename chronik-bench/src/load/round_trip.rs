@@ -1,4 +1,4 @@
-//! One record in flight per worker, from its send to its own receipt: the latency of an idle cluster.
+//! One record in flight per worker, timed from its send until the worker consumes it: the latency of an idle cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::window::Phase;
 use crate::workload::PayloadPool;
 
 const POLL_SLICE: Duration = Duration::from_millis(20);
-/// A record that is not back by then counts as failed, and the worker goes on.
+/// A record that is not consumed within this time counts as failed, and the worker continues.
 const RETURN_BOUND_NS: u64 = 30_000_000_000;
 
 /// A producer and a consumer of one partition.

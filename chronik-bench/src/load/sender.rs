@@ -32,7 +32,7 @@ pub(crate) struct Sender {
     pub(crate) shared: Arc<Shared>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) recorder: Recorder,
-    /// `None` is the closed loop: the next message leaves as soon as there is room.
+    /// `None` is the closed loop: the next message is sent as soon as a slot is free.
     pub(crate) schedule: Option<Schedule>,
     pub(crate) pacing: Pacing,
     pub(crate) topics: Vec<String>,
@@ -40,12 +40,12 @@ pub(crate) struct Sender {
     pub(crate) pool: PayloadPool,
     pub(crate) producer_id: u32,
     pub(crate) incarnation: u32,
-    /// Ends after so many messages inside the window.
+    /// Stop after this many messages inside the window.
     pub(crate) messages: Option<u64>,
     pub(crate) transaction: Option<TransactionState>,
 }
 
-/// Messages per transaction, what the open one has written, and who is told once it is committed.
+/// Messages per transaction, the writes of the open transaction, and the ledger to notify on commit.
 pub(crate) struct TransactionState {
     pub(crate) messages: u64,
     pub(crate) open: Arc<OpenTransaction>,
@@ -58,21 +58,21 @@ struct Progress {
     seq: u64,
     counted: u64,
     transaction: Transaction,
-    /// Messages meant to leave before this instant are late because the cluster had no room.
+    /// Messages due before this instant are late because of backpressure from the cluster.
     excused_before_ns: u64,
 }
 
-/// Where a sender is with its transaction.
+/// State of a sender's transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Transaction {
     None,
-    /// So many messages are in it.
+    /// Number of messages in the transaction.
     Open(u64),
-    /// The client takes nothing more before it is aborted.
+    /// The client rejects further sends until the transaction is aborted.
     Broken,
 }
 
-/// When a message was meant to leave and when it did.
+/// The intended and the actual send time of a message.
 struct Departure {
     intended_ns: u64,
     actual_ns: u64,
@@ -101,7 +101,7 @@ impl Sender {
         self.end_transaction(&mut progress, true);
     }
 
-    /// Waits for the next instant and for room; `None` when the load is over.
+    /// Waits for the next send time and a free slot; `None` when the load is over.
     fn next_departure(&mut self, progress: &mut Progress) -> Option<Departure> {
         let intended_ns = self.schedule.as_mut().map(Schedule::next_ns);
         let mut was_blocked = false;
@@ -128,7 +128,7 @@ impl Sender {
                     actual_ns: now_ns,
                 });
             }
-            // Waiting for room is what a closed loop does all the time.
+            // A closed loop always waits for a slot, so that does not count as blocked.
             if !was_blocked && intended_ns.is_some() {
                 self.recorder.counters().blocked += 1;
             }
@@ -137,7 +137,8 @@ impl Sender {
         }
     }
 
-    /// The load ended while there was no room. What was due until then waits since, or a stall at the end would go unseen.
+    /// The load ended while the sender was blocked. Records the wait of all messages due by then, or a stall at the end
+    /// would go unseen.
     fn give_up(&mut self, first_due_ns: u64, now_ns: u64) {
         let Some(schedule) = &mut self.schedule else {
             return;
@@ -213,7 +214,7 @@ impl Sender {
         }
     }
 
-    /// The client does not take this message.
+    /// Counts a message that the client rejected.
     fn refuse(&mut self, progress: &mut Progress, error: &KafkaError, intended_ns: u64) {
         let is_counted = self.shared.window.contains(intended_ns);
         let counters = self.recorder.counters();
@@ -226,7 +227,7 @@ impl Sender {
         if progress.transaction != Transaction::None {
             progress.transaction = Transaction::Broken;
         }
-        // A producer that refuses everything must not turn the loop into a spin.
+        // Do not spin if the producer rejects every message.
         thread::sleep(QUEUE_FULL_WAIT);
     }
 
@@ -251,7 +252,8 @@ impl Sender {
             return;
         }
         let begin_ns = progress.clock.now_ns();
-        // Committing flushes first, and flushing wakes only every 100 ms: drained before, it finds nothing to do.
+        // A commit flushes first, and a flush only wakes every 100 ms: drain beforehand so that it has nothing to wait
+        // for.
         let patience = Instant::now();
         while self.gate.outstanding() > 0 && patience.elapsed() < TRANSACTION_BOUND {
             thread::sleep(Duration::from_micros(200));
@@ -264,7 +266,7 @@ impl Sender {
         }
         progress.transaction = Transaction::None;
         let end_ns = progress.clock.now_ns();
-        // Nothing can leave between two transactions, and that is the cluster's time.
+        // Nothing can be sent between two transactions; that delay is attributed to the cluster.
         progress.excused_before_ns = end_ns;
         let phase = self.shared.window.phase_of(begin_ns);
         self.recorder
@@ -272,7 +274,7 @@ impl Sender {
         self.settle(is_committed);
     }
 
-    /// Nothing of the transaction is outstanding any more.
+    /// Accounts for a transaction once none of its messages is outstanding.
     fn settle(&mut self, is_committed: bool) {
         let Some(transaction) = &self.transaction else {
             return;

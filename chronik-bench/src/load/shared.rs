@@ -19,9 +19,9 @@ pub(crate) struct Shared {
     is_stopped: AtomicBool,
     is_purged: AtomicBool,
     is_finished: AtomicBool,
-    /// Messages that the cluster has promised to keep, over all senders.
+    /// Number of messages that the cluster must retain, over all senders.
     pub(crate) acked: AtomicU64,
-    /// The last record of each partition that ended transactions have written.
+    /// Offset of the last record written to each partition by transactions that have ended.
     last_written: Mutex<Offsets>,
 }
 
@@ -39,7 +39,7 @@ impl Shared {
         }
     }
 
-    /// A transaction has ended.
+    /// Records the last offsets of a transaction that has ended.
     pub(crate) fn wrote(&self, last: Offsets) {
         let mut known = self.last_written.lock().expect(NO_PANIC);
         for (place, offset) in last {
@@ -52,17 +52,17 @@ impl Shared {
         self.last_written.lock().expect(NO_PANIC).clone()
     }
 
-    /// Time begins once everybody is ready.
+    /// Starts the clock; called once all threads are ready.
     pub(crate) fn begin(&self) -> Clock {
         *self.clock.get_or_init(Clock::start)
     }
 
-    /// The clock; only for threads behind the starting line.
+    /// Returns the clock; may only be called after the load has started.
     pub(crate) fn clock(&self) -> Clock {
         *self.clock.get().expect("the load has begun")
     }
 
-    /// Senders send nothing more.
+    /// Tells the senders to stop sending.
     pub(crate) fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
     }
@@ -71,7 +71,7 @@ impl Shared {
         self.is_stopped.load(Ordering::Relaxed)
     }
 
-    /// Open messages are given up.
+    /// Tells the producers to purge outstanding messages.
     pub(crate) fn purge(&self) {
         self.is_purged.store(true, Ordering::Relaxed);
     }
@@ -80,7 +80,7 @@ impl Shared {
         self.is_purged.load(Ordering::Relaxed)
     }
 
-    /// All threads end.
+    /// Tells all threads to exit.
     pub(crate) fn finish(&self) {
         self.is_finished.store(true, Ordering::Relaxed);
     }

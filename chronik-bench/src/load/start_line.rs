@@ -1,10 +1,10 @@
-//! Where loads of several hosts wait for each other: each tells when it is ready, and begins when it is told to.
+//! Start barrier for loads on several hosts: each reports when it is ready and starts on the start request.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// How much later than told a load may begin.
+/// Maximum delay between the start request and the start of the load.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
@@ -14,7 +14,7 @@ pub(crate) struct StartLine {
 }
 
 impl StartLine {
-    /// The load has made everything that takes time.
+    /// Reports that the slow preparation is done and waits for the start request.
     pub(super) fn wait(&self) {
         self.is_reached.store(true, Ordering::SeqCst);
         while !self.is_open.load(Ordering::SeqCst) {

@@ -1,4 +1,4 @@
-//! Loads against librdkafka's own mock cluster, where the truth is known because the test decides it.
+//! Loads against librdkafka's mock cluster, whose behavior the test controls, so that the expected results are known.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -20,7 +20,7 @@ use crate::summary::{Label, summarize};
 const TOPIC: &str = "stalled";
 const BOUND: Duration = Duration::from_secs(30);
 
-/// A load that runs: what can be seen of it, and how to end it.
+/// A running load: its observable state, and the means to stop it.
 #[derive(Default)]
 struct Running {
     is_measuring: AtomicBool,
@@ -31,7 +31,7 @@ struct Running {
 }
 
 impl Running {
-    /// A load that waits in vain is ended as well.
+    /// Waits for a condition; on timeout, also stops the load.
     fn await_that(&self, condition: &'static str, is_met: impl Fn(&Self) -> bool) {
         let met = wait::until(condition, BOUND, || is_met(self).then_some(()));
         if let Err(late) = met {
@@ -41,7 +41,7 @@ impl Running {
     }
 }
 
-/// Notes what tests wait for, and shows nothing.
+/// Records the events that tests wait for and prints nothing.
 struct Silence<'a>(&'a Running);
 
 impl Sink for Silence<'_> {
@@ -69,7 +69,7 @@ fn mock(brokers: i32) -> MockCluster<'static, DefaultProducerContext> {
     let mock = MockCluster::new(brokers).expect("a mock cluster");
     mock.create_topic(TOPIC, 3, brokers.min(3))
         .expect("a topic of the mock cluster");
-    // Else chance may give all partitions to one broker.
+    // Otherwise one broker may randomly become the leader of all partitions.
     for partition in 0..3 {
         mock.partition_leader(TOPIC, partition, Some(partition % brokers + 1))
             .expect("a leader");
@@ -91,8 +91,8 @@ fn plan(bootstrap: &str, arguments: &str) -> Plan {
     Plan::of(&cli.run.load).expect("a plan")
 }
 
-/// Runs a load of `rate` messages a second. In the window the broker holds every answer back for a second; the load
-/// ends once everything is answered that was due until a second later. In a closed loop nothing is due.
+/// Runs a load of `rate` messages per second. During the window the broker delays all responses for one second; the
+/// load ends once everything due until a second later is acknowledged. In a closed loop nothing is due.
 fn run_stalled(arguments: &str, rate: u64) -> (Measurement, BenchResult) {
     let mock = mock(1);
     let begun = Instant::now();
@@ -115,7 +115,7 @@ fn run_stalled(arguments: &str, rate: u64) -> (Measurement, BenchResult) {
     })
 }
 
-/// Runs a load, and something else meanwhile.
+/// Runs a load while a closure runs concurrently.
 fn execute_on(
     mock: &MockCluster<'_, DefaultProducerContext>,
     arguments: &str,
@@ -155,20 +155,20 @@ fn between(measurement: &Measurement, tag: Tag, from_ms: u64, to_ms: u64) -> u64
     histogram.count_between(from_ms * 1_000, to_ms * 1_000)
 }
 
-/// Samples of at least so many milliseconds.
+/// Number of samples of at least the given milliseconds.
 fn at_least(measurement: &Measurement, tag: Tag, from_ms: u64) -> u64 {
     between(measurement, tag, from_ms, LATENCY_MAX_US / 1_000)
 }
 
-/// All samples together, in seconds.
+/// Sum of all samples, in seconds.
 fn sum_s(measurement: &Measurement, tag: Tag) -> f64 {
     let histogram = measurement.window.get(tag).expect("a histogram");
     histogram.mean() * histogram.len() as f64 / 1e6
 }
 
-/// A second of stall under 10,000 messages a second delays 10,000 of them, evenly by up to a second. A tool that omits
-/// would see 500 of them. Other pauses of the machine only add to that, so the only upper bound is that each message
-/// counts once.
+/// A one-second stall at 10,000 messages per second delays 10,000 of them, uniformly by up to a second. A tool with
+/// coordinated omission would see 500 of them. Other pauses of the machine only add to that, so the only upper bound is
+/// that each message counts once.
 fn assert_stall_is_seen(measurement: &Measurement) {
     let slow = at_least(measurement, Tag::AckResponse, 100);
     assert!(slow >= 8_000, "{slow} slow samples");
@@ -202,12 +202,14 @@ fn an_open_loop_sees_a_stall_that_fills_the_queue_of_librdkafka() {
     assert_blocked("--rate 10k -X queue.buffering.max.messages=500");
 }
 
-/// Only a blocked generator separates the intended from the actual send; a wrong tool passes with a roomy queue.
+/// Intended and actual send times only differ when the generator blocks; with a large queue, an incorrect tool would
+/// pass too.
 fn assert_blocked(arguments: &str) {
     let (measurement, result) = run_stalled(arguments, 10_000);
     assert_stall_is_seen(&measurement);
-    // From the actual send the same stall looks harmless, because more than 9,000 messages left late. What they waited
-    // before that is the omission: half a second each. Other pauses of the machine only add to it.
+    // Measured from the actual send, the same stall looks harmless, because more than 9,000 messages were sent late.
+    // Their wait before that is the coordinated omission: half a second each. Other pauses of the machine only add to
+    // it.
     let omitted_s = sum_s(&measurement, Tag::AckResponse) - sum_s(&measurement, Tag::AckService);
     assert!(omitted_s >= 4_000.0, "{omitted_s} s are omitted");
     assert!(measurement.totals.blocked > 0);
@@ -231,7 +233,7 @@ fn an_open_loop_that_ends_in_a_stall_counts_what_was_never_sent() {
         });
         mock.broker_round_trip_time(1, Duration::from_secs(120))
             .expect("a slow broker");
-        // The stall itself is what is tested, and the audit wants to see enough of it.
+        // The stall itself is under test, and the audit needs enough samples of it.
         thread::sleep(Duration::from_secs(2));
         running.signals.interrupt();
         running.await_that("the drain", |running| {
@@ -243,7 +245,7 @@ fn an_open_loop_that_ends_in_a_stall_counts_what_was_never_sent() {
     let totals = &measurement.totals;
     assert!(totals.unsent >= 9_000, "{}", totals.unsent);
     assert_eq!(result.latency_us.censored, totals.censored + totals.unsent);
-    // What was out at the end took long, most of it after the window.
+    // Messages outstanding at the end had long latencies, mostly spent after the window.
     let little = light_of(&result, "little's law");
     assert_eq!(little, Light::Green, "{:?}", result.audit);
     let slow = at_least(&measurement, Tag::AckResponse, 100);
@@ -285,7 +287,7 @@ fn a_known_round_trip_comes_out_by_broker() {
             "broker {broker}: {}",
             found.min
         );
-        // What is more is the scheduler's; half of the messages have to be nearer than the other broker's.
+        // Any excess is scheduler delay; the median must be closer to this broker's round trip than to the other's.
         assert!(
             ms(found.p50) < milliseconds + 20.0,
             "broker {broker}: {}",
@@ -313,7 +315,7 @@ fn a_counted_load_is_exact() {
 #[test]
 fn an_aborted_transaction_promises_nothing() {
     let mock = mock(1);
-    // The first commit is refused for good, and its abort is not.
+    // The first commit fails with a non-retriable error, and its abort succeeds.
     let refused = RDKafkaRespErr::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
     mock.request_errors(RDKafkaApiKey::EndTxn, &[refused]);
     let arguments = "--transactional 50 --messages 200 --rate 1k --verify full";

@@ -1,4 +1,4 @@
-//! What an open transaction has written: nobody owes it to anybody before it is committed.
+//! Tracks the writes of an open transaction, which the cluster need not retain until it is committed.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -7,7 +7,7 @@ use rdkafka::message::{BorrowedMessage, Message};
 
 use crate::topic::Offsets;
 
-/// The poll thread writes it down, the sender takes it once nothing is outstanding.
+/// Written by the poll thread; taken by the sender once nothing is outstanding.
 #[derive(Debug, Default)]
 pub(crate) struct OpenTransaction(Mutex<Written>);
 
@@ -15,9 +15,9 @@ pub(crate) struct OpenTransaction(Mutex<Written>);
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     pub(crate) records: u64,
-    /// Of those, what the account has to know; nothing if there is none.
+    /// Their values for the ledger; empty if no ledger is kept.
     pub(crate) values: Vec<Value>,
-    /// The last record in each partition, where a marker follows.
+    /// Offset of the last record in each partition, which a transaction marker will follow.
     pub(crate) last: Offsets,
 }
 
@@ -39,7 +39,7 @@ impl OpenTransaction {
     }
 }
 
-/// The same name for the same producer of the same run, so that a later process can end what it has left open.
+/// Deterministic per producer and run, so that a later process can abort a transaction that was left open.
 pub(crate) fn transactional_id(run: u64, producer: u32) -> String {
     format!("chronik-bench-{run:x}-{producer}")
 }

@@ -1,4 +1,4 @@
-//! The main thread of a load: looks at everything, decides when the window opens, closes and when the load is over.
+//! The main thread of a load: monitors it and decides when the window opens and closes and when the load is over.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -22,33 +22,33 @@ use crate::window::Window;
 
 /// How often the gauge of outstanding messages is read.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// Once given up, messages are reported at once; this is for a client that does not.
+/// Purged messages are reported at once; this timeout guards against a client that fails to do so.
 const PURGE_BOUND_NS: u64 = 5_000_000_000;
-/// Threads look at the end of the load every 20 ms.
+/// Threads check for the end of the load every 20 ms.
 const FINISH_BOUND_NS: u64 = 10_000_000_000;
-/// Brokers that give consumers nothing for so long will give nothing more: a cluster replaces a leader sooner.
+/// If consumers receive nothing for this long, no more records are expected: a leader failover is faster than this.
 const SILENCE_BOUND_NS: u64 = 30_000_000_000;
 const WARMUP_MAX_NS: u64 = 120_000_000_000;
-/// The rate is steady when so many seconds in a row differ by so little.
+/// The rate is steady when this many consecutive seconds vary by less than the limit below.
 const STEADY_SECONDS: usize = 5;
 const STEADY_VARIATION: f64 = 0.05;
-/// The mean rate is known when its interval is so narrow, after so many seconds at the earliest.
+/// The mean rate is known when its confidence interval is this narrow, after the minimum number of seconds below.
 const KNOWN_TO: f64 = 0.02;
 const KNOWN_SECONDS_MIN: usize = 10;
 const Z_95: f64 = 1.96;
 const WINDOW: &str = "window";
-/// The window opens a moment later than it is decided, so that no message is judged by two rules.
+/// The window opens slightly after the decision, so that no message is classified inconsistently.
 const OPENING_LEAD_NS: u64 = 20_000_000;
 const GAUGE_BATCH: usize = 100;
 
-/// What the threads send.
+/// Channels from the worker threads.
 pub(crate) struct Inlets {
     pub(crate) snapshots: Receiver<Snapshot>,
     pub(crate) statistics: Receiver<Vec<u8>>,
     pub(crate) host_rows: Receiver<HostRow>,
 }
 
-/// Where the load is.
+/// Phase of the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Loading,
@@ -68,7 +68,7 @@ pub(crate) struct Watch<'a> {
     end: EndReason,
     gauge: GaugeSamples,
     progress: Progress,
-    /// As the window opened.
+    /// CPU counters at the time the window opened.
     processors: Option<Processors>,
     next_checkpoint_ns: u64,
     measurement: Measurement,
@@ -81,9 +81,10 @@ struct Progress {
     since_ns: u64,
 }
 
-/// Means of batches, so that the error of the mean can be told although neighbours resemble each other.
+/// Batch means, which give a valid standard error although consecutive samples are correlated.
 ///
-/// Looks are weighted by the time between them: a starved machine looks less often just when most is outstanding.
+/// Samples are weighted by the time between them: a starved machine samples less often exactly when most is
+/// outstanding.
 #[derive(Debug, Default)]
 struct GaugeSamples {
     latest: Option<(u64, f64)>,
@@ -94,7 +95,7 @@ struct GaugeSamples {
 }
 
 impl<'a> Watch<'a> {
-    /// What is known of the cluster before the load goes into the measurement.
+    /// The measurement starts out with what is known about the cluster before the load.
     pub(crate) fn new(plan: &'a Plan, crew: &'a Crew, clock: Clock, before: Measurement) -> Self {
         Self {
             plan,
@@ -161,7 +162,7 @@ impl<'a> Watch<'a> {
         match inlets.snapshots.recv_timeout(LOOK_EVERY) {
             Ok(snapshot) => self.collector.add(snapshot),
             Err(RecvTimeoutError::Timeout) => {}
-            // Every thread has ended without a last word: only a panic does that, and the scope reports it.
+            // Every thread has exited without a final snapshot: only a panic does that, and the scope reports it.
             Err(RecvTimeoutError::Disconnected) => std::thread::sleep(LOOK_EVERY),
         }
         while let Ok(json) = inlets.statistics.try_recv() {
@@ -179,7 +180,7 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// The stage decides; each arm looks only at what ends it.
+    /// Advances the state machine; each arm checks only the exit condition of its stage.
     fn advance(&mut self, now_ns: u64, sink: &mut dyn Sink) {
         match self.stage {
             Stage::Loading => {
@@ -276,7 +277,7 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// At the end of the window, or so far.
+    /// Updates the steal time, at the end of the window or for an interim result.
     fn look_at_processors(&mut self) {
         let (Some(opened), Some(now)) = (self.processors, Processors::now()) else {
             return;
@@ -307,8 +308,8 @@ impl<'a> Watch<'a> {
         rates.len() >= KNOWN_SECONDS_MIN && Z_95 * error < KNOWN_TO
     }
 
-    /// Messages that nobody got took at least as long as they were waited for: left out, they would make a cluster that
-    /// hands nothing out look fast.
+    /// Records the wait so far as the latency of messages that no consumer received: omitting them would make a cluster
+    /// that delivers nothing look fast.
     fn give_up_unread(&mut self, waited_ns: u64) {
         let unread = self.unread();
         if unread > 0 {
@@ -347,7 +348,7 @@ impl<'a> Watch<'a> {
     }
 
     fn finish(mut self, inlets: &Inlets, sink: &mut dyn Sink) -> Measurement {
-        // Loads without servants end before anybody was told to.
+        // A load that has only driver threads ends before the finish flag is set.
         self.shared.finish();
         self.take(inlets, sink);
         if self.measurement.drained_ns == 0 {
@@ -358,7 +359,7 @@ impl<'a> Watch<'a> {
             EndReason::Messages | EndReason::EndOfData | EndReason::Silence
         );
         if is_ended_by_data {
-            // What ended the load was a message, not a clock.
+            // The load ended with its last message, not at a deadline.
             let last_ns = self.collector.totals.last_completion_ns;
             self.shared.window.close(last_ns + 1);
         }
@@ -366,7 +367,7 @@ impl<'a> Watch<'a> {
         self.measurement
     }
 
-    /// Puts into the measurement what has been collected by now.
+    /// Copies the data collected so far into the measurement.
     fn fill(&mut self, end: EndReason) {
         let now_ns = self.clock.now_ns();
         let window = &self.shared.window;
@@ -392,7 +393,7 @@ fn rates<'a>(
     rows.map(|row| (row.acked + row.consumed) as f64)
 }
 
-/// A warm-up of known length is decided before the clock starts, so that the very first message is judged by it.
+/// With a fixed warm-up the window is set before the clock starts, so that it applies from the very first message.
 pub(crate) fn open_fixed_window(window: &Window, plan: &Plan) {
     if let Warmup::Fixed(warmup) = plan.warmup {
         open_window(window, plan, warmup.as_nanos() as u64);
@@ -445,7 +446,7 @@ impl GaugeSamples {
         let means: Vec<f64> = self.batches.iter().map(|(area, ns)| area / ns).collect();
         Gauge {
             samples: self.batches.len() as u64 * GAUGE_BATCH as u64,
-            // The last batch is not full, but it is as true as the others.
+            // The last batch is partial, but as valid as the others.
             mean: (whole_area + self.batch_area) / (whole_ns + self.batch_ns),
             standard_error: stats::standard_deviation(&means) / count.sqrt(),
             seconds: (whole_ns + self.batch_ns) / 1e9,
@@ -470,7 +471,7 @@ mod tests {
     #[test]
     fn the_gauge_weighs_by_time() {
         let mut gauge = GaugeSamples::default();
-        // Half of the time nothing is outstanding, but it is looked at ten times as often.
+        // Half of the time nothing is outstanding, but that half is sampled ten times as often.
         for step in 0..1_000 {
             gauge.add(step * 10, 0.0);
         }

@@ -9,22 +9,22 @@ pub(crate) use summary::print_summary;
 
 use std::io::{self, Write};
 
-/// A line of the result. A reader that has gone away is no reason to fail a measurement.
+/// Prints a line of the result. A closed pipe must not fail a measurement.
 pub(crate) fn line(text: &str) {
     let _ = writeln!(io::stdout().lock(), "{text}");
 }
 
-/// A remark on the way.
+/// Prints a progress note to standard error.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// An error with everything that caused it.
+/// Prints an error with its chain of causes.
 pub(crate) fn error(error: &dyn std::error::Error) {
     note(&format!("error: {}", chain(error)));
 }
 
-/// The words of an error and of everything that caused it.
+/// Formats an error with its chain of causes.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

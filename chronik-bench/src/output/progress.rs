@@ -65,7 +65,7 @@ impl Progress {
         }
     }
 
-    /// Something that does not change the phase.
+    /// Shows a message without changing the phase.
     pub(crate) fn remark(&self, text: &str) {
         match &self.view {
             View::Live(live) => live.tell(News::Remark(text.to_owned())),
@@ -97,14 +97,14 @@ impl Progress {
         }
     }
 
-    /// Only the live view has room for it.
+    /// Only the live view shows host samples.
     pub(crate) fn host(&self, row: &HostRow) {
         if let View::Live(live) = &self.view {
             live.tell(News::Host(Box::new(row.clone())));
         }
     }
 
-    /// Gives the terminal back.
+    /// Restores the terminal.
     pub(crate) fn finish(&mut self) {
         if let View::Bar(bar) = &self.view {
             bar.finish_and_clear();

@@ -1,11 +1,11 @@
-//! The end of a run on a terminal: what was measured, whether it counts, and where it is stored.
+//! The terminal summary of a run: what was measured, whether it is valid, and where it is stored.
 
 use super::line;
 use crate::audit::Light;
 use crate::model::BenchResult;
 use crate::units::{grouped, latency};
 
-/// Prints a result for people.
+/// Prints a result in human-readable form.
 pub(crate) fn print_summary(result: &BenchResult) {
     let throughput = &result.throughput;
     line(&format!(
@@ -62,7 +62,7 @@ pub(crate) fn print_summary(result: &BenchResult) {
     print_judgement(result);
 }
 
-/// The first question about any latency is whose it is.
+/// Shows whether latency arises in the client or in the network and broker.
 fn print_decomposition(result: &BenchResult) {
     let parts = &result.decomposition_us;
     if parts.network_and_broker.count == 0 {

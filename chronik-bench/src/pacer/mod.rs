@@ -1,4 +1,4 @@
-//! When each message is meant to leave: an absolute schedule that no slow answer can shift.
+//! The intended send time of each message: an absolute schedule that slow responses cannot shift.
 
 mod profile;
 mod schedule;

@@ -1,4 +1,4 @@
-//! How the rate changes over time: constant, steps, ramps, bursts; each is a row of linear segments.
+//! How the rate changes over time: constant, steps, ramps, bursts; each is a sequence of linear segments.
 
 use std::str::FromStr;
 
@@ -21,7 +21,7 @@ struct Segment {
     end_rate: f64,
 }
 
-/// Steps are linear segments with equal ends, so text is all that differs between them.
+/// A parsed profile. Steps are linear segments with equal start and end rates, so the kinds differ only in syntax.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ProfileText {
     parts: Vec<(f64, Rate, Rate)>,
@@ -40,7 +40,7 @@ impl Profile {
         }
     }
 
-    /// The instant at which `position` messages (a real number) have been due.
+    /// Returns the time at which `position` messages (a real number) are due.
     pub(crate) fn time_ns_of(&self, position: f64) -> u64 {
         let mut left = position;
         let mut begin_seconds = 0.0;
@@ -115,7 +115,7 @@ impl Segment {
 }
 
 impl ProfileText {
-    /// The same profile at a fraction of its rates.
+    /// Returns the same profile at a fraction of its rates.
     pub(crate) fn divided_by(self, count: f64) -> Self {
         let parts = self.parts.into_iter();
         Self {

@@ -2,16 +2,16 @@
 
 use super::Profile;
 
-/// How messages are spread around the rate.
+/// Distribution of send times at a given rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Arrival {
-    /// Equal distances
+    /// Equal intervals
     Uniform,
-    /// Independent of each other, as many users would be
+    /// Independent arrivals, as from many users
     Poisson,
 }
 
-/// An endless, seeded row of instants in nanoseconds since the start of the load.
+/// An endless, seeded sequence of send times in nanoseconds since the start of the load.
 #[derive(Clone, Debug)]
 pub(crate) struct Schedule {
     profile: Profile,

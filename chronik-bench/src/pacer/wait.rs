@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// Timer slack makes a shorter sleep pointless.
 const SLEEP_MIN_NS: u64 = 50_000;
-/// A long sleep would overshoot by the scheduler's mood and would see a stop too late.
+/// A long sleep would overshoot unpredictably and would notice a stop too late.
 const SLEEP_MAX_NS: u64 = 500_000;
 
 /// How the last microseconds before an instant are spent.
@@ -19,7 +19,7 @@ pub(crate) enum Pacing {
 }
 
 impl Pacing {
-    /// Spends one slice of the time that is left; the caller looks at the clock again.
+    /// Waits for one slice of the remaining time; the caller must check the clock again.
     pub(crate) fn spend(self, left_ns: u64) {
         if left_ns > SLEEP_MIN_NS {
             // Waking early leaves room for the slack.

@@ -12,9 +12,9 @@ use crate::sampling::{GENERATOR, HostRow};
 use crate::units;
 
 const SECONDS: &str = "seconds since the start of the load";
-/// A count of one second.
+/// Extracts a count from a row.
 type CountOf = fn(&Row) -> u64;
-/// A percentile of one second, by its name.
+/// Extracts a percentile from the latencies of a row.
 type PercentileOf = fn(&RowLatency) -> f64;
 const PERCENTILES: [(&str, PercentileOf); 4] = [
     ("p50", |found| found.p50),
@@ -22,7 +22,7 @@ const PERCENTILES: [(&str, PercentileOf); 4] = [
     ("p99.9", |found| found.p999),
     ("max", |found| found.max),
 ];
-/// What is left of them where results lie over each other.
+/// Number of these percentiles that are drawn when results are overlaid.
 const PERCENTILES_OVERLAID: usize = 2;
 const CLUSTER: &str = "brokers";
 
@@ -50,7 +50,7 @@ pub(super) fn all(stories: &[&Story]) -> Vec<Chart> {
     charts
 }
 
-/// The four that compare loads: how much, how late each second and over all, at what cost.
+/// The four charts that compare loads: throughput, latency per second, overall percentiles, and CPU usage.
 pub(super) fn core(stories: &[&Story]) -> Vec<Chart> {
     vec![
         throughput(stories),
@@ -221,7 +221,7 @@ fn resource(
     lines.over_time(title, unit)
 }
 
-/// What each process cost from one look to the next.
+/// Returns each process's resource usage between consecutive samples.
 fn by_subject(
     rows: &[HostRow],
     of: impl Fn(&HostRow, &HostRow) -> Option<f64>,
@@ -242,7 +242,7 @@ fn by_subject(
         .collect()
 }
 
-/// All processes are looked at together, so their points lie at the same instants.
+/// Sums the brokers' series; all processes are sampled together, so their points have the same timestamps.
 fn with_brokers_summed(
     by_subject: BTreeMap<String, Vec<(f64, f64)>>,
 ) -> BTreeMap<String, Vec<(f64, f64)>> {

@@ -1,4 +1,4 @@
-//! `intervals.csv`: the seconds of a run for programs that like columns.
+//! `intervals.csv`: the per-second rows of a run as CSV.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use crate::collect::Row;
 
 const HEAD: &str = "second,phase,sent,acked,acked_bytes,failed,consumed,consumed_bytes,operations,outstanding,blocked,timed,p50_us,p90_us,p99_us,p999_us,max_us\n";
 
-/// One line for each second; the latency is the one that a person looks at first.
+/// One line per second, with the headline latency.
 pub(crate) fn intervals(rows: &[Row]) -> String {
     let mut text = HEAD.to_owned();
     for row in rows {

@@ -1,4 +1,4 @@
-//! `report.html`: tables and plots in one file, without a script and without a request to anywhere.
+//! `report.html`: tables and plots in one file, without scripts or external requests.
 
 use std::fmt::Write as _;
 
@@ -36,7 +36,7 @@ pub(crate) struct Section<'a> {
     pub(crate) stories: Vec<Story>,
 }
 
-/// The page of a result; further ones lie over it.
+/// Renders the page of a result, with any further results overlaid.
 pub(crate) fn page(title: &str, stories: &[&Story]) -> String {
     let mut body = String::new();
     verdicts(&mut body, stories);
@@ -135,7 +135,7 @@ fn plots(html: &mut String, charts: Vec<Chart>) {
     html.push_str("</div>\n");
 }
 
-/// Whether the numbers below count comes before the numbers.
+/// The verdicts come first, so that the reader knows whether the numbers below are valid.
 fn verdicts(html: &mut String, stories: &[&Story]) {
     for story in stories {
         let verdict = &story.result.verdict;

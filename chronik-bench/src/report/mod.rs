@@ -1,4 +1,4 @@
-//! Reports for people: Markdown to paste, and one HTML page that needs nothing but itself.
+//! Human-readable reports: Markdown to paste, and one self-contained HTML page.
 
 mod charts;
 mod csv;
@@ -43,7 +43,7 @@ impl Story {
     }
 }
 
-/// Writes the seconds of a result as a table for other programs.
+/// Writes the per-second rows of a result as CSV.
 pub(crate) fn write_csv(dir: &Path) -> Result<(), BenchError> {
     let rows: Vec<Row> = store::read_rows(dir, "intervals.ndjson")?;
     let path = dir.join("intervals.csv");

@@ -32,11 +32,11 @@ pub(crate) struct Chart {
     pub(crate) x_label: String,
     pub(crate) y_label: String,
     pub(crate) is_log_y: bool,
-    /// How a value of the y axis is written.
+    /// Formats a value of the y axis.
     pub(crate) y_text: fn(f64) -> String,
-    /// Explicit ticks of the x axis with their texts; round numbers without.
+    /// Explicit ticks of the x axis with their labels; if empty, round numbers are used.
     pub(crate) x_ticks: Vec<(f64, String)>,
-    /// Shaded stretch: the window that counts.
+    /// Shaded range: the measurement window.
     pub(crate) highlight: Option<(f64, f64)>,
     pub(crate) series: Vec<Series>,
 }
@@ -244,7 +244,7 @@ fn draw_line(svg: &mut String, scale: &Scale, series: &Series) {
     );
 }
 
-/// At most two points for each column: a day has more seconds than a chart has pixels, and peaks must stay.
+/// Keeps at most two points per column: a day has more seconds than a chart has pixels, and peaks must be preserved.
 fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     if points.len() <= 2 * COLUMNS {
         return points.to_vec();
@@ -270,7 +270,7 @@ fn dash(series: &Series) -> &'static str {
     DASHES[series.dash % DASHES.len()]
 }
 
-/// The next number that is easy to divide.
+/// Rounds up to a number that divides easily into ticks.
 fn round_up(value: f64) -> f64 {
     if value <= 0.0 {
         return 1.0;
@@ -296,7 +296,7 @@ pub(crate) fn short(value: f64) -> String {
     format!("{text}{unit}")
 }
 
-/// Text that cannot end the element it is in.
+/// Escapes text so that it cannot close its enclosing element.
 pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")

@@ -43,7 +43,7 @@ pub(super) fn overview(results: &[&BenchResult]) -> Table {
     table
 }
 
-/// A line for each thing that was timed, and for each broker.
+/// One row per latency type and one per broker.
 pub(super) fn latencies(result: &BenchResult) -> Table {
     let mut table = Table::new([
         "", "count", "mean", "p50", "p90", "p99", "p99.9", "p99.99", "max",
@@ -69,7 +69,7 @@ pub(super) fn latencies(result: &BenchResult) -> Table {
     table
 }
 
-/// Where librdkafka says that the time of its requests goes.
+/// Breakdown of request latency as reported by librdkafka.
 pub(super) fn decomposition(results: &[&BenchResult]) -> Table {
     let mut table = Table::new([
         "mean (worst p99) of a request",

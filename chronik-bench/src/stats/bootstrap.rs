@@ -1,4 +1,4 @@
-//! Resampling of runs: how sure is a ratio of two groups?
+//! Bootstrap resampling of runs, for a confidence interval on the ratio of two sets.
 
 use super::median;
 
@@ -16,7 +16,7 @@ pub(crate) struct Interval {
 }
 
 impl Interval {
-    /// Of nothing.
+    /// The interval when there is no data.
     pub(crate) fn unknown() -> Self {
         Self {
             low: f64::NAN,
@@ -30,9 +30,9 @@ impl Interval {
     }
 }
 
-/// What a run of the candidate typically is to a run of the base: the median over all pairs of the two. It is sure after
-/// fewer runs than a ratio of two medians, and single outliers do not move it either. For the interval whole runs are
-/// drawn, because messages of one run resemble each other.
+/// Returns the median candidate-to-base ratio over all pairs of runs. It converges with fewer runs than a ratio of two
+/// medians, and is also robust to single outliers. The interval resamples whole runs, because messages of one run are
+/// correlated.
 pub(crate) fn typical_ratio(base: &[f64], candidate: &[f64]) -> Interval {
     let mut random = fastrand::Rng::with_seed(SEED);
     let mut draw = |values: &[f64]| -> Vec<f64> {

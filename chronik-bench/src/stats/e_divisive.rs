@@ -1,8 +1,9 @@
-//! Where a history changes: E-divisive means splits where the energy distance is largest, if chance does not explain it.
+//! Change point detection by E-divisive means: splits where the energy distance is largest, if it is statistically
+//! significant.
 
 const PERMUTATIONS: usize = 199;
 const SIGNIFICANCE: f64 = 0.01;
-/// Shorter stretches than this are no regime of their own.
+/// Minimum length of a regime.
 const SEGMENT_MIN: usize = 4;
 const SEED: u64 = 0x6564_6976;
 

@@ -1,4 +1,4 @@
-//! Statistics that verdicts stand on: pure functions with tests against known answers.
+//! The statistics behind verdicts: pure functions, tested against known answers.
 
 mod bootstrap;
 mod e_divisive;
@@ -12,7 +12,7 @@ pub(crate) fn mean(values: &[f64]) -> f64 {
     values.iter().sum::<f64>() / values.len() as f64
 }
 
-/// Of a sample, so divided by one less than its length.
+/// Sample standard deviation (divides by the length minus one).
 pub(crate) fn standard_deviation(values: &[f64]) -> f64 {
     if values.len() < 2 {
         return 0.0;
@@ -30,7 +30,7 @@ pub(crate) fn variation(values: &[f64]) -> f64 {
     }
 }
 
-/// The middle value; of two middle ones the mean. Not a number without values.
+/// Returns the median (the mean of the two middle values for an even count); NaN if empty.
 pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -2,9 +2,9 @@
 
 use super::median;
 
-/// Of the normal distribution, for 95 %.
+/// The z-score of the normal distribution for 95 %.
 const Z: f64 = 1.96;
-/// Pairs grow with the square; more points than this are thinned out evenly.
+/// The number of pairs grows quadratically, so more points than this are thinned out evenly.
 const POINTS_MAX: usize = 1_500;
 
 /// Theil-Sen: the median of the slopes of all pairs, with Sen's interval; Mann-Kendall's z beside it.
@@ -15,7 +15,7 @@ pub(crate) struct Slope {
     pub(crate) low: f64,
     pub(crate) value: f64,
     pub(crate) high: f64,
-    /// Beyond 1.96 either way there is a trend.
+    /// An absolute value above 1.96 indicates a trend.
     pub(crate) kendall_z: f64,
     pub(crate) points: usize,
 }

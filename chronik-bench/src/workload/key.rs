@@ -1,4 +1,4 @@
-//! Which key a message carries, and with that its partition: none, in turn, uniform, Zipf, one hot key, or lines of a file.
+//! The key of each message, and thus its partition: none, sequential, uniform, Zipf, one hot key, or lines of a file.
 
 use std::fmt;
 use std::fs::File;
@@ -10,13 +10,13 @@ use crate::units::{self, UnitError};
 
 const EXPECTED: &str =
     "a key distribution: none, seq, random:N, zipf:S,N, hot:P (P between 0 and 1) or file:PATH";
-/// Keys drawn in advance; the send loop only walks through them.
+/// Number of keys drawn in advance; the send loop only iterates over them.
 const DRAWN: usize = 1 << 16;
 const KEYS_MAX: u64 = 10_000_000;
-/// The hot key's companions.
+/// Number of keys besides the hot key.
 const COLD_KEYS: u64 = 10_000;
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Brokers refuse records that are much larger.
+/// Brokers reject records that are much larger.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// A distribution of keys.
@@ -36,7 +36,7 @@ pub(crate) enum KeySpec {
     Hot {
         share: f64,
     },
-    /// Each producer takes the lines in turn, from the first one.
+    /// Each producer uses the lines in order, starting with the first.
     File(KeyFile),
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct KeyFile {
     lines: Arc<[Box<[u8]>]>,
 }
 
-/// A row of keys, walked in a circle.
+/// A sequence of keys, used cyclically.
 #[derive(Debug)]
 pub(crate) struct Keys {
     drawn: Vec<u64>,
@@ -150,7 +150,7 @@ impl FromStr for KeySpec {
 }
 
 impl KeyFile {
-    /// What is wrong with a file is told as what it should have been.
+    /// Reads a key file; the error describes what was expected.
     fn read(path: &str) -> Result<Self, &'static str> {
         let mut bytes = Vec::new();
         File::open(path)
@@ -180,7 +180,7 @@ impl KeyFile {
     }
 }
 
-/// Results say where keys came from, and not each of them.
+/// Shows only the source of the keys, so that results do not list them all.
 impl fmt::Debug for KeyFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}, {} lines", self.path, self.lines.len())

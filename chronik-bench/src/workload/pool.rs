@@ -1,15 +1,15 @@
-//! Payloads prepared in advance, each with room for the header that says who wrote it.
+//! Payloads prepared in advance, each with space for the header that identifies its producer.
 
 use chronik_check::header::{HEADER_LEN, Header, body_hash};
 
 use super::SizeSpec;
 
-/// Zeros and ones would be cheaper to compress than anything a user has.
+/// Zeros and ones would be cheaper to compress than any real payload.
 const FILLER: &[u8] = b"the quick brown fox jumps over the lazy dog, time and again; ";
 /// Random and filler alternate in runs of this length, so that every part of a body compresses alike.
 const RUN_BYTES: usize = 32;
 
-/// What a pool is made of.
+/// Options of a payload pool.
 #[derive(Clone, Debug)]
 pub(crate) struct PoolOptions {
     pub(crate) size: SizeSpec,
@@ -19,7 +19,7 @@ pub(crate) struct PoolOptions {
     pub(crate) seed: u64,
 }
 
-/// A circle of bodies; a broker or a compressor sees none of them twice within some 64 MB.
+/// A ring of message bodies; a broker or a compressor sees no body twice within about 64 MB.
 #[derive(Debug)]
 pub(crate) struct PayloadPool {
     bytes: Vec<u8>,
@@ -65,7 +65,7 @@ impl PayloadPool {
         }
     }
 
-    /// The next payload under this header; one that is too short for a header goes without.
+    /// Returns the next payload with this header written into it, unless it is too short for a header.
     pub(crate) fn next_payload(&mut self, header: &Header) -> &[u8] {
         let slot = self.slots[self.at];
         self.at += 1;

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use crate::units::{self, UnitError};
 
 const EXPECTED: &str = "a size such as 1024, 1k, 100..2k or dist:FILE (lines of `size weight`)";
-/// Brokers refuse more by default, and a pool of larger bodies would hold hardly any.
+/// Brokers reject larger messages by default, and the pool would hold very few of them.
 const SIZE_MAX: u64 = 16_000_000;
 
 /// A distribution of payload lengths.

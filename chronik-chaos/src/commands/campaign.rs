@@ -1,4 +1,4 @@
-//! Runs that belong together, each stored when it ended, so that a command that was cut short can go on.
+//! A set of related runs, each stored when it ends, so that an interrupted command can resume.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::output;
 use crate::run::Plan;
 use crate::verdict::Verdict;
 
-/// Beside the folders of runs.
+/// Folder of stored results, next to the folders of runs.
 const RESULTS: &str = "results";
 
 /// One command at one commit.
@@ -24,7 +24,7 @@ pub(crate) struct Campaign {
     out: PathBuf,
 }
 
-/// What is kept of a run.
+/// The stored outcome of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Ended {
     pub(crate) verdict: Verdict,
@@ -47,7 +47,7 @@ impl Campaign {
         self.store.commit()
     }
 
-    /// The result of an earlier attempt at this command, or that of a run that is made now.
+    /// Returns the result stored by an earlier attempt at this command, or executes the run now.
     pub(crate) fn run(
         &self,
         key: &str,
@@ -64,7 +64,7 @@ impl Campaign {
         })
     }
 
-    /// The same for one of many. A run without a result shows nothing, and there are others.
+    /// The same for one of many runs: a run without a result proves nothing, and the others continue.
     pub(crate) fn attempt(
         &self,
         key: &str,
@@ -79,7 +79,7 @@ impl Campaign {
         }
     }
 
-    /// A value that an earlier attempt at this command decided, or decides it now.
+    /// Returns the value stored by an earlier attempt at this command, or computes and stores it.
     pub(crate) fn keep<T: Serialize + DeserializeOwned>(
         &self,
         key: &str,
@@ -93,7 +93,7 @@ impl Campaign {
         Ok(made)
     }
 
-    /// One line about all runs, and where their results are.
+    /// Prints a one-line summary of all runs and the location of their results.
     pub(crate) fn conclude<'a>(&self, ended: impl IntoIterator<Item = &'a Ended>) {
         let (mut passed, mut count, mut took) = (0, 0, Duration::ZERO);
         for ended in ended {

@@ -1,4 +1,4 @@
-//! `check`: an old history under today's rules.
+//! `check`: checks a stored history with the current rules.
 
 use std::path::Path;
 

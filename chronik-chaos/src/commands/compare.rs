@@ -1,4 +1,4 @@
-//! `compare`: the same scenarios on several targets, and one table of what each showed.
+//! `compare`: runs the same scenarios on several targets and prints one table of the outcomes.
 
 use super::Done;
 use super::campaign::Campaign;
@@ -29,7 +29,7 @@ pub(crate) fn compare(
         let scenario = Scenario::find(name)?;
         // Two targets, and two files, may have the same name.
         let key = format!("{position}-{}", scenario.name);
-        // Chance must not be kinder to one than to the other.
+        // All targets get the same seed, so that chance favors none of them.
         let seed = campaign.keep(&format!("{key}-seed"), || match scenario.seed {
             0 => Ok(seed::fresh()),
             seed => Ok(seed),
@@ -41,7 +41,7 @@ pub(crate) fn compare(
             };
             let ended = campaign.attempt(&format!("{key}-on-{number}-{target}"), || {
                 Ok(Plan {
-                    // Who breaks a promise early is measured as long as the others.
+                    // A target that violates a guarantee early is still measured for as long as the others.
                     keeps_going: true,
                     ..plan(&scenario, Some(seed), None, &place)?
                 })

@@ -1,4 +1,4 @@
-//! `doctor`: tries what faults need, in namespaces of its own, and says what works here and what does not.
+//! `doctor`: probes the features that faults need, in its own namespaces, and reports which work on this machine.
 
 use std::path::Path;
 
@@ -78,7 +78,7 @@ pub(crate) fn doctor() -> Done {
     Ok(if contained { 0 } else { 3 })
 }
 
-/// A process of its own tries, because namespaces cannot be left again.
+/// Probes in a child process, because a process cannot leave its namespaces again.
 fn can_unshare() -> bool {
     let flags = if rustix::process::getuid().is_root() {
         "-mnp"

@@ -1,4 +1,4 @@
-//! `drill`: puts a cluster into the situation of a runbook and holds it there until told.
+//! `drill`: puts a cluster into the situation of a runbook and holds it there until the operator ends it.
 
 use super::launch::{launch, plan, show};
 use super::{CommandFault, Done};
@@ -7,7 +7,7 @@ use crate::output;
 use crate::run::{NetChoice, Plan};
 use crate::scenario::{BUILTIN, Scenario};
 
-/// How the scenarios of drills are named.
+/// Name prefix of drill scenarios.
 const PREFIX: &str = "drill-";
 
 pub(crate) fn drill(name: Option<&str>, place: &Place) -> Done {

@@ -1,4 +1,4 @@
-//! `fuzz`: random schedules until the time is over or a promise is broken.
+//! `fuzz`: runs random fault schedules until the time is up or a guarantee is violated.
 
 use super::campaign::Campaign;
 use super::launch::{plan, show, worst};
@@ -12,11 +12,11 @@ use crate::seed::{self, Stream};
 use crate::span::Span;
 use crate::verdict::Outcome;
 
-/// Faults of one schedule come within this; many short schedules find more than a long one.
+/// Duration of one fault schedule; many short schedules find more than a long one.
 const SCHEDULE: Span = Span::from_ms(30_000);
-/// Two nodes of three get along within this without the third.
+/// Maximum time for two of three nodes to resume service without the third.
 const GAP_MAX: Span = Span::from_ms(15_000);
-/// One schedule may be more than the tool can carry out, but not each.
+/// Limit on consecutive runs without a result: the tool may fail to execute one schedule, but not every one.
 const WITHOUT_RESULT_MAX: u32 = 5;
 
 pub(crate) fn fuzz(duration: Span, profile: Profile, nodes: u32, seed: u64, place: &Place) -> Done {
@@ -44,7 +44,7 @@ pub(crate) fn fuzz(duration: Span, profile: Profile, nodes: u32, seed: u64, plac
         without_result = 0;
         show(&ended.verdict, &ended.run_dir);
         let outcome = ended.verdict.outcome;
-        // A clean run is its seed; the folder of thousands of them would fill the disk.
+        // A clean run can be reproduced from its seed; keeping thousands of their folders would fill the disk.
         if outcome == Outcome::Pass {
             let _ = std::fs::remove_dir_all(&ended.run_dir);
         }
@@ -61,12 +61,12 @@ pub(crate) fn fuzz(duration: Span, profile: Profile, nodes: u32, seed: u64, plac
     Ok(worst(all.iter().map(|ended| ended.verdict.outcome)))
 }
 
-/// A scenario that is made by its seed alone.
+/// Generates a scenario from its seed alone.
 fn schedule(seed: u64, profile: Profile, nodes: u32) -> Scenario {
     let mut chance = Stream::new(seed, "profile");
     let mut pick: Vec<Choice> = CHOICES.iter().map(choice).collect();
     if profile == Profile::Swarm {
-        // Leaving faults out brings states that all of them together never let happen.
+        // Omitting some faults reaches states that never occur when all of them are enabled.
         pick.retain(|_| chance.below(2) == 0);
     }
     let mut expect = Expect::default();
@@ -108,7 +108,8 @@ fn schedule(seed: u64, profile: Profile, nodes: u32) -> Scenario {
     }
 }
 
-/// The same fault for one node that never recovers: healing would hide that the others do not get along without it.
+/// Applies the fault to one node that never recovers: healing would hide that the others cannot make progress without
+/// it.
 fn forever_on(choice: &mut Choice, victim: u64) {
     choice.target = match choice.fault.is_between_hosts() {
         true => format!("isolate(n{victim})"),
@@ -117,11 +118,11 @@ fn forever_on(choice: &mut Choice, victim: u64) {
     choice.lasts = SCHEDULE;
 }
 
-/// The faults that may come by chance, with whom they may hit, how long and how often.
+/// The faults that may be picked at random, with their target, duration and weight.
 ///
-/// Clocks need a special build, draining needs more nodes than replicas. Bits that flip in the newest frame look like a
-/// frame that was never finished, so what only this node and one that is away held may be gone: no fault for chance.
-/// Wipes, rollbacks and duplicate ids are harmless only while the other nodes are up.
+/// Clock faults need a special build, and draining needs more nodes than replicas. Bit flips in the newest frame look
+/// like a torn write, so data held only by this node and one that is down may be lost: that fault is excluded. Wipes,
+/// rollbacks and duplicate ids are harmless only while the other nodes are up.
 const CHOICES: [(Fault, &str, u64, u32); 27] = [
     (Fault::Kill, "one", 1_000, 4),
     (Fault::Kill, "leader(any)", 500, 4),

@@ -1,4 +1,4 @@
-//! `heal`: undoes what a killed run left behind; normally its janitor did.
+//! `heal`: cleans up after a killed run; normally its janitor has done so already.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,14 +29,14 @@ pub(crate) fn heal(run: Option<&Path>) -> Done {
                 undone += done.len();
                 done.into_iter().for_each(output::line);
             }
-            // One that cannot be healed is no excuse for the others.
+            // If one run cannot be cleaned up, continue with the others.
             Err(error) => {
                 let fault = CommandFault::file("undo", &run)(error);
                 output::complain(output::chain(&fault));
                 failed = Some(fault);
             }
         }
-        // Namespaces took mounts and devices with them; images are plain files.
+        // Mounts and devices went away with the namespaces; the images are plain files.
         let disks = run.join(DISKS);
         if disks.is_dir() {
             remove_disks(&run).map_err(CommandFault::file("remove", &disks))?;

@@ -1,4 +1,4 @@
-//! `hosts`: the hosts and the switch of a run, for other programs, as long as standard input is open.
+//! `hosts`: provides a run's hosts and switch to other programs, for as long as standard input is open.
 
 use std::io::{self, BufRead};
 
@@ -6,7 +6,7 @@ use super::{CommandFault, Done};
 use crate::net::{Network, address_of};
 use crate::output;
 
-/// No chance is thrown: hosts are only cut off and joined.
+/// No randomness is used: hosts are only disconnected and reconnected.
 const SEED: u64 = 0;
 
 pub(crate) fn hosts(nodes: u32) -> Done {
@@ -34,17 +34,17 @@ pub(crate) fn hosts(nodes: u32) -> Done {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Word {
-    /// From everybody.
+    /// Disconnects a host from all others.
     Cut,
     /// Undoes a cut.
     Join,
-    /// From the other nodes, but not from clients.
+    /// Disconnects a host from the other nodes, but not from clients.
     Isolate,
     /// Undoes an isolation.
     Reunite,
 }
 
-/// Where clients are.
+/// Number of the clients' host.
 const CLIENTS: u32 = 0;
 
 fn parse(line: &str, nodes: u32) -> Option<(Word, u32)> {
@@ -60,7 +60,7 @@ fn parse(line: &str, nodes: u32) -> Option<(Word, u32)> {
     Some((word, host))
 }
 
-/// Both directions of the links of one host.
+/// Cuts or restores both directions of one host's links.
 fn turn(network: &Network, word: Word, host: u32) {
     let others = (0..).zip(&network.hosts).map(|(number, _)| number);
     let spares_clients = matches!(word, Word::Isolate | Word::Reunite);

@@ -1,4 +1,4 @@
-//! The processes that a run starts of this same program: janitor, stage and worker.
+//! The child processes that a run starts from this same binary: janitor, stage and worker.
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Starts one run in its namespaces, waits for it and judges it: what `run`, `replay`, `fuzz`, `shrink` and `compare`
-//! have in common.
+//! Starts one run in its namespaces, waits for it and checks it; shared by `run`, `replay`, `fuzz`, `shrink` and
+//! `compare`.
 
 use std::fs;
 use std::io;
@@ -21,7 +21,7 @@ use crate::verdict::{Outcome, Verdict, judge};
 use crate::workload::install_black_boxes;
 use crate::{output, seed};
 
-/// Recovery, the last reads and orderly ends of a run have bounds of their own, which are less than this together.
+/// Exceeds the sum of a run's own timeouts for recovery, the final reads and graceful shutdown.
 const AFTERMATH_MAX: Duration = Duration::from_secs(12 * 60);
 
 /// The scenario as it will be run, for one target, under one seed.
@@ -55,7 +55,7 @@ pub(crate) fn plan(
     })
 }
 
-/// Runs a plan in a new folder, and judges what it left there.
+/// Runs a plan in a new folder and checks its output.
 pub(crate) fn launch(plan: &Plan, out: &Path) -> Result<(Verdict, PathBuf), CommandFault> {
     let run_dir = new_folder(out, &format!("{}-{}", plan.scenario.name, plan.seed))?;
     let scenario = run_dir.join("scenario.toml");
@@ -78,7 +78,7 @@ pub(crate) fn launch(plan: &Plan, out: &Path) -> Result<(Verdict, PathBuf), Comm
     Ok((verdict, run_dir))
 }
 
-/// Every part of a run has its bound; this one is for what nobody thought of.
+/// Waits for the run to end. Every phase has its own timeout; this one catches unforeseen hangs.
 fn await_end(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
     if plan.holds {
         return stage.wait();
@@ -92,7 +92,7 @@ fn await_end(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
     })
 }
 
-/// One line of a verdict, and what it rests on.
+/// Prints a one-line verdict and its evidence.
 pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
     output::line(format!(
         "{:<13} {} on {}, seed {}: {} batches acknowledged, {} records read at the end, {} faults, longest gap {} ms, longest election {} ms, back after {} ms",

@@ -1,4 +1,4 @@
-//! `list`: what is built in.
+//! `list`: prints what is built in: scenarios, faults and mutants.
 
 use super::Done;
 use super::selftest::HUNTS;
@@ -30,7 +30,7 @@ pub(crate) fn list(tag: Option<&str>) -> Done {
     Ok(0)
 }
 
-/// The mistakes that can be planted, and who hunts them.
+/// Lists the bugs that can be planted, and the scenarios expected to detect them.
 pub(crate) fn mutants() -> Done {
     for hunt in HUNTS {
         output::line(format!(

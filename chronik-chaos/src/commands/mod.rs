@@ -1,4 +1,4 @@
-//! One file for each verb of the command line.
+//! One file per subcommand.
 
 pub(crate) mod campaign;
 pub(crate) mod check;
@@ -28,7 +28,7 @@ use crate::run::RunFault;
 use crate::scenario::ScenarioFault;
 use crate::verdict::JudgeFault;
 
-/// The command could not do its work; what the cluster did is no error of a command.
+/// The command could not do its work; misbehavior of the cluster is not a command error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandFault {
     #[error(transparent)]
@@ -57,7 +57,7 @@ pub(crate) enum CommandFault {
 }
 
 impl CommandFault {
-    /// 2 is the command line's own code; everything else here means that nothing was run.
+    /// 2 is the code for usage errors; all other errors here mean that nothing was run.
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             CommandFault::Scenario(_) | CommandFault::Usage(_) => 2,
@@ -75,5 +75,5 @@ impl CommandFault {
     }
 }
 
-/// An exit code, or why there is nothing to say.
+/// An exit code, or the error that prevented a verdict.
 pub(crate) type Done = Result<u8, CommandFault>;

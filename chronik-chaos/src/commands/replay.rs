@@ -1,4 +1,5 @@
-//! `replay`: the same faults at the same times and places, and how often the same promise breaks.
+//! `replay`: injects the same faults with the same times and targets, and counts how often the same guarantee is
+//! violated.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -68,7 +69,7 @@ pub(crate) fn classes(verdict: &Verdict) -> BTreeSet<String> {
     errors.map(|broken| broken.anomaly.clone()).collect()
 }
 
-/// Whether a run shows one of the same classes, or the same outcome where no promise was broken.
+/// Whether a run shows one of the same anomaly classes, or the same outcome if no guarantee was violated.
 pub(crate) fn is_hit(verdict: &Verdict, first: &Verdict, wanted: &BTreeSet<String>) -> bool {
     if wanted.is_empty() {
         return verdict.outcome == first.outcome && verdict.has_unrest() == first.has_unrest();

@@ -1,4 +1,4 @@
-//! `report`: the pages of a run, written anew.
+//! `report`: regenerates the report pages of a run.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `run`: scenarios one after another, each in namespaces of its own.
+//! `run`: runs scenarios one after another, each in its own namespaces.
 
 use super::campaign::Campaign;
 use super::launch::{plan, show, target, worst};
@@ -43,7 +43,7 @@ pub(crate) fn run(arguments: &RunArguments) -> Done {
     Ok(worst(all.iter().map(|ended| ended.verdict.outcome)))
 }
 
-/// What this command is, to find its stored runs again.
+/// Returns the name under which this command's runs are stored.
 fn name_of(arguments: &RunArguments) -> String {
     let what = match (&arguments.suite, &arguments.scenarios[..]) {
         (Some(tag), _) => format!("suite-{tag}"),
@@ -61,7 +61,7 @@ fn file_stem(scenario: &str) -> String {
     )
 }
 
-/// The scenarios, with what the command line overrides.
+/// Returns the selected scenarios with the command-line overrides applied.
 fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandFault> {
     let names: Vec<String> = match &arguments.suite {
         Some(tag) => suite(tag)?,

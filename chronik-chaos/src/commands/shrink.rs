@@ -1,4 +1,4 @@
-//! `shrink`: fewer and shorter faults that still break the same promise.
+//! `shrink`: searches for fewer and shorter faults that still violate the same guarantee.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -13,13 +13,13 @@ use crate::schedule::Injection;
 use crate::span::Span;
 use crate::verdict::{Facts, Outcome, judge};
 
-/// Runs to learn how often the whole schedule breaks its promise.
+/// Number of runs to estimate how often the full schedule reproduces the violation.
 const SURVEY_RUNS: u32 = 3;
-/// A run goes on for so long after its last fault.
+/// Time that a run continues after its last fault.
 const AFTERMATH_MS: u64 = 8_000;
-/// A longer pause between two faults is tried without its rest.
+/// Length to which longer pauses between two faults are shortened.
 const PAUSE_MS: u64 = 5_000;
-/// A removal that seems to matter is tried so often at most.
+/// Maximum number of tries for a removal that seems to prevent the violation.
 const TRIES_MAX: u32 = 8;
 
 pub(crate) fn shrink(run_dir: &Path, within: Span, place: &Place) -> Done {
@@ -47,7 +47,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, place: &Place) -> Done {
         Ok(is_hit(&verdict, &first, &wanted).then_some(dir))
     };
     let mut best = Facts::read(run_dir)?.injections;
-    // They are written down in the order in which they were healed.
+    // Faults are recorded in the order in which they were healed.
     best.sort_by_key(|injection| injection.at_ns);
     let mut hits = 0;
     for _ in 0..SURVEY_RUNS {
@@ -74,7 +74,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, place: &Place) -> Done {
         }
         chunk /= 2;
     }
-    // What is left stands far apart, where the others were.
+    // The removed faults have left long gaps between the remaining ones.
     let closer = closer_together(&best);
     if closer != best
         && is_time()
@@ -98,7 +98,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, place: &Place) -> Done {
     Ok(verdict.outcome.exit_code())
 }
 
-/// So many misses in a row are less than 5 % likely where the removed faults do not matter.
+/// Returns the number of consecutive misses that is less than 5 % likely if the removed faults do not matter.
 fn tries_for(hits: u32) -> u32 {
     let rate = f64::from(hits) / f64::from(SURVEY_RUNS);
     if rate >= 1.0 {
@@ -108,7 +108,7 @@ fn tries_for(hits: u32) -> u32 {
     (tries as u32).clamp(1, TRIES_MAX)
 }
 
-/// A run's folder that hit, unless so many runs in a row did not, or time is over.
+/// Returns the folder of a run that reproduced the violation, unless all tries miss or time runs out.
 fn try_often(
     try_once: &mut impl FnMut(&[Injection]) -> Result<Option<PathBuf>, CommandFault>,
     injections: &[Injection],
@@ -123,7 +123,7 @@ fn try_often(
     Ok(None)
 }
 
-/// How long a run has to last for these faults and what follows from them.
+/// Returns how long a run must last to cover these faults and their effects.
 fn needed(injections: &[Injection]) -> Span {
     let ends = injections.iter().map(|injection| {
         let lasts_ns = injection.lasts.map_or(0, Span::ns);

@@ -1,4 +1,4 @@
-//! `trace`: the life of one place in the log, line by line.
+//! `trace`: prints the history of one offset, line by line.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -20,7 +20,7 @@ pub(crate) fn trace(run_dir: &Path, offset: &str) -> Done {
         let (line, event) = event.map_err(crate::verdict::JudgeFault::from)?;
         trail.learn(line, &event);
     }
-    // A batch that was never acknowledged is known only once its records were read: hence a second look.
+    // A batch that was never acknowledged can only be identified after its records were read, hence a second pass.
     let mut lines = trail.lines.clone();
     for event in Reader::new(BufReader::new(open()?)) {
         let (line, event) = event.map_err(crate::verdict::JudgeFault::from)?;
@@ -42,7 +42,7 @@ pub(crate) fn trace(run_dir: &Path, offset: &str) -> Done {
 struct Trail {
     place: Name,
     offset: u64,
-    /// Batches for the place that wait for their end.
+    /// Batches sent to the partition that have not completed yet.
     open: Vec<(u64, u64, u32)>,
     values: Vec<Value>,
     operations: Vec<u64>,

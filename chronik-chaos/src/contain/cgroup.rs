@@ -1,4 +1,4 @@
-//! Control groups, of the first and the second kind: limits for a node, and their end.
+//! Control groups (cgroup v1 and v2): setting and removing resource limits for a node.
 
 use std::fs;
 use std::io;
@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use chronik_local::wait;
 
-/// A throttled writer is released, killed and torn down within it.
+/// Maximum time to unthrottle, kill and tear down a throttled writer.
 const REMOVE_BOUND: Duration = Duration::from_secs(30);
-/// Marks our groups, so that nobody else's is ever touched.
+/// Marks this program's cgroups, so that no others are ever touched.
 const PREFIX: &str = "chronik-chaos-";
 
-/// What a group limits.
+/// The resource that a cgroup limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Controller {
     Cpu,
@@ -20,7 +20,7 @@ pub(crate) enum Controller {
     Disk,
 }
 
-/// One group of one controller.
+/// One cgroup of one controller.
 #[derive(Clone, Debug)]
 pub(crate) struct Group {
     path: PathBuf,
@@ -43,7 +43,7 @@ impl Controller {
         }
     }
 
-    /// Where groups of this controller can be made here, and whether it is the second kind.
+    /// Returns where cgroups of this controller can be created, and whether that is cgroup v2.
     pub(crate) fn find(self) -> Option<(PathBuf, bool)> {
         let mounts = fs::read_to_string("/proc/mounts").ok()?;
         let rows = mounts.lines().filter_map(|line| {
@@ -77,7 +77,7 @@ impl Controller {
 }
 
 impl Group {
-    /// The path a group of this name would have; it is not made yet, so that it can be promised away first.
+    /// Returns the cgroup of this name without creating it, so that its removal can be registered first.
     pub(crate) fn plan(controller: Controller, name: &str) -> Option<Group> {
         let (root, is_second_kind) = controller.find()?;
         Some(Group {
@@ -101,7 +101,7 @@ impl Group {
         fs::write(self.path.join("cgroup.procs"), pid.to_string())
     }
 
-    /// Puts only the calling thread under the limits, where the kind of group allows it.
+    /// Puts only the calling thread under the limits, if the cgroup version allows it.
     pub(crate) fn add_this_thread(&self) -> io::Result<()> {
         let name = if self.is_second_kind {
             "cgroup.threads"
@@ -129,7 +129,7 @@ impl Group {
         fs::write(self.path.join(name), bytes.to_string())
     }
 
-    /// How often its processes wanted more than they may have.
+    /// Number of times its processes hit the memory limit.
     pub(crate) fn memory_refusals(&self) -> u64 {
         let name = if self.is_second_kind {
             "memory.events"
@@ -162,19 +162,19 @@ impl Group {
         fs::write(file, format!("{major}:{minor} {operations}"))
     }
 
-    /// Ends all limits and moves the processes back to where they came from.
+    /// Lifts all limits and moves the processes back to the parent cgroup.
     pub(crate) fn dissolve(&self) -> io::Result<()> {
         lift(&self.path);
         let parent = self.path.parent().expect("a group has a parent").to_owned();
         for pid in processes(&self.path) {
-            // A process that ended by itself is out of the group too.
+            // A process that has exited has left the cgroup too.
             let _ = fs::write(parent.join("cgroup.procs"), pid.to_string());
         }
         remove_dir(&self.path)
     }
 }
 
-/// Lifts the limits of one of our groups, kills what is in it and removes it.
+/// Lifts the limits of one of this program's cgroups, kills its processes and removes it.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let is_ours = path
         .file_name()
@@ -186,7 +186,7 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     lift(path);
     for pid in processes(path) {
         if let Some(pid) = rustix::process::Pid::from_raw(pid) {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         }
     }
@@ -209,7 +209,7 @@ fn remove_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Each of these files exists for one kind of group only.
+/// Lifts all limits; each of these files exists in only one cgroup version.
 fn lift(path: &Path) {
     let _ = fs::write(path.join("cpu.cfs_quota_us"), "-1");
     let _ = fs::write(path.join("cpu.max"), "max");

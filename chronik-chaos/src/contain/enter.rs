@@ -17,7 +17,7 @@ use rustix::thread::UnshareFlags;
 use super::undo::UndoLog;
 use crate::sys;
 
-/// The words by which this program starts itself; they are no commands for people.
+/// Internal subcommands with which this program re-executes itself; not for users.
 pub(crate) const JANITOR: &str = "inside-janitor";
 pub(crate) const STAGE: &str = "inside-stage";
 pub(crate) const WORKER: &str = "inside-worker";
@@ -26,7 +26,7 @@ pub(crate) const MUTANT: &str = "inside-mutant";
 /// The folder of a run's disk images.
 pub(crate) const DISKS: &str = "disks";
 
-/// The janitor beside a run; it begins when this handle is dropped or its process dies.
+/// The janitor process of a run; cleanup starts when this handle is dropped or the owning process dies.
 #[derive(Debug)]
 pub(crate) struct Janitor {
     child: Child,
@@ -39,7 +39,7 @@ impl Janitor {
         let (watched, alive) = io::pipe()?;
         let child = myself(JANITOR, run_dir)?
             .stdin(watched)
-            // Ctrl-C is for the run, not for the one who cleans up after it.
+            // Ctrl-C must stop the run, not the janitor that cleans up after it.
             .process_group(0)
             .spawn()?;
         Ok(Janitor {
@@ -55,7 +55,7 @@ impl Janitor {
     }
 }
 
-/// Whoever undoes what a run has done holds its folder meanwhile; `None` if somebody does.
+/// Locks the run directory for the duration of the cleanup; `None` if another process holds the lock.
 pub(crate) fn hold(run_dir: &Path) -> io::Result<Option<File>> {
     let dir = File::open(run_dir)?;
     match flock(&dir, FlockOperation::NonBlockingLockExclusive) {
@@ -65,7 +65,7 @@ pub(crate) fn hold(run_dir: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// The janitor's whole life: wait for the front's end, however it comes, and undo.
+/// Main function of the janitor: waits for the front process to exit, for any reason, then cleans up.
 pub(crate) fn be_janitor(run_dir: &Path) -> io::Result<()> {
     let _held = hold(run_dir)?;
     let mut nothing = Vec::new();
@@ -74,7 +74,7 @@ pub(crate) fn be_janitor(run_dir: &Path) -> io::Result<()> {
     remove_disks(run_dir)
 }
 
-/// Images of disks are large, and everything that a verdict rests on lies beside them.
+/// Removes the disk images: they are large, and everything the verdict depends on is stored outside them.
 pub(crate) fn remove_disks(run_dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(run_dir.join(DISKS)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -94,13 +94,13 @@ pub(crate) fn start_stage(run_dir: &Path, stdin: Stdio) -> io::Result<Child> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shares {
     Nothing,
-    /// Others reach its nodes.
+    /// The network is shared, so external clients can reach the nodes.
     Network,
-    /// Its nodes are somebody else's.
+    /// The nodes are external processes that the run did not start.
     Processes,
 }
 
-/// The stage's whole life: new namespaces, the worker in them, its exit code.
+/// Main function of the stage: creates the namespaces, runs the worker in them and returns its exit code.
 pub(crate) fn be_stage(run_dir: &Path, front: &str, shares: Shares) -> io::Result<ExitStatus> {
     die_with(front.parse().ok())?;
     let (user, group) = (getuid(), getgid());
@@ -120,7 +120,7 @@ pub(crate) fn be_stage(run_dir: &Path, front: &str, shares: Shares) -> io::Resul
         fs::write("/proc/self/uid_map", format!("0 {} 1", user.as_raw()))?;
         fs::write("/proc/self/gid_map", format!("0 {} 1", group.as_raw()))?;
     }
-    // What is mounted in here is nobody else's business.
+    // Keep mounts made here from propagating to other namespaces.
     mount_change(
         "/",
         MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
@@ -129,9 +129,9 @@ pub(crate) fn be_stage(run_dir: &Path, front: &str, shares: Shares) -> io::Resul
     worker.wait()
 }
 
-/// The worker's first steps, as process 1 of its namespaces.
+/// Initializes the worker, which is PID 1 of its namespaces.
 pub(crate) fn settle_worker(shares: Shares) -> io::Result<()> {
-    // The stage lies outside: its number is not visible in here.
+    // The stage is outside this PID namespace, so its PID is not visible here.
     die_with(None)?;
     if shares != Shares::Processes {
         mount("proc", "/proc", "proc", MountFlags::empty(), None)?;
@@ -159,7 +159,7 @@ fn die_with(parent: Option<u32>) -> io::Result<()> {
     }
 }
 
-/// Root inside of somebody else's user namespace owns less than root does.
+/// Checks for CAP_SYS_ADMIN: root inside a foreign user namespace has fewer privileges than real root.
 fn may_mount() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));

@@ -1,4 +1,4 @@
-//! Where a run is on this machine, and what of it is still there after its end.
+//! Tracks the resources of a run on this machine and finds those left over after it ends.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,7 @@ use super::enter::DISKS;
 /// Namespaces that a run makes.
 const NAMESPACES: [&str; 3] = ["mnt", "net", "pid"];
 
-/// What a run has made outside of its folder, as far as it can be seen from here.
+/// Resources that a run created outside its directory, as far as this process can see them.
 #[derive(Debug)]
 pub(crate) struct Footprint {
     run_dir: PathBuf,
@@ -19,7 +19,7 @@ pub(crate) struct Footprint {
 }
 
 impl Footprint {
-    /// Looks while the run goes on.
+    /// Records the footprint while the run is in progress.
     pub(crate) fn of(run_dir: &Path) -> Footprint {
         let own = namespaces_of(std::process::id());
         let processes = processes_of(run_dir).into_iter();
@@ -36,7 +36,7 @@ impl Footprint {
         !self.namespaces.is_empty()
     }
 
-    /// What is still there: processes, namespaces, mounts, loop devices, control groups, images of disks.
+    /// Returns the leftovers: processes, namespaces, mounts, loop devices, control groups and disk images.
     pub(crate) fn left(&self) -> Vec<String> {
         let mark = self.run_dir.display().to_string();
         let mut left = Vec::new();
@@ -74,7 +74,7 @@ impl Footprint {
     }
 }
 
-/// Processes that name the run's folder.
+/// Processes whose command line contains the run directory.
 fn processes_of(run_dir: &Path) -> Vec<(u32, String)> {
     let mark = run_dir.display().to_string();
     let command = |pid: u32| {

@@ -1,4 +1,4 @@
-//! The list of what must be undone by hand: written and flushed before each fault that no namespace contains.
+//! The undo log: cleanup actions, written and fsynced before each fault that no namespace contains.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -21,17 +21,17 @@ pub(crate) struct UndoLog {
     path: PathBuf,
 }
 
-/// What takes something back that outlives its run.
+/// An action that undoes a change that would outlive the run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Promise {
     /// Removes a control group.
     RemoveGroup(PathBuf),
-    /// Lets somebody else's process go on.
+    /// Resumes an external process.
     Resume(u32),
-    /// Starts somebody else's node by the command that its owner gave.
+    /// Starts an external node with the command that its operator supplied.
     Run(String),
-    /// Removes the topic of a run from somebody else's cluster, which is at these addresses.
+    /// Deletes the run's topic from the external cluster at these addresses.
     RemoveTopic(Vec<SocketAddr>),
 }
 
@@ -50,12 +50,12 @@ impl UndoLog {
         }
     }
 
-    /// Returns once the promise is on the disk.
+    /// Returns once the undo action is durable.
     pub(crate) fn promise(&self, promise: Promise) -> io::Result<()> {
         self.append(&Line::Promised(promise))
     }
 
-    /// It was done, and nobody needs to do it later.
+    /// Marks the action as done, so that cleanup skips it.
     pub(crate) fn keep(&self, promise: Promise) -> io::Result<()> {
         self.append(&Line::Kept(promise))
     }
@@ -66,13 +66,13 @@ impl UndoLog {
             .append(true)
             .open(&self.path)?;
         let text = serde_json::to_string(line).expect("a promise is made of plain values");
-        // Whatever was cut off before it keeps a line of its own.
+        // The leading newline keeps an earlier torn write on a line of its own.
         file.write_all(format!("\n{text}\n").as_bytes())?;
         file.sync_data()?;
         File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()
     }
 
-    /// What is still to be done, in the order in which it was promised.
+    /// Returns the pending actions in the order in which they were recorded.
     pub(crate) fn promised(&self) -> io::Result<Vec<Promise>> {
         let text = match fs::read_to_string(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -93,7 +93,7 @@ impl UndoLog {
         Ok(open)
     }
 
-    /// The control groups among that.
+    /// Returns the control groups named by pending actions.
     pub(crate) fn groups(&self) -> Vec<PathBuf> {
         let promised = self.promised().unwrap_or_default().into_iter();
         let group = |promise| match promise {
@@ -103,7 +103,7 @@ impl UndoLog {
         promised.filter_map(group).collect()
     }
 
-    /// Keeps every promise, the latest first; what was undone, and the list is gone. Doing it twice does no harm.
+    /// Runs every pending action, latest first, deletes the log and returns what was undone. Idempotent.
     pub(crate) fn finish(&self) -> io::Result<Vec<String>> {
         let (mut undone, mut failed) = (Vec::new(), None);
         for promise in self.promised()?.into_iter().rev() {
@@ -127,7 +127,7 @@ impl UndoLog {
 }
 
 impl Promise {
-    /// What was done, in words, if anything was left to do.
+    /// Runs the action and returns a description, or `None` if there was nothing left to do.
     fn come_true(&self) -> io::Result<Option<String>> {
         match self {
             Promise::RemoveGroup(group) => {
@@ -141,7 +141,7 @@ impl Promise {
                 let process = i32::try_from(*pid).ok().and_then(Pid::from_raw);
                 match process.map(|process| kill_process(process, Signal::CONT)) {
                     Some(Ok(())) => Ok(Some(format!("process {pid} goes on"))),
-                    // It is gone, or somebody else has its number by now.
+                    // The process has exited, or its PID has been reused.
                     Some(Err(Errno::SRCH | Errno::PERM)) | None => Ok(None),
                     Some(Err(error)) => Err(error.into()),
                 }

@@ -1,4 +1,4 @@
-//! Builds, cuts and mounts again the two layers of one node's disk.
+//! Builds, power-cuts and remounts the two layers of one node's disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -11,9 +11,9 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::sys;
 
-/// Room for the inner image, its metadata and a journal.
+/// Space for the inner image, its metadata and a journal.
 const OUTER_EXTRA_BYTES: u64 = 96 << 20;
-/// Long between commits of the journal and no hidden flushes, so that a cut loses as much as it may.
+/// A long journal commit interval and no implicit flushes, so that a power cut loses as much as is allowed.
 const OPTIONS: &str = "commit=300,noauto_da_alloc";
 const BLOCK_BYTES: usize = 4096;
 const FLUSHED: u8 = b'F';
@@ -39,7 +39,7 @@ impl Layers {
         };
         fs::create_dir_all(&layers.outer)?;
         fs::create_dir_all(mount_point)?;
-        // Sparse: only what the node really writes takes room on this machine.
+        // Sparse: only what the node actually writes takes space on this machine.
         File::create(&layers.outer_image)?.set_len(bytes + OUTER_EXTRA_BYTES)?;
         make_ext4(&layers.outer_image)?;
         mount_image(&layers.outer_image, &layers.outer)?;
@@ -47,7 +47,7 @@ impl Layers {
         fallocate(&inner_image, FallocateFlags::empty(), 0, bytes)?;
         make_ext4(&layers.inner_image())?;
         layers.mount_inner()?;
-        // The kernel makes this folder; a node would take it for a stranger's.
+        // Created by the kernel; a node would treat it as foreign data.
         let _ = fs::remove_dir(mount_point.join("lost+found"));
         layers.plant_canary()?;
         layers.settle()?;
@@ -63,13 +63,13 @@ impl Layers {
         &self.inner
     }
 
-    /// Flushes both layers: what was prepared before the first start is not what a cut shall lose.
+    /// Flushes both layers, so that a power cut does not lose what was set up before the first start.
     pub(crate) fn settle(&self) -> io::Result<()> {
         sync(&self.inner)?;
         sync(&self.outer)
     }
 
-    /// The drive loses its cache and answers nothing any more. The node must be stopped by SIGSTOP before.
+    /// The drive loses its cache and stops responding. The node must first be stopped with SIGSTOP.
     pub(crate) fn cut_power(&self) -> io::Result<()> {
         sys::shut_down_ext4(&self.outer)
     }
@@ -79,7 +79,7 @@ impl Layers {
         sys::shut_down_ext4(&self.inner)
     }
 
-    /// After a cut, once the node is dead: both file systems as a machine finds them when it starts.
+    /// Remounts both file systems as after a reboot. Call after a power cut, once the node is dead.
     pub(crate) fn restore_power(&mut self) -> io::Result<()> {
         unmount(&self.inner, UnmountFlags::empty())?;
         unmount(&self.outer, UnmountFlags::empty())?;
@@ -87,13 +87,14 @@ impl Layers {
         self.mount_inner()
     }
 
-    /// After failed writes, once the node is dead.
+    /// Remounts the inner file system. Call after failed writes, once the node is dead.
     pub(crate) fn remount(&mut self) -> io::Result<()> {
         unmount(&self.inner, UnmountFlags::empty())?;
         self.mount_inner()
     }
 
-    /// Puts one flushed block on the disk, while no node runs on it: a flush would save what a cut shall lose.
+    /// Writes and fsyncs one block. No node may be running on the disk: the flush would persist data that a power cut
+    /// should lose.
     pub(crate) fn plant_canary(&self) -> io::Result<()> {
         let canary = File::create(self.canary())?;
         (&canary).write_all(&[FLUSHED; BLOCK_BYTES])?;
@@ -111,7 +112,8 @@ impl Layers {
         direct.write_all_at(&buffer[at..at + BLOCK_BYTES], 0)
     }
 
-    /// Whether the flushed block is there and the unflushed one is not: what a power cut does and a kill does not.
+    /// Checks that the flushed block survived and the unflushed one did not, which distinguishes a power cut from a
+    /// kill.
     pub(crate) fn canary_verdict(&self) -> Result<String, String> {
         let found = fs::read(self.canary())
             .map_err(|error| format!("the flushed canary is unreadable: {error}"))?;
@@ -141,7 +143,7 @@ impl Layers {
     }
 }
 
-/// A buffer with a block of one letter at an aligned place, which direct writes ask for.
+/// Returns a buffer with a block of one repeated letter at an aligned offset, as direct I/O requires.
 fn aligned_block(letter: u8) -> (Vec<u8>, usize) {
     let buffer = vec![letter; 2 * BLOCK_BYTES];
     let at = buffer.as_ptr().align_offset(BLOCK_BYTES);
@@ -168,7 +170,7 @@ fn sync(dir: &Path) -> io::Result<()> {
 
 fn make_ext4(image: &Path) -> io::Result<()> {
     let output = Command::new("mkfs.ext4")
-        // No reserve for root, or a full disk still has room for it.
+        // Reserve no blocks for root, or root could still write to a full disk.
         .args([
             "-q",
             "-F",

@@ -1,7 +1,7 @@
-//! A disk for each node: two ext4 file systems, one inside of the other, so that a power cut can be real.
+//! A disk for each node: two nested ext4 file systems, so that a power cut really loses data.
 //!
-//! The node writes to the inner one. Its device is a file on the outer one, whose page cache plays the cache of a
-//! drive: what the node's kernel has written but not flushed is there, and gone when the outer one is shut down.
+//! The node writes to the inner one. Its device is a file on the outer one, whose page cache acts as the drive cache:
+//! it holds what the node's kernel has written but not flushed, and is lost when the outer file system is shut down.
 
 mod layers;
 

@@ -1,4 +1,4 @@
-//! Topics that come and go while others are written to.
+//! Creates and deletes topics while other topics are being written to.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Faults of a node's wall clock: it jumps, jumps to and fro, or goes too fast. The machine's clock stays as it is.
+//! Wall clock faults on a node: the clock jumps, strobes or runs fast. The machine's clock is not changed.
 
 use std::fs;
 use std::io;
@@ -19,12 +19,12 @@ use crate::workload::{rest, spawn};
 
 /// An hour: more than any timeout.
 const OFFSET_MS: i64 = 3_600_000;
-/// How often a clock that drifts is set.
+/// How often a drifting clock is updated.
 const DRIFT_STEP: Duration = Duration::from_millis(50);
-/// What lies between a node's look at its clock and ours, on a busy machine.
+/// Allowed delay between the node's clock reading and ours on a busy machine.
 const TOLERANCE_MS: i64 = 1_500;
 
-/// A clock that is set again and again, and the file that says by how much it is wrong.
+/// A clock that is updated repeatedly, and the file that holds its offset.
 #[derive(Debug)]
 pub(super) struct Moving {
     file: PathBuf,
@@ -37,7 +37,7 @@ pub(super) struct Moving {
 enum Course {
     Jump(i64),
     Strobe(i64, Duration),
-    /// Millionths by which it is too fast.
+    /// Runs fast by this many parts per million.
     Drift(i64),
 }
 
@@ -51,7 +51,7 @@ impl Course {
         }
     }
 
-    /// By how much the clock is wrong after a while, and when that changes.
+    /// Returns the clock's offset after the elapsed time, and when it next changes.
     fn at(self, elapsed: Duration) -> (i64, Option<Duration>) {
         match self {
             Course::Jump(offset_ms) => (offset_ms, None),
@@ -81,7 +81,7 @@ pub(super) fn set(world: &mut World, active: &mut Active) -> Result<(), NemesisF
         let file = dir.join(CLOCK_OFFSET);
         let clock = Moving::start(file, course).map_err(Active::node_fault("the clock", number))?;
         moving.push((number, clock));
-        // A clock that drifts is hardly wrong yet: the end of the fault shows it.
+        // A drifting clock has almost no offset yet: it is verified when the fault ends.
         if let Course::Jump(offset_ms) | Course::Strobe(offset_ms, _) = course {
             proofs.push(prove(world, number, admin, offset_ms));
         }
@@ -134,7 +134,7 @@ impl Moving {
         let turn = move || {
             while !ends.load(Ordering::Relaxed) {
                 rest(every);
-                // A missed turn is made up for by the next one.
+                // The next update makes up for a missed one.
                 let _ = write(&file, course.at(begun.elapsed()).0);
             }
         };
@@ -165,7 +165,7 @@ fn write(file: &Path, offset_ms: i64) -> io::Result<()> {
     fs::rename(&draft, file)
 }
 
-/// What the node itself takes for the time.
+/// Verifies the offset against the time that the node itself reports.
 fn prove(world: &World, number: u32, admin: SocketAddr, expected_ms: i64) -> Proof {
     let Some(told_ms) = world.at_clients(|_| ask(admin)) else {
         return Err(format!("n{number} does not tell its time"));
@@ -186,7 +186,7 @@ fn now_ms() -> i64 {
     now.tv_sec * 1_000 + now.tv_nsec / 1_000_000
 }
 
-/// The node's status, of which only the time is read. Numbers of that size are text in JSON.
+/// Reads the time from the node's status. Integers of that size are strings in JSON.
 fn ask(admin: SocketAddr) -> Option<i64> {
     let body = probe::http_ok(admin, "/v1/node/status")?;
     let status: serde_json::Value = serde_json::from_str(&body).ok()?;

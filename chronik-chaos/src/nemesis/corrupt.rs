@@ -1,4 +1,5 @@
-//! Damage at rest: bits flip in a file of a stopped node. It may refuse to start or to read, and must never serve them.
+//! Corruption at rest: flips bits in a file of a stopped node. The node may refuse to start or to read, and must never
+//! serve corrupt data.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -17,11 +18,11 @@ use crate::wire::{Connection, error_code, metadata};
 use crate::workload::{HEALTHY_BUT_UNREADABLE, ReadOutcome, TOPIC, read_at};
 
 const BITS: u32 = 8;
-/// A node that finds its log altered refuses or serves within this.
+/// Maximum time for a node with a corrupted log to either refuse to start or begin serving.
 const START_BOUND: Duration = Duration::from_secs(60);
 const CALL_BOUND: Duration = Duration::from_secs(3);
 
-/// Stops, flips, starts. A node that refuses to start gets its bits back.
+/// Stops the node, flips bits and restarts it. If it refuses to start, the original bytes are restored.
 pub(super) fn damage(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
     let mut proofs = Vec::new();
     let mut damaged = Vec::new();
@@ -88,7 +89,7 @@ fn judge_reads(world: &mut World, number: u32, file: Option<DataFile>) -> Proof 
     let (address, admin) = (node.kafka, node.admin);
     let found = world.at_clients(|_| find_damage(address, admin, number));
     match found.map_err(|late| format!("n{number}: {late}"))? {
-        // Bits that flip just anywhere may hit padding.
+        // Bits flipped at arbitrary positions may hit padding.
         None if file.is_none() => Ok("no record was hit".to_owned()),
         None => Err(format!("n{number} returns all records intact")),
         Some((place, ReadOutcome::Wrong(what))) => {
@@ -140,7 +141,7 @@ fn find_damage(
                     | ReadOutcome::Refused(error_code::KAFKA_STORAGE_ERROR)) => {
                         return Some(Some(found));
                     }
-                    // A follower that knows of its damage sends clients to the leader.
+                    // A follower that has detected its corruption redirects clients to the leader.
                     found @ ReadOutcome::Refused(_) if knows_damage() => return Some(Some(found)),
                     // A replica that has just started serves nothing until it has heard from its leader.
                     ReadOutcome::Empty | ReadOutcome::Refused(_) | ReadOutcome::NoAnswer => {
@@ -159,7 +160,7 @@ fn find_damage(
     Ok(None)
 }
 
-/// What was changed, and how it was.
+/// The modified file and its original bytes.
 struct Flipped {
     path: PathBuf,
     original: Vec<(u64, u8)>,
@@ -206,8 +207,8 @@ fn flip_bits(world: &mut World, dir: &Path, with: &Parameters) -> io::Result<Fli
         .ok_or(io::ErrorKind::NotFound)?;
     let file = OpenOptions::new().read(true).write(true).open(&path)?;
     let mut original = Vec::new();
-    // The first part of a segment is written first. Damage in the header of a file is found at the start already, so
-    // the kinds that are asked for by name get it further back.
+    // The first part of a segment is written first. A corrupt file header is already detected at startup, so explicitly
+    // requested file kinds are corrupted further into the file.
     let reach = len.min(1 << 20);
     let from = if with.file.is_some() { reach / 2 } else { 0 };
     let bits = with.count.unwrap_or(BITS);

@@ -14,7 +14,7 @@ use crate::scenario::Filler;
 
 const BALLAST: &str = ".ballast";
 const PROBE: &str = ".probe";
-/// Few enough that a commit waits for its turn.
+/// Low enough that commits have to queue.
 const OPERATIONS_PER_SECOND: u64 = 20;
 /// What the ballast leaves for a topic to fill: a few segments.
 const TOPIC_BYTES: u64 = 40 << 20;
@@ -166,14 +166,14 @@ fn disk_of<'a>(
         })
 }
 
-/// That a full disk was emptied may be forgotten by one that was not flushed since.
+/// The deletion of the ballast may be lost if the disk has not been flushed since.
 pub(super) fn remove_ballast(disk: &Layers) {
     for name in [BALLAST, PROBE] {
         let _ = fs::remove_file(disk.mount_point().join(name));
     }
 }
 
-/// A node may end when its disk is full; that is no crime, but afterwards it shall run.
+/// A node is allowed to exit when its disk is full, but it must run again afterwards.
 fn restart_if_gone(world: &mut World, number: u32) -> Result<(), NemesisFault> {
     let node = world.target.node(number);
     if !node.is_held() && (node.unexpected_end().is_some() || !node.is_running()) {
@@ -182,7 +182,7 @@ fn restart_if_gone(world: &mut World, number: u32) -> Result<(), NemesisFault> {
     Ok(())
 }
 
-/// Takes all room there is, in ever smaller steps.
+/// Allocates all free space, in ever smaller steps.
 fn fill_up(dir: &Path) -> io::Result<u64> {
     let ballast = File::create(dir.join(BALLAST))?;
     let mut filled = 0;
@@ -215,7 +215,7 @@ fn write_probe(dir: &Path) -> io::Result<()> {
     probe.sync_all()
 }
 
-/// The time of a few small flushed writes, from a thread of its own in the group.
+/// Times a few small fsynced writes, made from a dedicated thread in the control group.
 fn timed_sync(dir: &Path, group: Option<&Group>) -> io::Result<Duration> {
     let timed = || -> io::Result<Duration> {
         if let Some(group) = group {

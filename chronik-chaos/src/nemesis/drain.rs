@@ -13,7 +13,7 @@ pub(super) fn begin(world: &mut World, active: &mut Active) -> Result<(), Nemesi
     for number in active.victims.nodes.clone() {
         said.push(world.at_clients(|world| order(world, number, Mark::Drained)));
     }
-    // Whether they went is seen when it is over.
+    // Whether the replicas moved is checked when the fault ends.
     if let Some(refused) = said.into_iter().find_map(Result::err) {
         active.proof = Some(Err(refused));
     }
@@ -37,23 +37,23 @@ pub(super) fn end(world: &mut World, active: &Active) -> Result<Option<Proof>, N
     Ok(Some(proofs.map(|proofs| proofs.join(", "))))
 }
 
-/// What becomes of a node.
+/// The placement mark to set on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mark {
     Drained,
     Welcome,
 }
 
-/// Lets the cluster plan, and gives it its own plan to carry out.
+/// Requests a reassignment plan from the cluster and submits it for execution.
 fn order(world: &World, number: u32, mark: Mark) -> Result<String, String> {
     let admin = |node: u32| world.target.nodes[node as usize - 1].admin;
     let view = cluster_view(&world.target.bootstrap(), 0, None);
-    // The node itself may be the one that is in trouble.
+    // Prefer the metadata leader: the node itself may be the faulty one.
     let door = admin(view.metadata_leader.unwrap_or(number));
     let is_drained = mark == Mark::Drained;
     let marked = json!({ "mark": { "node_id": number, "drained": is_drained } });
     if !is_drained {
-        // A node that is marked gets nothing, so the mark goes first.
+        // A node marked as drained is assigned no replicas, so clear the mark first.
         post(door, "/v1/placement/apply", &marked)?;
     }
     let goal = if is_drained { "drain" } else { "fill" };

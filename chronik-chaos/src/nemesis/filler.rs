@@ -69,7 +69,8 @@ fn all_report(world: &World, nodes: &[u32], disk_full: u64) -> bool {
     nodes.iter().all(|node| reported(node) == Some(disk_full))
 }
 
-/// Repeats a request on one node after the other until it succeeds; `done` says that an earlier attempt did.
+/// Retries a request on each node in turn until it succeeds; `done` is the error code meaning that an earlier attempt
+/// succeeded.
 fn call_any(
     bootstrap: &[SocketAddr],
     done: i16,

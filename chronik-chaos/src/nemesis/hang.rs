@@ -1,5 +1,5 @@
-//! A disk that hangs: no write fails and none comes back. The one thread that writes a node's log is held, while all
-//! others go on, which is what they would see.
+//! A hung disk: writes neither fail nor complete. The one thread that writes a node's log is suspended while all others
+//! keep running, which is how a hung disk would appear to them.
 
 use std::fs;
 use std::io;
@@ -12,10 +12,10 @@ use super::{Active, Hold, NemesisFault, Proof, World};
 use crate::sys;
 
 const LOG_THREAD: &str = "chronik-wal";
-/// A thread that is killed while it is held ends only after a look at it.
+/// Poll interval: a thread that is killed while suspended exits only once it has been polled.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Holds a thread until it is dropped, or this process ends.
+/// Keeps a thread suspended until dropped, or until this process exits.
 #[derive(Debug)]
 pub(super) struct HeldThread {
     release: Option<SyncSender<()>>,
@@ -26,7 +26,7 @@ impl HeldThread {
     fn hold(thread: u32) -> io::Result<HeldThread> {
         let (release, released) = sync_channel::<()>(1);
         let (tell, told) = sync_channel(1);
-        // Only the thread that stopped it may look after it.
+        // Only the thread that stopped it may poll it.
         let hold = move || {
             let stopped = sys::stop_thread(thread);
             let is_held = stopped.is_ok();
@@ -92,7 +92,7 @@ pub(super) fn end(active: Active) -> Option<Proof> {
     None
 }
 
-/// The thread's folder and the hold on it.
+/// Suspends the WAL thread; returns its procfs directory and the guard.
 fn hold_log(pid: u32) -> io::Result<(PathBuf, HeldThread)> {
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let dir = thread?.path();

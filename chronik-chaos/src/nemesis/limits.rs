@@ -1,4 +1,4 @@
-//! Faults of resources: a part of a processor, little memory, no further files.
+//! Resource faults: a CPU quota, a memory limit, no free file descriptors.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use crate::contain::{Controller, Group, Promise};
 use crate::scenario::Fault;
 
 const PERCENT: f64 = 10.0;
-/// By how much of its present size a node may grow.
+/// Fraction of its current size by which a node may grow.
 const MEMORY_GROWTH: f64 = 0.1;
 
 pub(super) fn cpu(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
@@ -23,7 +23,7 @@ pub(super) fn cpu(world: &mut World, active: &mut Active) -> Result<(), NemesisF
 
 pub(super) fn memory(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
     limit(world, active, Controller::Memory, |group, pid| {
-        // A group counts only what its processes take while they are in it.
+        // A control group is charged only for memory that its processes allocate while they are in it.
         let resident = resident_bytes(pid)?;
         let growth = (resident as f64 * MEMORY_GROWTH) as u64;
         group.limit_memory(growth)?;
@@ -55,7 +55,7 @@ pub(super) fn lift(world: &mut World, active: &Active) -> Result<Option<Proof>, 
             .dissolve()
             .map_err(Active::node_fault("the limit", *number))?;
         let node = world.target.node(*number);
-        // Too little memory may have ended it.
+        // The memory limit may have killed the node.
         if active.fault == Fault::Memory && !node.is_held() && node.unexpected_end().is_some() {
             node.start(world.network.as_ref())?;
             proofs.push(Ok(format!("n{number} was ended by the kernel")));
@@ -110,7 +110,7 @@ pub(super) fn lift_files(active: &Active) -> Result<Option<Proof>, NemesisFault>
     };
     for (pid, before) in held.iter().filter(|(pid, _)| process_exists(*pid)) {
         let target = i32::try_from(*pid).ok().and_then(Pid::from_raw);
-        // It may end in this very moment.
+        // The process may be exiting right now.
         let _ = prlimit(target, Resource::Nofile, *before);
     }
     Ok(None)

@@ -1,4 +1,4 @@
-//! Faults between hosts: the switch is told, and its counters are the proof.
+//! Network faults between hosts: applied in the switch, whose counters prove their effect.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,11 +7,11 @@ use super::{Active, Hold, NemesisFault, Proof, World};
 use crate::net::{Counts, Link, Network};
 use crate::scenario::{Fault, Parameters};
 
-/// A packet that did not arrive within this was cut; the way there and back takes well under a millisecond.
+/// A packet that does not arrive within this time counts as dropped; a round trip takes well under a millisecond.
 const PROBE_BOUND: Duration = Duration::from_millis(300);
 /// Probing every pair of a large cut would take longer than the fault.
 const PROBES_MAX: usize = 3;
-/// A shorter fault would be over before the probes, which would make it a longer one: the counters alone prove it.
+/// Minimum duration of a fault that is probed. Probing would prolong a shorter one, so only the counters verify it.
 const PROBED_FROM: Duration = Duration::from_secs(2);
 
 const DELAY: Duration = Duration::from_millis(50);

@@ -1,4 +1,4 @@
-//! Brings faults and takes them back, and shows for each that it had an effect.
+//! Injects and heals faults, and verifies that each one had an effect.
 
 mod churn;
 mod clock;
@@ -33,34 +33,34 @@ pub(crate) struct World {
     pub(crate) target: Target,
     pub(crate) network: Option<Network>,
     pub(crate) undo: UndoLog,
-    /// Tells this run's control groups from another run's.
+    /// Distinguishes this run's control groups from another run's.
     pub(crate) run_name: String,
     pub(crate) chance: Stream,
-    /// Broken promises that faults saw themselves, until they are in the history.
+    /// Violations that faults observed directly, held until they are written to the history.
     pub(crate) violations: Vec<Invariant>,
-    /// What faults waited for in vain.
+    /// Conditions that faults timed out waiting for.
     pub(crate) missed_gates: Vec<String>,
 }
 
-/// Whom a fault hits, resolved.
+/// The resolved targets of a fault.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Victims {
     pub(crate) nodes: Vec<u32>,
     pub(crate) links: Vec<(u32, u32)>,
 }
 
-/// A fault that lasts.
+/// A fault that is currently in effect.
 #[derive(Debug)]
 pub(crate) struct Active {
     pub(crate) fault: Fault,
     pub(crate) victims: Victims,
     with: Parameters,
     hold: Hold,
-    /// Known at the injection, unless only the heal can tell.
+    /// Set at injection, unless the effect can be verified only when healing.
     pub(crate) proof: Option<Proof>,
 }
 
-/// What has to be kept to take a fault back.
+/// State needed to heal a fault.
 #[derive(Debug)]
 enum Hold {
     Nothing,
@@ -75,10 +75,10 @@ enum Hold {
     Damaged(Vec<u32>),
 }
 
-/// `Ok` says what shows the effect, `Err` why there seems to be none.
+/// `Ok` describes the evidence of the effect, `Err` why there seems to be none.
 pub(crate) type Proof = Result<String, String>;
 
-/// A fault could not be brought or taken back: the run says nothing then.
+/// A fault could not be injected or healed, which makes the run inconclusive.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NemesisFault {
     #[error("{fault} needs {what}; `chronik-chaos doctor` says what is missing")]
@@ -95,7 +95,7 @@ pub(crate) enum NemesisFault {
 }
 
 impl World {
-    /// Brings a fault. Without victims it is a miss, which the proof says.
+    /// Injects a fault. Without victims it has no effect, and the proof says so.
     pub(crate) fn inject(
         &mut self,
         fault: Fault,
@@ -156,7 +156,7 @@ impl World {
         Ok(active)
     }
 
-    /// Takes a fault back and says whether it had an effect.
+    /// Heals a fault and returns whether it had an effect.
     pub(crate) fn heal(&mut self, active: Active) -> Result<Proof, NemesisFault> {
         let early = active.proof.clone();
         let late = match active.fault {
@@ -190,7 +190,7 @@ impl World {
         })
     }
 
-    /// Resolved cut of a text that was checked when the scenario was read.
+    /// Resolves a cut, validated when the scenario was parsed, into links.
     pub(crate) fn cut_links(
         cut: &Cut,
         cluster: &crate::scenario::Cluster,
@@ -217,13 +217,13 @@ impl World {
 
     /// Notes that the cluster did not recover. Returns the text, which is also why the fault has no proof.
     fn miss_gate(&mut self, text: &str) -> String {
-        // The error of a process that died goes on with the end of its log.
+        // The error for a dead process continues with the tail of its log.
         let text = text.lines().next().unwrap_or_default().to_owned();
         self.missed_gates.push(text.clone());
         text
     }
 
-    /// A node that is down cannot be killed again, and its disk may be away.
+    /// Excludes nodes that are down: they cannot be killed again, and their disks may be unavailable.
     fn within_reach(&mut self, fault: Fault, victims: Victims) -> Victims {
         if fault.is_between_hosts() {
             return victims;
@@ -231,7 +231,7 @@ impl World {
         let nodes = victims.nodes.into_iter();
         let nodes = nodes.filter(|node| {
             let node = self.target.node(*node);
-            // One that has just ended by itself is still thought to run.
+            // A node that has just exited on its own is still recorded as running.
             let is_there = node.pid().is_none_or(process_exists);
             !node.is_held() && node.is_running() && is_there
         });

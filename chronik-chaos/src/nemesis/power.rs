@@ -1,11 +1,11 @@
-//! Power loss: what the drive has not confirmed is gone, for one node or for all at once.
+//! Power loss on one node or all at once: writes that the drive has not acknowledged are lost.
 
 use super::disk::remove_ballast;
 use super::{Active, NemesisFault, Proof, World};
 
 pub(super) fn cut(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
     let nodes = active.victims.nodes.clone();
-    // A machine without power does nothing any more, least of all react to an I/O error.
+    // Pause first: a machine without power does nothing, and cannot react to an I/O error.
     for number in &nodes {
         let node = world.target.node(*number);
         node.hold();

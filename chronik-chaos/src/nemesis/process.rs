@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::{Active, NemesisFault, Proof, World};
 use crate::scenario::Fault;
 
-/// A restarted node serves again before the next one is stopped, or the roll would be a loss of the quorum.
+/// Timeout for a restarted node to serve again. It must do so before the next one is stopped, or the rolling restart
+/// would lose the quorum.
 const ROLL_BOUND: Duration = Duration::from_secs(120);
 
 pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
@@ -81,7 +82,7 @@ pub(super) fn resume(world: &mut World, active: &Active) -> Result<Option<Proof>
     Ok(None)
 }
 
-/// What is done to somebody else's node outlives this run, unless the janitor knows how to take it back.
+/// Records the undo action for the janitor; without it, a fault on an external node would outlive this run.
 fn promise_way_back(world: &mut World, fault: Fault, number: u32) -> Result<(), NemesisFault> {
     let way_back = world.target.node(number).way_back(fault);
     let promised = way_back.map_or(Ok(()), |way_back| world.undo.promise(way_back));

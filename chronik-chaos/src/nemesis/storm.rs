@@ -1,4 +1,4 @@
-//! Many connections that come, say nothing and go with a reset.
+//! A connection storm: many connections that open, send nothing and close with a reset.
 
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -69,7 +69,7 @@ fn blow(address: SocketAddr, count: usize, ends: &AtomicBool, made: &AtomicU64) 
             gust.push(stream);
         }
         for stream in &gust {
-            // Without lingering the kernel answers the close with a reset.
+            // With a zero linger time, the kernel sends a reset on close.
             let _ = rustix::net::sockopt::set_socket_linger(stream, Some(Duration::ZERO));
         }
         drop(gust);

@@ -29,7 +29,7 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn build(number: u32) -> io::Result<Host> {
-        // A namespace belongs to threads, so a thread of its own makes it and ends.
+        // Namespaces are per thread, so a short-lived thread creates this one.
         let made = thread::spawn(move || -> io::Result<Host> {
             unshare_network()?;
             sys::configure_interface("lo", None)?;
@@ -41,7 +41,7 @@ impl Host {
         made.join().expect("building a host does not panic")
     }
 
-    /// Where other programs find the namespace, as long as this one runs.
+    /// Path at which other programs can open the namespace while this process runs.
     pub(crate) fn path(&self) -> PathBuf {
         let number = self.namespace.as_raw_fd();
         PathBuf::from(format!("/proc/{}/fd/{number}", std::process::id()))
@@ -61,7 +61,7 @@ impl Host {
         })
     }
 
-    /// Moves the calling thread into this host, for good.
+    /// Permanently moves the calling thread into this host.
     pub(crate) fn join(&self) -> io::Result<()> {
         move_into_link_name_space(self.namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
         Ok(())

@@ -1,4 +1,4 @@
-//! What the switch does to packets of each directed link: numbers that faults set and the switch reads.
+//! Fault parameters of each directed link: set by faults and read by the switch.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,10 +23,10 @@ impl Links {
     }
 }
 
-/// One direction between two hosts. Chances are parts in a million; zero everywhere is a healthy link.
+/// One direction between two hosts. Probabilities are in parts per million; all zeros is a healthy link.
 #[derive(Debug, Default)]
 pub(crate) struct Link {
-    /// How many faults cut it; it passes packets at zero.
+    /// Number of faults that cut the link; packets pass at zero.
     cuts: AtomicU64,
     pub(crate) delay_ns: AtomicU64,
     pub(crate) jitter_ns: AtomicU64,
@@ -35,11 +35,11 @@ pub(crate) struct Link {
     pub(crate) reorder_ppm: AtomicU64,
     pub(crate) bytes_per_second: AtomicU64,
     counts: [AtomicU64; 6],
-    /// Set once a packet was seen at all: a link nobody uses proves nothing.
+    /// Set once any packet was seen: an unused link proves nothing.
     used: AtomicBool,
 }
 
-/// What happened on a link so far.
+/// Packet counters of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) passed: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Counts {
     pub(crate) delayed: u64,
 }
 
-/// Places in `counts`.
+/// Indexes into `counts`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Tally {
     Passed,

@@ -1,4 +1,4 @@
-//! A network of hosts on this machine: a namespace each, and one switch between them that obeys the faults.
+//! A virtual network on this machine: one namespace per host, connected by a switch that applies the faults.
 
 mod host;
 mod link;
@@ -35,19 +35,19 @@ impl Network {
         })
     }
 
-    /// Whether one host reaches another now, by a connection to a port on which nobody needs to listen.
+    /// Whether one host can reach another now, tested by connecting to a port that needs no listener.
     pub(crate) fn reaches(&self, from: u32, to: u32, bound: Duration) -> bool {
         let target = (address_of(to), PROBE_PORT).into();
         self.hosts[from as usize].enter(|| {
             match std::net::TcpStream::connect_timeout(&target, bound) {
                 Ok(_) => true,
-                // A refusal has made the way there and back.
+                // A refused connection has completed a round trip.
                 Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
             }
         })
     }
 
-    /// How long one host takes to answer another.
+    /// Measures the round-trip time between two hosts.
     pub(crate) fn round_trip(&self, from: u32, to: u32, bound: Duration) -> Option<Duration> {
         let target = (address_of(to), PROBE_PORT).into();
         self.hosts[from as usize].enter(|| {

@@ -1,6 +1,6 @@
-//! Moves packets between the hosts, and loses, delays, doubles and reorders them as the links say.
+//! Forwards packets between the hosts, and drops, delays, duplicates and reorders them as configured for each link.
 //!
-//! Chance comes from one seeded stream for each directed link, so that a run's dice can be thrown again.
+//! Each directed link has its own seeded random stream, so that a run's random choices are reproducible.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -19,7 +19,7 @@ use crate::seed::Stream;
 
 /// Larger than any packet of a device with the usual limit of 1,500 bytes.
 const PACKET_BYTES_MAX: usize = 65_536;
-/// Packets on their way; further ones are lost, as in any full queue.
+/// Maximum number of packets in flight; further ones are dropped, as in any full queue.
 const IN_FLIGHT_MAX: usize = 1 << 16;
 /// How long a reordered packet is held back at least: long enough for a few others to pass.
 const REORDER_HOLD: Duration = Duration::from_millis(10);
@@ -52,7 +52,7 @@ impl Drop for Switch {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            // A panic of the switch has shown in the run already: nothing passed any more.
+            // A panic in the switch has already shown in the run: no more packets were forwarded.
             let _ = thread.join();
         }
     }
@@ -62,7 +62,7 @@ struct State {
     devices: Vec<File>,
     links: Arc<Links>,
     chances: Vec<Stream>,
-    /// When each link has sent what it was given, if it has a bandwidth.
+    /// For each link with a bandwidth limit, when it finishes sending its queued packets.
     free_at: Vec<Instant>,
     in_flight: BinaryHeap<Reverse<Packet>>,
     serial: u64,
@@ -109,7 +109,7 @@ impl State {
         }
     }
 
-    /// The devices with packets, or `None` at the end.
+    /// Returns the devices that have packets, or `None` on shutdown.
     fn wait(&self, stopped: &PipeReader) -> rustix::io::Result<Option<Vec<usize>>> {
         let mut polled: Vec<PollFd<'_>> = self
             .devices
@@ -129,7 +129,7 @@ impl State {
     }
 
     fn drain(&mut self, from: usize, buffer: &mut [u8]) {
-        /// Others wait too.
+        /// Bounded so that other devices are not starved.
         const PACKETS_A_TURN: u32 = 64;
         for _ in 0..PACKETS_A_TURN {
             let Ok(len) = (&self.devices[from]).read(buffer) else {
@@ -165,7 +165,8 @@ impl State {
             return link.tally(Tally::Cut);
         }
         let chance = &mut self.chances[place];
-        // Four throws for each packet, whatever is set, so that one fault does not move another one's dice.
+        // Always draw four random numbers per packet, so that enabling one fault does not shift another's random
+        // sequence.
         let [lost, doubled, late, jitter] = [(); 4].map(|()| chance.fraction());
         if happens(lost, &link.loss_ppm) || self.in_flight.len() >= IN_FLIGHT_MAX {
             return link.tally(Tally::Lost);

@@ -1,4 +1,4 @@
-//! The report for people: one page without network, with lanes of faults over the curve of acknowledgements.
+//! The HTML report: one self-contained page that shows faults in lanes above the acknowledgement curve.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,7 +18,8 @@ const LEFT: f64 = 150.0;
 const LANE: f64 = 22.0;
 const CURVE: f64 = 120.0;
 const SLOWEST: f64 = 50.0;
-/// Enough to see a gap of an election, few enough that a day opens.
+/// Number of time buckets: enough to show the gap of an election, few enough that the page of a day-long run still
+/// opens.
 const BUCKETS: usize = 500;
 
 /// The raw history lines that findings point to.
@@ -120,7 +121,7 @@ fn list(page: &mut String, title: &str, items: &[String]) {
     page.push_str("</ul>");
 }
 
-/// Faults as bars in lanes, and below them for each partition when it acknowledged how much.
+/// Draws faults as bars in lanes, and below them each partition's acknowledgements over time.
 fn picture(page: &mut String, verdict: &Verdict, timeline: &Timeline) {
     let end_ns = timeline.end_ns.max(1) as f64;
     let x = |ns: u64| LEFT + (ns as f64 / end_ns) * (WIDTH - LEFT);
@@ -185,7 +186,7 @@ fn picture(page: &mut String, verdict: &Verdict, timeline: &Timeline) {
     );
 }
 
-/// What happened at which time, gathered into as many stretches of it as a page can show.
+/// Aggregates timed points into as many buckets as a page can show.
 fn buckets(
     points: impl Iterator<Item = (u64, f64)>,
     end_ns: f64,

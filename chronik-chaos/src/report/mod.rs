@@ -1,4 +1,4 @@
-//! What a run leaves for people and programs: `result.json`, `junit.xml`, `repro.sh`, `report.html`.
+//! The output files of a run: `result.json`, `junit.xml`, `repro.sh`, `report.html`.
 
 mod html;
 
@@ -9,7 +9,7 @@ use crate::commands::CommandFault;
 use crate::run::Plan;
 use crate::verdict::{Outcome, Timeline, Verdict};
 
-/// Writes all of them anew.
+/// Writes all report files, replacing existing ones.
 pub(crate) fn write_all(
     run_dir: &Path,
     plan: &Plan,
@@ -77,7 +77,7 @@ fn repro(run_dir: &Path, plan: &Plan) -> String {
     )
 }
 
-/// Text that may stand anywhere in XML or HTML.
+/// Escapes text for use anywhere in XML or HTML.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {

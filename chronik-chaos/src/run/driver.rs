@@ -1,4 +1,4 @@
-//! Brings faults when they are due, takes them back when they are over, and writes each of them down.
+//! Injects faults when they are due, heals them when they expire, and records each one.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use crate::seed::Stream;
 use crate::target::TargetFault;
 use crate::workload::{Progress, rest};
 
-/// The thread of faults: what is to come, what lasts, what is over.
+/// State of the fault thread: planned, active and finished faults.
 pub(super) struct Driver<'a> {
     pub(super) stage: &'a mut Stage,
     pub(super) journal: &'a Journal,
@@ -31,11 +31,11 @@ pub(super) struct Driver<'a> {
     pub(super) keeps_going: bool,
 }
 
-/// After a fault that may end a node is healed, the node may still end because of it.
+/// Grace period after healing a fault that may terminate a node, during which an exit is still attributed to the fault.
 const END_WITHIN_NS: u64 = 5_000_000_000;
 
 impl Driver<'_> {
-    /// Until the time is over, somebody says so, or a promise is broken.
+    /// Runs until the time is up, standard input ends the faults, or a violation is found.
     pub(super) fn drive(&mut self, until: &Until) -> Result<(), RunFault> {
         let mut is_told = false;
         while !until.is_over(self.journal.clock.elapsed()) && !self.is_decided() {
@@ -56,7 +56,7 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// A promise is broken, and that is enough.
+    /// Whether a violation was found and the run should stop because of it.
     pub(super) fn is_decided(&self) -> bool {
         self.journal.is_broken() && !self.keeps_going
     }
@@ -79,7 +79,7 @@ impl Driver<'_> {
         let lasts = planned.lasts.map(|lasts| lasts.0);
         let active =
             self.change_world(|world| world.inject(planned.fault, victims, &planned.with, lasts))?;
-        // What is acknowledged while a fault is still being brought does not count, unless that is all of the fault.
+        // Acknowledgements during the injection do not count, unless the injection is the whole fault.
         let acked_before = match planned.fault.is_instant() {
             true => acked_at_start,
             false => self.progress.acked(),
@@ -123,7 +123,7 @@ impl Driver<'_> {
         self.write(&[])
     }
 
-    /// Brings or heals a fault, and writes down the violations that it saw.
+    /// Injects or heals a fault, and records the violations that it observed.
     fn change_world<T>(&mut self, change: impl FnOnce(&mut World) -> T) -> T {
         self.progress.note_fault_change();
         let changed = change(&mut self.stage.world);
@@ -134,7 +134,7 @@ impl Driver<'_> {
         changed
     }
 
-    /// Whether a fault that lasts keeps another one from being brought to the same node or taken back there.
+    /// Whether an active fault prevents another from being injected or healed on the same node.
     fn stands_in_the_way(&self, fault: Fault, node: u32) -> bool {
         use Fault::{
             CorruptAtRest, Cpu, DeadDisk, DiskFull, Files, HungDisk, Memory, Pause, PowerLoss,
@@ -142,14 +142,14 @@ impl Driver<'_> {
         };
         self.active.iter().any(|(lasting, _, _)| {
             let is_in_the_way = match lasting.fault {
-                // Who is frozen does not stop in order.
+                // A frozen node cannot shut down gracefully.
                 Pause | HungDisk => {
                     matches!(
                         fault,
                         Stop | Restart | CorruptAtRest | Rollback | Pause | HungDisk
                     )
                 }
-                // What cannot be written cannot show a power cut, or how slow it is, and nobody starts on it.
+                // An unwritable disk cannot show a power cut or slowness, and no node can start on it.
                 DeadDisk | DiskFull => matches!(
                     fault,
                     DeadDisk
@@ -161,7 +161,7 @@ impl Driver<'_> {
                         | Rollback
                         | Wipe
                 ),
-                // The second of two limits or copies would take the first one for how it was before.
+                // A second limit or copy would mistake the first one for the original state.
                 Files | Memory | Cpu | SlowDisk | Rollback => fault == lasting.fault,
                 _ => false,
             };
@@ -197,7 +197,7 @@ impl Driver<'_> {
             }
             Whom::Expression(text) => text,
         };
-        // Asking takes time where nobody answers, so only those ask who need to know.
+        // Querying unresponsive nodes is slow, so query only if the target depends on cluster state.
         let cluster_for = |is_fixed: bool| match is_fixed {
             true => Cluster {
                 nodes: self.stage.nodes(),
@@ -264,7 +264,7 @@ impl Driver<'_> {
         self.write(&[])
     }
 
-    /// Heals everything, the latest first, and says when the last heal of the run was.
+    /// Heals all active faults, latest first, and returns the time of the run's last heal.
     pub(super) fn heal_all(&mut self) -> Result<u64, RunFault> {
         while !self.active.is_empty() {
             self.heal(self.active.len() - 1)?;
@@ -273,7 +273,7 @@ impl Driver<'_> {
         Ok(healed.max().unwrap_or(0))
     }
 
-    /// When every partition had acknowledged something that was sent after the heal.
+    /// Waits until every partition has acknowledged a batch sent after the heal, and returns that time.
     pub(super) fn await_recovery(
         &mut self,
         healed_ns: u64,
@@ -292,7 +292,7 @@ impl Driver<'_> {
         Ok(recovered)
     }
 
-    /// Whether the group commits again after the heal, if there is one. A member that was thrown out needs a session.
+    /// Whether the consumer group, if any, commits again after the heal. An evicted member needs a session timeout.
     pub(super) fn await_group(
         &mut self,
         healed_ns: u64,
@@ -309,7 +309,7 @@ impl Driver<'_> {
         Ok(is_back(self) || self.is_decided())
     }
 
-    /// Lets the load go on; a node that ends now is noticed, and runs again.
+    /// Lets the load continue; a node that exits meanwhile is recorded and restarted.
     pub(super) fn look_on(&mut self, is_over: impl Fn(Duration) -> bool) -> Result<(), RunFault> {
         let begun = Instant::now();
         while !is_over(begun.elapsed()) {
@@ -319,7 +319,7 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// A node may end under a fault of its disk or memory; at any other time that is a finding.
+    /// A node may exit during a disk or memory fault; an exit at any other time is a finding.
     fn notice_ends(&mut self) -> Result<(), RunFault> {
         for node in &mut self.stage.world.target.nodes {
             let number = node.number;
@@ -335,7 +335,7 @@ impl Driver<'_> {
             let Some(status) = node.unexpected_end() else {
                 continue;
             };
-            // Who gives up because of a fault may need a moment for it.
+            // A node that exits because of a fault may take a moment to do so.
             let since_ns = self.journal.clock.now_ns().saturating_sub(END_WITHIN_NS);
             let has_excuse = self.done.iter().any(|injection| {
                 may_end_it(injection) && injection.healed_ns.is_some_and(|healed| healed > since_ns)

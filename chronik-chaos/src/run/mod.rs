@@ -1,4 +1,4 @@
-//! One run inside of its namespaces: build, load, break, heal, read everything, judge.
+//! One run inside its namespaces: set up, apply load, inject faults, heal, read everything back, check.
 
 mod driver;
 mod pulse;
@@ -32,7 +32,7 @@ use crate::workload::{
     Clients, GROUP, Load, Progress, TOPIC, cluster_view, read_finally, read_replicas, rest,
 };
 
-/// What a worker is told, as `plan.json` of the run's folder.
+/// The worker's instructions, stored as `plan.json` in the run directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) scenario: Scenario,
@@ -46,30 +46,31 @@ pub(crate) struct Plan {
     /// Where producers of other libraries find their packages.
     #[serde(default)]
     pub(crate) python: Option<PathBuf>,
-    /// Faults last until standard input says `heal` or ends, for people and programs that look at the cluster meanwhile.
+    /// Faults last until standard input reads `heal` or closes, so that an operator or program can inspect the cluster
+    /// meanwhile.
     #[serde(default)]
     pub(crate) holds: bool,
-    /// A run goes on to its end although a promise is broken already.
+    /// The run continues to its end even after a violation.
     #[serde(default)]
     pub(crate) keeps_going: bool,
     pub(crate) is_quiet: bool,
 }
 
-/// How hosts are made.
+/// How hosts are networked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum NetChoice {
-    /// A host for each node where that is possible, else as `none`.
+    /// One host per node where possible, otherwise the same as `none`.
     Auto,
-    /// A host for each node, with a switch of our own between them.
+    /// One host per node, connected by this tool's own switch.
     Tap,
     /// All nodes on one host: no faults between hosts.
     None,
-    /// All nodes on this machine's own network, where other programs reach them: no faults between hosts.
+    /// All nodes on this machine's own network, reachable by other programs: no faults between hosts.
     Outside,
 }
 
-/// Why a run could not be made; it says nothing about the cluster.
+/// Why a run could not be carried out; it says nothing about the cluster.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunFault {
     #[error("cannot {action} {path}")]
@@ -102,11 +103,11 @@ pub(crate) enum RunFault {
 }
 
 const TICK: Duration = Duration::from_millis(10);
-/// Load goes on for so long after everything is healed and acknowledged again.
+/// How long the load continues after all faults are healed and writes are acknowledged again.
 const COOL_DOWN: Duration = Duration::from_secs(2);
-/// Every replica has everything within this after the heal.
+/// Maximum time after the heal for every replica to catch up.
 const REPLICAS_BOUND: Duration = Duration::from_secs(60);
-/// Writers that were stopped in the middle of a batch end within their own bound; readers see the rest.
+/// Producers stopped in the middle of a batch finish within their own timeout; consumers then read the rest.
 const DRAIN: Duration = Duration::from_millis(500);
 
 impl Plan {
@@ -131,7 +132,7 @@ impl Plan {
     }
 }
 
-/// Runs a plan to its end and leaves history, schedule and facts in its folder.
+/// Runs a plan to completion and writes history, schedule and facts to the run directory.
 pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), RunFault> {
     let mut stage = Stage::build(plan, run_dir)?;
     screen.say(&format!(
@@ -153,7 +154,7 @@ pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), Ru
         .map_err(file("write", &run_dir.join("facts.json")))
 }
 
-/// Payloads name their run, so that an old record is never taken for a new one.
+/// Payloads carry their run's number, so that an old record is never mistaken for a new one.
 fn run_number(seed: u64) -> u64 {
     Stream::new(seed, "run").next()
 }
@@ -294,7 +295,7 @@ impl Stage {
             keeps_going: plan.keeps_going,
         };
         if let Err(fault) = driver.drive(&until) {
-            // The nodes may be somebody else's: what can be taken back is.
+            // The nodes may be external, so heal whatever can be healed.
             if let Err(left) = driver.heal_all() {
                 screen.say(&format!("NOT HEALED: {left}"));
             }
@@ -349,7 +350,7 @@ impl Stage {
         })
     }
 
-    /// Says where the nodes are, to whoever looks at them while a fault lasts.
+    /// Prints the node addresses, for an operator or program that inspects them during a fault.
     fn introduce(&self) {
         for node in &self.world.target.nodes {
             output::line(format!(
@@ -362,7 +363,7 @@ impl Stage {
         }
     }
 
-    /// Ends that no fault brought, and what nodes say of themselves.
+    /// Records exits that no fault caused, and errors in the nodes' logs.
     fn look_at_nodes(&mut self, journal: &Journal, injections: &[Injection]) {
         for node in &mut self.world.target.nodes {
             let number = node.number;
@@ -376,7 +377,7 @@ impl Stage {
                     },
                 );
             }
-            // Apache Kafka logs errors about every peer that is away; ours may only when a disk fails.
+            // Apache Kafka logs errors about every unreachable peer; Chronik may log errors only when a disk fails.
             if !self.world.target.kind.is_chronik() {
                 continue;
             }
@@ -391,7 +392,7 @@ impl Stage {
             let log = node.log().unwrap_or(Path::new(""));
             let lines = log_police::unannounced(log, &[]).unwrap_or_default();
             let is_panic = |text: &str| text.contains("panicked") || text.contains("panic: ");
-            // A disk that fails is worth an error, and no panic ever.
+            // A failing disk justifies an error, but never a panic.
             let findings = lines
                 .into_iter()
                 .filter(|text| !has_disk_fault || is_panic(text));
@@ -409,19 +410,19 @@ impl Stage {
         }
     }
 
-    /// Ends our own nodes; somebody else's go on without what was made there.
+    /// Stops the nodes that this tool started; an external cluster keeps running and only has the run's topic removed.
     fn leave(&mut self, screen: &Screen) {
         if let TargetKind::Attached(_) = self.world.target.kind {
             return self.remove_topic(screen);
         }
         for node in &mut self.world.target.nodes {
-            // The run is over; what does not end in order ends with its namespace.
+            // The run is over; a node that does not stop gracefully is killed with its namespace.
             let _ = node.stop();
         }
     }
 }
 
-/// Nothing is ever deleted from the topic of a run: a log that begins later than at zero has lost its begin.
+/// Nothing is ever deleted from a run's topic, so a log start offset above zero means that records were lost.
 fn look_at_starts(journal: &Journal, reads: &[FinalRead]) {
     for read in reads.iter().filter(|read| read.start > 0) {
         let text = format!("{} begins at offset {}", read.partition, read.start);

@@ -1,4 +1,4 @@
-//! Measures how late this program itself is: on a machine without time for it, times say nothing about a cluster.
+//! Measures this program's own scheduling delay: on an overloaded machine, timings say nothing about the cluster.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::workload::rest;
 
 const BEAT: Duration = Duration::from_millis(20);
 
-/// A thread that wants to wake up regularly.
+/// A thread that wakes up periodically and measures how late it is.
 #[derive(Debug)]
 pub(super) struct Pulse {
     ends: Arc<AtomicBool>,

@@ -1,4 +1,4 @@
-//! The topic of a run: made before the load, and removed afterwards where the cluster is somebody else's.
+//! The topic of a run: created before the load, and deleted afterwards if the cluster is external.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -46,10 +46,10 @@ impl Stage {
         })
     }
 
-    /// Leaves a cluster as it was found. What cannot be removed is said, and is no fault of the cluster.
+    /// Leaves the cluster as it was found. A failed deletion is reported, but does not count against the cluster.
     pub(super) fn remove_topic(&self, screen: &Screen) {
         let is_removed = remove_topic(&self.bootstrap);
-        // Who may not delete it now may not do so later either.
+        // If the deletion is not permitted now, it will not be permitted later either.
         let promise = Promise::RemoveTopic(self.bootstrap.to_vec());
         if self.world.undo.keep(promise).is_err() || !is_removed {
             screen.say(&format!(
@@ -58,7 +58,7 @@ impl Stage {
         }
     }
 
-    /// The run may be killed before it comes to that.
+    /// Records the undo action, since the run may be killed before it deletes the topic.
     fn promise_to_remove_topic(&self) -> Result<(), RunFault> {
         let promise = Promise::RemoveTopic(self.bootstrap.to_vec());
         self.world.undo.promise(promise).map_err(RunFault::Undo)
@@ -67,10 +67,10 @@ impl Stage {
     fn create_at(&self, address: SocketAddr, plan: &Plan) -> Result<i16, CallFailed> {
         let cluster = &plan.scenario.cluster;
         let partitions = i32::try_from(cluster.partitions).expect("a topic has few partitions");
-        // Somebody else's cluster may be smaller than the one that the scenario has in mind.
+        // An external cluster may be smaller than the scenario assumes.
         let replicas = cluster.rf.min(self.nodes());
         let least_replicas = cluster.min_isr.min(replicas);
-        // Nothing that is acknowledged may go: what is not there at the end is lost.
+        // No acknowledged record may expire: anything missing at the end counts as lost.
         let configs = [
             ("retention.ms", "-1".to_owned()),
             ("min.insync.replicas", least_replicas.to_string()),

@@ -1,4 +1,4 @@
-//! How long faults may come and last: for a time, or until somebody outside says so.
+//! How long the fault phase lasts: for a fixed time, or until standard input ends it.
 
 use std::io::{self, BufRead};
 use std::sync::Arc;
@@ -10,11 +10,11 @@ const HOLD: u8 = 0;
 const HEAL: u8 = 1;
 const END: u8 = 2;
 
-/// The end of the time of faults.
+/// The condition that ends the fault phase.
 #[derive(Debug)]
 pub(super) enum Until {
     Time(Duration),
-    /// What was said on standard input so far.
+    /// The state reached by the commands read from standard input so far.
     Told(Arc<AtomicU8>),
 }
 
@@ -33,7 +33,7 @@ impl Until {
                 let lines = io::stdin().lock().lines().map_while(Result::ok);
                 if lines.into_iter().any(|line| line.trim() == "heal") {
                     listener.store(HEAL, Ordering::Relaxed);
-                    // Whatever is said afterwards, only the end of it counts.
+                    // Ignore further input and wait for EOF.
                     io::stdin()
                         .lock()
                         .lines()
@@ -56,7 +56,7 @@ impl Until {
         }
     }
 
-    /// Whether nobody outside needs the cluster any more.
+    /// Whether the external caller no longer needs the cluster.
     pub(super) fn is_ended(&self) -> bool {
         match self {
             Until::Time(_) => true,

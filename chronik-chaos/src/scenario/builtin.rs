@@ -1,6 +1,6 @@
 //! The scenarios that come with the program.
 
-/// A scenario file inside of the program.
+/// A scenario file embedded in the program.
 #[derive(Debug)]
 pub(crate) struct Builtin {
     pub(crate) name: &'static str,

@@ -1,4 +1,4 @@
-//! The kinds of faults and what each can be told.
+//! The kinds of faults and their parameters.
 
 use std::fmt;
 
@@ -65,7 +65,7 @@ faults! {
     Clock "clock" "the wall clock jumps, to and fro or once, or goes too fast",
 }
 
-/// What a fault can be told; each reads its own and has defaults for the rest.
+/// Parameters of a fault; each fault reads those that apply to it and uses defaults for unset ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Parameters {
@@ -73,30 +73,30 @@ pub(crate) struct Parameters {
     pub(crate) delay: Option<Span>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) jitter: Option<Span>,
-    /// Parts in a hundred of packets, or of a processor.
+    /// Percentage of packets, or of one CPU.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) percent: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) bytes_per_second: Option<u64>,
-    /// Writes to the disk a second.
+    /// Disk writes per second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) operations_per_second: Option<u64>,
-    /// By how much a clock is wrong.
+    /// Offset of the clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) offset_ms: Option<i64>,
-    /// A clock with it jumps to and fro.
+    /// If set, the clock jumps back and forth with this period.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) period: Option<Span>,
-    /// A clock with it goes too fast, by so many millionths.
+    /// If set, the clock runs fast by this many parts per million.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) drift_ppm: Option<i64>,
-    /// Connections of a storm, bits of a corruption.
+    /// Number of connections in a storm, or of bits in a corruption.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) count: Option<u32>,
-    /// Where a corruption is; one of the largest files without it.
+    /// The file to corrupt; defaults to one of the largest files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) file: Option<DataFile>,
-    /// What fills a disk; a file without it.
+    /// What fills the disk; defaults to a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) filler: Option<Filler>,
 }
@@ -137,13 +137,13 @@ impl Fault {
         )
     }
 
-    /// Whether it needs a file system of its own under each node, on two layers.
+    /// Whether it needs a dedicated two-layer file system under each node.
     pub(crate) fn needs_layers(self) -> bool {
         use Fault::{DeadDisk, DiskFull, PowerLoss, SlowDisk};
         matches!(self, PowerLoss | DiskFull | SlowDisk | DeadDisk)
     }
 
-    /// Whether it is over once it has been brought.
+    /// Whether it is over as soon as it has been injected.
     pub(crate) fn is_instant(self) -> bool {
         matches!(self, Fault::Restart | Fault::Wipe | Fault::DuplicateId)
     }

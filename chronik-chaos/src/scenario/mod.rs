@@ -1,4 +1,4 @@
-//! What a run shall do: the cluster, the load, the faults and what is expected of them. Files are TOML.
+//! Scenario files (TOML): the cluster, the workload, the faults and the expectations of a run.
 
 mod builtin;
 mod fault;
@@ -16,7 +16,7 @@ pub(crate) use selector::{Cluster, Cut, NodeSet};
 use crate::span::Span;
 use crate::workload::Library;
 
-/// A whole scenario, as its file says it.
+/// A whole scenario, as written in its file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Scenario {
@@ -25,7 +25,7 @@ pub(crate) struct Scenario {
     pub(crate) summary: String,
     #[serde(default)]
     pub(crate) tags: Vec<String>,
-    /// 0 asks for a fresh one, which is printed.
+    /// 0 selects a random seed, which is printed.
     #[serde(default)]
     pub(crate) seed: u64,
     pub(crate) duration: Span,
@@ -67,30 +67,32 @@ impl Default for ClusterSpec {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Workload {
-    /// Producers of each partition, each with an identity and a connection of its own.
+    /// Producers per partition, each with its own identity and connection.
     pub(crate) producers: u32,
-    /// Batches a second over all of them.
+    /// Batches per second, across all producers.
     pub(crate) rate: u32,
-    /// Records of a batch: 1 to this.
+    /// Maximum number of records in a batch; the minimum is 1.
     pub(crate) batch: u32,
     pub(crate) body_bytes: u32,
     pub(crate) idempotent: bool,
     pub(crate) acks: i16,
-    /// Readers of each partition that follow its end.
+    /// Consumers per partition that tail the log.
     pub(crate) assign: u32,
-    /// Readers of each partition that begin anew from the start whenever they meet the end.
+    /// Consumers per partition that restart from the beginning whenever they reach the end.
     pub(crate) reread: u32,
     /// Members of one consumer group.
     pub(crate) group: u32,
-    /// Further members that fall silent for longer than a session again and again, and then commit what they had.
+    /// Additional members that repeatedly stall for longer than the session timeout and then commit their stale
+    /// offsets.
     pub(crate) zombies: u32,
-    /// How often a batch is sent at most before its producer gives it up; 0 leaves that to time.
+    /// Maximum number of times a batch is sent before its producer gives up; 0 means that only time limits it.
     pub(crate) attempts: u32,
-    /// Producers of other libraries, as processes of their own.
+    /// Producers that use other client libraries, each in its own process.
     pub(crate) black_box: Vec<Library>,
-    /// Records a second of each of them.
+    /// Records per second of each black-box producer.
     pub(crate) black_box_rate: u32,
-    /// Whether every node is asked for the ends of all partitions all the time, whoever leads them.
+    /// Whether every node is continuously asked for the end offsets of all partitions, including those it does not
+    /// lead.
     pub(crate) ask_everybody: bool,
 }
 
@@ -128,7 +130,7 @@ pub(crate) struct Step {
     pub(crate) after: Option<String>,
     pub(crate) fault: Fault,
     pub(crate) target: String,
-    /// Without it the fault stays until the end.
+    /// If unset, the fault lasts until the end.
     #[serde(default, rename = "for", skip_serializing_if = "Option::is_none")]
     pub(crate) lasts: Option<Span>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -139,7 +141,7 @@ pub(crate) struct Step {
     pub(crate) with: Parameters,
 }
 
-/// Faults that come by chance, in the mean `every` so often.
+/// Random faults, with a mean interval of `every`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RandomSteps {
@@ -148,13 +150,13 @@ pub(crate) struct RandomSteps {
     pub(crate) pick: Vec<Choice>,
 }
 
-/// One kind of chance fault with its weight.
+/// One kind of random fault with its weight.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Choice {
     pub(crate) fault: Fault,
     pub(crate) target: String,
-    /// From one to two times this long.
+    /// The actual duration is between one and two times this.
     #[serde(rename = "for")]
     pub(crate) lasts: Span,
     #[serde(default = "one")]
@@ -170,24 +172,24 @@ fn one() -> u32 {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Expect {
-    /// After the last heal every partition takes writes again within this.
+    /// Maximum time after the last heal until every partition accepts writes again.
     pub(crate) recover_max: Span,
-    /// No partition may refuse all writes for longer, faults included.
+    /// Maximum time for which a partition may reject all writes, including during faults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) gap_max: Option<Span>,
-    /// A partition whose leader was taken away has a new one within this.
+    /// Maximum time to elect a new leader after a partition loses its leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) elect_max: Option<Span>,
-    /// Over all partitions together, leaders change at most so often.
+    /// Maximum number of leader changes across all partitions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) leader_changes_max: Option<u64>,
-    /// Acknowledged batches; fewer make a run say nothing.
+    /// Minimum number of acknowledged batches; with fewer, the run is inconclusive.
     pub(crate) acked_min: u64,
-    /// Readers may stay behind the final end for so long.
+    /// Maximum time for which consumers may lag behind the final end offset.
     pub(crate) final_max: Span,
-    /// While a fault lasts, at least so many batches are acknowledged.
+    /// Minimum number of batches acknowledged while a fault is active.
     pub(crate) progress_during: BTreeMap<String, u64>,
-    /// While a fault lasts, at most so many batches are acknowledged: a minority must not promise anything.
+    /// Maximum number of batches acknowledged while a fault is active: a minority must not acknowledge anything.
     pub(crate) acked_max_during: BTreeMap<String, u64>,
 }
 
@@ -206,7 +208,7 @@ impl Default for Expect {
     }
 }
 
-/// Why there is no scenario.
+/// Why a scenario could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScenarioFault {
     #[error(
@@ -262,7 +264,7 @@ impl Scenario {
         toml::to_string(self).expect("a scenario is made of what TOML can say")
     }
 
-    /// What the types alone do not rule out.
+    /// Checks the constraints that the types alone do not enforce.
     fn validate(&self) -> Result<(), String> {
         let cluster = &self.cluster;
         if cluster.nodes == 0 || cluster.nodes > 9 {
@@ -297,7 +299,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Whether some fault needs a file system of its own under each node.
+    /// Returns the faults of all steps and random choices.
     pub(crate) fn faults(&self) -> impl Iterator<Item = Fault> + '_ {
         let steps = self.step.iter().map(|step| step.fault);
         steps.chain(

@@ -1,11 +1,11 @@
-//! Whom a fault hits: sets of nodes by number, size or role, and cuts between hosts. Resolved when it is injected.
+//! Fault targets: sets of nodes by number, size or role, and cuts between hosts. They are resolved at injection time.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use crate::seed::Stream;
 
-/// Host 0 is the clients' one; the nodes follow from 1.
+/// Host 0 runs the clients; the nodes are numbered from 1.
 pub(crate) const CLIENTS: u32 = 0;
 
 /// An expression over nodes: `leader(any)`, `n2`, `minority & !n1`.
@@ -32,14 +32,14 @@ pub(crate) enum Partition {
     Number(u32),
 }
 
-/// Which directed links between hosts.
+/// Selects directed links between hosts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cut {
     /// Every link.
     Everywhere,
     /// Between these nodes and all other nodes, both ways.
     Isolate(NodeSet),
-    /// Between these nodes and everybody, clients included.
+    /// Between these nodes and all other hosts, clients included.
     IsolateAll(NodeSet),
     /// Between these nodes and the clients.
     Clients(NodeSet),
@@ -73,7 +73,7 @@ pub(crate) struct Cluster {
 pub(crate) struct SelectorFault(String);
 
 impl NodeSet {
-    /// Whether it means the same whatever goes on in the cluster.
+    /// Whether it is independent of the cluster's current state.
     pub(crate) fn is_fixed(&self) -> bool {
         match self {
             NodeSet::One
@@ -92,7 +92,7 @@ impl NodeSet {
         }
     }
 
-    /// The nodes it means now; empty where a role has no holder.
+    /// Returns the nodes that it selects now; empty if no node has the role.
     pub(crate) fn resolve(&self, cluster: &Cluster, chance: &mut Stream) -> BTreeSet<u32> {
         let all = || (1..=cluster.nodes).collect::<BTreeSet<u32>>();
         let some = |count: u32, chance: &mut Stream| {
@@ -148,7 +148,7 @@ fn leader(partition: Partition, cluster: &Cluster, chance: &mut Stream) -> Optio
 }
 
 impl Cut {
-    /// Whether it means the same whatever goes on in the cluster.
+    /// Whether it is independent of the cluster's current state.
     pub(crate) fn is_fixed(&self) -> bool {
         match self {
             Cut::Everywhere | Cut::Halves | Cut::Ring => true,
@@ -159,7 +159,7 @@ impl Cut {
         }
     }
 
-    /// The directed links it means now.
+    /// Returns the directed links that it selects now.
     pub(crate) fn resolve(&self, cluster: &Cluster, chance: &mut Stream) -> BTreeSet<(u32, u32)> {
         let nodes = 1..=cluster.nodes;
         let (inside, outside): (BTreeSet<u32>, BTreeSet<u32>) = match self {
@@ -234,7 +234,7 @@ fn ring_cut(cluster: &Cluster, chance: &mut Stream) -> BTreeSet<(u32, u32)> {
         for (other_place, other) in ring.iter().enumerate() {
             let distance = place.abs_diff(other_place);
             let distance = distance.min(count - distance);
-            // With three nodes everybody is a neighbour; then the ring is open at one place.
+            // With three nodes, all are neighbours, so the ring is opened at one link instead.
             let is_open = count == 3 && place + other_place == 1;
             if distance > 1 || is_open {
                 cut.insert((*node, *other));

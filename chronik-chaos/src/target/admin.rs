@@ -1,4 +1,4 @@
-//! What a Chronik node says on its admin port. `None` means that it did not answer.
+//! Queries to a Chronik node's admin port. `None` means that the node did not respond.
 
 use std::net::SocketAddr;
 

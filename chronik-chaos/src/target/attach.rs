@@ -1,4 +1,5 @@
-//! Somebody else's cluster: found by one address, and broken only as far as a file says how to get at its nodes.
+//! An external cluster: discovered from one address, with faults limited to what a file says about controlling its
+//! nodes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +19,7 @@ use crate::workload::TOPIC;
 
 const ASK_BOUND: Duration = Duration::from_secs(5);
 
-/// Where a cluster is, and how to get at its nodes, by their numbers.
+/// The address of a cluster, and how to control its nodes, keyed by node id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Attachment {
@@ -28,18 +29,18 @@ pub(crate) struct Attachment {
     pub(crate) node: BTreeMap<String, Access>,
 }
 
-/// How to get at one node.
+/// How to control one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Access {
     pub(crate) pid: Option<u32>,
-    /// Ends the node at once; without it its process gets SIGKILL.
+    /// Kills the node immediately; if unset, its process gets SIGKILL.
     pub(crate) kill_cmd: Option<String>,
-    /// Starts it again. A number in the last line of what it prints is the new pid.
+    /// Restarts the node. A number on the last line of its output is the new pid.
     pub(crate) start_cmd: Option<String>,
 }
 
-/// Why there is nothing to attach to.
+/// Why attaching to a cluster failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AttachFault {
     #[error("cannot read {path}")]
@@ -82,7 +83,7 @@ impl Attachment {
         })
     }
 
-    /// The addresses of all nodes, in the order of their numbers.
+    /// Returns the addresses of all nodes, ordered by node id.
     pub(super) fn nodes(&self) -> Result<Vec<(SocketAddr, Foreign)>, AttachFault> {
         let addresses = self.bootstrap.to_socket_addrs();
         let mut addresses = addresses.into_iter().flatten();
@@ -112,7 +113,7 @@ impl Attachment {
     }
 }
 
-/// A node that somebody else started.
+/// An external node, not started by this tool.
 #[derive(Debug)]
 pub(super) struct Foreign {
     access: Access,
@@ -127,7 +128,7 @@ impl Foreign {
         }
     }
 
-    /// What is missing to bring a fault.
+    /// Returns what is missing to inject a fault.
     pub(super) fn lacks(&self, fault: Fault) -> Option<&'static str> {
         let Access {
             pid,
@@ -150,7 +151,7 @@ impl Foreign {
         }
     }
 
-    /// What takes this fault back when nobody else does.
+    /// Returns the undo action that heals this fault if the run itself does not.
     pub(super) fn way_back(&self, fault: Fault) -> Option<Promise> {
         match fault {
             Fault::Pause => self.pid().map(Promise::Resume),
@@ -175,7 +176,7 @@ impl Foreign {
         };
         let said = shell(command)?;
         let last = said.lines().last().unwrap_or_default();
-        // The last life's number may be somebody else's by now.
+        // The previous process's pid may have been reused.
         self.access.pid = last.trim().parse().ok();
         self.is_down = false;
         Ok(())
@@ -191,7 +192,7 @@ impl Foreign {
         Ok(how)
     }
 
-    /// SIGTERM where its process is known.
+    /// Sends SIGTERM if the pid is known.
     pub(super) fn stop(&mut self) -> Result<String, LocalError> {
         let Some(pid) = self.access.pid else {
             return self.kill();

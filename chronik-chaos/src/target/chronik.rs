@@ -18,7 +18,7 @@ pub(super) fn launch(
         .with("node.id", &number.to_string())
         .with("topic.auto_create", "false")
         .with("group.initial_rebalance_delay", "0ms")
-        // Small segments: they roll, are reused and fill a small disk while a scenario looks on.
+        // Small segments, so that they roll, are reused and fill a small disk within one scenario.
         .with("wal.segment_size", "8MiB")
         .with("wal.pool_segments", "1")
         .with("log.format", "json");

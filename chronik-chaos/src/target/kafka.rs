@@ -58,7 +58,8 @@ pub(super) fn launch(
     })
 }
 
-/// The shipped `config/server.properties` where it matters here, with as many replicas of inner topics as asked.
+/// The relevant parts of the shipped `config/server.properties`, with the requested replication factor for internal
+/// topics.
 fn text(number: u32, addresses: &[Addresses], cluster: &ClusterSpec, data_dir: &Path) -> String {
     let own = addresses[number as usize - 1];
     let voters = addresses

@@ -26,17 +26,17 @@ use crate::disk::Layers;
 use crate::net::address_of;
 use crate::scenario::ClusterSpec;
 
-/// The file beside a node's data that says by how much its clock is wrong.
+/// The file next to a node's data directory that holds its clock offset.
 pub(crate) const CLOCK_OFFSET: &str = "clock-offset";
-/// Part of what a server says at its start if it was built to be broken.
+/// Part of the startup message of a server built with fault injection.
 const BREAKABLE: &str = "this build can be broken on purpose";
-/// Where such a server is told of it.
+/// Environment variable that gives such a server the path of the clock offset file.
 const CLOCK_OFFSET_VARIABLE: &str = "CHRONIK_CLOCK_OFFSET_FILE";
 
-/// Room for a few small segments and their spares on a disk of its own.
+/// Size of a node's dedicated disk: enough for a few small segments and their preallocated spares.
 const DISK_BYTES: u64 = 768 << 20;
 
-/// What is broken here.
+/// The system under test.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum TargetKind {
@@ -44,7 +44,7 @@ pub(crate) enum TargetKind {
     Chronik { server: PathBuf },
     /// Apache Kafka as shipped, by its class path.
     Kafka { class_path: String },
-    /// Somebody else's cluster.
+    /// An external cluster.
     Attached(Attachment),
 }
 
@@ -61,7 +61,7 @@ impl TargetKind {
         matches!(self, TargetKind::Chronik { .. })
     }
 
-    /// Whether nodes may have clocks of their own: a server that was built to be broken has words for that.
+    /// Whether nodes can have their own clock offsets: the binary of a fault-injection build contains a marker string.
     pub(crate) fn can_move_clocks(&self) -> bool {
         let TargetKind::Chronik { server } = self else {
             return false;
@@ -74,17 +74,17 @@ impl TargetKind {
     pub(crate) fn contract(&self) -> Contract {
         match self {
             TargetKind::Chronik { .. } => Contract::Chronik,
-            // Less is promised by all that speak this protocol.
+            // Other implementations of the protocol give weaker guarantees.
             TargetKind::Kafka { .. } | TargetKind::Attached(_) => Contract::Kafka,
         }
     }
 
-    /// Whether any replica can be read by anybody, so that all of them can be compared.
+    /// Whether clients can read from any replica, so that all replicas can be compared.
     pub(crate) fn followers_serve(&self) -> bool {
         matches!(self, TargetKind::Chronik { .. })
     }
 
-    /// From the start of a process to its first answer.
+    /// Maximum time from process start to its first response.
     pub(crate) fn serve_bound(&self) -> Duration {
         match self {
             TargetKind::Chronik { .. } => Duration::from_secs(60),
@@ -98,7 +98,7 @@ impl TargetKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Addresses {
     pub(crate) kafka: SocketAddr,
-    /// The door for other nodes; Kafka's controllers use it.
+    /// The listener for other nodes; Kafka uses it for its controllers.
     pub(crate) peer: SocketAddr,
     pub(crate) admin: SocketAddr,
 }
@@ -108,18 +108,18 @@ pub(crate) struct Addresses {
 pub(crate) enum Whereabouts {
     /// Each on a host of its own.
     Hosts,
-    /// All on a host that nobody else is on.
+    /// All on one private host.
     OneHost,
-    /// On this machine's own network, beside everybody else.
+    /// On this machine's own network, shared with other programs.
     Outside,
 }
 
-/// What nodes get besides a folder and addresses.
+/// What nodes get besides a directory and addresses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outfit {
     /// File systems of their own.
     pub(crate) has_disks: bool,
-    /// Clocks of their own, which only a server that was built to be broken looks at.
+    /// Their own clock offsets, which only a fault-injection build of the server honours.
     pub(crate) has_clocks: bool,
     pub(crate) mutant: Option<Mutant>,
 }
@@ -132,7 +132,7 @@ pub(crate) struct Target {
     mutant: Option<Mutant>,
 }
 
-/// Why there is no cluster to break.
+/// Why the cluster under test could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TargetFault {
     #[error("cannot make {path}")]
@@ -160,7 +160,7 @@ pub(crate) enum TargetFault {
 }
 
 impl Target {
-    /// Finds the nodes of a cluster that runs already.
+    /// Discovers the nodes of an already running cluster.
     pub(crate) fn attach(attachment: &Attachment) -> Result<Target, TargetFault> {
         let found = attachment.nodes()?.into_iter();
         let nodes = (1..).zip(found);
@@ -234,7 +234,7 @@ impl Target {
         &mut self.nodes[number as usize - 1]
     }
 
-    /// Whether every node that runs has the bug that it is meant to have.
+    /// Checks that every running node has the intended planted bug.
     pub(crate) fn check_mutant(&self) -> Result<(), TargetFault> {
         let Some(mutant) = self.mutant else {
             return Ok(());

@@ -20,18 +20,19 @@ use crate::sys;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) enum Mutant {
-    /// Flushes to the disk succeed without happening: any server becomes one that forgot to flush.
+    /// Disk flushes return success without flushing, which turns any server into one that omits fsync.
     FlushLies,
-    /// A mistake inside of a server that was built to be broken, with the feature `chaos`.
+    /// A bug inside a server built with the feature `chaos`.
     Inside(Fault),
 }
 
 const FLUSH_LIES: &str = "flush-lies";
-/// Where a server that was built to be broken looks for the name of its mistake.
+/// Environment variable from which a fault-injection build reads the name of the bug to enable.
 const VARIABLE: &str = "CHRONIK_CHAOS_MUTANT";
 
 impl Mutant {
-    /// The same command line with the bug planted; by way of this program, where the server cannot do it itself.
+    /// Returns the command line with the bug planted; wraps the server in this program if it cannot plant the bug
+    /// itself.
     pub(super) fn plant(self, mut launch: Launch) -> io::Result<Launch> {
         match self {
             Mutant::Inside(fault) => {
@@ -52,7 +53,7 @@ impl Mutant {
         }
     }
 
-    /// What a server with it does.
+    /// Describes how a server with this bug behaves.
     pub(crate) fn says(self) -> &'static str {
         match self {
             Mutant::FlushLies => "flushes succeed without happening, by a filter of system calls",
@@ -60,8 +61,8 @@ impl Mutant {
         }
     }
 
-    /// Whether the server says that it has the bug. A build that cannot be broken ignores what it does not know, and
-    /// a scenario that such a server passes would say nothing.
+    /// Whether the server's log confirms the bug. A build without fault injection ignores the setting, and a scenario
+    /// that such a server passes would prove nothing.
     pub(super) fn is_admitted(self, log: &Path) -> io::Result<bool> {
         match self {
             Mutant::FlushLies => Ok(true),
@@ -107,7 +108,7 @@ impl fmt::Display for Mutant {
     }
 }
 
-/// Plants the bug into this process and becomes the server; returns only when that fails.
+/// Plants the bug in this process and execs the server; returns only on failure.
 pub(crate) fn become_mutant(command: &[OsString]) -> io::Error {
     let Some((program, args)) = command.split_first() else {
         return io::ErrorKind::InvalidInput.into();

@@ -17,7 +17,7 @@ use crate::disk::Layers;
 use crate::net::Network;
 use crate::scenario::Fault;
 
-/// A stopped node has this long to end in order.
+/// Timeout for a node's graceful shutdown.
 const STOP_BOUND: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -28,11 +28,11 @@ pub(crate) struct Node {
     pub(crate) admin: SocketAddr,
     pub(crate) disk: Option<Layers>,
     control: Control,
-    /// Faults that stop it nest: it runs again when the last of them is healed.
+    /// Number of active faults that keep the node down; it restarts when the last one is healed.
     holds: u32,
 }
 
-/// Who starts and stops a node.
+/// How a node is started and stopped.
 #[derive(Debug)]
 enum Control {
     /// A process of this run.
@@ -40,7 +40,7 @@ enum Control {
         launch: Box<Launch>,
         process: Option<Process>,
     },
-    /// Somebody else's, as far as the target's file says how to get at it.
+    /// An external process, controlled as far as the target file describes.
     Theirs(Foreign),
 }
 
@@ -77,7 +77,7 @@ impl Node {
         }
     }
 
-    /// What is missing to bring this fault to this node.
+    /// Returns what is missing to inject this fault on this node.
     pub(crate) fn lacks(&self, fault: Fault) -> Option<&'static str> {
         match &self.control {
             Control::Ours { .. } => None,
@@ -85,7 +85,8 @@ impl Node {
         }
     }
 
-    /// What takes this fault back when the run is gone; a process of the run's own goes with it.
+    /// Returns the undo action for this fault in case the run dies; the run's own processes need none, as they die with
+    /// it.
     pub(crate) fn way_back(&self, fault: Fault) -> Option<Promise> {
         match &self.control {
             Control::Ours { .. } => None,
@@ -100,7 +101,7 @@ impl Node {
         }
     }
 
-    /// Where the node lives; nothing of somebody else's node is touched.
+    /// The node's working directory; `None` for an external node, whose files are never touched.
     pub(crate) fn dir(&self) -> Option<&Path> {
         match &self.control {
             Control::Ours { launch, .. } => Some(&launch.working_dir),
@@ -229,7 +230,7 @@ impl Node {
         }
     }
 
-    /// SIGKILL; the exit status in words, as proof.
+    /// Sends SIGKILL; returns a description of the exit status as proof.
     pub(crate) fn kill(&mut self) -> Result<String, LocalError> {
         let process = match &mut self.control {
             Control::Ours { process, .. } => process.take(),
@@ -272,7 +273,7 @@ impl Node {
         }
     }
 
-    /// An end that no fault of ours brought.
+    /// Returns the exit status if the process exited without a fault having stopped it.
     pub(crate) fn unexpected_end(&mut self) -> Option<ExitStatus> {
         let Control::Ours { process, .. } = &mut self.control else {
             return None;

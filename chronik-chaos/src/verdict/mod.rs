@@ -1,4 +1,4 @@
-//! What a run shows: broken promises, missed gates, or that it shows nothing.
+//! The verdict of a run: safety violations, missed liveness gates, or an inconclusive result.
 
 mod timeline;
 
@@ -16,14 +16,14 @@ pub(crate) use timeline::Timeline;
 use crate::scenario::{Expect, Fault};
 use crate::schedule::Injection;
 
-/// What the run itself knows and a history does not.
+/// What the run knows that is not in the history.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Facts {
     pub(crate) scenario: String,
     pub(crate) target: String,
     pub(crate) seed: u64,
     pub(crate) injections: Vec<Injection>,
-    /// Faults that were planned and not brought, because a promise was broken before.
+    /// Number of planned faults that were skipped because a violation was found first.
     #[serde(default)]
     pub(crate) left_out: usize,
     pub(crate) healed_ns: u64,
@@ -33,13 +33,13 @@ pub(crate) struct Facts {
     pub(crate) silent_group: bool,
     pub(crate) load_end_ns: u64,
     pub(crate) unreached: Vec<i32>,
-    /// Replicas that did not have everything in the end.
+    /// Replicas that had not caught up by the end.
     #[serde(default)]
     pub(crate) behind: Vec<String>,
-    /// Recoveries that a fault waited for in vain.
+    /// Recoveries that a fault timed out waiting for.
     #[serde(default)]
     pub(crate) missed_by_faults: Vec<String>,
-    /// How late the tool itself was at worst.
+    /// Worst scheduling delay of the tool itself.
     #[serde(default)]
     pub(crate) late_ms: u64,
     pub(crate) final_records: u64,
@@ -61,14 +61,14 @@ impl Facts {
     }
 }
 
-/// The four ends of a run; the worst one counts, in this order.
+/// The four outcomes of a run, from best to worst; the worst one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
     Pass,
-    /// It proves neither good nor bad.
+    /// The run proves neither correctness nor a bug.
     Inconclusive,
-    /// Promises were kept, but too late.
+    /// Safety held, but progress came too late.
     Liveness,
     Safety,
 }
@@ -83,7 +83,7 @@ impl Outcome {
         }
     }
 
-    /// Whether something was wrong with the cluster; that a run shows nothing is no failure of it.
+    /// Whether the cluster misbehaved; an inconclusive run is not a failure of the cluster.
     pub(crate) fn is_failure(self) -> bool {
         matches!(self, Outcome::Liveness | Outcome::Safety)
     }
@@ -98,7 +98,7 @@ impl Outcome {
     }
 }
 
-/// A broken promise, as it is shown and stored.
+/// A violation, as it is displayed and stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Broken {
     pub(crate) anomaly: String,
@@ -143,7 +143,7 @@ pub(crate) struct Verdict {
 const UNREST: &str = "leaders changed";
 
 impl Verdict {
-    /// Leaders changed more often than anybody had a reason for.
+    /// Whether leaders changed more often than was justified.
     pub(crate) fn has_unrest(&self) -> bool {
         self.missed_gates
             .iter()
@@ -151,7 +151,7 @@ impl Verdict {
     }
 }
 
-/// The evidence itself cannot be judged.
+/// The run's files cannot be checked.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JudgeFault {
     #[error("cannot open {path}")]
@@ -172,7 +172,7 @@ pub(crate) enum JudgeFault {
     History(#[from] HistoryFault),
 }
 
-/// Judges a run's folder by today's rules.
+/// Checks a run directory against the current rules.
 pub(crate) fn judge(
     run_dir: &Path,
     contract: Contract,
@@ -209,7 +209,7 @@ pub(crate) fn judge(
         .findings
         .iter()
         .any(|finding| finding.severity == Severity::Error);
-    // Whoever is late cannot say that others were.
+    // If the tool itself was stalled, it cannot blame the cluster for being late.
     let late = missed_times(&facts, expect, &timeline);
     match facts.late_ms > LATE_MAX_MS {
         true => verdict.doubts.extend(late.into_iter().map(|missed| {
@@ -230,7 +230,7 @@ pub(crate) fn judge(
     Ok((verdict, timeline))
 }
 
-/// Reads a history once, for the checker and for the times.
+/// Reads a history once, feeding both the checker and the timeline.
 pub(crate) fn check_history(
     path: &Path,
     contract: Contract,
@@ -273,10 +273,10 @@ fn named(counts: &BTreeMap<chronik_check::Anomaly, u64>) -> BTreeMap<String, u64
         .collect()
 }
 
-/// A tool that was kept waiting for longer cannot tell what took how long.
+/// If the tool was stalled for longer than this, its timings are unreliable.
 const LATE_MAX_MS: u64 = 250;
 
-/// What came too late.
+/// Returns the time limits that were exceeded.
 fn missed_times(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<String> {
     let mut missed = Vec::new();
     if let Some(bound) = expect.gap_max {
@@ -326,7 +326,7 @@ fn missed_times(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<Stri
     missed
 }
 
-/// What is wrong whatever time it took.
+/// Returns the missed gates that do not depend on timing accuracy.
 fn missed_gates(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<String> {
     let mut missed = [facts.behind.as_slice(), &facts.missed_by_faults].concat();
     if facts.recovered_ns.is_none() {
@@ -346,7 +346,7 @@ fn missed_gates(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<Stri
             "the final read did not reach the end of partition {partition}"
         ));
     }
-    // Without a fault nobody has a reason to stand for election.
+    // Without a fault, no node has a reason to campaign.
     let storm = timeline.leaders.values().map(Vec::len).max().unwrap_or(0);
     if facts.injections.is_empty() && storm > LEADERS_WITHOUT_FAULT_MAX {
         missed.push(format!(
@@ -365,13 +365,13 @@ fn missed_gates(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<Stri
     missed
 }
 
-/// The first leader, and one that balances the cluster; more is a storm.
+/// Allows for the initial leader and for leader rebalancing; more is an election storm.
 const LEADERS_WITHOUT_FAULT_MAX: usize = 4;
 
-/// Over all faults that take a leader away while the others can elect a new one.
+/// The longest election over all faults that remove a leader while the other nodes can elect a new one.
 fn longest_election_ns(facts: &Facts, timeline: &Timeline) -> Option<u64> {
     let waits = facts.injections.iter().flat_map(|injection| {
-        // Who was killed leads no more, even if it is back before there is another leader.
+        // A killed node is no longer the leader, even if it restarts before another one is elected.
         let until_ns = match injection.fault {
             Fault::Kill | Fault::Stop | Fault::PowerLoss => facts.load_end_ns,
             _ => injection.healed_ns.unwrap_or(facts.load_end_ns),
@@ -387,7 +387,7 @@ fn nodes_away(injection: &Injection) -> Vec<u32> {
     match injection.fault {
         Kill | Stop | Pause | PowerLoss => injection.nodes.clone(),
         Partition => {
-            // Cut off is who misses more than half of its peers; the peers themselves miss only one.
+            // A node is isolated if it has lost more than half of its peers; each of those peers has lost only one.
             let peers_of = |node: u32| {
                 let ends = injection
                     .links
@@ -424,7 +424,7 @@ fn acked_during<'a>(facts: &'a Facts, id: &'a str) -> impl Iterator<Item = (&'a 
     })
 }
 
-/// Why a clean run may not be a proof.
+/// Returns the reasons why a run without violations may still be inconclusive.
 fn doubts(facts: &Facts, expect: &Expect, timeline: &Timeline, report: &Report) -> Vec<String> {
     let mut doubts: Vec<String> = report.incomplete.iter().map(ToString::to_string).collect();
     let unproven = facts

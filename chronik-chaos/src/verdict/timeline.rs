@@ -1,24 +1,24 @@
-//! When what was acknowledged: gaps, latencies, and the curve of a report.
+//! The timing of acknowledgements: gaps, latencies, and the curve in the report.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use chronik_check::history::{Action, Event, Outcome};
 
-/// Acknowledgements by partition, and the sends that wait for theirs.
+/// Acknowledgements by partition, and the sends still in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
     open: BTreeMap<u64, (u64, String, u32)>,
     /// For each partition, when batches were sent and acknowledged.
     pub(crate) acked: BTreeMap<String, Vec<(u64, u64)>>,
     pub(crate) acked_records: u64,
-    /// For each partition, when which epoch first had which leader, by any node's word.
+    /// For each partition, when each epoch and its leader were first reported by any node.
     pub(crate) leaders: BTreeMap<String, Vec<Reign>>,
     pub(crate) end_ns: u64,
     first_send_ns: Option<u64>,
 }
 
-/// The begin of a leader's time, as far as anybody outside can tell.
+/// The start of a leader's term, as observed from outside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reign {
     pub(crate) since_ns: u64,
@@ -49,7 +49,7 @@ impl Timeline {
             Action::RaftStatus(status) => {
                 for (name, view) in &status.groups {
                     let reigns = self.leaders.entry(name.to_string()).or_default();
-                    // Nodes learn of a leader one after another; the first word counts.
+                    // Nodes learn of a leader at different times; the first report counts.
                     if view.leader != 0 && reigns.last().is_none_or(|last| last.term < view.term) {
                         reigns.push(Reign {
                             since_ns: event.time_ns,
@@ -63,7 +63,7 @@ impl Timeline {
         }
     }
 
-    /// How long after this time every partition had acknowledged something that was sent since; none if one never did.
+    /// Time from the heal until every partition had acknowledged a batch sent after it; `None` if one never did.
     pub(crate) fn recovery_ns(&self, healed_ns: u64) -> Option<u64> {
         let first = |acked: &Vec<(u64, u64)>| {
             let since = acked.iter().filter(|(sent_ns, _)| *sent_ns > healed_ns);
@@ -73,8 +73,8 @@ impl Timeline {
         recoveries?.into_iter().max()
     }
 
-    /// How long partitions that one of these nodes led waited for a new leader, while a fault kept them away. If none came
-    /// before the heal, it was at least as long as that.
+    /// How long each partition led by one of these nodes waited for a new leader while a fault made them unavailable.
+    /// If none was elected before the heal, the time until the heal is a lower bound.
     pub(crate) fn elections_ns(&self, during_ns: Range<u64>, away: &[u32]) -> Vec<u64> {
         let mut waits = Vec::new();
         for reigns in self.leaders.values() {
@@ -90,7 +90,7 @@ impl Timeline {
         waits
     }
 
-    /// Changes of leaders, the first ones not counted.
+    /// Number of leader changes, excluding the initial leaders.
     pub(crate) fn leader_changes(&self) -> u64 {
         let changes = self
             .leaders

@@ -10,7 +10,7 @@ const PREFIX_LEN: usize = 12;
 const COMPRESSION_BITS: i16 = 0b111;
 const CONTROL_BIT: i16 = 1 << 5;
 
-/// Who writes, for the broker's duplicate detection; -1 everywhere without idempotence.
+/// Producer identity and sequence for the broker's duplicate detection; all -1 without idempotence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sequence {
     pub(crate) producer_id: i64,
@@ -31,7 +31,7 @@ impl Sequence {
 pub(crate) struct FetchedRecord<'a> {
     pub(crate) offset: i64,
     pub(crate) leader_epoch: i32,
-    /// Markers of transactions take an offset and are no data.
+    /// Transaction markers take an offset but are not data.
     pub(crate) is_control: bool,
     pub(crate) value: &'a [u8],
 }
@@ -71,7 +71,7 @@ pub(crate) fn encode(values: &[Vec<u8>], sequence: Sequence, timestamp_ms: i64) 
     batch.bytes
 }
 
-/// The records of all whole batches; a cut-off last one is what brokers send when a limit is reached.
+/// Decodes the records of all complete batches; brokers truncate the last one when a size limit is reached.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<FetchedRecord<'_>>, WireFault> {
     let mut records = Vec::new();
     let mut rest = Decoder::new(bytes);
@@ -87,7 +87,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<FetchedRecord<'_>>, WireFault> 
     Ok(records)
 }
 
-/// Whole batches as they are, each with the offset after it.
+/// Iterates over the complete raw batches, each with the offset that follows it.
 pub(crate) fn whole(bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let mut rest = bytes;
     std::iter::from_fn(move || {

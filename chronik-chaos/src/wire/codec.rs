@@ -1,6 +1,6 @@
-//! Kafka's primitive types, written and read; every length from the network is held against the bytes that are there.
+//! Encodes and decodes Kafka's primitive types; every length from the network is checked against the available bytes.
 
-/// Why bytes from a broker are not the answer they should be.
+/// Why a broker's response cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireFault {
     #[error("the answer ends in the middle of a field")]
@@ -64,7 +64,7 @@ impl Encoder {
         self
     }
 
-    /// A signed number as records hold it: zigzag, seven bits a byte.
+    /// A signed varint as used in records: zigzag, seven bits per byte.
     pub(crate) fn varint(&mut self, value: i64) -> &mut Self {
         let mut rest = ((value << 1) ^ (value >> 63)) as u64;
         while rest >= 0x80 {
@@ -76,7 +76,7 @@ impl Encoder {
     }
 }
 
-/// Takes fields from an answer.
+/// Reads fields from a response.
 #[derive(Clone, Debug)]
 pub(crate) struct Decoder<'a> {
     rest: &'a [u8],
@@ -143,7 +143,7 @@ impl<'a> Decoder<'a> {
         self.text().map(Some)
     }
 
-    /// Bytes; null is as good as empty.
+    /// Reads a byte string; null is treated as empty.
     pub(crate) fn blob(&mut self) -> Result<&'a [u8], WireFault> {
         match self.i32()? {
             -1 => Ok(&[]),
@@ -154,7 +154,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// The elements of an array; null is as good as empty.
+    /// Reads the elements of an array; null is treated as empty.
     pub(crate) fn array<T>(
         &mut self,
         mut element: impl FnMut(&mut Self) -> Result<T, WireFault>,

@@ -1,4 +1,4 @@
-//! One connection to one broker, one request at a time, and an honest word about what became of it.
+//! One connection to one broker, with one request in flight and an exact report of each request's outcome.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use super::codec::{Encoder, WireFault};
 
-/// Larger than any answer our own fetches ask for.
+/// Larger than any response that our own fetches request.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 const CLIENT_ID: &str = "chronik-chaos";
 
-/// What became of a request that was not answered. The difference decides whether a batch may be in the log.
+/// Why a request got no response. The variant decides whether a batch may be in the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallFailed {
     /// No byte left this machine.
@@ -24,7 +24,7 @@ pub(crate) enum CallFailed {
     Answer(#[from] WireFault),
 }
 
-/// A connection that is used until the first trouble.
+/// A connection that is used until its first error.
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: TcpStream,
@@ -41,7 +41,7 @@ impl Connection {
         })
     }
 
-    /// Sends a request and waits for its answer; afterwards the connection is in step only if this succeeded.
+    /// Sends a request and waits for its response; the connection is reusable only if this succeeds.
     pub(crate) fn call(
         &mut self,
         api: i16,
@@ -54,7 +54,7 @@ impl Connection {
         self.answer(deadline)
     }
 
-    /// Sends a request that has no answer (`acks=0`) or whose answer is asked for later.
+    /// Sends a request that has no response (`acks=0`) or whose response is read later.
     fn send(
         &mut self,
         api: i16,
@@ -147,9 +147,9 @@ mod tests {
 
     use super::*;
 
-    /// For what comes.
+    /// Timeout for responses that do arrive.
     const BOUND: Duration = Duration::from_secs(30);
-    /// For what never comes.
+    /// Timeout for responses that never arrive.
     const SILENCE: Duration = Duration::from_millis(200);
 
     fn broker(answer: &'static [u8], stays: bool) -> SocketAddr {
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn silence_hanging_up_and_a_closed_port_are_three_different_things() {
-        // Only the answer is cut short: the request has to leave.
+        // Only the response gets the short timeout: the request must be sent.
         let mut connection = Connection::open(broker(b"", true), BOUND).unwrap();
         connection.send(18, 0, b"", Instant::now() + BOUND).unwrap();
         let silence = connection.answer(Instant::now() + SILENCE);

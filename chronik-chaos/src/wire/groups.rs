@@ -6,26 +6,26 @@ use std::time::Duration;
 use super::codec::{Decoder, Encoder, WireFault};
 use super::connection::{CallFailed, Connection};
 
-/// The strategy that our members agree on.
+/// The assignment strategy that our members use.
 const STRATEGY: &str = "range";
 
 /// For each partition the committed position, if there is one.
 pub(crate) type Committed = Vec<(i32, Option<u64>)>;
 
-/// Where a group is coordinated.
+/// The coordinator of a consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Coordinator {
     pub(crate) node: i32,
     pub(crate) address: SocketAddr,
 }
 
-/// What a member is told when it joins.
+/// The JoinGroup response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Joined {
     pub(crate) error: i16,
     pub(crate) generation: i32,
     pub(crate) member: String,
-    /// All members, told to the leader alone.
+    /// All members; sent only to the group leader.
     pub(crate) members: Vec<String>,
 }
 
@@ -100,7 +100,7 @@ fn decode_joined(answer: &[u8]) -> Result<Joined, WireFault> {
     })
 }
 
-/// Hands the leader's assignments in and brings one's own back.
+/// Submits the group leader's assignments and returns this member's own.
 pub(crate) fn sync_group(
     connection: &mut Connection,
     group: &str,
@@ -154,7 +154,7 @@ pub(crate) fn leave_group(
     Ok(answer.i16()?)
 }
 
-/// Commits positions in one topic; the first error of a partition, or 0.
+/// Commits offsets in one topic; returns the first partition error, or 0.
 pub(crate) fn commit_offsets(
     connection: &mut Connection,
     group: &str,

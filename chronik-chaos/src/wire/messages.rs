@@ -1,4 +1,4 @@
-//! The requests of producers, readers and administrators, each in its last version without tagged fields.
+//! Producer, consumer and admin requests, each in its last version without tagged fields.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::connection::{CallFailed, Connection};
 pub(crate) const LATEST: i64 = -1;
 pub(crate) const EARLIEST: i64 = -2;
 
-/// What a broker believes about the cluster.
+/// A broker's view of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Metadata {
     pub(crate) brokers: Vec<Broker>,
@@ -19,7 +19,7 @@ pub(crate) struct Metadata {
     pub(crate) partitions: Vec<PartitionView>,
 }
 
-/// A node as clients are told of it.
+/// A node as advertised to clients.
 #[derive(Clone, Debug)]
 pub(crate) struct Broker {
     pub(crate) id: i32,
@@ -28,7 +28,7 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    /// Our own nodes go by numbers, those of others may have names.
+    /// Our own nodes advertise IP addresses; external ones may advertise host names.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         if let Ok(address) = self.host.parse() {
             return Some(SocketAddr::new(address, self.port));
@@ -46,18 +46,18 @@ pub(crate) struct PartitionView {
     /// -1 where there is none.
     pub(crate) leader: i32,
     pub(crate) leader_epoch: i32,
-    /// The nodes that should hold it.
+    /// The nodes assigned as replicas.
     pub(crate) replicas: Vec<i32>,
 }
 
-/// The answer for the one partition of a produce request.
+/// The response for the single partition of a produce request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProduceAnswer {
     pub(crate) error: i16,
     pub(crate) base_offset: i64,
 }
 
-/// The answer for the one partition of a fetch.
+/// The response for the single partition of a fetch.
 #[derive(Debug)]
 pub(crate) struct Fetched {
     pub(crate) error: i16,
@@ -76,7 +76,7 @@ impl Fetched {
     }
 }
 
-/// Asks for all topics, or for these.
+/// Requests the metadata of one topic.
 pub(crate) fn metadata(
     connection: &mut Connection,
     topic: &str,
@@ -111,7 +111,7 @@ fn decode_metadata(answer: &[u8]) -> Result<Metadata, WireFault> {
             let leader = partition.i32()?;
             let leader_epoch = partition.i32()?;
             let replicas = partition.array(Decoder::i32)?;
-            // Those in sync, and those that are away.
+            // Skip the ISR and the offline replicas.
             for _ in 0..2 {
                 partition.array(Decoder::i32)?;
             }
@@ -132,7 +132,7 @@ fn decode_metadata(answer: &[u8]) -> Result<Metadata, WireFault> {
     })
 }
 
-/// One batch for one partition, once.
+/// Produces one batch to one partition, without retries.
 pub(crate) fn produce(
     connection: &mut Connection,
     (topic, partition): (&str, i32),
@@ -169,7 +169,7 @@ pub(crate) fn produce(
     Ok(only(answers)?)
 }
 
-/// Reads one partition from an offset, waiting for records as long as the broker is told to.
+/// Fetches one partition from an offset; the broker waits up to the given time for records.
 pub(crate) fn fetch(
     connection: &mut Connection,
     (topic, partition): (&str, i32),

@@ -1,4 +1,4 @@
-//! A minimal Kafka client that retries nothing: what it sends is on the wire once, and what became of it is told.
+//! A minimal Kafka client without retries: each request goes on the wire once, and its outcome is reported.
 
 mod batch;
 mod codec;

@@ -1,5 +1,5 @@
-//! Asks one node for the ends of all partitions, whoever leads them: a leader that was away for a while and does not
-//! know yet that others lead must not tell an old end.
+//! Asks one node for the end offsets of all partitions, whether or not it leads them: a deposed leader that does not
+//! yet know about its successor must not return a stale end offset.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::wire::{Connection, LATEST, list_offsets};
 const CONNECT_BOUND: Duration = Duration::from_millis(500);
 const EVERY: Duration = Duration::from_millis(10);
 
-/// The questions to one node.
+/// Sends ListOffsets requests to one node.
 #[derive(Debug)]
 pub(super) struct Asker {
     clients: Clients,

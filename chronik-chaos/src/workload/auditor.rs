@@ -1,4 +1,4 @@
-//! Readers that write down all they see: one follows the end of a partition, one begins anew again and again.
+//! Consumers that record everything they read: one tails a partition, another repeatedly rereads it from the start.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ pub(super) const FETCH_BOUND: Duration = Duration::from_secs(3);
 pub(super) const FETCH_WAIT: Duration = Duration::from_millis(200);
 pub(super) const FETCH_BYTES: i32 = 1 << 20;
 const BACKOFF: Duration = Duration::from_millis(60);
-/// How often the end of the log is asked for beside reading it.
+/// How often the end offset is queried while reading.
 const ASK_END_EVERY: Duration = Duration::from_millis(500);
 /// A pause before reading everything again, so that a long log does not become the load itself.
 const REREAD_PAUSE: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ pub(super) struct Auditor {
 }
 
 impl Auditor {
-    /// Follows the end.
+    /// Tails the partition.
     pub(super) fn tail(clients: Clients, partition: i32, asks_for_end: bool) -> Auditor {
         Auditor::new(clients, partition, false, asks_for_end)
     }
@@ -79,7 +79,7 @@ impl Auditor {
         });
     }
 
-    /// One fetch; `false` asks for a new connection.
+    /// Performs one fetch; `false` means that the caller should reconnect.
     fn read_once(&mut self) -> bool {
         let (partition, position) = (self.partition, self.position);
         let Some(Ok((_, connection))) = self.router.connect() else {
@@ -184,7 +184,7 @@ pub(super) fn runs_of(
 ) -> Option<(Vec<Record>, u64)> {
     let mut runs: Vec<Record> = Vec::new();
     let mut next = position;
-    // A batch that cannot be read is as good as no answer; if it stays so, the final read never ends, and that shows.
+    // An undecodable batch counts as no response; if that persists, the final read never finishes, which is reported.
     for record in fetched.records().ok()? {
         let offset = u64::try_from(record.offset).ok()?;
         // A broker sends whole batches, from the one that holds the position.

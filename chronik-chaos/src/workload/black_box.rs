@@ -1,5 +1,5 @@
-//! Producers of other people's libraries, as processes of their own. Their attempts stay hidden; what they say of a
-//! record in the end is held against them and the cluster alike.
+//! Producers that use third-party client libraries, each in its own process. Their individual attempts are hidden; the
+//! final outcome that they report for a record is checked against both library and cluster.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -20,12 +20,12 @@ use crate::seed::Stream;
 const PROGRAM: &str = include_str!("black_box.py");
 /// The versions that the tests of this repository use, too.
 const PACKAGES: &str = "confluent-kafka==2.16.1\nkafka-python==3.0.12\n";
-/// Records that may wait for their answers.
+/// Maximum number of records in flight.
 const OPEN_MAX: usize = 1 << 14;
 /// Far above the numbers of our own producers.
 const FIRST_PRODUCER: u32 = 10_000;
 
-/// A library that hides what it does.
+/// A client library whose individual requests are not visible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Library {
@@ -42,7 +42,7 @@ impl Library {
     }
 }
 
-/// Installs what the processes need; inside of a run there is no way to the outside.
+/// Installs the packages that the processes need; there is no outside network access inside a run.
 pub(crate) fn install() -> Result<PathBuf, LocalError> {
     foreign::venv::python("black-box", PACKAGES)
 }
@@ -58,7 +58,7 @@ pub(super) struct BlackBox {
     output: ChildStdout,
 }
 
-/// A record that waits for its answer.
+/// A record that awaits its response.
 struct Open {
     op: u64,
     partition: i32,
@@ -66,7 +66,7 @@ struct Open {
 }
 
 impl BlackBox {
-    /// Starts the process where the calling thread is.
+    /// Starts the process in the calling thread's network namespace.
     pub(super) fn start(
         clients: Clients,
         library: Library,
@@ -93,7 +93,7 @@ impl BlackBox {
         })
     }
 
-    /// Sends until the load ends, then waits for the last answers.
+    /// Sends until the load ends, then waits for the last responses.
     pub(super) fn run(self) {
         let BlackBox {
             clients,
@@ -113,11 +113,12 @@ impl BlackBox {
         };
         std::thread::scope(|scope| {
             scope.spawn(|| listener.listen(output));
-            // A process that ended takes nothing any more; its open records stay open, which the checker allows.
+            // A process that has exited accepts no more input; its in-flight records stay open, which the checker
+            // allows.
             let _ = send_all(&clients, (proc, producer), input, &open);
             drop(open);
         });
-        // Its output has ended, so it ends.
+        // Its output is closed, so it is about to exit.
         let ended = child.wait();
         if !ended.is_ok_and(|status| status.success()) {
             let name = library.name();
@@ -190,7 +191,7 @@ fn send_all(
     Ok(())
 }
 
-/// Hears what became of the records.
+/// Reads the outcome of each record from the process.
 struct Listener {
     clients: Clients,
     proc: u32,
@@ -215,7 +216,7 @@ impl Listener {
         }
     }
 
-    /// What failed may still be in the log: the library does not say whether it was ever sent.
+    /// A failed record may still be in the log: the library does not say whether it was ever sent.
     fn end(&self, open: &Open, offset: Option<u64>) {
         let outcome = match offset {
             Some(_) => Outcome::Ok,

@@ -1,4 +1,4 @@
-//! The last read of everything, after the heal: what it does not find is lost.
+//! The final read of all partitions after the heal: any record that it does not find is lost.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::wire::{Connection, EARLIEST, LATEST, error_code, fetch, list_offsets}
 use std::sync::atomic::Ordering;
 
 const ANEW_EVERY: Duration = Duration::from_millis(500);
-/// A log that ends before what was acknowledged may still be loading; for longer than this it is lost.
+/// A log that ends before the acknowledged offset may still be loading; after this timeout the records count as lost.
 const SHORT_BOUND: Duration = Duration::from_secs(15);
 
 /// How the final reads ended.
@@ -26,7 +26,7 @@ pub(crate) struct FinalOutcome {
     pub(crate) unreached: Vec<i32>,
 }
 
-/// Reads all partitions side by side, again from the start after any trouble, until `bound` is over.
+/// Reads all partitions in parallel, restarting from the beginning after any error, until `bound` expires.
 pub(crate) fn read_finally(
     clients: &Clients,
     network: Option<&Network>,
@@ -81,7 +81,7 @@ fn read_partition(clients: &Clients, partition: i32, deadline: Instant) -> Optio
             }
         }
         if farthest.is_none() && router.says_no_such_partition() {
-            // Somebody answers, and knows nothing of this partition: an empty log is what is left of it.
+            // A node responds but does not know this partition: treat it as an empty log.
             deadline = deadline.min(Instant::now() + SHORT_BOUND);
             farthest = Some(FinalRead {
                 partition: clients.name_of(partition),
@@ -93,7 +93,7 @@ fn read_partition(clients: &Clients, partition: i32, deadline: Instant) -> Optio
         router.forget();
         rest(ANEW_EVERY);
     }
-    // The log never came back to what was acknowledged: say so, the checker knows what that means.
+    // The log never reached the acknowledged offset again: record that, and the checker draws the conclusion.
     if let Some(read) = &farthest {
         clients.journal.record(0, Action::Final(read.clone()));
     }

@@ -1,8 +1,8 @@
-//! Checks that the cluster does not call itself healthy while an acknowledged record cannot be read.
+//! Checks that the cluster does not report itself healthy while an acknowledged record cannot be read.
 //!
-//! The check reads every partition from its leader, from offset 0 to the last acknowledged record, again and again. A
-//! failed read and a health report are never simultaneous, so one pair proves nothing: the record must stay unreadable,
-//! and the cluster healthy, at every look for [`LASTS`], while no fault begins or ends.
+//! The check repeatedly reads every partition from its leader, from offset 0 to the last acknowledged record. A failed
+//! read and a health report are never simultaneous, so one pair proves nothing: the record must stay unreadable, and
+//! the cluster healthy, in every sample for [`LASTS`], while no fault begins or ends.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -19,14 +19,14 @@ use crate::wire::{Connection, error_code, fetch};
 
 /// The name of the invariant in histories and reports.
 pub(crate) const HEALTHY_BUT_UNREADABLE: &str = "healthy-but-unreadable";
-/// Longer than a change of leaders takes.
+/// Longer than a leader change takes.
 const LASTS: Duration = Duration::from_secs(3);
 const LOOKS_MIN: u32 = 3;
 /// Together they keep the check from becoming the load.
 const PAUSE: Duration = Duration::from_millis(100);
 const FETCH_BYTES: i32 = 256 << 10;
 
-/// What a node answers when it is asked for the record at one offset.
+/// A node's response to a fetch of the record at one offset.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ReadOutcome {
     /// Intact records without a gap, up to this offset.
@@ -125,7 +125,7 @@ impl HealthCheck {
     }
 }
 
-/// Reads on in one partition. Stays with a record that cannot be read for as long as the cluster is healthy.
+/// Continues reading one partition. Retries an unreadable record for as long as the cluster reports itself healthy.
 fn check_partition(clients: &Clients, sweep: &mut Sweep) -> Option<String> {
     let progress = &clients.progress;
     let mut streak = Streak::default();
@@ -147,14 +147,14 @@ fn check_partition(clients: &Clients, sweep: &mut Sweep) -> Option<String> {
     None
 }
 
-/// By the first node that answers.
+/// Returns the health reported by the first node that responds.
 fn is_healthy(admin: &[SocketAddr]) -> bool {
     let reasons = admin.iter().copied().find_map(health_reasons);
     reasons.is_some_and(|reasons| reasons.is_empty())
 }
 
 impl Sweep {
-    /// Reads the next acknowledged records; says why if the cluster answers and does not return them.
+    /// Reads the next acknowledged records; returns the reason if the cluster responds without them.
     fn read_next(&mut self, acked_end: u64) -> Option<String> {
         if acked_end == 0 {
             return None;
@@ -182,7 +182,7 @@ impl Sweep {
     }
 }
 
-/// Consecutive looks at which the read failed and the cluster was healthy.
+/// Consecutive samples in which the read failed and the cluster was healthy.
 #[derive(Debug, Default)]
 struct Streak {
     since: Duration,
@@ -191,7 +191,7 @@ struct Streak {
 }
 
 impl Streak {
-    /// Counts a look, and says whether the streak is a violation now.
+    /// Counts a sample, and returns whether the streak is now a violation.
     fn extend(&mut self, now: Duration, fault_changes: u64) -> bool {
         if self.looks == 0 || self.fault_changes != fault_changes {
             *self = Streak {

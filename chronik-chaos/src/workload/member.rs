@@ -1,4 +1,4 @@
-//! One member of the consumer group: joins, reads what it is given, commits, and says each step of it.
+//! One member of the consumer group: joins, reads its assigned partitions, commits, and records each step.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -18,18 +18,18 @@ use crate::wire::{
 };
 
 const SESSION: Duration = Duration::from_secs(6);
-/// A join waits for the others, up to a session.
+/// A join waits for the other members, for up to a session timeout.
 const JOIN_BOUND: Duration = Duration::from_secs(12);
 const CALL_BOUND: Duration = Duration::from_secs(3);
 const BACKOFF: Duration = Duration::from_millis(100);
 const COMMIT_EVERY: Duration = Duration::from_millis(500);
 const READ_WAIT: Duration = Duration::from_millis(50);
-/// A zombie takes part for so long before it falls silent.
+/// How long a zombie participates before it stalls.
 const AWAKE: Duration = Duration::from_secs(2);
-/// Longer than a session: the others have taken over by then.
+/// Longer than the session timeout, so the other members have taken over by then.
 const SILENCE: Duration = Duration::from_secs(9);
 
-/// A member that comes back after everything that throws it out.
+/// A member that rejoins whenever it is evicted.
 #[derive(Debug)]
 pub(super) struct Member {
     clients: Clients,
@@ -42,9 +42,9 @@ pub(super) struct Member {
 /// How a member behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Manner {
-    /// It stays in touch.
+    /// It heartbeats regularly.
     Orderly,
-    /// It falls silent for longer than a session, and then commits as if nothing had happened.
+    /// It stalls for longer than the session timeout, and then commits as if nothing had happened.
     Zombie,
 }
 
@@ -81,7 +81,7 @@ impl Member {
                 self.consume(&mut session);
                 self.give_up(&session);
                 if self.stops() {
-                    // The broker notices a member that is gone by itself, too; this is politeness.
+                    // Best effort: the broker also detects a departed member on its own.
                     let _ =
                         leave_group(&mut session.coordinator, GROUP, &self.member_id, CALL_BOUND);
                 }
@@ -136,7 +136,7 @@ impl Member {
         })
     }
 
-    /// The broker gives a new member its name first and lets it in with it afterwards.
+    /// The broker first assigns a new member its id, and admits it when it joins again with that id.
     fn join_until_known(&mut self, coordinator: &mut Connection) -> Option<Joined> {
         const TRIES: u32 = 3;
         for _ in 0..TRIES {
@@ -162,7 +162,7 @@ impl Member {
         None
     }
 
-    /// The leader's plan: ranges; nobody else makes one.
+    /// Computes the range assignment; only the group leader does this.
     fn assign(&self, joined: &Joined) -> Vec<(String, Vec<u8>)> {
         let mut members = joined.members.clone();
         members.sort();
@@ -220,7 +220,7 @@ impl Member {
             let place = (session.generation, self.member_id.as_str());
             let beat = heartbeat(&mut session.coordinator, GROUP, place, CALL_BOUND);
             let is_member = matches!(beat, Ok(error_code::NONE));
-            // During a rebalance the old generation may still say how far it came.
+            // During a rebalance, the old generation may still commit its offsets.
             let may_commit = is_member || matches!(beat, Ok(error_code::REBALANCE_IN_PROGRESS));
             if !(may_commit && self.commit(session) && is_member) {
                 return;
@@ -269,7 +269,7 @@ impl Member {
         owned.position = next;
     }
 
-    /// Commits what was read; `false` when the broker no longer takes it from this member.
+    /// Commits what was read; returns `false` once the broker rejects this member's commits.
     fn commit(&self, session: &mut Session) -> bool {
         let moved = session
             .owned

@@ -38,12 +38,12 @@ use crate::wire::{Connection, delete_topic, error_code};
 
 /// The one topic of a run.
 pub(crate) const TOPIC: &str = "chaos";
-/// The longest call that changes topics.
+/// Timeout for requests that change topics.
 const CALL_BOUND: Duration = Duration::from_secs(10);
 /// The one consumer group of a run.
 pub(crate) const GROUP: &str = "chaos-group";
 
-/// Removes the topic by the first of these addresses that does it; one that is gone is removed.
+/// Deletes the topic through the first of these addresses that succeeds; a missing topic counts as deleted.
 pub(crate) fn remove_topic(addresses: &[SocketAddr]) -> bool {
     addresses.iter().any(|address| {
         let removed = Connection::open(*address, CALL_BOUND)
@@ -72,7 +72,7 @@ pub(crate) struct Clients {
     pub(crate) progress: Arc<Progress>,
 }
 
-/// What the run wants to know while it goes on.
+/// Live progress counters that the run monitors.
 #[derive(Debug)]
 pub(crate) struct Progress {
     stop_producers: AtomicBool,
@@ -81,7 +81,7 @@ pub(crate) struct Progress {
     /// When the group last began a commit that was acknowledged.
     committed_ns: AtomicU64,
     pub(crate) read_records: AtomicU64,
-    /// Grows whenever a fault begins or ends.
+    /// Incremented whenever a fault begins or ends.
     fault_changes: AtomicU64,
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct PartitionProgress {
 }
 
 impl PartitionProgress {
-    /// A batch that was sent at this time is acknowledged; it ends before this offset, if that is known.
+    /// Records the acknowledgement of a batch sent at this time; the batch ends before this offset, if known.
     fn acked(&self, invoked_ns: u64, end: u64) {
         self.acked_batches.fetch_add(1, Ordering::Relaxed);
         self.acked_invoked_ns
@@ -238,7 +238,7 @@ impl Load {
         Ok(())
     }
 
-    /// Lets every producer finish what it has begun, and readers see the rest of it.
+    /// Lets every producer finish its current batch, and consumers read the remainder.
     pub(crate) fn stop(mut self) {
         if let Err(panic) = self.end() {
             std::panic::resume_unwind(panic);
@@ -254,15 +254,15 @@ impl Load {
     }
 }
 
-/// A run that could not go on leaves no client behind: the history ends with the last of them.
+/// An aborted run leaves no client running: the history ends when the last client does.
 impl Drop for Load {
     fn drop(&mut self) {
-        // Why the run ends is known already.
+        // The reason for ending the run is already known.
         let _ = self.end();
     }
 }
 
-/// Waits for all of them; the first panic counts.
+/// Joins all threads and returns the first panic, if any.
 fn join(threads: &mut Vec<JoinHandle<()>>) -> thread::Result<()> {
     let ended: Vec<thread::Result<()>> = threads.drain(..).map(JoinHandle::join).collect();
     ended.into_iter().collect()
@@ -276,7 +276,7 @@ pub(crate) fn spawn<T: Send + 'static>(
 ) -> io::Result<JoinHandle<T>> {
     let spawn = || thread::Builder::new().name(name.to_owned()).spawn(work);
     match network {
-        // A thread starts where the one that starts it is.
+        // A thread inherits the network namespace of the thread that spawns it.
         Some(network) => network.hosts[0].enter(spawn),
         None => spawn(),
     }
@@ -292,7 +292,7 @@ impl Clients {
     }
 }
 
-/// Waits a little; everything that waits here looks at a flag in between.
+/// Sleeps briefly; every caller checks a stop flag between sleeps.
 pub(crate) fn rest(duration: Duration) {
     thread::sleep(duration);
 }

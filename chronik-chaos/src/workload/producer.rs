@@ -1,4 +1,4 @@
-//! One producer of one partition: a batch at a time, every attempt written down, nothing retried in hiding.
+//! One producer for one partition: one batch at a time, every attempt recorded, no hidden retries.
 
 use std::time::{Duration, Instant};
 
@@ -13,15 +13,15 @@ use super::{Clients, TOPIC, rest, rest_until};
 use crate::seed::Stream;
 use crate::wire::{CallFailed, ProduceAnswer, Sequence, error_code, init_producer_id, produce};
 
-/// A batch that is not acknowledged within this stays open for ever: the producer goes on under a new identity.
+/// A batch that is not acknowledged within this time stays indeterminate; the producer continues under a new identity.
 const DELIVERY_BOUND: Duration = Duration::from_secs(20);
-/// A node that is away is given up after this, so that the gap which is measured is the cluster's and not ours.
+/// Timeout for an unreachable node, short enough that the measured gap is the cluster's and not the client's.
 const REQUEST_BOUND: Duration = Duration::from_millis(1_500);
-/// What the broker is told, shorter than our own patience, so that its word comes first.
+/// The timeout sent to the broker: shorter than the client's own, so that the broker's response arrives first.
 const BROKER_BOUND: Duration = Duration::from_millis(1_200);
 const BACKOFF: Duration = Duration::from_millis(40);
 
-/// A producer with its place in its sequence.
+/// A producer and its current sequence number.
 #[derive(Debug)]
 pub(super) struct Producer {
     clients: Clients,
@@ -69,7 +69,7 @@ impl Producer {
         let workload = &self.clients.workload;
         let lanes = workload.producers * self.clients.partitions;
         let every = Duration::from_secs_f64(f64::from(lanes) / f64::from(workload.rate));
-        // Lanes do not beat as one.
+        // Stagger the producers so that they do not send in lockstep.
         let mut due = Instant::now() + every.mul_f64(self.chance.fraction());
         while !self.clients.progress.producers_stop() {
             rest_until(due, || self.clients.progress.producers_stop());
@@ -78,12 +78,12 @@ impl Producer {
             } else {
                 rest(BACKOFF);
             }
-            // After a stall the load goes on at its rate; what was not sent meanwhile is not made up for.
+            // After a stall, resume at the normal rate without catching up on missed sends.
             due = (due + every).max(Instant::now());
         }
     }
 
-    /// An idempotent producer needs a number from the broker before its first batch.
+    /// An idempotent producer needs a producer id from the broker before its first batch.
     fn identified(&mut self) -> bool {
         if !self.clients.workload.idempotent || self.identity.is_some() {
             return true;
@@ -122,7 +122,7 @@ impl Producer {
         if end.outcome == Outcome::Ok {
             self.count(&end, invoked_ns, batch.values.len() as u64);
         } else {
-            // What became of the batch may be unknown for ever, so its sequence cannot go on.
+            // The outcome of the batch may never be known, so its sequence cannot continue.
             self.incarnation += 1;
             self.next_seq = 0;
             self.identity = None;
@@ -152,7 +152,7 @@ impl Producer {
             .map_or(Sequence::NONE, |(producer_id, epoch)| Sequence {
                 producer_id,
                 epoch,
-                // The wire's sequence has 31 bits and goes around.
+                // The sequence number on the wire has 31 bits and wraps around.
                 base: i32::try_from(first.seq & 0x7fff_ffff).expect("31 bits fit"),
             });
         Batch {
@@ -163,7 +163,7 @@ impl Producer {
         }
     }
 
-    /// Tries until it is acknowledged, refused for good, or too late.
+    /// Retries until the batch is acknowledged, permanently rejected, or times out.
     fn deliver(&mut self, batch: &Batch) -> SendEnd {
         let deadline = Instant::now() + DELIVERY_BOUND;
         let mut end = SendEnd {
@@ -177,7 +177,7 @@ impl Producer {
         };
         while Instant::now() < deadline {
             let Some((node, answer)) = self.attempt(batch) else {
-                // Nobody knows a leader: that is no attempt.
+                // No leader is known, so this does not count as an attempt.
                 if self.clients.progress.producers_stop() {
                     break;
                 }
@@ -244,7 +244,7 @@ impl Producer {
     }
 }
 
-/// One record's bytes: who it is, and a body of as many equal bytes as the workload says.
+/// Builds one record's payload: an identifying header, and a body of identical bytes whose size the workload sets.
 pub(super) fn payload(
     clients: &Clients,
     partition: i32,
@@ -264,7 +264,7 @@ pub(super) fn payload(
     payload
 }
 
-/// Records carry no time of day: nothing here is retained by time, and runs repeat better without it.
+/// Records carry a fixed timestamp: nothing here uses time-based retention, and runs are more reproducible this way.
 const TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
 fn verdict_of(answer: &Result<ProduceAnswer, CallFailed>) -> (AttemptResult, Option<u64>) {
@@ -278,14 +278,14 @@ fn verdict_of(answer: &Result<ProduceAnswer, CallFailed>) -> (AttemptResult, Opt
         }
         Err(CallFailed::NotSent(_)) => (AttemptResult::NotSent, None),
         Err(CallFailed::Timeout) => (AttemptResult::Timeout, None),
-        // An answer that cannot be read says as little as none.
+        // An undecodable response is as indeterminate as none.
         Err(CallFailed::Disconnected(_) | CallFailed::Answer(_)) => {
             (AttemptResult::Disconnected, None)
         }
     }
 }
 
-/// Errors that another attempt cannot turn into anything better.
+/// Whether the error is not retriable.
 fn is_final(result: AttemptResult) -> bool {
     use KafkaError as Kafka;
     matches!(

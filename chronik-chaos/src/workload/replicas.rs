@@ -12,11 +12,11 @@ use super::{Clients, TOPIC, rest, spawn};
 use crate::net::Network;
 use crate::wire::{Connection, error_code, fetch, metadata};
 
-/// A digest is told whenever so many offsets are passed.
+/// A digest is recorded at every multiple of this many offsets.
 const EVERY: u64 = 1_000;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Writes down the digests of all replicas; returns those that did not have everything in time.
+/// Records the digests of all replicas; returns the replicas that did not catch up in time.
 pub(crate) fn read_replicas(
     clients: &Clients,
     network: Option<&Network>,
@@ -100,7 +100,7 @@ impl Trail {
         }
     }
 
-    /// Reads on over one connection, until the end or any trouble.
+    /// Continues reading over one connection, until the end or the first error.
     fn follow(
         &mut self,
         mut connection: Connection,

@@ -1,4 +1,4 @@
-//! Finds the leader of a partition by asking, and keeps one connection to it.
+//! Finds the leader of a partition through Metadata requests, and keeps one connection to it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use crate::scenario::Cluster;
 use crate::seed::Stream;
 use crate::wire::{CallFailed, Connection, Metadata, PartitionView, find_coordinator, metadata};
 
-/// A node that does not even accept within this is asked again later.
+/// Connect timeout; a node that exceeds it is retried later.
 const CONNECT_BOUND: Duration = Duration::from_millis(500);
 const METADATA_BOUND: Duration = Duration::from_secs(1);
 
-/// The number of a leader with a connection to it.
+/// A leader's node id and a connection to it.
 pub(crate) type Led<'a> = (i32, &'a mut Connection);
 
-/// One client's idea of where its partition's leader is.
+/// One client's view of its partition's leader.
 #[derive(Debug)]
 pub(crate) struct Router {
     bootstrap: Arc<Vec<SocketAddr>>,
@@ -37,7 +37,7 @@ impl Router {
         }
     }
 
-    /// A connection to the leader and its number. `None` means that no leader is known now.
+    /// Returns the leader's node id and a connection to it, or `None` if no leader is currently known.
     pub(crate) fn connect(&mut self) -> Option<Result<Led<'_>, (i32, CallFailed)>> {
         if self.leader.is_none() {
             self.leader = self.find_leader();
@@ -57,7 +57,7 @@ impl Router {
             .map(|connection| Ok((node, connection)))
     }
 
-    /// After trouble: asks anew who leads, over a new connection.
+    /// Call after an error: the next use looks up the leader again and reconnects.
     pub(crate) fn forget(&mut self) {
         self.leader = None;
         self.connection = None;
@@ -100,7 +100,7 @@ fn ask(address: SocketAddr) -> Option<Metadata> {
     ask_over(&mut None, address)
 }
 
-/// Asks over a connection that is kept as long as it works.
+/// Requests metadata over a connection that is reused as long as it works.
 pub(super) fn ask_over(kept: &mut Option<Connection>, address: SocketAddr) -> Option<Metadata> {
     let mut connection = match kept.take() {
         Some(connection) => connection,
@@ -111,7 +111,7 @@ pub(super) fn ask_over(kept: &mut Option<Connection>, address: SocketAddr) -> Op
     Some(view)
 }
 
-/// How many of the topic's replicas should be on a node, by the first node that answers.
+/// Number of the topic's replicas assigned to a node, according to the first node that responds.
 pub(crate) fn replicas_on(bootstrap: &[SocketAddr], node: u32) -> Option<usize> {
     let node = i32::try_from(node).ok()?;
     let view = bootstrap.iter().find_map(|address| ask(*address))?;
@@ -119,7 +119,7 @@ pub(crate) fn replicas_on(bootstrap: &[SocketAddr], node: u32) -> Option<usize> 
     Some(view.partitions.iter().filter(on_it).count())
 }
 
-/// What the cluster looks like from outside, by the first node that answers and knows leaders.
+/// The cluster as clients see it, according to the first node that responds and knows leaders.
 pub(crate) fn cluster_view(
     bootstrap: &[SocketAddr],
     partitions: u32,

@@ -1,5 +1,5 @@
-//! Asks every node again and again who leads, and writes down each change of its view: two leaders of one epoch are
-//! a broken promise, and the time to the next leader is a clock of its own.
+//! Polls every node for partition leaders and records each change of its view: two leaders in one epoch are a
+//! violation, and the time to the next leader is measured separately.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use crate::wire::Connection;
 
 const EVERY: Duration = Duration::from_millis(50);
 
-/// The watch over one node.
+/// Polls one node.
 #[derive(Debug)]
 pub(super) struct Watcher {
     clients: Clients,

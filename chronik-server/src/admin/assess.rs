@@ -1,4 +1,4 @@
-//! What is wrong with a cluster, from the words of its nodes alone. Nothing here asks or waits.
+//! Diagnoses a cluster from its nodes' reports alone. Nothing here sends requests or waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +11,17 @@ use chronik_core::ids::{GroupUid, NodeId};
 use super::history;
 use super::names::Wanted;
 
-/// The words of every member; a sentence where there are none.
+/// The report of every member, or an error message where there is none.
 pub(super) type Words<'a> = BTreeMap<NodeId, Result<&'a NodeWords, &'a str>>;
 
-/// A member that lacks something for so long lags.
+/// A member that has been behind for this long counts as lagging.
 const LAGS_AFTER_MS: u64 = 5_000;
-/// A disk that is fuller is a reason to act.
+/// Disk usage above this percentage is reported as a health problem.
 const DISK_FULL_PERCENT: u32 = 90;
-/// How many examples a reason names.
+/// Number of examples listed in a reason.
 const EXAMPLES: usize = 5;
 
-/// Every group as all its nodes see it.
+/// Returns every Raft group with the views of all its nodes.
 pub(super) fn groups(
     wanted: &BTreeMap<GroupUid, Wanted>,
     words: &Words<'_>,
@@ -55,7 +55,7 @@ pub(super) fn groups(
     wanted.iter().map(group).collect()
 }
 
-/// The newest leader of each group, as those who noticed it tell it together.
+/// Returns the latest election of each Raft group, merged from the nodes that observed it.
 fn last_elections(all: Vec<LeaderChanged>) -> BTreeMap<GroupUid, LeaderChanged> {
     let mut merged = history::merge(all);
     merged.sort_by_key(|election| election.term);
@@ -65,7 +65,7 @@ fn last_elections(all: Vec<LeaderChanged>) -> BTreeMap<GroupUid, LeaderChanged> 
         .collect()
 }
 
-/// What operators are shown of groups: those they ask for, or those with a problem.
+/// Builds the Raft status for operators: the requested Raft groups, or those with a problem.
 pub(super) fn raft_status(
     groups: Vec<RaftGroup>,
     words: &Words<'_>,
@@ -82,7 +82,7 @@ pub(super) fn raft_status(
     }
 }
 
-/// Whether all is as it should be.
+/// Computes the cluster's health.
 pub(super) fn health(
     request: &HealthRequest,
     cluster_id: &str,
@@ -124,7 +124,7 @@ pub(super) fn health(
     }
 }
 
-/// The replica that lacks something for longest, in the words of the leaders.
+/// Returns the replica that has been behind the longest, as reported by the leaders.
 pub(super) fn worst_lag(groups: &[RaftGroup]) -> Option<Lag> {
     let lags = groups.iter().flat_map(|group| {
         let leaders = group
@@ -151,7 +151,7 @@ fn assess_group(
 ) -> RaftGroup {
     let term = views.iter().filter_map(|view| view.term).max();
     let leaders: Vec<&RaftView> = views.iter().filter(|view| view.role == "leader").collect();
-    // A leader of an older term only has not heard yet that it is none.
+    // A leader of an older term just has not learned yet that it was deposed.
     let leader = leaders.iter().max_by_key(|view| view.term).copied();
     let mut problems = Vec::new();
     let has_twins = leaders.iter().any(|one| {
@@ -176,7 +176,8 @@ fn assess_group(
                 let is_voter = leader.voters.contains(&node.0);
                 answers && is_voter && progress.is_some_and(|progress| progress.in_sync)
             };
-            // Who copies for a move has not arrived, which is no fault; who leaves for it counts as long as it votes.
+            // A replica that is still catching up for a reassignment is not a problem; a departing one counts as long
+            // as it is a voter.
             let votes = |node: u64| leader.voters.contains(&node);
             let copies = |node: u64| wanted.coming.contains(&NodeId(node)) && !votes(node);
             let stay = wanted.nodes.iter().filter(|node| !copies(node.0));
@@ -205,7 +206,7 @@ fn assess_group(
     }
 }
 
-/// The row of a node that has no view of a group: it is silent, or the group is not there.
+/// The row of a node that has no view of a Raft group: the node is unreachable, or does not host the group.
 fn unheard(node: NodeId, words: &Words<'_>) -> RaftView {
     let reachable = words.get(&node).is_some_and(Result::is_ok);
     RaftView {

@@ -1,4 +1,4 @@
-//! Leaders back to the nodes that should lead.
+//! Moves partition leadership back to the preferred leaders.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use tracing::info;
 use super::desk::Desk;
 use crate::broker::View;
 
-/// How long leaders may take if nobody says it.
+/// Default timeout for the leadership transfers.
 const WITHIN: Duration = Duration::from_secs(10);
-/// An admin connection does not live for ever.
+/// Upper limit on the timeout, because admin connections have a limited lifetime.
 const MAX_WITHIN: Duration = Duration::from_secs(50);
 
-/// A partition that another node leads than its first.
+/// A partition that is not led by its preferred leader.
 struct Displaced {
     group: GroupUid,
     name: String,

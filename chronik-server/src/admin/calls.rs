@@ -1,7 +1,7 @@
-//! Every method that is answered with one object, once: which question it takes, what it answers, and which verb of the
-//! desk knows it. Both ways in are made of this table.
+//! The single table of unary admin methods: request type, response type, and the service method that handles it. Both
+//! the gRPC and the HTTP/JSON endpoints are generated from it.
 
-/// Hands the table to a macro.
+/// Passes the table to a macro.
 macro_rules! for_each_call {
     ($make:ident) => {
         $make! {

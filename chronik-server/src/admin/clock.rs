@@ -1,4 +1,4 @@
-//! How far clocks are apart: every node is asked for its time, and what the question needed on its way is the doubt.
+//! Measures clock skew: every node is asked for its time, and the round-trip time gives the uncertainty.
 
 use chronik_admin::AdminError;
 use chronik_admin::v1::peer_answer::Answer;
@@ -38,7 +38,7 @@ impl Desk {
     }
 }
 
-/// The other node read its clock somewhere between question and answer: as likely as not in the middle.
+/// The other node read its clock at some point between request and response; assume the midpoint.
 fn compare(node: NodeId, heard: &Heard) -> NodeClock {
     let silent = |why: &str| NodeClock {
         node_id: node.0,

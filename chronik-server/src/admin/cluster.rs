@@ -1,4 +1,4 @@
-//! The cluster, put together from what its members say.
+//! The cluster view, assembled from the members' reports.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +83,7 @@ impl Desk {
         })
     }
 
-    /// For how long this node has heard nothing of others.
+    /// Returns how long this node has not heard from each unreachable node.
     fn silences(&self, words: &Words<'_>) -> BTreeMap<u64, u64> {
         let own = words.get(&self.about.node).and_then(|words| words.ok());
         let sees = own.and_then(|snapshot| snapshot.status.as_ref());
@@ -94,7 +94,7 @@ impl Desk {
     }
 }
 
-/// What was said, without how long it took.
+/// Returns the reports without their response times.
 pub(super) fn words_of(asked: &BTreeMap<NodeId, Asked>) -> Words<'_> {
     let said = asked.iter();
     said.map(|(node, asked)| (*node, asked.outcome.as_ref().map_err(String::as_str)))

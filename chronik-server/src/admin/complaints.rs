@@ -1,4 +1,4 @@
-//! What a node's log complained of lately.
+//! A digest of the problems that a node logged recently.
 
 use chronik_admin::AdminError;
 use chronik_admin::v1::peer_answer::Answer;

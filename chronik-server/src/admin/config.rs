@@ -1,4 +1,4 @@
-//! What a node was configured with.
+//! Reports a node's configuration.
 
 use chronik_admin::AdminError;
 use chronik_admin::v1::peer_answer::Answer;

@@ -1,4 +1,4 @@
-//! Settings of topics, and of nodes next to each other.
+//! Topic configuration, and comparison of configuration across nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::placement::{not_ordered, refused};
 use super::topics::find;
 
 const ALTER_TIMEOUT: Duration = Duration::from_secs(4);
-/// What every node has for itself alone.
+/// Keys whose values are specific to each node.
 const OWN: [&str; 9] = [
     "admin.listen",
     "kafka.advertised",
@@ -124,7 +124,7 @@ impl Desk {
     }
 }
 
-/// What is to change, if all of it may be.
+/// Validates the request and returns the changes, if all of them are allowed.
 fn changes(request: &ConfigAlterRequest) -> Result<Vec<(String, Option<String>)>, AdminError> {
     let invalid = |message: String| {
         let hint = format!("chronikctl config get --topic {}", request.topic);

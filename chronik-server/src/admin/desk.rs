@@ -1,4 +1,4 @@
-//! Where operators' questions arrive, whichever way they came, and how one node asks the others on their behalf.
+//! The admin service: handles operator requests from any transport, and queries other nodes on the operator's behalf.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ use crate::raft::ShardHandle;
 use crate::raft::inspect::{Inspection, Sight};
 use crate::snapshots::Snapshots;
 
-/// Asks another node a question that wants an answer of one kind.
+/// Sends a request to another node and expects a response of one specific kind.
 macro_rules! ask_there {
     ($desk:expr, $node:expr, $question:ident($request:expr) -> $answer:ident) => {
         match $desk.forward($node, Question::$question($request)).await? {
@@ -44,7 +44,7 @@ macro_rules! ask_there {
     };
 }
 
-/// Does here what only a group's leader can do, or lets the leader do it.
+/// Runs a leader-only operation locally, or forwards it to the Raft group's leader.
 macro_rules! at_leader {
     ($desk:expr, $here:ident, $question:ident($request:expr) -> $answer:ident) => {
         match $desk.$here(&$request).await {
@@ -61,7 +61,7 @@ macro_rules! at_leader {
 
 pub(super) use {ask_there, at_leader};
 
-/// What a node knows of itself before it has read its log.
+/// What a node knows about itself before it has read its log.
 #[derive(Clone, Debug)]
 pub struct About {
     pub node: NodeId,
@@ -70,11 +70,11 @@ pub struct About {
     pub admin_address: String,
     pub rack: Option<String>,
     pub data_dir: PathBuf,
-    /// What holds for every key of the configuration.
+    /// The effective value of every configuration key.
     pub settings: Vec<Setting>,
 }
 
-/// Answers for this node, and puts together the answers of all.
+/// Serves admin requests for this node, and aggregates the responses of all nodes.
 pub struct Desk {
     pub(super) about: About,
     pub(super) started: Instant,
@@ -86,7 +86,7 @@ pub struct Desk {
     rooms: OnceLock<Rooms>,
 }
 
-/// What exists once the log was read.
+/// The components that exist once the log has been read.
 pub(super) struct Rooms {
     pub(super) shard: ShardHandle,
     pub(super) broker: Broker,
@@ -95,26 +95,26 @@ pub(super) struct Rooms {
     pub(super) snapshots: Snapshots,
 }
 
-/// Another member of the cluster, and what came of asking it.
+/// The outcome of requesting another member's report.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
     pub(super) answered_in: Duration,
     pub(super) outcome: Result<NodeWords, String>,
 }
 
-/// What another member said, or why it said nothing.
+/// Another member's response, or the reason why there is none.
 pub(super) struct Heard {
     pub(super) answer: Result<Answer, String>,
     pub(super) answered_in: Duration,
-    /// When that was by this node's wall clock.
+    /// When the request completed, by this node's wall clock.
     pub(super) at_ms: i64,
 }
 
-/// How long a node that seems to live may take.
+/// Request timeout for a node that is believed to be alive.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node may take that is believed to be dead.
+/// Request timeout for a node that is believed to be dead.
 const SUSPECT_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long an order that is passed on may take.
+/// Timeout for a forwarded command.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Desk {
@@ -136,7 +136,7 @@ impl Desk {
         }
     }
 
-    /// From here on groups and other nodes can be asked.
+    /// Attaches the components; from then on, Raft groups and other nodes can be queried.
     pub(crate) fn open(
         &self,
         shard: ShardHandle,
@@ -145,7 +145,7 @@ impl Desk {
         groups: CoordinatorHandle,
         snapshots: Snapshots,
     ) {
-        // Rooms are built once in the life of a process.
+        // The components are created only once per process.
         _ = self.rooms.set(Rooms {
             shard,
             broker,
@@ -162,7 +162,7 @@ impl Desk {
         })
     }
 
-    /// What happened, if that is asked for, and then everything that happens from now on.
+    /// Streams past events, if requested, and then all new events.
     pub(super) fn follow(
         &self,
         request: &EventsRequest,
@@ -173,7 +173,7 @@ impl Desk {
         self.events.follow(request)
     }
 
-    /// Looks again and again whether something happened, until the node stops.
+    /// Polls for new events until the node stops.
     pub(crate) async fn watch(self: Arc<Desk>, mut stopping: watch::Receiver<bool>) {
         let mut ticks = tokio::time::interval(limits::EVENTS_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -186,7 +186,7 @@ impl Desk {
                 continue;
             };
             let sights = match rooms.broker.view().catalog.nodes.len() {
-                // Nobody else is there to be seen.
+                // There are no other nodes to observe.
                 1 => Ok(Vec::new()),
                 _ => self.sights().await,
             };
@@ -211,13 +211,13 @@ impl Desk {
         self.rooms()?.shard.inspect().await.ok_or_else(busy)
     }
 
-    /// Who of the other nodes lives.
+    /// Returns the liveness of the other nodes.
     pub(super) async fn sights(&self) -> Result<Vec<Sight>, AdminError> {
         let busy = || AdminError::new(Code::Overloaded, "the node has too much to do, or stops");
         self.rooms()?.shard.sights().await.ok_or_else(busy)
     }
 
-    /// Asks every member of the cluster at once, this node among them; one that is silent costs its timeout once.
+    /// Queries all members concurrently, including this node; an unresponsive one costs its timeout only once.
     pub(super) async fn ask_all(&self) -> Result<BTreeMap<NodeId, Asked>, AdminError> {
         let own = self.snapshot().await?;
         let question = Question::Words(NodeWordsRequest {});
@@ -246,7 +246,7 @@ impl Desk {
         Ok(asked)
     }
 
-    /// Asks every other member the same, at once.
+    /// Sends the same request to all other members concurrently.
     pub(super) async fn ask_others(
         &self,
         question: Question,
@@ -254,7 +254,7 @@ impl Desk {
         self.ask_these(question, &|_| true).await
     }
 
-    /// Asks some of the other members the same, at once.
+    /// Sends the same request to a subset of the other members concurrently.
     pub(super) async fn ask_these(
         &self,
         question: Question,
@@ -295,7 +295,7 @@ impl Desk {
         Ok(futures_util::future::join_all(others).await)
     }
 
-    /// Refuses an order that was meant for another cluster.
+    /// Rejects a command that was meant for another cluster.
     pub(super) fn check_cluster(&self, expect: Option<&Expect>) -> Result<(), AdminError> {
         let Some(expected) = expect.and_then(|expect| expect.cluster_id.as_deref()) else {
             return Ok(());
@@ -311,7 +311,7 @@ impl Desk {
         }
     }
 
-    /// The node that is meant, if it is another one than this.
+    /// Returns the target node if it is not this node.
     pub(super) fn other(&self, node: Option<u64>) -> Result<Option<NodeId>, AdminError> {
         let meant = node.map(NodeId);
         let Some(other) = meant.filter(|node| *node != self.about.node) else {
@@ -327,7 +327,7 @@ impl Desk {
         }
     }
 
-    /// Passes an order on to another node, once.
+    /// Forwards a command to another node, without retries.
     pub(super) async fn forward(
         &self,
         node: NodeId,
@@ -336,7 +336,7 @@ impl Desk {
         self.forward_within(node, question, FORWARD_TIMEOUT).await
     }
 
-    /// The same for what may take long.
+    /// Forwards a command with a custom timeout, for slow operations.
     pub(super) async fn forward_within(
         &self,
         node: NodeId,
@@ -346,7 +346,8 @@ impl Desk {
         self.ask(self.rooms()?, node, question, bound).await
     }
 
-    /// Answers what another node asks on behalf of an operator. It asks nobody else: there is no cascade.
+    /// Serves a request that another node sends on an operator's behalf. It is never forwarded further, so requests do
+    /// not cascade.
     pub(crate) async fn answer(&self, question: &[u8]) -> Vec<u8> {
         let answer = match PeerQuestion::decode(question) {
             Ok(PeerQuestion {
@@ -429,7 +430,7 @@ impl Desk {
         }
     }
 
-    /// Everybody who is known to belong here, as the catalog or, before there is one, the configuration says.
+    /// Returns all known members, from the catalog or, before there is one, from the configuration.
     pub(super) fn members(&self) -> Vec<NodeId> {
         let Some(rooms) = self.rooms.get() else {
             return Vec::new();
@@ -437,7 +438,8 @@ impl Desk {
         let view = rooms.broker.view();
         let catalog = &view.catalog;
         let known = catalog.nodes.keys().copied();
-        // A founder may never have come; one that left for good is in the configuration still, and no member.
+        // A bootstrap voter may never have registered; a permanently removed node is still in the configuration but is
+        // not a member.
         let expected = match catalog.cluster_id.is_empty() {
             true => &rooms.broker.settings().peers,
             false => &catalog.meta_voters,
@@ -449,7 +451,7 @@ impl Desk {
     }
 }
 
-/// A node of another version may not know the question.
+/// Error for a response of the wrong kind: a node of another version may not know the request.
 pub(super) fn strange(node: NodeId) -> AdminError {
     let message = format!("node {node} answers something else than it was asked");
     AdminError::new(Code::Internal, message).hint("chronikctl version --nodes")

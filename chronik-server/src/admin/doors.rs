@@ -1,4 +1,5 @@
-//! Where operators find the other nodes: asked while they answer, for the day on which only others reach them.
+//! Caches the other nodes' admin addresses, fetched while they are reachable, for when this node can no longer reach
+//! them but others can.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,7 +15,7 @@ use super::desk::Desk;
 use crate::broker::GroupError;
 use crate::raft::inspect::Sight;
 
-/// What nodes said of themselves. The lock is held for one look into the table.
+/// The admin addresses that nodes reported. The lock is held for a single table access.
 #[derive(Debug, Default)]
 pub(super) struct Doors {
     known: Mutex<BTreeMap<NodeId, Known>>,
@@ -31,7 +32,7 @@ impl Doors {
         self.lock().get(&node).map(|known| known.address.clone())
     }
 
-    /// Whether a node came, or came back, after it was asked.
+    /// Whether a node joined or came back since its address was last fetched.
     fn is_news(&self, sight: &Sight) -> bool {
         let known = self.lock().get(&sight.node).map(|known| known.since);
         sight.is_alive && known.is_none_or(|since| since.elapsed() > sight.since)
@@ -48,7 +49,8 @@ impl Doors {
 }
 
 impl Desk {
-    /// Asks those who came for their address. One that does not say it is asked again with the next look.
+    /// Fetches the addresses of nodes that joined or came back. A node that does not respond is retried at the next
+    /// poll.
     pub(super) async fn learn_doors(&self, sights: &[Sight]) {
         for sight in sights.iter().filter(|sight| self.doors.is_news(sight)) {
             let question = Question::Door(DoorRequest {});
@@ -64,7 +66,7 @@ impl Desk {
         }
     }
 
-    /// A refusal that says where the leader of a group is, as far as that is known.
+    /// Builds a not-leader error that includes the address of the Raft group's leader, if known.
     pub(super) fn not_leader(
         &self,
         group: &str,
@@ -76,7 +78,7 @@ impl Desk {
             .hint(format!("chronikctl raft status --group {group}"))
     }
 
-    /// The same for a partition that cannot be asked here.
+    /// Builds the error for a partition that this node cannot serve.
     pub(super) fn not_here(&self, group: &str, why: GroupError) -> AdminError {
         let message = format!("{group}: {why}");
         match why {
@@ -108,7 +110,7 @@ mod tests {
         assert!(seen(true, long));
         doors.learn(node, "10.0.0.2:9292".to_owned());
         assert!(!seen(true, long));
-        // It went, and may listen elsewhere when it is back; until then the last address counts.
+        // The node went down and may come back on another address; until then the last address is kept.
         assert!(!seen(false, Duration::ZERO));
         assert!(seen(true, Duration::ZERO));
         assert_eq!(doors.of(node).as_deref(), Some("10.0.0.2:9292"));

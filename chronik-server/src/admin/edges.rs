@@ -1,4 +1,4 @@
-//! Where partitions begin and end: their leaders know, wherever they are.
+//! Start and end offsets of partitions, fetched from their leaders on any node.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use super::desk::Desk;
 
 impl Desk {
-    /// The edges of these partitions, as far as they have leaders that answer.
+    /// Returns the offset bounds of those partitions whose leaders respond.
     pub(super) async fn edges(&self, wanted: &[GroupUid]) -> BTreeMap<GroupUid, Edge> {
         let Some(view) = self.view() else {
             return BTreeMap::new();
@@ -28,7 +28,7 @@ impl Desk {
             }
             match self.forward(leader, Question::Edges(request)).await {
                 Ok(Answer::Edges(edges)) => edges,
-                // A gap says enough.
+                // The missing entries are enough to show the failure.
                 _ => Edges::default(),
             }
         };
@@ -37,7 +37,7 @@ impl Desk {
         edges.map(|edge| (GroupUid(edge.group_id), edge)).collect()
     }
 
-    /// Those of them that this node leads.
+    /// Returns the offset bounds of the requested partitions that this node leads.
     pub(super) async fn edges_here(&self, request: &EdgesRequest) -> Edges {
         let Ok(rooms) = self.rooms() else {
             return Edges::default();

@@ -1,6 +1,6 @@
-//! What happened: two looks at the cluster are compared, and every difference is one event.
+//! Cluster events: two successive observations of the cluster are compared, and every difference is one event.
 //!
-//! The newest events are remembered, so that whoever comes late or was cut off sees what went on.
+//! The newest events are retained, so that a client that connects late or was disconnected can catch up.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,7 +19,7 @@ use crate::clock;
 use crate::limits;
 use crate::raft::inspect::Sight;
 
-/// The newest events, and a bell for those who wait for more.
+/// The newest events, and a notification channel for subscribers that wait for more.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Events {
     ring: Arc<Mutex<Ring>>,
@@ -28,7 +28,7 @@ pub(super) struct Events {
 
 #[derive(Debug, Default)]
 struct Ring {
-    /// The number of the first event that is remembered.
+    /// Sequence number of the oldest retained event.
     first: u64,
     events: VecDeque<ClusterEvent>,
     seen: Option<Picture>,
@@ -42,11 +42,11 @@ struct Picture {
     signs: Signs,
 }
 
-/// What this node notices of the others.
+/// This node's observations of the other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Signs {
     silent: BTreeSet<NodeId>,
-    /// Nodes whose breakers are open.
+    /// Nodes whose circuit breakers are open.
     refused: BTreeSet<NodeId>,
 }
 
@@ -57,12 +57,12 @@ struct Group {
 }
 
 impl Events {
-    /// Compares what is with what was; without new signs of the other nodes, those of the last look count.
+    /// Compares the current state with the previous one; without new liveness data, that of the last poll is reused.
     pub(super) fn look(&self, broker: &Broker, signs: Option<Signs>) {
         let mut ring = self.ring();
         let known = || ring.seen.as_ref().map(|seen| seen.signs.clone());
         let signs = signs.or_else(known).unwrap_or_default();
-        // Of two looks at once, the later one to compare must also be the later one to see.
+        // Read the view under the lock: of two concurrent polls, the one that compares later must also observe later.
         let view = broker.view();
         if ring
             .seen
@@ -81,7 +81,7 @@ impl Events {
             return;
         }
         let now = clock::wall_ms().unsigned_abs();
-        // The clock may be set back, but what comes later has a later time.
+        // Keep event timestamps increasing even if the clock is set back.
         let at_ms = ring
             .events
             .back()
@@ -94,7 +94,7 @@ impl Events {
         self.bell.send_replace(next);
     }
 
-    /// Remembered events that are asked for, and then those that come.
+    /// Streams the requested retained events, then new ones.
     pub(super) fn follow(
         &self,
         request: &EventsRequest,
@@ -139,7 +139,7 @@ impl Ring {
         self.end()
     }
 
-    /// The number of the event that comes next.
+    /// Sequence number of the next event.
     fn end(&self) -> u64 {
         self.first + self.events.len() as u64
     }
@@ -149,7 +149,7 @@ impl Ring {
         self.first + older as u64
     }
 
-    /// The event of this number, or the first that is remembered.
+    /// Returns the event with this sequence number, or the oldest retained one.
     fn at(&self, number: u64) -> Option<(u64, ClusterEvent)> {
         let number = number.max(self.first);
         let place = usize::try_from(number - self.first).ok()?;
@@ -158,7 +158,7 @@ impl Ring {
 }
 
 impl Picture {
-    /// Whether all is well and as it was, which costs next to nothing to find out.
+    /// Cheap check that everything is healthy and unchanged.
     fn shows(&self, view: &View, signs: &Signs) -> bool {
         let is_as_before = |(uid, group): (&GroupUid, &Group)| {
             let status = view.groups.get(uid);
@@ -207,7 +207,7 @@ impl Signs {
 }
 
 fn differences(before: &Picture, after: &Picture) -> Vec<ClusterEvent> {
-    // A node that learns of its cluster, or of it again after a start, sees nothing happen.
+    // Learning of the cluster, for the first time or after a restart, produces no events.
     if before.catalog.cluster_id != after.catalog.cluster_id {
         return Vec::new();
     }
@@ -476,7 +476,7 @@ mod tests {
         after.catalog.throttle = Some(1 << 20);
         after.catalog.paused.insert(7);
         assert_eq!(kinds(&before, &after), ["MOVES_THROTTLED", "MOVES_PAUSED"]);
-        // Nothing of it is left that could go on.
+        // The operation has no reassignments left to resume.
         assert_eq!(kinds(&after, &before), ["MOVES_THROTTLED"]);
     }
 

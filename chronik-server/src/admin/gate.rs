@@ -1,8 +1,8 @@
-//! The gate: every method passes here before it is answered, whichever way it was called.
+//! Authorization: every admin method passes through here before it runs, on either transport.
 //!
-//! It is the one place that knows who calls, whether they may, and by which word the log finds the call. Nobody has a
-//! name yet, so everybody may do everything; whoever gives names to callers makes another [`Caller`] of what a
-//! connection or a header shows, and no method has to know.
+//! This is the only place that knows the caller, whether the caller is authorized, and the request id under which the
+//! call is logged. There is no authentication yet, so every caller may do everything; to add it, build a different
+//! [`Caller`] from the connection or a header, and no method has to change.
 
 use chronik_admin::{AdminError, Code, Impact, Method, Role};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
@@ -10,31 +10,31 @@ use tracing::{debug, info};
 
 use super::routes::Answer;
 
-/// Who calls, as far as is known.
+/// The caller's identity, as far as it is known.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
     role: Role,
 }
 
-/// A call that may go on.
+/// An authorized call.
 #[derive(Clone, Debug)]
 pub(super) struct Passage {
     request_id: HeaderValue,
 }
 
-/// By which word a call is found in the log. The caller may choose one; every answer has it.
+/// Header with the request id under which a call is logged. The caller may supply one; every response carries it.
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const MAX_REQUEST_ID_BYTES: usize = 128;
 
 impl Caller {
-    /// Who calls with these headers.
+    /// Identifies the caller from the request headers.
     pub(super) fn of(_: &HeaderMap) -> Caller {
         Caller { role: Role::Admin }
     }
 }
 
 impl Passage {
-    /// Lets a call through, or says why not.
+    /// Authorizes a call, or returns why it is rejected.
     pub(super) fn open(
         caller: Caller,
         method: &Method,
@@ -55,7 +55,7 @@ impl Passage {
         Ok(Passage { request_id })
     }
 
-    /// Gives the answer the word by which its call is found.
+    /// Adds the request id to the response.
     pub(super) fn mark(self, answer: &mut Answer) {
         answer.headers_mut().insert(REQUEST_ID, self.request_id);
     }

@@ -1,4 +1,4 @@
-//! Orders to consumer groups: other positions, and their end.
+//! Commands that change consumer groups: resetting offsets and deleting groups.
 
 use chronik_admin::v1::peer_answer::Answer;
 use chronik_admin::v1::peer_question::Question;
@@ -12,7 +12,7 @@ use tracing::info;
 use super::desk::{Desk, ask_there};
 use super::groups::refused;
 
-/// Where a group shall be.
+/// The position to reset a consumer group to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     Start,
@@ -20,7 +20,7 @@ enum Place {
     Offset(i64),
 }
 
-/// Of a commit that no member makes.
+/// Generation of an offset commit that does not come from a member.
 const NO_GENERATION: i32 = -1;
 const NO_EPOCH: i32 = -1;
 
@@ -101,7 +101,8 @@ impl Desk {
         Ok(group)
     }
 
-    /// A topic that is named gives the group positions in all its partitions, also where it had none.
+    /// If the request names a topic, the group gets a position in all its partitions, including those where it had
+    /// none.
     fn add_positions(
         &self,
         group: &mut Group,
@@ -187,7 +188,7 @@ fn place(text: &str) -> Result<Place, AdminError> {
     }
 }
 
-/// Within the edges of the partition, which must be known.
+/// Returns the target offset, clamped to the partition's start and end offsets, which must be known.
 fn target(position: &GroupPosition, place: Place) -> Result<i64, AdminError> {
     let Some((start, end)) = position.start.zip(position.end) else {
         let name = format!("{}/{}", position.topic, position.partition);

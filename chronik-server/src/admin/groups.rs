@@ -1,4 +1,4 @@
-//! Consumer groups: each has a coordinator somewhere, and any node finds it.
+//! Consumer group queries: any node can serve them by locating the group's coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,7 +91,7 @@ impl Desk {
             let group = summary.group.clone();
             self.group_describe(GroupDescribeRequest { group })
         };
-        // As many at once as leave room for others to be asked something.
+        // Limit the concurrency to leave capacity for other requests.
         let described: Vec<_> = stream::iter(list.groups.iter().map(describe))
             .buffered(limits::ADMIN_GROUPS_AT_ONCE)
             .collect()
@@ -101,7 +101,7 @@ impl Desk {
             match outcome {
                 Ok(group) => groups.push(lag(&group)),
                 Err(error) if is_one => return Err(error),
-                // It went meanwhile, or its coordinator did.
+                // The group or its coordinator has gone away in the meantime.
                 Err(_) => {}
             }
         }
@@ -112,7 +112,8 @@ impl Desk {
         })
     }
 
-    /// Members and positions of a group that this node coordinates, without the edges of the partitions.
+    /// Returns the members and committed offsets of a group that this node coordinates, without the partitions' offset
+    /// bounds.
     pub(super) async fn group_here(&self, name: &str) -> Result<Group, AdminError> {
         let groups = &self.rooms()?.groups;
         let described = groups.describe(name.to_owned()).await.map_err(refused)?;
@@ -138,7 +139,7 @@ impl Desk {
         Ok(group)
     }
 
-    /// The node that coordinates a group, if it is another one than this.
+    /// Returns a group's coordinator if it is not this node.
     pub(super) fn coordinator_elsewhere(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
         let rooms = self.rooms()?;
         let uid = rooms.groups.place(group).ok_or_else(|| unknown(group))?;
@@ -150,7 +151,7 @@ impl Desk {
         Ok(Some(leader).filter(|leader| *leader != self.about.node))
     }
 
-    /// Puts the positions of a group next to the edges of their partitions.
+    /// Adds each partition's start and end offsets to the group's positions.
     pub(super) async fn measure(&self, group: &mut Group) -> Result<(), AdminError> {
         let view = self.rooms()?.broker.view();
         let mut uids: BTreeMap<(String, u32), GroupUid> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! The admin API as gRPC: each method unpacks a question, asks the desk, and packs the answer.
+//! The admin API over gRPC: each method unwraps the request, calls the admin service, and wraps the response.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use super::calls::for_each_call;
 use super::desk::Desk;
 use crate::limits;
 
-/// Answers one gRPC request.
+/// Serves one gRPC request.
 pub(super) async fn answer(desk: Arc<Desk>, request: Request<Incoming>) -> Response<Body> {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default();
     let desk = Door(desk);
@@ -55,7 +55,8 @@ pub(super) async fn answer(desk: Arc<Desk>, request: Request<Incoming>) -> Respo
 
 struct Door(Arc<Desk>);
 
-/// Everything is one object but what happens in a cluster, which has no end, and a snapshot, which comes in pieces.
+/// All methods are unary except cluster events, an endless stream, and snapshot downloads, which are streamed in
+/// chunks.
 macro_rules! implement {
     ($($service:ident {
         $($name:ident: $rpc:ident($question:ident) -> $answer:ident = $verb:ident;)+

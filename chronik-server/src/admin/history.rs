@@ -1,4 +1,4 @@
-//! Changes of leaders, put together from what every node remembers.
+//! The history of leader changes, merged from the records of all nodes.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::names;
 use crate::clock;
 use crate::raft::history::{Change, Why};
 
-/// Changes in one answer, unless fewer are asked for.
+/// Maximum number of changes in one response; the request may set a lower limit.
 const MAX_CHANGES: usize = 1000;
 const LEADERLESS: &str = "leaderless";
 
@@ -48,7 +48,7 @@ impl Desk {
         let mut changes = merge(all);
         for change in &mut changes {
             let known = names.get(&GroupUid(change.group_id));
-            // A group that is gone keeps its number.
+            // A Raft group that no longer exists is shown by its id.
             change.group =
                 known.map_or_else(|| change.group_id.to_string(), |wanted| wanted.name.clone());
         }
@@ -65,7 +65,7 @@ impl Desk {
         })
     }
 
-    /// What this node remembers by itself.
+    /// Returns the leader changes that this node recorded.
     pub(super) async fn history_here(&self) -> Result<RaftHistory, AdminError> {
         let busy = || AdminError::new(Code::Overloaded, "the node has too much to do, or stops");
         let changes = self.rooms()?.shard.history().await.ok_or_else(busy)?;
@@ -80,8 +80,8 @@ impl Desk {
     }
 }
 
-/// One row for each leader that a group had in a term, and for each time without one: as noticed first, with a cause if
-/// anybody knows one.
+/// Merges into one row per Raft group, term and leader, and one per leaderless period: the earliest observation, with a
+/// cause if any node knows one.
 pub(super) fn merge(all: Vec<LeaderChanged>) -> Vec<LeaderChanged> {
     let mut merged: BTreeMap<(u64, u64, Option<u64>), LeaderChanged> = BTreeMap::new();
     for change in all {
@@ -107,7 +107,7 @@ pub(super) fn merge(all: Vec<LeaderChanged>) -> Vec<LeaderChanged> {
     changes
 }
 
-/// How much a cause explains: that nobody led says less than why.
+/// Ranks causes by how much they explain: "leaderless" says less than a specific reason.
 fn weight(change: &LeaderChanged) -> u8 {
     match change.why.as_str() {
         "" => 0,

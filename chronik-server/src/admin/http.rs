@@ -1,4 +1,5 @@
-//! Connections of the operators' door, HTTP/1 and HTTP/2 alike: few, short and small, whatever the other side does.
+//! Connections of the admin listener, HTTP/1 and HTTP/2: bounded in number, lifetime and size, whatever the client
+//! does.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -27,8 +28,8 @@ use crate::accept::{Activity, Busy, Connections, WhenFull};
 use crate::limits;
 use crate::metrics::Listener;
 
-/// Answers requests until told to stop, then lets answers in progress leave. A new connection always gets in, so that
-/// no number of open ones blocks `/healthz` and `/readyz`.
+/// Serves requests until shutdown, then lets in-flight responses finish. A new connection is always accepted, so that
+/// open connections cannot block `/healthz` and `/readyz`.
 pub async fn serve(
     listener: TcpListener,
     connection_cap: usize,
@@ -68,7 +69,8 @@ async fn converse(
     mut stopping: watch::Receiver<bool>,
     activity: Activity,
 ) {
-    // An answer is several small packets: none waits for the acknowledgement of another. If it fails, they do.
+    // A response is several small packets: disable Nagle's algorithm so that none waits for another's ACK. A failure
+    // only adds that delay.
     _ = stream.set_nodelay(true);
     let service = service_fn(move |request| {
         let (state, policy, busy) = (state.clone(), policy.clone(), activity.mark_busy());
@@ -112,7 +114,7 @@ fn hold_until_sent(body: Body, busy: Busy) -> Body {
     }))
 }
 
-/// Both ways to a method lead through the gate.
+/// Authorizes and dispatches a request; gRPC and HTTP/JSON pass through the same check.
 async fn respond(state: State, policy: &CrossSitePolicy, request: Request<Incoming>) -> Answer {
     let headers = request.headers();
     let content_type = headers.get(CONTENT_TYPE);

@@ -1,4 +1,4 @@
-//! Members of groups: who votes, who shall, and what that makes of the quorum.
+//! Raft group membership changes: the current voters, the desired voters, and the effect on the quorum.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::placement::{locate, not_ordered, numbers, refused};
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What is to become of a member.
+/// The requested membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     Add,
@@ -22,7 +22,7 @@ enum Change {
     Remove,
 }
 
-/// A group's voters as the catalog wants them, and those who only learn.
+/// A Raft group's voters according to the catalog, and its learners.
 struct Members {
     name: String,
     voters: Vec<NodeId>,
@@ -137,12 +137,12 @@ fn members(catalog: &Catalog, uid: GroupUid, name: &str) -> Result<Members, Admi
     Ok(Members {
         name,
         voters: partition.replicas.clone(),
-        // A replica of a partition votes by itself once it has caught up.
+        // A partition's replica becomes a voter automatically once it has caught up.
         learners: Vec::new(),
     })
 }
 
-/// The voters that there shall be.
+/// Returns the voters after the change.
 fn wanted(members: &Members, node: NodeId, change: Change) -> Result<Vec<NodeId>, AdminError> {
     let Members {
         name,

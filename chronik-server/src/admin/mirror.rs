@@ -1,4 +1,4 @@
-//! The same methods by HTTP and JSON: the query or the body is the question, the answer is one object.
+//! The admin API over HTTP and JSON: the request is the query string or the body, and the response is one object.
 
 use std::sync::Arc;
 
@@ -16,13 +16,13 @@ use super::calls::for_each_call;
 use super::desk::Desk;
 use super::snapshots;
 
-/// A question as it came.
+/// A request that has not been parsed yet.
 pub(super) enum Question {
     Query(String),
     Body(Bytes),
 }
 
-/// Asks the desk what a method asks.
+/// Dispatches a method to the admin service.
 pub(super) async fn call(
     desk: &Desk,
     method: &Method,
@@ -46,7 +46,7 @@ pub(super) async fn call(
     for_each_call!(answer)
 }
 
-/// What happens, a line of JSON for each event, until the caller goes.
+/// Streams events, one line of JSON each, until the client disconnects.
 pub(super) fn events(desk: &Desk, question: &Question) -> Result<Body, AdminError> {
     let events = desk.follow(&read(question)?);
     let lines = events.map(|event| {
@@ -56,7 +56,7 @@ pub(super) fn events(desk: &Desk, question: &Question) -> Result<Body, AdminErro
     Ok(Body::new(StreamBody::new(lines)))
 }
 
-/// A file, in pieces as they come. Its beginning is awaited, so that a refusal is one.
+/// Streams a file in chunks. Awaits the first chunk, so that an error can be returned as an error response.
 pub(super) async fn file(desk: Arc<Desk>, question: &Question) -> Result<Body, AdminError> {
     let mut chunks = Box::pin(snapshots::bytes(desk.snapshot_download(read(question)?)));
     let first = chunks.next().await.transpose()?;
@@ -65,7 +65,7 @@ pub(super) async fn file(desk: Arc<Desk>, question: &Question) -> Result<Body, A
     Ok(Body::new(StreamBody::new(frames.map_err(Status::from))))
 }
 
-/// How a method wants to be called.
+/// Returns the HTTP verb of a method.
 pub(super) fn verb(method: &Method) -> &'static str {
     match method.verb {
         Verb::Get => "GET",

@@ -1,7 +1,7 @@
-//! The operators' door: health and metrics, the admin API as gRPC, and its HTTP mirror on the same port.
+//! The admin listener: health and metrics, and the admin API as both gRPC and HTTP/JSON on the same port.
 //!
-//! It translates only. What groups are and who leads them is asked of `raft/`; what is wrong with it all is decided by
-//! [`assess`], which is pure.
+//! It only translates. Raft groups and their leaders come from `raft/`; problems are diagnosed by [`assess`], which is
+//! pure.
 
 mod assess;
 mod balance;
@@ -50,14 +50,14 @@ pub use http::serve;
 pub use readiness::Readiness;
 pub use snapshots::{inspect_file, verify_file};
 
-/// What the routes show.
+/// State shared by the routes.
 #[derive(Clone)]
 pub struct State {
-    /// The node's figures.
+    /// The node's metrics.
     pub metrics: Arc<Metrics>,
     /// Whether the node serves clients.
     pub readiness: watch::Receiver<Readiness>,
-    /// Where questions about the cluster are answered.
+    /// The service that handles admin API requests.
     pub desk: Arc<Desk>,
 }
 

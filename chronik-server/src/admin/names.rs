@@ -1,4 +1,4 @@
-//! What groups are called: `meta`, `TOPIC/PARTITION`, or a number.
+//! Names of Raft groups: `meta`, `TOPIC/PARTITION`, or a number.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,17 @@ use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId};
 
-/// A group that should exist, and where.
+/// A Raft group that should exist, and its assigned nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) name: String,
     pub(super) nodes: Vec<NodeId>,
-    /// Those of the nodes that only hold it once its move has arrived, and others that hold it until then.
+    /// The replicas that a reassignment is adding (these are among the assigned nodes), and those that it is removing.
     pub(super) coming: Vec<NodeId>,
     pub(super) going: Vec<NodeId>,
 }
 
-/// Every group of the catalog, the catalog's own first.
+/// Returns every Raft group in the catalog, the metadata group first.
 pub(super) fn all(catalog: &Catalog) -> BTreeMap<GroupUid, Wanted> {
     let meta = Wanted {
         name: "meta".to_owned(),
@@ -41,7 +41,7 @@ pub(super) fn all(catalog: &Catalog) -> BTreeMap<GroupUid, Wanted> {
         .collect()
 }
 
-/// The group that somebody means.
+/// Resolves a name given by the operator to a Raft group.
 pub(super) fn find(catalog: &Catalog, name: &str) -> Result<GroupUid, AdminError> {
     if name == "meta" {
         return Ok(GroupUid::META);
@@ -80,7 +80,7 @@ pub(super) fn find(catalog: &Catalog, name: &str) -> Result<GroupUid, AdminError
         .ok_or_else(|| not_found(format!("there is no group {uid}")))
 }
 
-/// Nodes in a sentence.
+/// Formats node ids for a message.
 pub(super) fn listed(nodes: &[NodeId]) -> String {
     let numbers: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     numbers.join(",")

@@ -1,4 +1,4 @@
-//! One node's own words: what it is, how it does, and what it logs.
+//! A node's report on itself: its identity, its status, and its log level.
 
 use chronik_admin::v1::peer_answer::Answer;
 use chronik_admin::v1::peer_question::Question;
@@ -16,13 +16,13 @@ use crate::logging::LogControl;
 use crate::raft::inspect::{self, GroupView, Inspection, Role};
 
 impl Desk {
-    /// What this node says of itself; while it starts, it says that.
+    /// Returns this node's status; during startup, the status says so.
     pub(super) async fn node_status(&self, _: NodeStatusRequest) -> Result<NodeStatus, AdminError> {
         let inspection = self.inspect().await.unwrap_or_default();
         Ok(self.status_of(&inspection).await)
     }
 
-    /// The same, with every replica.
+    /// Returns this node's status together with all its replicas.
     pub(super) async fn snapshot(&self) -> Result<NodeWords, AdminError> {
         let inspection = self.inspect().await?;
         let replica = |view: &GroupView| NodeReplica {
@@ -117,7 +117,7 @@ impl Desk {
             .map(|stat| [stat.f_blocks, stat.f_bfree, stat.f_bavail].map(|n| n * stat.f_frsize))
             .unwrap_or_default()
             .into();
-        // As df does it: what nobody but the system may use counts neither as used nor as free.
+        // Like df: blocks reserved for root count as neither used nor free.
         let used = total_bytes.saturating_sub(free_bytes);
         let usable = used.saturating_add(available_bytes);
         Disk {

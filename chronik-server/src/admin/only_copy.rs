@@ -6,8 +6,8 @@ use std::sync::Arc;
 use chronik_admin::v1::{NodeRow, Reason};
 use chronik_core::ids::NodeId;
 
-/// `cluster_id` is that of the node that was asked. `foreign` has the peers that it refuses because they belong to
-/// another cluster.
+/// `cluster_id` is that of the queried node. `foreign` lists the peers that it rejects because they belong to another
+/// cluster.
 pub(super) fn only_copy(
     cluster_id: &str,
     nodes: &[NodeRow],

@@ -1,4 +1,5 @@
-//! Moves that were ordered together, and how far they are. The catalog remembers them: they need nobody who watches.
+//! Operations (reassignments submitted together) and their progress. The catalog stores them, so they continue without
+//! a client watching.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +53,7 @@ pub(super) fn forgotten(id: u64) -> AdminError {
     AdminError::new(Code::NotFound, message).hint("chronikctl rebalance status")
 }
 
-/// One operation, whether it is over or not, or all that are under way.
+/// Returns one operation, finished or not, or all that are in progress.
 fn operations(catalog: &Catalog, wanted: Option<u64>, words: &Words<'_>) -> Vec<Operation> {
     let mut operations: BTreeMap<u64, Operation> = BTreeMap::new();
     for topic in catalog.topics.values() {
@@ -98,7 +99,7 @@ fn add(operation: &mut Operation, state: MoveState) {
     operation.moves.push(state);
 }
 
-/// How long the rest takes at the present rate.
+/// Estimates the remaining time at the current rate.
 fn left_ms(operation: &Operation) -> Option<u64> {
     let left = operation.bytes_total.saturating_sub(operation.bytes_done);
     let is_going = !operation.paused && left > 0;
@@ -108,7 +109,7 @@ fn left_ms(operation: &Operation) -> Option<u64> {
     ms.filter(|_| is_going)
 }
 
-/// Who sends to replicas on the move.
+/// Returns the nodes that are sending data to replicas under reassignment.
 fn senders(words: &Words<'_>) -> Vec<Sender> {
     let told = words.iter().filter_map(|(node, said)| {
         let replicas = said.as_ref().ok()?.replicas.iter();
@@ -145,7 +146,7 @@ fn state(
     else {
         return state;
     };
-    // What is older than the first entry comes as a snapshot, which is small.
+    // Anything older than the first entry is sent as a snapshot, which is small.
     let skipped = first.saturating_sub(1);
     let total = last.saturating_sub(skipped) * coming.len() as u64;
     let copied = coming
@@ -164,7 +165,8 @@ fn state(
     }
 }
 
-/// Up to which entry a node has the log. A new leader does not know it yet, the node itself may be silent.
+/// Returns the last log index that a node has. Uses two sources: a new leader does not know it yet, and the node itself
+/// may be unreachable.
 fn held(partition: &Partition, node: NodeId, leader: &RaftView, words: &Words<'_>) -> u64 {
     let progress = leader.progress.iter().find(|peer| peer.node_id == node.0);
     let matched = progress.map_or(0, |progress| progress.matched);
@@ -176,7 +178,7 @@ fn held(partition: &Partition, node: NodeId, leader: &RaftView, words: &Words<'_
     matched.max(persisted.unwrap_or(0))
 }
 
-/// The replica that leads the group, in the newest term.
+/// Returns the Raft group's leader replica with the highest term.
 fn leader<'a>(partition: &Partition, words: &Words<'a>) -> Option<&'a NodeReplica> {
     let snapshots = words.values().flatten();
     let replicas = snapshots.flat_map(|snapshot| &snapshot.replicas);

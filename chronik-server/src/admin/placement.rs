@@ -1,4 +1,4 @@
-//! Where replicas should be: plans that change nothing, and orders that begin what a plan says.
+//! Replica placement: plans, which change nothing, and commands that start a plan's reassignments.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ use super::desk::Desk;
 use super::names;
 use crate::broker::ProposeError;
 
-/// How long an order may take until it is in the catalog.
+/// Timeout for committing a command to the catalog.
 pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A single message would take minutes.
+/// Minimum throttle; below it, a single message would take minutes.
 const LEAST_BYTES_PER_SECOND: u64 = 1024;
 
 impl Desk {
-    /// What would have to move to reach a goal.
+    /// Returns the reassignments needed to reach a goal.
     pub(super) async fn plan(&self, request: PlanRequest) -> Result<PlacementPlan, AdminError> {
         let goal = goal(&request)?;
         let view = self.rooms()?.broker.view();
@@ -36,7 +36,7 @@ impl Desk {
             let sight = sights.iter().find(|sight| sight.node == node);
             node == self.about.node || sight.is_some_and(|sight| sight.is_alive)
         };
-        // Who gets its share is not drained any more.
+        // A node that is being filled no longer counts as drained.
         let is_drained = |node: NodeId| catalog.drained.contains(&node) && goal != Goal::Fill(node);
         let may_get = |node: NodeId| is_alive(node) && !is_drained(node);
         let layout = Layout::of(catalog, may_get);
@@ -63,7 +63,7 @@ impl Desk {
         })
     }
 
-    /// Begins moves, if every partition is where it is said to be.
+    /// Starts the reassignments, provided that every partition is still where the request expects it.
     pub(super) async fn apply(&self, request: ApplyRequest) -> Result<Operation, AdminError> {
         let rooms = self.rooms()?;
         let view = rooms.broker.view();
@@ -123,7 +123,7 @@ impl Desk {
         }
     }
 
-    /// Lets a node leave for good.
+    /// Permanently removes a node from the cluster.
     pub(super) async fn remove_node(
         &self,
         request: RemoveNodeRequest,
@@ -150,8 +150,8 @@ impl Desk {
         })
     }
 
-    /// One proposal for all moves; the version of the catalog that has them is the number of the operation. Zero if
-    /// nothing moves.
+    /// Submits all reassignments as one proposal. Returns the operation id, which is the catalog version that contains
+    /// them, or zero if nothing moves.
     pub(super) async fn order(&self, order: Order) -> Result<u64, AdminError> {
         let last = order.moves.last().map(|one| one.partition as usize);
         let broker = &self.rooms()?.broker;
@@ -162,7 +162,7 @@ impl Desk {
     }
 }
 
-/// The partition that is called so.
+/// Looks up a partition by name.
 pub(super) fn locate<'a>(
     catalog: &'a Catalog,
     name: &str,
@@ -188,7 +188,7 @@ fn node_ids(nodes: &[u64]) -> Vec<NodeId> {
     nodes.iter().map(|node| NodeId(*node)).collect()
 }
 
-/// Where partitions are not where moves expect them.
+/// Describes the partitions that are not where the reassignments expect them.
 fn differences(catalog: &Catalog, moves: &[Move]) -> Result<Vec<String>, AdminError> {
     let mut found = Vec::new();
     for one in moves {
@@ -254,7 +254,7 @@ fn shares(
     nodes.iter().map(share).collect()
 }
 
-/// A limit that is worth its name: nothing at all is a pause.
+/// Validates a throttle: a rate near zero is rejected, since that would be a pause.
 pub(super) fn limit(limit: Limit) -> Result<Option<u64>, AdminError> {
     match limit.bytes_per_second {
         Some(rate) if rate < LEAST_BYTES_PER_SECOND => {

@@ -1,4 +1,4 @@
-//! Idempotent producers that a partition remembers.
+//! Lists the idempotent producers that a partition has state for.
 
 use chronik_admin::AdminError;
 use chronik_admin::v1::peer_answer::Answer;

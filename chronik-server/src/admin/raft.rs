@@ -1,4 +1,4 @@
-//! Raft groups: how every node sees them, and who shall lead them.
+//! Raft group status as seen by every node, and leadership changes.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::desk::{Desk, at_leader};
 use super::{assess, cluster, names};
 use crate::raft::inspect::TransferError;
 
-/// How long an order waits for the next leader.
+/// How long a command waits for a leader to be elected.
 const ELECTION: Duration = Duration::from_secs(2);
 
 impl Desk {
@@ -44,12 +44,12 @@ impl Desk {
         })
     }
 
-    /// The leader gives up. Any node takes the order and passes it on to the leader, once.
+    /// Makes the leader step down. Any node accepts the request and forwards it to the leader, once.
     pub(super) async fn step_down(&self, request: StepDownRequest) -> Result<Transfer, AdminError> {
         at_leader!(self, step_down_here, StepDown(request) -> Transfer)
     }
 
-    /// The leader hands over to the node that is named.
+    /// Transfers leadership to the specified node.
     pub(super) async fn transfer(&self, request: TransferRequest) -> Result<Transfer, AdminError> {
         at_leader!(self, transfer_here, Transfer(request) -> Transfer)
     }
@@ -96,7 +96,8 @@ impl Desk {
         let plan = plan.await.ok_or_else(busy)?;
         let mut plan = plan.map_err(|refused| self.explain(&name, &refused))?;
         if !order.dry_run {
-            // Or the preferred node would get it back at once. If this fails, that is all that happens.
+            // Without a hold, the preferred leader would get leadership back at once. If the request fails, that is the
+            // only consequence.
             let hold = Question::Hold(Hold { group_id: group.0 });
             _ = self.forward(plan.to, hold).await;
             let transfer = rooms.shard.transfer(group, Some(plan.to), term, false);
@@ -119,8 +120,8 @@ impl Desk {
         })
     }
 
-    /// The node that leads a group, to be asked once; none if it is this one by now. Of one that this node cannot
-    /// reach, the refusal says where it is: the caller may have a way.
+    /// Returns the Raft group's leader, to forward to once; `None` if this node has become the leader. If this node
+    /// cannot reach the leader, the error includes its address, since the caller may be able to.
     pub(super) async fn other_leader_of(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
         let leader = self.present_leader_of(group).await?;
         if self.rooms()?.peers.refused().contains(&leader) {
@@ -130,7 +131,8 @@ impl Desk {
         Ok((leader != self.about.node).then_some(leader))
     }
 
-    /// Who leads a group, as far as this node knows. Where nobody does, a leader may be on its way: it is waited for.
+    /// Returns the Raft group's leader as known to this node. If there is none, waits for a possible election to
+    /// finish.
     pub(super) async fn present_leader_of(&self, group: &str) -> Result<NodeId, AdminError> {
         let broker = &self.rooms()?.broker;
         let (mut own, mut others) = (broker.leader_changes(), broker.view_changes());
@@ -149,7 +151,7 @@ impl Desk {
         }
     }
 
-    /// The replica of this node knows best.
+    /// Prefers the local replica's view of the leader, which is the most accurate.
     async fn known_leader_of(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
         let view = self.rooms()?.broker.view();
         let uid = names::find(&view.catalog, group)?;
@@ -167,7 +169,7 @@ impl Desk {
             self.not_leader(name, leader, message)
         };
         match refused {
-            // A node without a replica knows as little as one that follows.
+            // A node without a replica returns the same error as a follower.
             TransferError::Unknown => not_leader(None),
             TransferError::NotLeader(leader) => not_leader(*leader),
             TransferError::Stale { .. } => {
@@ -192,7 +194,7 @@ fn no_leader(group: &str) -> AdminError {
         .hint(format!("chronikctl raft status --group {group}"))
 }
 
-/// What is the same for both ways to change a leader.
+/// Parameters shared by step-down and leadership transfer.
 struct Order<'a> {
     group: &'a str,
     to: Option<NodeId>,

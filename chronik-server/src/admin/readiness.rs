@@ -23,7 +23,7 @@ impl Readiness {
         }
     }
 
-    /// The node was told to stop.
+    /// The node is shutting down.
     pub fn stopping() -> Self {
         Self::waiting_for("the node stops: requests in progress are answered, new ones are not")
     }

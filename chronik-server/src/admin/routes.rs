@@ -1,4 +1,4 @@
-//! What each path answers by HTTP: text for metrics and probes, JSON for everything else.
+//! HTTP routes: text for metrics and probes, JSON for everything else.
 
 use bytes::Bytes;
 use chronik_admin::{AdminError, Form, METHODS, Method, openapi};
@@ -13,10 +13,10 @@ use super::State;
 use super::mirror::{self, Question};
 use crate::limits;
 
-/// An answer; only events are not complete before its first byte leaves.
+/// An HTTP response; only events are not complete before the first byte is sent.
 pub(super) type Answer = Response<Body>;
 
-/// Every route that is no method of the admin API, with its sentence.
+/// Every route that is not an admin API method, with its description.
 const ROUTES: &[(&str, &str)] = &[
     ("/", "this list"),
     ("/metrics", "metrics in the Prometheus text format"),
@@ -28,7 +28,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("/openapi.json", "what the routes below /v1 take and answer"),
 ];
 
-/// What is no method of the admin API.
+/// Serves the routes that are not admin API methods.
 pub(super) async fn page(state: &State, request: &Request<Incoming>) -> Answer {
     let (path, verb) = (request.uri().path(), request.method());
     if !matches!(*verb, hyper::Method::GET | hyper::Method::HEAD) {
@@ -47,7 +47,7 @@ pub(super) async fn page(state: &State, request: &Request<Incoming>) -> Answer {
     }
 }
 
-/// A method of the admin API.
+/// Serves an admin API method.
 pub(super) async fn call(state: &State, method: &Method, request: Request<Incoming>) -> Answer {
     let wanted = mirror::verb(method);
     if request.method().as_str() != wanted {
@@ -113,7 +113,7 @@ async fn metrics(state: &State) -> Answer {
         .node
         .ready
         .set(state.readiness.borrow().ready.into());
-    // Figures of the process come from files, and reading them may block.
+    // Process metrics come from files, and reading them may block.
     match tokio::task::spawn_blocking(move || metrics.render()).await {
         Ok(lines) => text(
             StatusCode::OK,
@@ -167,7 +167,7 @@ fn not_found(path: &str) -> Answer {
     error(StatusCode::NOT_FOUND, refusal)
 }
 
-/// Why a request is not answered as it was meant, before it reaches the admin API.
+/// An error for a request that fails before it reaches the admin API.
 struct Refusal<'a> {
     code: &'static str,
     message: String,

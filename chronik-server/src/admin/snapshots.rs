@@ -1,4 +1,4 @@
-//! Snapshots of the nodes: what each keeps and makes, what is in them, and their bytes.
+//! Admin API for the nodes' snapshots: listing, creation, inspection and download.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -85,7 +85,7 @@ impl Desk {
         }
     }
 
-    /// The file in pieces, each read once the one before it was taken.
+    /// Streams the file in chunks; each is read only after the previous one was consumed.
     pub(super) fn snapshot_download(
         self: Arc<Desk>,
         request: SnapshotDownloadRequest,
@@ -146,7 +146,7 @@ impl Desk {
         }
     }
 
-    /// What another node asks of this one.
+    /// Serves a snapshot request from another node.
     pub(super) async fn answer_about_snapshots(
         &self,
         question: Question,
@@ -170,7 +170,8 @@ impl Desk {
         })
     }
 
-    /// Who shall make one: who is named, or the leader of the group, or everybody.
+    /// Returns the nodes that should create a snapshot: the specified node, else the Raft group's leader, else all
+    /// members.
     async fn makers(
         &self,
         request: &SnapshotCreateRequest,
@@ -239,7 +240,7 @@ impl Desk {
         if !request.dry_run {
             let removed = snapshots.remove(id).await.ok_or_else(busy)?;
             deleted.freed_bytes = removed.or_else(|error| match error.kind() {
-                // There was a row without a file, and now there is none.
+                // The registry entry had no file, and the entry is now removed.
                 std::io::ErrorKind::NotFound => Ok(0),
                 _ => Err(AdminError::new(Code::Internal, error.to_string())),
             })?;
@@ -357,7 +358,7 @@ pub(super) fn bytes(
     chunks.map_ok(|chunk| chunk.data.into())
 }
 
-/// What is in a snapshot that lies anywhere, or why that cannot be said; and whether it can.
+/// Inspects a snapshot file at any path. Returns its contents or an error, and whether it succeeded.
 pub fn inspect_file(path: &Path) -> (serde_json::Value, bool) {
     match snapshots::inspect(path) {
         Ok(content) => {
@@ -380,13 +381,13 @@ pub fn inspect_file(path: &Path) -> (serde_json::Value, bool) {
     }
 }
 
-/// Whether a snapshot that lies anywhere can be trusted.
+/// Verifies the integrity of a snapshot file at any path.
 pub fn verify_file(path: &Path) -> (serde_json::Value, bool) {
     let verified = snapshots::verify(path);
     (json!(verification_of(&verified)), verified.is_sound())
 }
 
-/// Only what was whole can be found damaged, and a disk that could not be read proves nothing.
+/// Only a complete snapshot can be marked damaged, and an I/O error proves nothing about it.
 fn note_damage(snapshots: &Snapshots, id: u64, row: &Row, fault: &FormatError) {
     if matches!(row.state, State::Complete(_)) && !matches!(fault, FormatError::Io(_)) {
         snapshots.note(id, State::Damaged(fault.to_string()));

@@ -1,4 +1,4 @@
-//! Operations that were begun: how fast they go, whether they stand still, go back, or are where their plan wanted.
+//! Control of started reassignment operations: throttle, pause, resume, cancel, roll back and verify.
 
 use chronik_admin::v1::{
     self, Limit, Move, MoveCheck, MoveState, Operation, OperationRequest, Throttle,
@@ -17,7 +17,7 @@ use super::operations::forgotten;
 use super::placement::{ORDER_TIMEOUT, limit, locate, not_ordered, numbers, refused};
 
 impl Desk {
-    /// How many bytes in a second each node sends at most to replicas on the move.
+    /// Sets the maximum bytes per second that each node sends to replicas under reassignment.
     pub(super) async fn throttle(&self, request: ThrottleRequest) -> Result<Throttle, AdminError> {
         let broker = &self.rooms()?.broker;
         let view = broker.view();
@@ -53,12 +53,12 @@ impl Desk {
         })
     }
 
-    /// The moves of an operation stand still.
+    /// Pauses the reassignments of an operation.
     pub(super) async fn pause(&self, request: OperationRequest) -> Result<Operation, AdminError> {
         self.set_paused(request, true).await
     }
 
-    /// They go on where they were.
+    /// Resumes them where they were paused.
     pub(super) async fn resume(&self, request: OperationRequest) -> Result<Operation, AdminError> {
         self.set_paused(request, false).await
     }
@@ -86,7 +86,7 @@ impl Desk {
         self.operation(id).await
     }
 
-    /// Brings back the partitions of an operation that have not arrived.
+    /// Reverts the unfinished reassignments of an operation.
     pub(super) async fn cancel(&self, request: OperationRequest) -> Result<Operation, AdminError> {
         let view = self.rooms()?.broker.view();
         self.check_cluster(request.expect.as_ref())?;
@@ -114,8 +114,8 @@ impl Desk {
         self.operation(operation).await
     }
 
-    /// Brings back all partitions of an operation, whether they have arrived or not. A node that gets something back is
-    /// not drained any more.
+    /// Reverts all reassignments of an operation, finished or not. A node that gets a replica back is no longer
+    /// drained.
     pub(super) async fn roll_back(
         &self,
         request: OperationRequest,
@@ -161,7 +161,7 @@ impl Desk {
         })
     }
 
-    /// Where the partitions of a plan are now.
+    /// Reports where the partitions of a plan are now.
     pub(super) async fn verify(&self, request: VerifyRequest) -> Result<Verification, AdminError> {
         let view = self.rooms()?.broker.view();
         let checks = request.moves.iter().map(|one| check(&view.catalog, one));
@@ -172,7 +172,7 @@ impl Desk {
         })
     }
 
-    /// An operation of which something has not arrived.
+    /// Returns the operation if it has unfinished reassignments.
     async fn under_way(&self, id: u64) -> Result<Operation, AdminError> {
         let present = self.operation(id).await?;
         match present.moves.is_empty() {
@@ -187,7 +187,8 @@ fn nothing_left(check: &str, id: u64, why: &str) -> AdminError {
     AdminError::new(Code::Blocked, message).hint(format!("chronikctl rebalance status {id}"))
 }
 
-/// Partitions of an operation go somewhere else, if none of them moved again since.
+/// Builds the moves that redirect an operation's partitions, on the condition that none has been reassigned again
+/// since.
 fn headed<'a>(
     catalog: &Catalog,
     since: u64,
@@ -206,7 +207,7 @@ fn headed<'a>(
     wanted.collect()
 }
 
-/// From where to where the partitions of an operation go back.
+/// Returns the source and destination replicas for rolling back each partition of an operation.
 fn ways_back(catalog: &Catalog, id: u64) -> Result<Vec<MoveState>, AdminError> {
     let topics = catalog.topics.values();
     let partitions = topics.flat_map(|topic| {
@@ -250,7 +251,7 @@ fn ways_back(catalog: &Catalog, id: u64) -> Result<Vec<MoveState>, AdminError> {
     }
 }
 
-/// The drained node that gets something back; an order can say that of one node only.
+/// Returns the drained node that gets a replica back; one command can clear the drain mark of only one node.
 fn undrained(catalog: &Catalog, ways: &[MoveState]) -> Result<Option<DrainMark>, AdminError> {
     let comes =
         |way: &&MoveState, node: &NodeId| way.to.contains(&node.0) && !way.from.contains(&node.0);

@@ -1,4 +1,4 @@
-//! What a node runs on: the machine, and the process's part of it.
+//! System information of a node: the machine, and the process's resource usage.
 
 use std::fs;
 
@@ -51,7 +51,7 @@ fn memory() -> Memory {
     read(&fs::read_to_string("/proc/meminfo").unwrap_or_default())
 }
 
-/// What cannot be read is nothing.
+/// Values that cannot be parsed are zero.
 fn read(text: &str) -> Memory {
     let bytes = |name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name));

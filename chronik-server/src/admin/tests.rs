@@ -1,4 +1,4 @@
-//! The door as an operator's tools use it: over a socket.
+//! Tests of the admin listener over a socket, as an operator's tools use it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use chronik_core::ids::NodeId;
 use super::*;
 use crate::logging::LogControl;
 
-/// A served door and the handles that steer it.
+/// A running admin listener and the handles that control it.
 struct Door {
     address: SocketAddr,
     readiness: watch::Sender<Readiness>,
@@ -62,7 +62,7 @@ impl Door {
             .expect("the door is open")
     }
 
-    /// Sends a request and returns the whole answer.
+    /// Sends a request and returns the whole response.
     async fn ask(&self, request_line: &str) -> String {
         let mut stream = self.connect().await;
         let request = format!(
@@ -88,7 +88,7 @@ fn about() -> About {
 
 async fn read_all(stream: &mut TcpStream) -> String {
     let mut answer = Vec::new();
-    // A reset after the answer is the other side's way to close, not a failure.
+    // A reset after the response is just how the server closed the connection, not a failure.
     let _ = stream.read_to_end(&mut answer).await;
     String::from_utf8(answer).expect("text")
 }
@@ -153,7 +153,7 @@ async fn a_connection_beyond_the_cap_closes_the_one_idle_longest() {
     let mut held = Vec::new();
     for _ in 0..crate::limits::ADMIN_CONNECTIONS {
         let mut stream = door.connect().await;
-        // An answer proves that this connection has its permit.
+        // A response proves that this connection has its permit.
         stream
             .write_all(b"GET /healthz HTTP/1.1\r\nhost: node\r\n\r\n")
             .await

@@ -1,4 +1,4 @@
-//! Orders to topics: made, extended, deleted, trimmed.
+//! Commands that change topics: create, add partitions, delete, trim.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::topics::{described, find, planned};
 use crate::broker::{CreateRefused, ExtendRefused, ReadError, TopicSpec, TrimError};
 
 const ORDER_TIMEOUT: Duration = Duration::from_secs(4);
-/// To trim: all that is committed.
+/// Trim offset that means all committed records.
 const HIGH_WATERMARK: i64 = -1;
 
 impl Desk {
@@ -161,7 +161,7 @@ impl Desk {
     }
 }
 
-/// What the cluster keeps for itself is not for operators to change.
+/// Operators may not change internal topics.
 fn check_own(topic: &chronik_core::catalog::Topic) -> Result<(), AdminError> {
     match topic.internal {
         false => Ok(()),

@@ -1,4 +1,4 @@
-//! Topics as the catalog has them, with who leads and who keeps up as this node knows it.
+//! Topics from the catalog, with their leaders and ISRs as known to this node.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ pub(super) fn find<'a>(
     })
 }
 
-/// A topic as it is.
+/// Describes an existing topic.
 pub(super) fn described(view: &View, topic: &catalog::Topic) -> Topic {
     let configs = topic.configs.iter();
     Topic {
@@ -58,7 +58,7 @@ pub(super) fn described(view: &View, topic: &catalog::Topic) -> Topic {
     }
 }
 
-/// A topic as it would be made.
+/// Describes a topic as it would be created.
 pub(super) fn planned(topic: &NewTopic) -> Topic {
     let numbered = topic.partitions.iter().enumerate();
     let partitions = numbered.map(|(number, replicas)| Partition {

@@ -1,4 +1,4 @@
-//! Produce: a batch goes to its partition's group, and an answer comes back once it is durable.
+//! Produce: a batch goes to its partition's Raft group, and the response comes back once it is durable.
 
 use bytes::BytesMut;
 use chronik_core::catalog::topic_config::LogConfig;
@@ -9,13 +9,13 @@ use tokio::sync::oneshot;
 use super::{AppendError, Appended, Broker};
 use crate::raft::event::{Append, Event};
 
-/// An append that is on its way. Dropping it forgets the answer, not the append.
+/// An in-flight append. Dropping it discards the result but does not cancel the append.
 #[derive(Debug)]
 pub struct PendingAppend {
     reply: oneshot::Receiver<Result<Appended, AppendError>>,
 }
 
-/// Batches of one request, collected before they are handed over in order.
+/// Batches of one request, collected before they are submitted in order.
 #[derive(Debug, Default)]
 pub struct Appends {
     batches: Vec<Append>,
@@ -23,13 +23,13 @@ pub struct Appends {
 }
 
 impl Appends {
-    /// Batches pushed from now on are refused unless their partition is led in this epoch.
+    /// Batches pushed from now on are rejected unless their partition has this leader epoch.
     pub fn expect_epoch(&mut self, epoch: i32) {
         self.expected_epoch = Some(epoch);
     }
 
-    /// Adds a batch whose bytes were checked (`BatchHeader::check`). `acks` says when it is answered, `now_ms` is the wall time, for topics that keep
-    /// the broker's.
+    /// Adds a batch whose bytes were validated (`BatchHeader::check`). `acks` determines when it is acknowledged;
+    /// `now_ms` is the wall time, for topics that use LogAppendTime.
     pub fn push(
         &mut self,
         group: GroupUid,
@@ -65,7 +65,7 @@ impl Appends {
 }
 
 impl PendingAppend {
-    /// The answer. Without one (the node is stopping) the fate of the batch is unknown.
+    /// Waits for the result. If none arrives (the node is stopping), the outcome of the batch is unknown.
     pub async fn wait(self) -> Result<Appended, AppendError> {
         self.reply.await.unwrap_or(Err(AppendError::Unknown))
     }
@@ -80,7 +80,7 @@ pub fn check_batch_size(config: &LogConfig, bytes: usize) -> Result<(), AppendEr
     }
 }
 
-/// What a producer that wants all replicas waits for: never more than there are.
+/// The acknowledgement requirement for acks=all: the minimum ISR, capped at the number of replicas.
 pub fn all_replicas(config: &LogConfig, replicas: usize) -> Acks {
     Acks::All {
         least_replicas: (config.min_insync_replicas as usize).min(replicas),
@@ -88,7 +88,7 @@ pub fn all_replicas(config: &LogConfig, replicas: usize) -> Acks {
 }
 
 impl Broker {
-    /// Hands a request's batches over, at once and in order: whoever calls first is first in the log.
+    /// Submits a request's batches immediately and in order: the order of calls is the order in the log.
     pub fn append(&self, appends: Appends) {
         if !appends.batches.is_empty() {
             self.shard.offer(Event::Append(appends.batches));

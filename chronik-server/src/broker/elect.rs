@@ -1,4 +1,4 @@
-//! Elections that somebody asks for or waits for.
+//! Requests leader elections and waits for their results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,14 +10,15 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Broker;
 use crate::neighbours::Request;
 
-/// A leader hands over within two ways between nodes and a sync; whoever lags catches up first.
+/// A leadership transfer takes two network hops and an fsync; a lagging target catches up first.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Whoever waits for the end of an election holds up everything else on its connection.
+/// A request that waits for an election blocks all other requests on its connection.
 const LONGEST_ELECTION: Duration = Duration::from_secs(1);
 
 impl Broker {
-    /// Asks whoever leads these groups to let others lead, and waits until they do. Returns those that still do not.
+    /// Asks the leaders of these groups to transfer leadership to the given nodes, and waits for the transfers. Returns
+    /// the groups that were not transferred in time.
     pub async fn elect(
         &self,
         mut wanted: Vec<(GroupUid, NodeId)>,
@@ -38,12 +39,12 @@ impl Broker {
                 asked_at = Some(Instant::now());
             }
             let next = deadline.min(Instant::now() + ASK_AGAIN);
-            // An error means that the time is over, or that the node stops: both show above.
+            // An error means a timeout or a node shutdown; the checks above handle both.
             let _ = timeout_at(next, leaders.changed()).await;
         }
     }
 
-    /// Waits until a node seems to go, but not for long. Alone, a node has nobody to lose.
+    /// Waits briefly until a node is suspected of failure. Returns at once in a single-node cluster.
     pub async fn await_unrest(&self, patience: Duration) {
         if self.view().catalog.nodes.len() > 1 {
             let mut views = self.view_changes();
@@ -52,8 +53,9 @@ impl Broker {
         }
     }
 
-    /// Waits until others lead these partitions, if their leaders just went or handed over. Most clients that lose a
-    /// connection ask at once who leads, and whoever is told the old leader or nobody asks again only after a second.
+    /// Waits until these partitions have new leaders, if their leaders just failed or transferred leadership. Most
+    /// clients request metadata right after losing a connection, and retry only after a second if the response names
+    /// the old leader or none.
     pub async fn await_heirs(&self, mut partitions: Vec<&Partition>) {
         let end = Instant::now() + LONGEST_ELECTION;
         let mut leaders = self.leader_changes();
@@ -89,7 +91,7 @@ impl Broker {
             let request = Request::HandTo(wanted).encode();
             self.peers.call(leader, request, CALL_TIMEOUT)
         });
-        // Whoever does not answer now is asked again.
+        // A leader that does not respond now is retried.
         futures_util::future::join_all(calls).await;
     }
 }

@@ -22,7 +22,7 @@ pub struct FetchLimits {
     pub max_wait: Duration,
 }
 
-/// A partition's answer: whole batches, the first one containing the offset that was asked for.
+/// The fetch result of a partition: whole batches, the first of which contains the requested offset.
 #[derive(Debug)]
 pub struct Fetched {
     pub bounds: Bounds,
@@ -36,7 +36,7 @@ impl Fetched {
 }
 
 impl Broker {
-    /// Reads partitions in their order; waits until `min_bytes` are there, an error must be told or time is up.
+    /// Reads partitions in order; waits until `min_bytes` are available, an error occurs or the timeout expires.
     pub async fn fetch(
         &self,
         partitions: Vec<ReadPartition>,
@@ -55,8 +55,8 @@ impl Broker {
             let Some(waiter) = waiter.filter(|waiter| !waiter.is_settled()) else {
                 return self.load(found, &partitions, convoy).await;
             };
-            // Whether woken or out of time: look again, and for the last time without a waiter. This node may lead no
-            // longer what it led when it looked first, so that it has to ask now.
+            // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost
+            // leadership since the first read, so it has to check again.
             let waiting_since = Instant::now();
             let waiting = self.metrics.fetch.waiting.raise();
             let _ = tokio::time::timeout_at(deadline, waiter.woken()).await;
@@ -135,8 +135,8 @@ impl Broker {
         Ok(entries.into_iter().map(|entry| entry.bytes).collect())
     }
 
-    /// Reads from disk where blocking is allowed: all plans of a request in one turn, since changing threads costs
-    /// more than a read from the page cache.
+    /// Reads from disk on a blocking thread, all plans of a request in one task, since a thread switch costs more than
+    /// a read from the page cache.
     async fn read_stored(
         &self,
         plans: Vec<Plan>,
@@ -163,16 +163,16 @@ impl Broker {
     }
 }
 
-/// Cuts what lies before the wanted offset, by whole batches, and what is not committed.
+/// Drops whole batches before the requested offset, and uncommitted batches.
 fn visible(bounds: Bounds, entries: Vec<StoredEntry>, offset: i64) -> Fetched {
     let mut batches = Vec::with_capacity(entries.len());
     let wanted = offset.max(0) as u64..=bounds.high_watermark.max(0) as u64;
     for StoredEntry { row, bytes: entry } in entries {
-        // Members changed, a term began: nothing for clients.
+        // A membership change or the first entry of a term: no records for clients.
         if row.record_count == 0 {
             continue;
         }
-        // Nearly all: nobody needs to look inside.
+        // The common case: the entry does not need to be parsed.
         if wanted.contains(&row.base_offset) && wanted.contains(&row.next_offset()) {
             batches.push(entry);
             continue;

@@ -1,7 +1,7 @@
-//! The domain between the clients' door and the Raft shell: partitions, topics and what may be done with them.
+//! The domain layer between the Kafka listener and the Raft shell: partitions, topics and the operations on them.
 //!
-//! Nothing here knows a Kafka version or error number, and nothing but `raft/` touches a group. A [`Broker`] is a
-//! cheap handle; clone it freely.
+//! Nothing here knows a Kafka version or error code, and only `raft/` touches a Raft group. A [`Broker`] is a cheap
+//! handle; clone it freely.
 
 mod append;
 pub mod coordinator;
@@ -38,13 +38,13 @@ use crate::metrics::Metrics;
 use crate::peer::Peers;
 use crate::raft::ShardHandle;
 
-/// What the broker is told once, at the start.
+/// Broker settings, fixed at startup.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub node: NodeId,
-    /// Where clients reach this node.
+    /// The address advertised to clients.
     pub kafka_address: (String, u16),
-    /// Different in every life of the process.
+    /// Differs on every start of the process.
     pub boot: u64,
     /// The other nodes that the configuration names.
     pub peers: Vec<NodeId>,
@@ -84,7 +84,7 @@ impl Broker {
             settings: Arc::new(settings),
             shard,
             peers,
-            // 0 is the founding of the cluster.
+            // Proposal 0 bootstraps the cluster.
             proposals: Arc::new(AtomicU64::new(1)),
             view,
             leader_changes,
@@ -106,12 +106,12 @@ impl Broker {
         self.view.borrow().clone()
     }
 
-    /// To wait until a group on this node gets another leader.
+    /// Returns a receiver that is notified when a group on this node changes leader.
     pub fn leader_changes(&self) -> watch::Receiver<u64> {
         self.leader_changes.clone()
     }
 
-    /// To wait until something about the catalog or the set of groups changes.
+    /// Returns a receiver that is notified when the catalog or the set of groups changes.
     pub fn view_changes(&self) -> watch::Receiver<Arc<View>> {
         self.view.clone()
     }

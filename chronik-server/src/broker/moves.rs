@@ -1,4 +1,4 @@
-//! Replicas that move to other nodes, and nodes that leave: each one proposal.
+//! Replica reassignment and node removal, each as one proposal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use chronik_core::ids::NodeId;
 use super::{Broker, ProposeError};
 
 impl Broker {
-    /// Says who shall hold these partitions; each has its own result. Success means that the moves have begun, and
-    /// shows the topic as it is since then.
+    /// Reassigns these partitions; each has its own result. Success means that the reassignment has started, and
+    /// carries the updated topic.
     pub async fn move_replicas(
         &self,
         moves: Vec<Move>,
@@ -26,12 +26,12 @@ impl Broker {
         };
         match self.order(order, timeout).await? {
             Ok(outcomes) => Ok(outcomes.into_iter().map(result).collect()),
-            // They were one plan.
+            // The reassignments were one plan, so all are rejected.
             Err(refused) => Ok(vec![Err(refused); count]),
         }
     }
 
-    /// Begins all of a plan or nothing.
+    /// Starts all reassignments of a plan, or none.
     pub async fn carry_out(
         &self,
         order: Order,
@@ -41,7 +41,7 @@ impl Broker {
         Ok(ordered.and_then(|outcomes| outcomes.into_iter().map(result).collect()))
     }
 
-    /// How many bytes in a second each node sends to replicas on the move, or no limit.
+    /// Sets the bytes per second that each node may send to replicas being reassigned, or removes the limit.
     pub async fn throttle_moves(
         &self,
         limit: Option<u64>,
@@ -52,7 +52,7 @@ impl Broker {
         self.propose_plain(command, timeout).await
     }
 
-    /// The moves of an operation stand still, or go on.
+    /// Pauses or resumes the reassignments of an operation.
     pub async fn pause_moves(
         &self,
         operation: u64,
@@ -78,7 +78,7 @@ impl Broker {
         }
     }
 
-    /// Says who shall vote in the metadata group, if `present` do now.
+    /// Sets the voters of the metadata group, provided that the current voters are `present`.
     pub async fn set_meta_voters(
         &self,
         present: Vec<NodeId>,
@@ -89,7 +89,7 @@ impl Broker {
         self.propose_plain(command, timeout).await
     }
 
-    /// Lets a node leave for good that holds nothing any more.
+    /// Permanently removes a node that no longer hosts any replica.
     pub async fn remove_node(
         &self,
         node: NodeId,

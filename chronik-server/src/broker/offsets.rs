@@ -1,4 +1,4 @@
-//! Questions about places in a partition: bounds, timestamps, epochs; and trimming it.
+//! Offset queries on a partition (bounds, timestamps, epochs), and log trimming.
 
 use bytes::Bytes;
 use chronik_core::ids::GroupUid;
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::raft::event::{Event, Find, Position};
 
-/// The batch that holds the answer to a question about time.
+/// The result of a timestamp lookup: the batch with the matching record.
 #[derive(Debug)]
 pub struct BatchFound {
     pub bounds: Bounds,
@@ -35,7 +35,7 @@ impl Broker {
             .await
     }
 
-    /// Where the log ends. Nothing that was acknowledged before the question lies behind it.
+    /// Returns the end of the log. It covers every record acknowledged before this call.
     pub async fn end(
         &self,
         group: GroupUid,
@@ -44,7 +44,8 @@ impl Broker {
         self.find_bounds(group, expected_epoch, Sought::End).await
     }
 
-    /// The batch with the first record at or after `timestamp`, or with the newest one, of those that end after `from`.
+    /// Among the batches that end after `from`, returns the one with the first record at or after `timestamp`, or the
+    /// one with the maximum timestamp.
     pub async fn batch_at(
         &self,
         group: GroupUid,
@@ -104,7 +105,7 @@ impl Broker {
         answer.await.unwrap_or(Err(GroupError::Stopping.into()))
     }
 
-    /// What there is to say of each group, in their order; none for those that this node does not hold.
+    /// Describes each group, in order; `None` for groups that this node does not host.
     pub async fn describe(&self, groups: Vec<GroupUid>) -> Vec<Option<Description>> {
         let (reply, answer) = oneshot::channel();
         let count = groups.len();
@@ -118,8 +119,8 @@ impl Broker {
         answer.await.unwrap_or(Err(GroupError::Stopping))
     }
 
-    /// Gives a state that stands for all records below `offset`: it enters the next checkpoint, and after that the
-    /// records are trimmed. For internal topics, whose coordinator can start from it. It is dropped unless this node
+    /// Stores a state that replaces all records below `offset`: it is included in the next checkpoint, after which the
+    /// records are trimmed. For internal topics, whose coordinator can load from it. It is dropped unless this node
     /// still leads the partition in `epoch`.
     pub fn keep_state(&self, group: GroupUid, epoch: i32, offset: i64, state: Bytes) {
         self.shard.offer(Event::KeepState {
@@ -130,7 +131,7 @@ impl Broker {
         });
     }
 
-    /// The state last kept, from whose offset on records have to be read.
+    /// Returns the last stored state; records must be replayed from its offset.
     pub async fn kept_state(
         &self,
         group: GroupUid,

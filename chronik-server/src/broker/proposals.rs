@@ -1,7 +1,7 @@
-//! One proposal for one intent, from any node: it goes to whoever leads the metadata group, and is answered here once
-//! this node has applied it.
+//! Metadata proposals: any node sends one proposal per operation to the metadata leader, and completes it once it has
+//! applied it locally.
 //!
-//! A proposal carries where it came from, so sending it twice is safe: whichever comes first in the log answers.
+//! A proposal carries its origin, so resending it is safe: the first copy in the log determines the result.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,17 +15,18 @@ use super::{Broker, ProposeError};
 use crate::neighbours::{Directory, Reply, Request};
 use crate::raft::event::Event;
 
-/// A commit takes milliseconds: after this a proposal may have been lost with its leader.
+/// A commit takes milliseconds; after this long the proposal may have been lost in a leader failure.
 const SEND_AGAIN: Duration = Duration::from_secs(1);
-/// While nobody leads, whoever is elected is asked at once; this is for a leader that only others know.
+/// Retry interval while no leader is known. A newly elected leader is tried at once; this covers a leader that only
+/// other nodes know of.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// One proposal buys this many producer ids.
+/// Number of producer ids that one proposal allocates.
 const PRODUCER_ID_BLOCK: u32 = 1000;
 
 impl Broker {
-    /// One proposal to the metadata group, answered when this node has applied it.
+    /// Proposes a command to the metadata group and returns once this node has applied it.
     pub async fn propose(
         &self,
         command: Command,
@@ -48,7 +49,7 @@ impl Broker {
         }
     }
 
-    /// A producer id that nobody else has or will have.
+    /// Allocates a producer id that is unique for all time.
     pub async fn new_producer_id(&self, timeout: Duration) -> Result<i64, ProposeError> {
         let (reply, answer) = oneshot::channel();
         self.shard.offer(Event::ProducerId { reply });
@@ -69,7 +70,7 @@ impl Broker {
         }
     }
 
-    /// Takes another node's proposal, if this node leads the metadata group.
+    /// Accepts a proposal forwarded by another node, if this node leads the metadata group.
     pub(crate) async fn take(&self, proposal: Proposal) -> Reply {
         match self.offer_here(proposal).await {
             Ok(()) => Reply::Taken,
@@ -78,7 +79,7 @@ impl Broker {
         }
     }
 
-    /// Lets a node with an empty directory take part.
+    /// Admits a node with an empty data directory to the cluster.
     pub(crate) async fn admit(&self, node: NodeId, directory: Directory) -> Reply {
         let admit = Command::Admit { node, directory };
         match self.propose(admit, ADMIT_TIMEOUT).await {
@@ -127,7 +128,7 @@ impl Broker {
         }
     }
 
-    /// A node that just joined hears of no leader before it is known, so others have to tell.
+    /// A node that just joined does not hear from the leader until it is registered, so it asks its peers.
     async fn ask_around(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         for node in self.settings.peers.iter().copied() {
             match self.forward(node, proposal).await {

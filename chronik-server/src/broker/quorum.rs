@@ -1,4 +1,4 @@
-//! How the metadata group stands: only its leader knows.
+//! The quorum status of the metadata group, which only its leader knows.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::raft::event::Event;
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Broker {
-    /// Asks this node, then whoever leads; none while nobody does.
+    /// Queries this node, then the leader; `None` while there is no leader.
     pub async fn quorum(&self) -> Option<Quorum> {
         if let Some(quorum) = self.quorum_here().await {
             return Some(quorum);

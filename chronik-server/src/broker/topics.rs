@@ -1,4 +1,4 @@
-//! Topics: what may be created and changed, decided here once, then one proposal for one intent.
+//! Topic creation and changes: validated once here, then submitted as one proposal per operation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,17 +60,17 @@ pub enum ExtendRefused {
 }
 
 pub(super) const MAX_PARTITIONS: u32 = 10_000;
-/// The one key whose default is the node's to say.
+/// The only topic config whose default comes from the node's configuration.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 impl Broker {
-    /// Checks a creation and completes it with defaults, without doing it.
+    /// Validates a topic creation and fills in defaults, without executing it.
     pub fn plan_topic(&self, spec: &TopicSpec) -> Result<NewTopic, CreateRefused> {
         let view = self.view();
         self.plan_with(&view, &mut Placer::new(&view.catalog), spec)
     }
 
-    /// The same for all topics of a request, which are spread over the nodes together.
+    /// Plans all topics of a request together, so that their replicas are balanced across the nodes.
     pub fn plan_topics(&self, specs: &[TopicSpec]) -> Vec<Result<NewTopic, CreateRefused>> {
         let view = self.view();
         let mut placer = Placer::new(&view.catalog);
@@ -271,7 +271,7 @@ impl Broker {
             .await
     }
 
-    /// Proposes what is either done or refused.
+    /// Proposes a command that either succeeds without a result or is rejected.
     pub(super) async fn propose_plain(
         &self,
         command: Command,
@@ -284,7 +284,7 @@ impl Broker {
         }
     }
 
-    /// What holds for a topic that does not set the key.
+    /// Returns the value that applies to a topic that does not set the key.
     pub fn default_of(&self, row: &Row) -> String {
         match row.name {
             MIN_INSYNC_REPLICAS => self.settings.min_insync_replicas.to_string(),
@@ -292,8 +292,8 @@ impl Broker {
         }
     }
 
-    /// Refuses early what the catalog would refuse. A Metadata response has no room for the reason, so it is logged too,
-    /// less and less often because clients retry.
+    /// Rejects early what the catalog would reject. A Metadata response has no field for the reason, so it is also
+    /// logged, with decreasing frequency because clients retry.
     fn check_partition_cap(
         &self,
         view: &View,

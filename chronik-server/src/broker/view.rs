@@ -1,4 +1,4 @@
-//! What every room may know at once: the catalog and who leads which group.
+//! The cluster state shared by all components: the catalog and the leader of each group.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,22 +17,22 @@ const LISTED_FOR: Duration = Duration::from_secs(9);
 pub struct View {
     pub catalog: Catalog,
     pub groups: OrdMap<GroupUid, Arc<GroupStatus>>,
-    /// Nodes that no client can talk to, as seen from here, and since when.
+    /// Nodes that clients cannot reach, as seen from this node, and since when.
     pub away: BTreeMap<NodeId, Instant>,
-    /// Nodes that just went, or may have, and until when others are expected to take over.
+    /// Nodes that just failed or are suspected, with the time by which failover is expected to finish.
     pub shaken: BTreeMap<NodeId, Instant>,
 }
 
-/// Who leads a group, as one value: a term never goes back, and term and leader never mix.
+/// The leader and term of a group as one value, so that the term never decreases and both are read consistently.
 #[derive(Debug, Default)]
 pub struct GroupStatus {
-    /// The term in the upper half; in the lower one more than the leader, 0 for nobody.
+    /// The term in the upper half; the leader's id plus one in the lower half, or 0 for no leader.
     packed: AtomicU64,
-    /// Nodes that do not keep up, as the leader says. Almost always empty, and locked for one look.
+    /// Nodes that the leader reports as out of sync. Almost always empty, and locked only briefly.
     lagging: Mutex<Vec<NodeId>>,
 }
 
-/// A leader and its epoch, as clients are told.
+/// A leader and its epoch, as reported to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leader {
     pub node: Option<NodeId>,
@@ -40,13 +40,13 @@ pub struct Leader {
 }
 
 impl View {
-    /// Whether a replica keeps up; one that nobody told anything about does.
+    /// Whether a replica is in sync; true if nothing is known about it.
     pub fn is_in_sync(&self, group: GroupUid, node: NodeId) -> bool {
         let status = self.groups.get(&group);
         status.is_none_or(|status| status.is_in_sync(node))
     }
 
-    /// Who leads a partition; nobody if its group does not exist here yet.
+    /// Returns the leader of a partition; no leader if its group does not exist on this node yet.
     pub fn leader(&self, group: GroupUid) -> Leader {
         self.groups.get(&group).map_or(
             Leader {
@@ -57,7 +57,7 @@ impl View {
         )
     }
 
-    /// Whom clients are sent to: the leader, unless it is away, as far as is known here.
+    /// Returns the leader to report to clients: none if this node considers it unreachable.
     pub fn reachable_leader(&self, group: GroupUid) -> Leader {
         let leader = self.leader(group);
         Leader {
@@ -66,13 +66,13 @@ impl View {
         }
     }
 
-    /// Until when partitions may get other leaders because a node just went.
+    /// Returns the time until which leaders may change because a node just failed.
     pub fn unrest_until(&self) -> Option<Instant> {
         let until = self.shaken.values().copied().max();
         until.filter(|until| Instant::now() < *until)
     }
 
-    /// Nobody leads a partition, or a node that just went, and those that are there can elect another one.
+    /// Whether the partition has no leader, or one that just failed, and the reachable replicas can elect a new one.
     pub fn awaits_heir(&self, partition: &Partition) -> bool {
         let now = Instant::now();
         let is_shaken = |node: &NodeId| self.shaken.get(node).is_some_and(|until| now < *until);
@@ -83,16 +83,16 @@ impl View {
             && 2 * holders.iter().filter(is_there).count() > holders.len()
     }
 
-    /// Whether this node sees no majority of those that vote on the catalog.
+    /// Whether this node cannot reach a majority of the metadata voters.
     pub fn is_cut_off(&self) -> bool {
         let voters = &self.catalog.meta_voters;
         let away = voters.iter().filter(|node| self.away.contains_key(node));
         2 * away.count() >= voters.len().max(1)
     }
 
-    /// The nodes that clients can go to, and those that went just now: librdkafka forgets the new leaders of a partition if
-    /// their old one leaves the list in the same answer. A node that sees no majority is more likely cut off itself:
-    /// clients that were told of it alone would never find the others.
+    /// Returns the nodes that clients can reach, plus those that failed recently: librdkafka forgets the new leader of
+    /// a partition if the old one leaves the broker list in the same response. A node that sees no majority is probably
+    /// isolated itself and lists all nodes: clients that learned only of it would never find the others.
     pub fn present_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         let is_cut_off = self.is_cut_off();
         let nodes = self.catalog.nodes.values();
@@ -114,13 +114,13 @@ impl GroupStatus {
         }
     }
 
-    /// Whether a node that holds the group keeps up with its leader, as far as is known here.
+    /// Whether a replica of the group is in sync with its leader, as far as this node knows.
     pub fn is_in_sync(&self, node: NodeId) -> bool {
         let lagging = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
         !lagging.contains(&node)
     }
 
-    /// Whether every node that holds the group keeps up.
+    /// Whether all replicas of the group are in sync.
     pub(crate) fn is_complete(&self) -> bool {
         let lagging = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
         lagging.is_empty()
@@ -155,7 +155,7 @@ mod tests {
 
     const GROUP: GroupUid = GroupUid(1024);
 
-    /// Three nodes that vote, and one partition on them, led by node 1.
+    /// Three voters, and one partition replicated on them and led by node 1.
     fn led() -> (View, Partition) {
         let nodes = [1, 2, 3].map(NodeId);
         let mut view = View::default();
@@ -215,11 +215,11 @@ mod tests {
         assert!(!view.awaits_heir(&partition));
         status.publish(3, None);
         assert!(view.awaits_heir(&partition));
-        // Who is left alone elects nobody.
+        // A single remaining replica cannot elect a leader.
         view.away.insert(NodeId(2), Instant::now());
         assert!(!view.awaits_heir(&partition));
         view.away.clear();
-        // A connection that broke long ago says nothing.
+        // A connection that broke long ago does not indicate a failover.
         status.publish(4, Some(NodeId(1)));
         view.shaken.insert(NodeId(1), Instant::now());
         assert!(view.unrest_until().is_none() && !view.awaits_heir(&partition));

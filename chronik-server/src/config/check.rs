@@ -1,4 +1,4 @@
-//! Rules between keys: each says what is wrong with the values together, and what to write instead.
+//! Cross-key validation: each rule reports what is wrong with a combination of values and how to fix it.
 
 mod peers;
 
@@ -30,7 +30,7 @@ pub(super) fn problems(config: &Config, layers: &Layers) -> Vec<Problem> {
         .collect()
 }
 
-/// What is allowed and probably not meant.
+/// Returns warnings for settings that are valid but probably unintended.
 pub(super) fn warnings(config: &Config) -> Vec<String> {
     let factor = config.cluster.replication_factor();
     let was_chosen = config.cluster.default_replication_factor.is_some();
@@ -53,7 +53,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         .collect()
 }
 
-/// The key to blame, and why.
+/// The offending key and the error message.
 type Broken = (&'static str, String);
 
 /// Direct writes and frames start and end on multiples of this.

@@ -18,28 +18,28 @@ use crate::snapshots::restore::Wish;
 /// What the command line asks for.
 #[derive(Clone, Debug)]
 pub enum Invocation {
-    /// Serve until told to stop.
+    /// Run the server until it is stopped.
     Serve(Sources),
-    /// Say whether the configuration is valid.
+    /// Validate the configuration.
     Check(Sources),
-    /// Make a data directory of snapshots.
+    /// Restore a data directory from snapshots.
     Restore(Sources, Wish),
-    /// Say what a snapshot is, or whether it can be trusted.
+    /// Inspect or verify a snapshot.
     Look(PathBuf, Look),
-    /// Print a text and end.
+    /// Print a document and exit.
     Print(Document),
-    /// Watch a node.
+    /// Run as the watchdog of a node.
     Guard(Ward),
 }
 
-/// What is wanted of a snapshot in a file.
+/// The operation to run on a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Look {
     Inspect,
     Verify,
 }
 
-/// A text that is made from the tables of this program.
+/// A document generated from the tables of this program.
 #[derive(Clone, Debug)]
 pub enum Document {
     /// A configuration file with every default.
@@ -52,7 +52,7 @@ pub enum Document {
     MetricsReference,
 }
 
-/// Reads the command line. An error prints itself and knows its exit code.
+/// Parses the command line. The error can print itself and carries its exit code.
 pub fn parse(
     arguments: impl IntoIterator<Item = OsString>,
     environment: Environment,
@@ -231,7 +231,7 @@ fn metrics_command() -> Command {
         .subcommand(Command::new("docs").about("Print the reference as Markdown"))
 }
 
-/// A node starts its guard by itself.
+/// A hidden command: a node starts its own watchdog.
 fn guard_command() -> Command {
     let number = |name: &'static str| Arg::new(name).long(name).required(true);
     Command::new("guard")

@@ -14,13 +14,13 @@ pub struct Definition {
     pub key: &'static str,
     /// What a value looks like.
     pub kind: Kind,
-    /// The value when nobody gives one, as it would be written in a file.
+    /// The default value, as it would be written in a file.
     pub default: &'static str,
     /// Smallest and largest value, both allowed.
     pub range: Option<(&'static str, &'static str)>,
     /// What a change of the value needs to take effect.
     pub change: ChangeNeeds,
-    /// What it is for.
+    /// The description of the key.
     pub sentence: &'static str,
 }
 
@@ -29,7 +29,7 @@ pub struct Definition {
 pub struct Section {
     /// Its name, the first part of its keys' paths.
     pub name: &'static str,
-    /// What it is about.
+    /// The description of the section.
     pub sentence: &'static str,
     /// Its keys, in the order of the table.
     pub definitions: &'static [Definition],
@@ -38,9 +38,9 @@ pub struct Section {
 /// What a change of a key needs to take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeNeeds {
-    /// A new value holds from the next start on.
+    /// A new value takes effect at the next start.
     Restart,
-    /// The first value is kept in the data; another one is refused or ignored later.
+    /// Immutable: the first value is stored with the data, and a different one is later rejected or ignored.
     Birth,
 }
 
@@ -73,7 +73,7 @@ impl Definition {
         format!("{}-{}", self.section, self.key).replace('_', "-")
     }
 
-    /// The default as shown to people, for whom an empty text needs a word.
+    /// The default for display, with a placeholder for the empty string.
     pub fn default_shown(&self) -> &'static str {
         if self.default.is_empty() {
             "none"

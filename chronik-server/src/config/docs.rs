@@ -1,4 +1,4 @@
-//! The configuration in words: reference, default file and the explanation of one key.
+//! Configuration documentation: the reference, the default file and the explanation of one key.
 
 use std::fmt::Write as _;
 
@@ -31,7 +31,7 @@ pub fn reference() -> String {
     text
 }
 
-/// A file that says the defaults, each line commented out so that a later default is not held back.
+/// Returns a file with all defaults, each commented out so that it does not pin a default that changes later.
 pub fn default_file() -> String {
     let mut text = String::from(DEFAULT_FILE_HEAD);
     for section in SECTIONS {

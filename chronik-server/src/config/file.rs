@@ -7,7 +7,7 @@ use toml::de::{DeTable, DeValue};
 use super::definition::{Definition, definitions, find};
 use super::nearest::did_you_mean;
 
-/// A key, its value as text, and where it stands in the file.
+/// A key, its value as text, and its line in the file.
 #[derive(Debug)]
 pub(super) struct Assignment {
     pub(super) definition: &'static Definition,
@@ -22,7 +22,7 @@ pub(super) struct Fault {
     pub(super) message: String,
 }
 
-/// Everything the file says, and everything that is wrong with it.
+/// All assignments in the file, and all its errors.
 #[derive(Debug, Default)]
 pub(super) struct Parsed {
     pub(super) assignments: Vec<Assignment>,
@@ -97,7 +97,7 @@ impl Parsed {
     }
 }
 
-/// The value as it would be written behind a flag. Tables and dates are nobody's value.
+/// Returns the value as it would be written after a flag. No key accepts tables or dates.
 fn text_of(value: &DeValue<'_>) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),

@@ -21,20 +21,20 @@ pub struct Sources {
     pub flags: Vec<(&'static str, String)>,
 }
 
-/// A valid configuration and what its author should be told.
+/// A valid configuration and its warnings.
 #[derive(Clone, Debug)]
 pub struct Loaded {
     /// The configuration.
     pub config: Config,
-    /// Sentences to log once logging works.
+    /// Warnings to log once logging is initialized.
     pub warnings: Vec<String>,
     /// The file that was read, if any.
     pub file: Option<PathBuf>,
-    /// What holds for every key, in the order of the table.
+    /// The effective value of every key, in the order of the table.
     pub settings: Vec<Setting>,
 }
 
-/// What holds for a key, as it was written.
+/// The effective value of a key, as it was written.
 #[derive(Clone, Debug)]
 pub struct Setting {
     pub definition: &'static Definition,
@@ -42,7 +42,7 @@ pub struct Setting {
     pub origin: Origin,
 }
 
-/// Why no configuration came out.
+/// Why the configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file named cannot be read.
@@ -50,11 +50,11 @@ pub enum ConfigError {
     FileUnreadable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying OS error.
         #[source]
         source: io::Error,
     },
-    /// One or more values are wrong; all are listed, so that one round mends them.
+    /// One or more values are invalid; all are listed, so that they can be fixed in one pass.
     #[error("{}", listed(problems))]
     Refused {
         /// What is wrong, in the order of the file or the table.
@@ -62,19 +62,19 @@ pub enum ConfigError {
     },
 }
 
-/// One thing that is wrong.
+/// One configuration error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Where it was said.
+    /// Where the value was set.
     pub origin: Origin,
-    /// What is wrong and how to mend it.
+    /// What is wrong and how to fix it.
     pub message: String,
 }
 
 /// Where a value was given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody gave it.
+    /// Not set; the default applies.
     Default,
     /// In the file.
     File {
@@ -88,7 +88,7 @@ pub enum Origin {
         /// Its name.
         variable: String,
     },
-    /// Behind a flag.
+    /// In a command-line flag.
     Flag {
         /// With its dashes.
         flag: String,
@@ -136,7 +136,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Values by path, the strongest source winning.
+/// Values by path; the source with the highest precedence wins.
 #[derive(Debug, Default)]
 pub(super) struct Layers {
     given: BTreeMap<&'static str, Given>,
@@ -144,7 +144,7 @@ pub(super) struct Layers {
     warnings: Vec<String>,
 }
 
-/// A text somebody gave and where.
+/// A value as text, and where it was set.
 #[derive(Debug)]
 struct Given {
     text: String,
@@ -157,7 +157,7 @@ pub(super) struct Reader<'layers> {
     problems: Vec<Problem>,
 }
 
-/// The configuration when nobody says anything.
+/// Returns the default configuration.
 pub(super) fn defaults() -> Config {
     let (config, _) = Layers::default()
         .into_config()
@@ -228,7 +228,7 @@ impl Layers {
         let unparsed = reader.problems;
         self.problems.extend(unparsed);
         if self.problems.is_empty() {
-            // Only values that stand for themselves are compared with each other.
+            // Cross-key rules are checked only if every value is valid on its own.
             self.problems = check::problems(&config, &self);
         }
         if self.problems.is_empty() {
@@ -273,7 +273,7 @@ impl Layers {
 }
 
 impl Reader<'_> {
-    /// The value of a key. A text that is no value is remembered as a problem, and the default stands in for it.
+    /// Returns the value of a key. If it cannot be parsed, records a problem and returns the default.
     pub(super) fn value<T: Value>(&mut self, path: &'static str) -> T {
         let definition = find(path).expect("a section reads only its own keys");
         if let Some(given) = self.given.get(path) {

@@ -1,6 +1,6 @@
-//! The valid word somebody probably meant.
+//! Suggests the valid name that the user probably meant.
 
-/// The candidate with the fewest differences from what was written, unless it is a different word altogether.
+/// Returns the candidate with the smallest edit distance to the input, unless it differs too much.
 pub(super) fn nearest<'a>(
     written: &str,
     candidates: impl IntoIterator<Item = &'a str>,
@@ -13,7 +13,7 @@ pub(super) fn nearest<'a>(
         .map(|(_, candidate)| candidate)
 }
 
-/// The same as a half sentence for an error.
+/// Formats the suggestion as a hint for an error message.
 pub(super) fn did_you_mean<'a>(
     written: &str,
     candidates: impl IntoIterator<Item = &'a str>,

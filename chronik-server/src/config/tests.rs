@@ -1,4 +1,4 @@
-//! What the configuration accepts, refuses, and says about it.
+//! Tests which configurations are accepted or rejected, and the error messages.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -376,7 +376,7 @@ proptest! {
     }
 }
 
-/// Files that look like configuration more often than chance would have it.
+/// Generates random files that are biased to look like configuration.
 fn any_file() -> impl Strategy<Value = String> {
     let line = prop_oneof![
         "[a-z_.\"\\[\\]= ]{0,30}",

@@ -13,7 +13,7 @@ use tracing_subscriber::filter::Targets;
 pub struct Kind {
     /// Its name in the documentation.
     pub name: &'static str,
-    /// How it is called behind a flag.
+    /// The value placeholder shown after a flag.
     pub placeholder: &'static str,
     /// How its values are written in a file.
     pub literal: Literal,
@@ -22,7 +22,7 @@ pub struct Kind {
 /// How a value is written in a TOML file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Literal {
-    /// As it is: numbers and truth values.
+    /// Unquoted: numbers and booleans.
     Bare,
     /// Between quotes.
     Quoted,
@@ -30,10 +30,10 @@ pub enum Literal {
     List,
 }
 
-/// Why a text is not a value.
+/// Why a value cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    /// The text has another form.
+    /// The text has the wrong format.
     #[error("expected {expected}")]
     Form {
         /// What the text should have been, with an example.
@@ -45,10 +45,10 @@ pub enum ValueError {
         /// The same number with a likely unit.
         example: String,
     },
-    /// A quantity with a unit nobody knows.
+    /// A quantity with an unknown unit.
     #[error("unknown unit `{unit}`: use one of {known}")]
     UnitUnknown {
-        /// The text behind the number.
+        /// The text after the number.
         unit: String,
         /// Every unit of this quantity.
         known: &'static str,
@@ -79,7 +79,7 @@ pub(super) trait Value: Sized {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size(pub u64);
 
-/// A host and a port: a door to open or the name of one.
+/// A host and a port: an address to listen on or to advertise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {
     host: String,
@@ -100,7 +100,7 @@ pub struct Peer {
 pub enum IoMode {
     /// Direct if the file system can do it, else buffered.
     Auto,
-    /// Past the page cache, or not at all.
+    /// Bypass the page cache, with no fallback.
     Direct,
     /// Through the page cache.
     Buffered,
@@ -120,13 +120,13 @@ pub enum Bootstrap {
 pub enum SnapshotCompression {
     /// Fast, and small.
     Zstd,
-    /// For tools that know nothing else.
+    /// For tools that support nothing else.
     Gzip,
-    /// Not at all.
+    /// No compression.
     None,
 }
 
-/// The shape of log lines.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     /// Human on a terminal, JSON otherwise.
@@ -166,7 +166,7 @@ impl Endpoint {
         self.port
     }
 
-    /// Whether it stands for every address of the machine, which nobody can connect to from elsewhere.
+    /// Whether it is the wildcard address, which remote hosts cannot connect to.
     pub fn is_wildcard(&self) -> bool {
         self.host
             .parse::<IpAddr>()
@@ -190,7 +190,7 @@ impl Endpoint {
         }
     }
 
-    /// Whether both cannot be opened at the same time.
+    /// Whether both cannot be bound at the same time.
     pub(super) fn collides_with(&self, other: &Self) -> bool {
         let same_host = self.host_address() == other.host_address();
         let port_taken = self.port != 0 && self.port == other.port;
@@ -206,7 +206,7 @@ impl Endpoint {
 }
 
 impl LogFilter {
-    /// A filter as operators write it.
+    /// Parses a filter written by an operator.
     pub fn read(text: &str) -> Result<Self, ValueError> {
         Self::parse(text)
     }
@@ -532,7 +532,8 @@ const SIZE_UNITS: &[(&str, u64)] = &[
     ("TiB", 1 << 40),
 ];
 
-/// A whole number and a unit, in the smallest unit. Fractions are refused: the next smaller unit says it exactly.
+/// Parses an integer with a unit into the smallest unit. Fractions are rejected: the next smaller unit expresses them
+/// exactly.
 fn quantity(
     text: &str,
     units: &[(&str, u64)],

@@ -1,4 +1,4 @@
-//! Whose data it is: a small file that is written whole or not at all.
+//! The identity of a data directory: a small file that is written atomically.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -13,27 +13,28 @@ use crate::config::Config;
 /// The file in the data directory.
 pub(super) const FILE: &str = "meta.toml";
 
-/// Whose data it is.
+/// The node and cluster that a data directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster, for ever; empty until this node has heard of one.
+    /// The cluster id, which never changes; empty until this node has learned it.
     pub cluster_id: String,
-    /// The node's number.
+    /// The node id.
     pub node_id: u32,
-    /// Random, and different after the directory was wiped: it tells old segment files from new ones.
+    /// Random, and different after the directory was wiped: it distinguishes old segment files from new ones.
     pub node_uuid: [u8; 16],
-    /// How many lives this node has had in its cluster, from 1; 0 until it belongs to one.
+    /// The incarnation of this node in its cluster, from 1; 0 until it belongs to one.
     pub incarnation: u64,
-    /// Who founded the cluster, if this node was one of them.
+    /// The nodes that bootstrapped the cluster, if this node was one of them.
     pub founders: Vec<u32>,
     /// The SHA-256 of the snapshot that the directory was restored from, if it was.
     pub restored: Option<String>,
-    /// Nodes that were empty when this one founded, by the number of their directories.
+    /// Nodes that were empty when this one bootstrapped the cluster, with the UUIDs of their directories.
     pub seen: Vec<(u32, [u8; 16])>,
 }
 
 impl Identity {
-    /// A new node. Alone it is a cluster; among others it has to find out what it belongs to.
+    /// The identity of a new node. A single node forms a cluster at once; with peers it still has to bootstrap or join
+    /// one.
     pub(super) fn born(config: &Config) -> Self {
         let cluster_id = config.cluster.id.clone();
         match config.cluster.nodes() {
@@ -47,7 +48,7 @@ impl Identity {
         }
     }
 
-    /// A new directory of a node that belongs to nothing yet.
+    /// The identity of a new directory whose node belongs to no cluster yet.
     pub(crate) fn nobody(config: &Config) -> Self {
         Self {
             cluster_id: String::new(),
@@ -60,7 +61,7 @@ impl Identity {
         }
     }
 
-    /// It was restored for a cluster that has not let it in yet.
+    /// Whether it was restored for a cluster that has not admitted it yet.
     pub(crate) fn is_expected(&self) -> bool {
         self.incarnation == 0 && !self.cluster_id.is_empty()
     }
@@ -84,7 +85,7 @@ impl Identity {
             reason,
         };
         let fields = Fields::parse(&text).map_err(damaged)?;
-        // The format comes first: a newer one may mean anything by the other fields.
+        // Check the format first: a newer one may give the other fields another meaning.
         let format = fields.number("format").map_err(damaged)?;
         if format > FORMAT {
             return Err(DataDirError::NewerFormat {
@@ -106,7 +107,7 @@ impl Identity {
         Self::from_fields(&fields).map(Some).map_err(damaged)
     }
 
-    /// Writes the identity so that it is there whole after a power cut, or not at all.
+    /// Writes the identity atomically, even across a power failure.
     pub(super) fn write(&self, directory: &Path) -> Result<(), DataDirError> {
         let path = directory.join(FILE);
         let unfinished_path = directory.join("meta.toml.tmp");
@@ -182,7 +183,7 @@ fn has_valid_checksum(text: &str) -> bool {
     last_line.is_some_and(|start| text == with_checksum(&text[..start]))
 }
 
-/// `2@5f0c...`: a node and the number of its directory.
+/// `2@5f0c...`: a node id and the UUID of its directory.
 fn seen_text((node, directory): &(u32, [u8; 16])) -> String {
     format!("{node}@{}", Uuid::from_bytes(*directory))
 }
@@ -239,7 +240,7 @@ impl<'text> Fields<'text> {
             .collect()
     }
 
-    /// What earlier versions did not write, or what is empty.
+    /// Returns `None` if the field is empty, or missing because an earlier version did not write it.
     fn maybe_text(&self, name: &str) -> Option<String> {
         let text = self.text(name).ok()?;
         (!text.is_empty()).then(|| text.to_owned())

@@ -1,4 +1,4 @@
-//! The lock of a data directory. The system releases it when its owner dies, however that happens.
+//! The lock of a data directory. The OS releases it when its owner exits, for any reason.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -9,7 +9,7 @@ use rustix::io::Errno;
 
 use super::DataDirError;
 
-/// Held as long as it lives.
+/// Held until dropped.
 #[derive(Debug)]
 pub(super) struct Lock {
     _file: File,
@@ -43,7 +43,7 @@ impl Lock {
             }
             Err(errno) => return Err(failed("lock")(errno.into())),
         }
-        // Only a help for people: the lock itself is the system's.
+        // The pid is only informational: the OS holds the actual lock.
         match leave_pid(&mut file) {
             // A node must start on a full disk to be able to free it.
             Err(error)

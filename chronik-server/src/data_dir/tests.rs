@@ -1,10 +1,10 @@
-//! Who may use a data directory, and what the others are told.
+//! Tests which process may use a data directory, and the errors that others get.
 
 use tempfile::TempDir;
 
 use super::*;
 
-/// An empty place and a configuration that uses it.
+/// Returns an empty directory and a configuration that uses it.
 fn place() -> (TempDir, Config) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut config = Config::default();

@@ -1,4 +1,4 @@
-//! The clients' sockets of another process, found where the kernel lists them.
+//! The client sockets of another process, found through procfs.
 
 use std::fs;
 use std::io;
@@ -12,17 +12,17 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open}
 
 use super::Ward;
 
-/// What the kernel calls the states of connections.
+/// The kernel's TCP state codes.
 const ESTABLISHED: u8 = 0x01;
 const LISTENING: u8 = 0x0A;
 
-/// The door of a node that does not open it itself.
+/// The listening socket and client connections of the watched node.
 pub(super) struct Door {
     process: OwnedFd,
     sockets: Vec<Socket>,
 }
 
-/// A socket of the door, and its number in the other process.
+/// A listening or client socket, and its file descriptor number in the other process.
 struct Socket {
     number: RawFd,
     listens: bool,
@@ -37,7 +37,7 @@ pub(super) struct Row {
 }
 
 impl Door {
-    /// Looks for the sockets of a process whose own port is that of the door.
+    /// Finds the sockets of the process whose local port is the listener's port.
     pub(super) fn of(ward: Ward) -> io::Result<Door> {
         let pid = Pid::from_raw(ward.process).ok_or(io::ErrorKind::InvalidInput)?;
         let process = pidfd_open(pid, PidfdFlags::empty())?;
@@ -70,19 +70,19 @@ impl Door {
         Ok(Door { process, sockets })
     }
 
-    /// Hangs up on everybody who is in, and on everybody who waits to be let in.
+    /// Closes all established connections and all those waiting in the accept queue.
     pub(super) fn shut(&self) -> io::Result<()> {
         for socket in &self.sockets {
             let number = socket.number;
             let held = match pidfd_getfd(&self.process, number, PidfdGetfdFlags::empty()) {
                 Ok(held) => held,
-                // The process runs again, or ended.
+                // The process has resumed or exited.
                 Err(Errno::BADF | Errno::SRCH) => continue,
                 Err(error) => return Err(error.into()),
             };
             match socket.listens {
                 true => turn_away(TcpListener::from(held)),
-                // Who hung up first has nothing left to be told.
+                // The error is ignored: the client may have disconnected first.
                 false => _ = shutdown(held.as_fd(), Shutdown::Both),
             }
         }
@@ -90,14 +90,15 @@ impl Door {
     }
 }
 
-/// The listener does not block: it is the node's own.
+/// The listener is non-blocking because it is the node's own socket.
 fn turn_away(door: TcpListener) {
     while let Ok((client, _)) = door.accept() {
         drop(client);
     }
 }
 
-/// A line of the table: number, own address and port in hexadecimal, the other's, state, and the inode as the tenth.
+/// Parses a line of the table: slot, local address and port in hexadecimal, remote address, state, and the inode as the
+/// tenth field.
 pub(super) fn row(line: &str) -> Option<Row> {
     let mut words = line.split_whitespace();
     let (_, port) = words.nth(1)?.rsplit_once(':')?;

@@ -1,4 +1,4 @@
-//! The kernel's table is understood, and connections of a door are told from others.
+//! Tests that the kernel's socket table is parsed, and that a listener's connections are distinguished from others.
 
 use std::io::Read;
 use std::net::{TcpListener, TcpStream};

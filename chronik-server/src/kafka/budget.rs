@@ -1,4 +1,4 @@
-//! Bytes that all connections of the node share: taken before they are held, given back when dropped.
+//! Memory budgets shared by all connections of the node: bytes are reserved before use and released on drop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -41,14 +41,14 @@ impl Drop for StalledBytes {
     }
 }
 
-/// How much may be held together.
+/// A limit on the total bytes reserved.
 #[derive(Clone, Debug)]
 pub(super) struct Budget {
     units: Arc<Semaphore>,
     total_units: usize,
 }
 
-/// Somebody's part of a budget.
+/// A reservation in a budget.
 #[derive(Debug)]
 pub(super) struct Share {
     _permit: OwnedSemaphorePermit,
@@ -74,13 +74,13 @@ impl Budget {
         self.units.available_permits() == 0
     }
 
-    /// Waits until so much is free.
+    /// Waits until `bytes` can be reserved.
     pub(super) async fn take(&self, bytes: usize) -> Result<Share, AcquireError> {
         let permit = self.units.clone().acquire_many_owned(units(bytes)).await?;
         Ok(Share { _permit: permit })
     }
 
-    /// Takes only what is free now.
+    /// Reserves `bytes` only if they are available now.
     pub(super) fn try_take(&self, bytes: usize) -> Option<Share> {
         let permit = self
             .units

@@ -1,4 +1,4 @@
-//! What a handler gets besides the request: who asks, in which version, and the broker behind the door.
+//! The context that a handler gets with a request: the client, the API version and the broker.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use super::budget::Share;
 use super::error_code::ErrorCode;
 use super::header::Header;
 
-/// One request in service. It holds the request's share of the budget until it is answered.
+/// One request being served. It holds the request's memory reservation until the response is ready.
 pub(crate) struct Call {
     pub(super) api: ApiKey,
     pub(super) arrived_at: Instant,
-    /// When its connection began.
+    /// When its connection was opened.
     pub(super) connected_at: Instant,
     pub(crate) door: Arc<Door>,
     pub(crate) header: Header,
@@ -40,7 +40,7 @@ impl Call {
         self.door.coordinator()
     }
 
-    /// Counts an error that some part of the answer carries.
+    /// Counts an error carried by any part of the response.
     pub(crate) fn count(&self, error: ErrorCode) {
         if error != ErrorCode::None {
             let errors = &self.door.metrics().kafka.errors;
@@ -54,7 +54,7 @@ impl Call {
 }
 
 impl Drop for Call {
-    /// A call ends with its answer, or with its connection.
+    /// A call ends with its response, or when its connection closes.
     fn drop(&mut self) {
         let metrics = &self.door.metrics().kafka;
         metrics.requests.at(self.api).increment();

@@ -1,4 +1,4 @@
-//! One client's connection: reads on without waiting for answers, and answers in the order of the requests.
+//! One client connection: reads pipelined requests and responds in request order.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -22,22 +22,22 @@ use super::turn::Turns;
 use super::unanswered::Unanswered;
 use super::{Door, PATROLS_PER_TIMEOUT, stopped};
 
-/// The bounds of one connection.
+/// The limits of one connection.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimits {
-    /// Requests that are read and not yet answered.
+    /// Maximum number of requests that were read and not yet responded to.
     pub in_flight: usize,
-    /// Finished answers wait for a slow reader up to here; then nothing more is finished or read.
+    /// Maximum bytes of completed responses queued for a slow reader; beyond that, no requests are completed or read.
     pub outbox_bytes: usize,
-    /// How long a connection may stay silent with nothing in flight.
+    /// How long a connection may stay idle with nothing in flight.
     pub idle_timeout: Duration,
-    /// How long a peer may refuse to take any byte of an answer.
+    /// How long a client may go without accepting any byte of a response.
     pub write_timeout: Duration,
     /// How long requests in flight may take once the node stops.
     pub drain_timeout: Duration,
 }
 
-/// How a connection ended, other than by the client's wish.
+/// Why a connection ended, unless the client closed it.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Ended {
     #[error(transparent)]
@@ -55,7 +55,7 @@ pub(super) enum Ended {
 }
 
 impl Ended {
-    /// The word under which it is counted.
+    /// The metrics label for this reason.
     pub(super) fn closing(&self) -> Closing {
         match self {
             Ended::Frame(FrameError::Io(_) | FrameError::Truncated) | Ended::Write(_) => {
@@ -94,7 +94,7 @@ impl Wait {
         }
     }
 
-    /// Operations that are timed out are counted as well; silence is not one.
+    /// The operation whose timeout metric is incremented; none for an idle connection.
     fn operation(self) -> Option<Operation> {
         match self {
             Wait::Silence => None,
@@ -105,7 +105,7 @@ impl Wait {
     }
 }
 
-/// Serves a connection until either side has had enough, and says which one.
+/// Serves a connection until either side closes it, and returns which one did.
 pub(super) async fn serve(
     door: Arc<Door>,
     (source, mut target): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
@@ -254,14 +254,14 @@ impl Line {
         bytes.at(Direction::Out).add(count_bytes as u64);
     }
 
-    /// From now on the patrol looks for requests in flight that do not end.
+    /// From now on the periodic check enforces the drain timeout on requests in flight.
     fn no_more_requests(&mut self) -> Interval {
         self.reading = false;
         self.active_at = Instant::now();
         patrol_every(self.door.limits.connection.drain_timeout / PATROLS_PER_TIMEOUT)
     }
 
-    /// Looks for everything that takes too long, a few times per timeout instead of with a timer per event.
+    /// Checks all timeouts; runs a few times per timeout instead of using a timer per event.
     fn patrol(&self, frame_deadline: Option<Instant>) -> Result<(), Ended> {
         let (now, limits) = (Instant::now(), &self.door.limits);
         let has_passed = |since: Instant, limit: Duration| now - since > limit;

@@ -1,4 +1,4 @@
-//! From a frame to a handler: one table of APIs gives the decoder and the dispatcher.
+//! Routes a frame to its handler: one table of APIs generates the decoder and the dispatcher.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,23 +17,23 @@ use super::versions;
 use super::walker::{self, WalkError};
 use super::wire::WireError;
 
-/// A request that may be served: every count in it is backed by bytes.
+/// A validated request: every count in it is backed by bytes.
 #[derive(Debug)]
 pub struct Request {
     pub(super) header: Header,
     body: Body,
 }
 
-/// What becomes of a request.
+/// The result of handling a request.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Respond(Response),
-    /// Produce with acks=0 is not answered.
+    /// A produce with acks=0 gets no response.
     Silent,
     Close(CloseReason),
 }
 
-/// Why a request costs its connection.
+/// Why a request causes its connection to be closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CloseReason {
     #[error(transparent)]
@@ -66,14 +66,14 @@ pub struct BadBytes(String);
 
 pub(super) type Reply = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
-/// Every API of the generated codec: its name, its request, and the function that answers it.
+/// Every API of the generated codec: its name, its request type and its handler.
 macro_rules! apis {
     ($($api:ident($request:ident) => $module:ident::$handle:ident,)*) => {
         #[derive(Debug)]
         pub(super) enum Body {
             Produce(ProduceRequest),
             Fetch(FetchRequest),
-            /// `None`: the client asks in a version that this node does not know.
+            /// `None`: the client uses a version that this node does not know.
             ApiVersions(Option<Box<ApiVersionsRequest>>),
             $($api(Box<$request>),)*
         }
@@ -96,8 +96,8 @@ macro_rules! apis {
             }
         }
 
-        /// Begins to serve a request. Before this returns, a produce is handed over or has paused its connection, and a
-        /// fetch has queued up: that keeps arrival order.
+        /// Starts serving a request. Before this returns, a produce is submitted or has paused its connection, and a
+        /// fetch is queued: that preserves arrival order.
         pub(super) fn start(call: Call, body: Body, turns: &mut Turns) -> Reply {
             let commit = matches!(body, Body::OffsetCommit(_)).then(|| turns.commit());
             let committed = matches!(body, Body::OffsetFetch(_)).then(|| turns.committed());
@@ -184,7 +184,8 @@ pub fn flexible_from(key: i16) -> i16 {
     walker::schema(key).map_or(walker::NEWEST, |schema| schema.flexible_from)
 }
 
-/// The one door for bytes of the network: header, version, walk over the schema, decode.
+/// The single entry point for bytes from the network: reads the header, checks the version, validates against the
+/// schema, and decodes.
 pub fn decode(mut frame: BytesMut) -> Result<Request, Refused> {
     let opening = Opening::read(&frame).map_err(|error| Refused::Header(error.into()))?;
     let Opening { key, version, .. } = opening;
@@ -231,7 +232,8 @@ fn decode_body(
     }
 }
 
-/// KIP-511: a client that is too new for us learns what we speak; of any other API not even the layout is known.
+/// KIP-511: a client with a newer ApiVersions version is told the supported versions; for any other API not even the
+/// layout is known.
 fn unknown_version(opening: Opening) -> Result<Request, Refused> {
     let Opening {
         key,

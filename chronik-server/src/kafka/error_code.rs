@@ -1,4 +1,4 @@
-//! The numbers of Kafka's errors. Nothing outside this file knows one.
+//! Kafka's error codes. No other file contains their numbers.
 
 use chronik_core::catalog::Refused;
 use chronik_core::consumer_group;
@@ -10,7 +10,7 @@ use crate::broker::{
 };
 use crate::records::{InvalidBatch, RecordsError};
 
-/// Kafka's error codes, as far as this node answers them.
+/// The Kafka error codes that this node returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(i16)]
 pub(crate) enum ErrorCode {
@@ -105,13 +105,14 @@ impl From<&InvalidBatch> for ErrorCode {
 impl From<&AppendError> for ErrorCode {
     fn from(error: &AppendError) -> Self {
         match error {
-            // A node that stops is like one that lost its leadership: the client looks for another.
+            // A node that is shutting down is treated like one that lost leadership: the client looks for another
+            // leader.
             AppendError::NotLeader(_) | AppendError::Stopping => ErrorCode::NotLeaderOrFollower,
             AppendError::UnknownGroup => ErrorCode::UnknownTopicOrPartition,
             AppendError::Sequence(refused) => refused.into(),
             AppendError::NotEnoughReplicas => ErrorCode::NotEnoughReplicas,
             AppendError::DiskFull => ErrorCode::KafkaStorageError,
-            // Retriable both: the one was never appended, the other's fate is unknown.
+            // Both are retriable: the first was never appended, and the outcome of the second is unknown.
             AppendError::Overloaded | AppendError::Unknown => ErrorCode::RequestTimedOut,
             AppendError::TooLarge { .. } => ErrorCode::MessageTooLarge,
         }
@@ -186,7 +187,7 @@ impl From<&Refused> for ErrorCode {
             Refused::StillHolds { .. } | Refused::TooManyPartitions { .. } => {
                 ErrorCode::PolicyViolation
             }
-            // Of plans and operations, which Kafka's protocol does not know.
+            // Errors about reassignment plans and operations, which the Kafka protocol does not have.
             Refused::Elsewhere { .. }
             | Refused::MovesAlready { .. }
             | Refused::NoHome { .. }

@@ -1,8 +1,9 @@
 //! Reads length-prefixed frames without trusting the length.
 //!
-//! The length is checked before anything is reserved, and a frame's buffer grows as bytes really arrive. A frame takes
-//! its whole length from the node's request budget in one step, so frames that wait hold nothing and cannot deadlock.
-//! A frame that holds its share and stops arriving costs the connection as soon as another request needs the memory.
+//! The length is checked before anything is reserved, and a frame's buffer grows as bytes actually arrive. A frame
+//! reserves its whole length in the node's request budget in one step, so waiting frames hold nothing and cannot
+//! deadlock. If a frame stalls while it holds its reservation, the connection is closed as soon as another request
+//! needs the memory.
 
 use std::io;
 use std::time::Duration;
@@ -17,28 +18,28 @@ use tokio::time::{Instant, timeout_at};
 use super::budget::{Budget, RequestBudget, STALL_TIMEOUT, Share};
 use super::dispatch;
 
-/// What the length prefix counts at least: API key, version and correlation id.
+/// The minimum value of the length prefix: API key, version and correlation id.
 const SMALLEST_FRAME_BYTES: usize = 8;
-/// Length and API key, which say how much room a frame gets.
+/// Size of the length prefix and API key, which determine how much memory a frame gets.
 const ANNOUNCEMENT_BYTES: usize = 6;
-/// Small requests are collected here; several arrive in one read.
+/// Size of the read buffer for small requests; several arrive in one read.
 const INTAKE_BYTES: usize = 4 << 10;
-/// What a frame's buffer starts with on a connection that has not yet sent a larger one.
+/// Initial size of a frame's buffer on a connection that has not yet sent a larger frame.
 const FIRST_GROWTH_BYTES: usize = 64 << 10;
-/// How much larger each further growth is.
+/// Factor by which the buffer grows in each further step.
 const GROWTH_FACTOR: usize = 4;
-/// What must arrive of a frame per [`STALL_TIMEOUT`] while other requests wait for its memory.
+/// Minimum bytes of a frame that must arrive per [`STALL_TIMEOUT`] while other requests wait for its memory.
 const MIN_PROGRESS_BYTES: usize = 256 << 10;
 const PRODUCE_KEY: i16 = 0;
 
-/// The bounds of one connection's frames.
+/// The limits on one connection's frames.
 #[derive(Clone, Debug)]
 pub struct FrameLimits {
     /// The largest produce request.
     pub produce_bytes: usize,
     /// The largest request of any other kind.
     pub other_bytes: usize,
-    /// How long a frame may take besides its length at `slowest_bytes_per_s`.
+    /// Time allowed for a frame to arrive, on top of its transfer time at `slowest_bytes_per_s`.
     pub arrival_timeout: Duration,
     /// The slowest sender that is still served.
     pub slowest_bytes_per_s: u64,
@@ -51,7 +52,7 @@ pub(super) struct Frame {
     pub(super) share: Share,
 }
 
-/// Why a connection's bytes cannot be read on.
+/// Why no more frames can be read from a connection.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FrameError {
     #[error("a frame of {announced} bytes was announced, {allowed} are allowed")]
@@ -70,7 +71,7 @@ pub(super) enum FrameError {
     Closed(#[from] AcquireError),
 }
 
-/// Cuts one connection's bytes into frames.
+/// Splits one connection's byte stream into frames.
 pub(super) struct FrameReader<R> {
     source: R,
     intake: BytesMut,
@@ -78,7 +79,7 @@ pub(super) struct FrameReader<R> {
     largest_frame_bytes: usize,
     limits: FrameLimits,
     budget: RequestBudget,
-    /// Memory for this connection alone: its small requests go on while the shared budget is exhausted.
+    /// Memory for this connection alone, so that its small requests proceed while the shared budget is exhausted.
     reserve: Budget,
 }
 
@@ -174,7 +175,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             partial.progress = (Instant::now(), partial.bytes.len());
         }
         let mut check_at = partial.progress.0 + STALL_TIMEOUT;
-        // Bytes that are there already need no timer, and the fuzz target has no runtime for one.
+        // Bytes that have already arrived need no timer, and the fuzz target has no runtime for one.
         if let Some(received) = self.read().now_or_never() {
             return Ok(received?);
         }
@@ -199,7 +200,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Reads length and API key once both are there, because the key decides how long a frame may be.
+    /// Reads the length and API key once both have arrived, because the key determines the maximum frame size.
     fn announced(&mut self) -> Result<Option<Partial>, FrameError> {
         let Some((prefix, _)) = self.intake.split_first_chunk::<ANNOUNCEMENT_BYTES>() else {
             return Ok(None);
@@ -249,7 +250,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Cuts arbitrary bytes into requests and decodes them, as a fuzz target; says how many there were.
+/// Fuzz target: splits arbitrary bytes into requests, decodes them and returns their count.
 #[doc(hidden)]
 pub fn fuzz_stream(bytes: &[u8]) -> usize {
     let limits = FrameLimits {
@@ -303,7 +304,7 @@ impl Partial {
         Ok(())
     }
 
-    /// Makes room for more bytes: at once as much as this connection has proven to send, then step by step.
+    /// Grows the buffer: immediately to the largest frame that this connection has sent, then in steps.
     fn grow(&mut self, proven_bytes: usize) {
         if self.room_bytes() > 0 || self.is_complete() {
             return;
@@ -315,8 +316,8 @@ impl Partial {
         self.granted_bytes = target;
     }
 
-    /// Asks for a little more than is granted, which goes to the empty `intake`. So the read that ends a frame also says
-    /// how long the next one is, or that there is none, and nobody has to ask again.
+    /// Reads slightly more than is granted; the excess goes to the empty `intake`. The read that completes a frame thus
+    /// also yields the length of the next one, or shows that there is none, which saves a read.
     async fn read(
         &mut self,
         source: &mut (impl AsyncRead + Unpin),
@@ -353,7 +354,7 @@ impl ReserveExact for BytesMut {
 
 #[cfg(test)]
 mod tests {
-    //! Frames are cut right whatever the chunks, and a liar's length costs nothing.
+    //! Frames are split correctly however they are chunked, and a false length costs no memory.
 
     use std::pin::Pin;
     use std::task::{Context, Poll};
@@ -364,7 +365,7 @@ mod tests {
 
     use super::*;
 
-    /// Gives at most so many bytes at a time, and counts how often it is asked.
+    /// A reader that returns at most `step_bytes` per read, and counts the reads.
     struct Trickle<'a> {
         bytes: &'a [u8],
         step_bytes: usize,
@@ -425,7 +426,7 @@ mod tests {
         Ok(lengths)
     }
 
-    /// How many reads it takes until frames of these sizes have come out as they went in, and their end is seen.
+    /// Returns the number of reads needed to receive frames of these sizes intact and see the end of the stream.
     fn reads_for(sizes: &[usize], step_bytes: usize) -> usize {
         let bytes: Vec<u8> = sizes.iter().flat_map(|len| framed(0, *len)).collect();
         let mut source = Trickle {
@@ -495,7 +496,7 @@ mod tests {
         }
     }
 
-    /// A reader whose client has sent so many bytes of a frame of the largest size.
+    /// A reader whose client has sent the first `bytes` bytes of a frame of the largest size.
     async fn partly_sent(
         budget: &RequestBudget,
         bytes: usize,

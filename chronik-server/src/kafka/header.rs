@@ -2,7 +2,7 @@
 
 use super::wire::{WireError, WireReader};
 
-/// What a client says about itself and its request.
+/// The request header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) key: i16,

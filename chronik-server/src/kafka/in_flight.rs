@@ -1,4 +1,4 @@
-//! The requests of one connection that have no answer yet: all of them go on, and they end in their order.
+//! The in-flight requests of one connection: they run concurrently and complete in request order.
 
 use std::collections::VecDeque;
 use std::future::{Pending, pending};
@@ -9,10 +9,10 @@ use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
-/// As `FuturesOrdered`, but one that has to wait leaves its task asleep.
+/// Like `FuturesOrdered`, but a pending future does not cause a spurious wakeup of the task.
 pub(super) struct InFlight<F: Future> {
-    /// The set wakes its own task whenever it has polled all that it has, and the runtime a second thread for that task.
-    /// So it has one more, which never asks to be polled.
+    /// The set wakes its own task whenever it has polled all its futures, and the runtime then wakes a second thread
+    /// for that task. To avoid this, it holds one extra future that never wakes.
     running: FuturesUnordered<Either<Numbered<F>, Idle<F>>>,
     /// One for each request, the oldest first.
     outcomes: VecDeque<Option<F::Output>>,

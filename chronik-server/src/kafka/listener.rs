@@ -14,9 +14,9 @@ use super::{Door, connection, stopped};
 use crate::accept::{Activity, Connections, WhenFull};
 use crate::metrics::{Closing, Listener};
 
-/// How long a client may take to notice that it was hung up on.
+/// Maximum time to wait for a client to notice that its connection was closed.
 const LINGER: Duration = Duration::from_secs(1);
-/// What is read at once of requests that come too late.
+/// Buffer size for discarding requests that arrive after the close.
 const DISCARDED_BYTES: usize = 4 << 10;
 
 /// Accepts and serves connections until `stopping` turns true and the last connection has been drained.
@@ -71,8 +71,8 @@ async fn handle(
     }
 }
 
-/// Ends a connection so that the client gets all its answers. Closing it while requests wait to be read resets it, and
-/// what the client has not taken yet is lost with it.
+/// Closes a connection so that the client receives all its responses. Closing with unread requests sends a TCP reset,
+/// which discards what the client has not read yet.
 async fn hang_up(mut stream: TcpStream) {
     let mut unread = [0; DISCARDED_BYTES];
     let discard = async {
@@ -80,6 +80,6 @@ async fn hang_up(mut stream: TcpStream) {
             while matches!(stream.read(&mut unread).await, Ok(1..)) {}
         }
     };
-    // Whoever goes on sending after that gets its reset.
+    // A client that keeps sending after that gets a reset.
     _ = timeout(LINGER, discard).await;
 }

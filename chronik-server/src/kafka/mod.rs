@@ -1,7 +1,8 @@
-//! The clients' door: Kafka's protocol. Nothing here knows a term or a log index.
+//! The Kafka listener and protocol. Nothing here knows a term or a log index.
 //!
-//! A frame's way: [`listener`] (permits), `connection`, `in_flight` (order), `frame` (bounds), `dispatch` (decode, one table),
-//! `api/<name>` (the decisions), `crate::broker` (the domain), and back through `error_code` and `outbox`.
+//! The path of a frame: [`listener`] (permits), `connection`, `in_flight` (order), `frame` (limits), `dispatch`
+//! (decode, one table), `api/<name>` (the handlers), `crate::broker` (the domain), and back through `error_code` and
+//! `outbox`.
 
 mod api;
 mod budget;
@@ -40,18 +41,18 @@ use connection::ConnectionLimits;
 use decompression::Decompression;
 use frame::FrameLimits;
 
-/// A timeout is at most this part of its length late.
+/// Checks per timeout period; a timeout fires late by at most its length divided by this.
 const PATROLS_PER_TIMEOUT: u32 = 4;
 
 /// Everything that connections share.
 pub struct Door {
     broker: Broker,
     coordinator: CoordinatorHandle,
-    /// Where the node keeps its log: clients see the name.
+    /// The node's log directory, whose name is reported to clients.
     log_dir: PathBuf,
     limits: Limits,
     requests: RequestBudget,
-    /// Records on their way to clients that may be slow to take them.
+    /// Budget for fetched records that wait to be written to possibly slow clients.
     answers: Budget,
     produce_decompression: Decompression,
     /// Separate, because one ListOffsets request queues a job for each of its partitions at once.
@@ -59,11 +60,11 @@ pub struct Door {
     metrics: Arc<Metrics>,
 }
 
-/// The door's bounds.
+/// The limits of the Kafka listener.
 #[derive(Clone, Debug)]
 pub struct Limits {
     pub connections: usize,
-    /// What all requests of the node may hold together, and again their answers.
+    /// Total memory for all requests of the node; their responses get the same amount again.
     pub request_bytes: u64,
     pub frame: FrameLimits,
     pub connection: ConnectionLimits,
@@ -104,7 +105,7 @@ impl Door {
         &self.metrics
     }
 
-    /// Tells how much requests hold together at the moment.
+    /// Updates the metric of memory currently held by requests.
     fn note_budget(&self) {
         let held_bytes = self.requests.held_bytes();
         self.metrics
@@ -115,7 +116,7 @@ impl Door {
 }
 
 impl Limits {
-    /// Often enough to keep every timeout of a connection that is read within a part of its length.
+    /// A check interval short enough to enforce every timeout of an open connection within a fraction of its length.
     fn patrol_interval(&self) -> Duration {
         let ConnectionLimits {
             idle_timeout,
@@ -129,7 +130,7 @@ impl Limits {
     }
 }
 
-/// Returns once the node stops, or once nobody could tell.
+/// Returns once the node stops or the sender is dropped.
 async fn stopped(stopping: &mut watch::Receiver<bool>) {
     _ = stopping.wait_for(|stopping| *stopping).await;
 }

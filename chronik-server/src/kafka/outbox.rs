@@ -9,14 +9,14 @@ use tokio::time::Instant;
 
 use super::response::{Hold, Response};
 
-/// Chunks that one system call takes: of the usual batches of 16 KiB, more than a socket has room for.
+/// Maximum number of chunks per system call; with typical batches of 16 KiB that is more than a socket buffer holds.
 const SLICES_PER_WRITE: usize = 128;
 
-/// Chunks in the order in which they leave.
+/// Chunks in the order in which they are written.
 #[derive(Debug)]
 pub(super) struct Outbox {
     chunks: VecDeque<Bytes>,
-    /// What the answers keep until the chunk that ends them is written.
+    /// Resources that responses hold until their last chunk is written.
     holds: VecDeque<(u64, Hold)>,
     pushed_chunks: u64,
     written_chunks: u64,
@@ -44,7 +44,7 @@ impl Outbox {
         self.waiting_bytes
     }
 
-    /// When the peer last took something, or when there was last nothing to take.
+    /// When the client last accepted bytes, or when the outbox was last empty.
     pub(super) fn progress_at(&self) -> Instant {
         self.progress_at
     }
@@ -63,7 +63,7 @@ impl Outbox {
             .extend(response.hold.map(|hold| (self.pushed_chunks, hold)));
     }
 
-    /// Writes as much as the peer takes now. Nothing is lost when the future is dropped.
+    /// Writes as much as the socket accepts now. Cancel safe.
     pub(super) async fn write_some(
         &mut self,
         target: &mut (impl AsyncWrite + Unpin),

@@ -1,4 +1,4 @@
-//! A response on its way out: length, correlation id and body as chunks that one vectored write sends.
+//! An outgoing response: length, correlation id and body as chunks for one vectored write.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Encodable, HeaderVersion};
@@ -10,21 +10,21 @@ use super::turn::Turn;
 /// The length prefix and the correlation id.
 const PREFIX_BYTES: usize = 8;
 
-/// Everything that one request is answered with.
+/// The complete response to one request.
 #[derive(Debug, Default)]
 pub(super) struct Response {
     pub(super) chunks: Vec<Bytes>,
     pub(super) hold: Option<Hold>,
 }
 
-/// What an answer with records keeps until it is written: its connection's turn, and its part of the node's memory.
+/// What a response with records holds until it is written: its connection's fetch turn, and its memory reservation.
 #[derive(Debug)]
 pub(super) struct Hold {
     pub(super) turn: Turn,
     pub(super) _share: Option<Share>,
 }
 
-/// A response that the codec refused to write: a fault of this program.
+/// A response that the codec failed to encode, which is a bug in this program.
 #[derive(Debug, thiserror::Error)]
 #[error("API {key} version {version}: {reason}")]
 pub(super) struct Unencodable {
@@ -57,7 +57,7 @@ impl Response {
         Ok(Response::finish(bytes, Vec::new()))
     }
 
-    /// Completes a response that [`begin`] began; `rest` follows the first chunk as it is.
+    /// Completes a response started with [`begin`]; `rest` follows the first chunk unchanged.
     pub(super) fn finish(mut first: BytesMut, rest: Vec<Bytes>) -> Response {
         let len = first.len() - 4 + rest.iter().map(Bytes::len).sum::<usize>();
         let len = i32::try_from(len).expect("responses stay below 2 GiB");

@@ -1,4 +1,4 @@
-//! Every served version decodes what the walk lets through, and hostile bytes cost little and never panic.
+//! Every served version decodes what the validator accepts, and hostile input costs little and never panics.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
@@ -39,7 +39,7 @@ fn every_row_has_a_schema_a_decoder_and_its_place() {
     for (key, version) in dispatch::served() {
         assert!(walker::schema(key).is_some(), "API {key}");
         let refused = dispatch::decode(frame(key, version, &[])).map(drop);
-        // An empty body is legal for the few requests that have nothing to say.
+        // An empty body is legal for the few requests that have no fields.
         assert!(
             !matches!(refused, Err(Refused::NotServed { .. })),
             "API {key} version {version}: {refused:?}"
@@ -167,7 +167,7 @@ proptest! {
         let _ = dispatch::decode(frame(row.api as i16, *pick.get(&versions), &body));
     }
 
-    /// Mostly zeros and small numbers: such bytes come far into a request.
+    /// Mostly zeros and small numbers, because such input gets deep into the decoder.
     #[test]
     fn what_the_walk_lets_through_the_decoder_reads_to_the_same_place(
         row in 0..versions::ROWS.len(),
@@ -181,7 +181,7 @@ proptest! {
             match dispatch::decode(frame(key, version, &body[..walked])) {
                 Ok(_) => {}
                 Err(Refused::Body { source, .. }) => {
-                    // The walk does not look into texts, nor at tags from the future.
+                    // The validator does not check string contents or unknown tags.
                     let reason = source.to_string();
                     let text = reason.contains("utf-8") || reason.contains("UTF-8");
                     prop_assert!(text || reason.contains("ag"), "API {} version {}: {}", key, version, reason);

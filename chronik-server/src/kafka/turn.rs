@@ -1,22 +1,22 @@
-//! What requests of one connection wait for each other for. One answer with records is made at a time: the turn goes from
-//! fetch to fetch, and with it what the connection knows of where its client reads. And whoever asks for a group's offsets
-//! sees what the same client committed before. No request is read while a produce request is being decompressed.
+//! Ordering between the requests of one connection. Only one fetch response is built at a time: the turn passes from
+//! fetch to fetch, together with the connection's record of where its client reads. An OffsetFetch sees the offsets
+//! that the same client committed before. No request is read while a produce request is being decompressed.
 
 use tokio::sync::{oneshot, watch};
 
 use crate::broker::Convoy;
 
-/// The end of a connection's queue.
+/// The tail of a connection's queue.
 #[derive(Debug)]
 pub(super) struct Turns {
     last: oneshot::Receiver<Convoy>,
-    /// Each closes when its commit is carried out.
+    /// Each channel closes when its offset commit completes.
     commits: Vec<watch::Receiver<()>>,
     /// Closes when the connection may read requests again.
     pause: Option<oneshot::Receiver<()>>,
 }
 
-/// Is held until the answer is written, and goes to the next fetch then.
+/// Held until the fetch response is written, then passed to the next fetch.
 #[derive(Debug)]
 pub(super) struct Turn {
     pub(super) convoy: Convoy,
@@ -24,7 +24,7 @@ pub(super) struct Turn {
 }
 
 impl Turns {
-    /// Nobody is before the first fetch.
+    /// The first fetch does not wait.
     pub(super) fn new() -> Self {
         let (_, last) = oneshot::channel();
         let commits = Vec::new();
@@ -54,7 +54,7 @@ impl Turns {
         self.pause = None;
     }
 
-    /// Is to be dropped when the commit is carried out.
+    /// Registers an offset commit; drop the result when the commit completes.
     pub(super) fn commit(&mut self) -> watch::Sender<()> {
         self.commits.retain(|commit| commit.has_changed().is_ok());
         let (running, commit) = watch::channel(());
@@ -62,7 +62,7 @@ impl Turns {
         running
     }
 
-    /// Ends with the commits that were begun so far.
+    /// Resolves once all offset commits started so far have completed.
     pub(super) fn committed(&self) -> impl Future<Output = ()> + Send + use<> {
         let commits = self.commits.clone();
         async move {
@@ -72,7 +72,8 @@ impl Turns {
         }
     }
 
-    /// Queues up now and ends with the turn. Whoever queues up must wait, or the next one would not.
+    /// Joins the queue now and resolves when it is this fetch's turn. The caller must await it; otherwise the next
+    /// fetch would not wait either.
     pub(super) fn queue(&mut self) -> impl Future<Output = Turn> + Send + use<> {
         let (next, last) = oneshot::channel();
         let before = std::mem::replace(&mut self.last, last);
@@ -86,7 +87,8 @@ impl Turns {
 }
 
 impl Turn {
-    /// The answer is written. The next fetch waits for what is read ahead for it, or it would read the same.
+    /// Called once the response is written. The next fetch waits for its prefetch, or it would read the same data
+    /// again.
     pub(super) fn finish(mut self) {
         if let Some(ahead) = self.convoy.take_ahead() {
             tokio::task::spawn_blocking(move || {
@@ -100,7 +102,7 @@ impl Turn {
 impl Drop for Turn {
     fn drop(&mut self) {
         let next = self.next.take().expect("a turn ends once");
-        // If nobody takes it, the connection has ended.
+        // If there is no receiver, the connection has closed.
         let _ = next.send(std::mem::take(&mut self.convoy));
     }
 }

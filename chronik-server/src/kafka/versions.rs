@@ -1,4 +1,4 @@
-//! Which versions of which API this node shows and serves: one row per API, and a row only where a handler exists.
+//! The API versions that this node advertises and serves: one row per API that has a handler.
 
 use std::ops::RangeInclusive;
 
@@ -8,9 +8,9 @@ use kafka_protocol::messages::ApiKey;
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub(super) api: ApiKey,
-    /// What ApiVersions tells.
+    /// The versions advertised in ApiVersions.
     pub(super) shown: RangeInclusive<i16>,
-    /// What is really answered. Only produce differs: librdkafka stops compressing unless it sees version 0.
+    /// The versions actually served. Only produce differs: librdkafka stops compressing unless it sees version 0.
     pub(super) served: RangeInclusive<i16>,
 }
 

@@ -1,15 +1,15 @@
-//! Walks a request's bytes along its schema before any decoder sees them.
+//! Validates a request's bytes against its schema before any decoder sees them.
 //!
-//! The generated decoders reserve memory from counts on the wire. A walk proves first that every count is backed by
-//! bytes that are really there, and that the decoded form costs no more than the frame can justify.
+//! The generated decoders reserve memory based on counts on the wire. This pass first proves that every count is backed
+//! by actual bytes, and that the decoded form takes no more memory than the frame's size justifies.
 
 use super::schema::REQUESTS;
 
-/// What the decoded form may cost: this often the frame's length plus [`DECODED_SLACK_BYTES`].
+/// The decoded form may take this multiple of the frame's length plus [`DECODED_SLACK_BYTES`].
 const DECODED_FACTOR: u64 = 2;
-/// Small frames may cost this much whatever their length.
+/// Memory that any frame may take when decoded, regardless of its length.
 const DECODED_SLACK_BYTES: u64 = 4 << 20;
-/// What one tagged field that no schema knows costs inside the decoder's map.
+/// Memory that one unknown tagged field takes in the decoder's map.
 const UNKNOWN_TAG_BYTES: u64 = 96;
 /// The upper end of version ranges without one.
 pub(super) const NEWEST: i16 = i16::MAX;
@@ -38,7 +38,7 @@ pub(super) struct RequestSchema {
     pub(super) body: &'static Struct,
 }
 
-/// A row of fields.
+/// A sequence of fields.
 pub(super) struct Struct {
     pub(super) fields: &'static [Field],
 }
@@ -66,7 +66,7 @@ pub(super) enum Kind {
     Fixed(usize),
     String,
     Bytes,
-    /// Elements of a kind, each taking so much memory when decoded.
+    /// The element kind, and the memory that each element takes when decoded.
     Array(&'static Kind, u64),
     Struct(&'static Struct),
 }

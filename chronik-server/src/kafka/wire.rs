@@ -216,7 +216,7 @@ impl WireWriter {
         self
     }
 
-    /// The length in front of an array or of a byte string that the caller appends himself.
+    /// Writes the length prefix of an array or byte string that the caller then appends.
     pub(super) fn count(&mut self, count: usize) -> &mut Self {
         if self.flexible {
             self.varint(compact(count))

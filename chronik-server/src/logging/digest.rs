@@ -1,6 +1,6 @@
-//! What the log complained of: each place in the program that warned once, with how often and what it said last.
+//! A digest of logged warnings and errors: one entry per call site, with its count and last message.
 //!
-//! There are as many places as the program has, so it needs no bound but one for the length of what they say.
+//! The number of call sites is fixed, so only the length of the messages needs a limit.
 
 use std::collections::HashMap;
 use std::fmt::{self, Write as _};
@@ -19,14 +19,14 @@ pub struct Digest {
     places: Mutex<HashMap<callsite::Identifier, Complaint>>,
 }
 
-/// Lines that come from one place.
+/// Summary of the log lines from one call site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Complaint {
     pub level: Level,
     pub target: &'static str,
-    /// Of the last one.
+    /// The message of the last line.
     pub message: String,
-    /// Of the last one, besides its message.
+    /// The other fields of the last line.
     pub fields: String,
     pub count: u64,
     pub first_at_ms: u64,
@@ -36,11 +36,11 @@ pub struct Complaint {
 /// Feeds a digest with every line.
 pub(super) struct Remember(pub(super) Arc<Digest>);
 
-/// So much of a text is remembered.
+/// Maximum length of a stored text.
 const MAX_TEXT_BYTES: usize = 512;
 
 impl Digest {
-    /// What was said since then, in milliseconds since 1970; the most recent first.
+    /// Returns the entries logged since `at_ms` (milliseconds since the Unix epoch), most recent first.
     pub fn since(&self, at_ms: u64) -> Vec<Complaint> {
         let places = self.places();
         let young = places.values().filter(|known| known.last_at_ms >= at_ms);
@@ -84,7 +84,7 @@ impl<S: Subscriber> Layer<S> for Remember {
     }
 }
 
-/// What an event says, as text.
+/// The message and fields of an event, as text.
 #[derive(Default)]
 struct Words {
     message: String,

@@ -1,4 +1,4 @@
-//! The metrics in words.
+//! Generates the metrics reference.
 
 use std::fmt::Write as _;
 

@@ -55,7 +55,7 @@ labels! {
         Check = "check",
         /// From the proposal to the commit, the sync included; one sample may stand for many batches.
         Commit = "commit",
-        /// From the request's last byte to its answer.
+        /// From the request's last byte to its response.
         Total = "total",
     }
 
@@ -67,7 +67,7 @@ labels! {
         Wait = "wait",
         /// Reading files.
         Read = "read",
-        /// From the request's last byte to its answer.
+        /// From the request's last byte to its response.
         Total = "total",
     }
 
@@ -81,23 +81,23 @@ labels! {
 
     /// Why a client's connection was closed.
     Closing = "reason" {
-        /// The client hung up.
+        /// The client closed the connection.
         Client = "client",
         /// Too many connections.
         Refused = "refused",
         /// Nothing was sent for too long.
         Idle = "idle",
-        /// A frame, header or body that cannot be right.
+        /// A malformed frame, header or body.
         Malformed = "malformed",
         /// An API or version this node does not serve.
         Unsupported = "unsupported",
-        /// The client does not read its answers.
+        /// The client does not read its responses.
         SlowReader = "slow_reader",
         /// The client held request memory without making progress while other requests waited for it.
         RequestMemory = "request_memory",
-        /// A produce without acknowledgement failed, which can be told in no other way.
+        /// A produce with acks=0 failed, which cannot be signaled in any other way.
         Unacknowledged = "unacknowledged",
-        /// The node is cut off from its cluster, and the client asked where everything is once more.
+        /// The node is isolated from its cluster, and the client refreshed its metadata.
         CutOff = "cut_off",
         /// The node stops.
         Stopping = "stopping",
@@ -123,7 +123,7 @@ labels! {
         Out = "out",
     }
 
-    /// What a shard is asked.
+    /// The kind of event that a shard handles.
     EventKind = "kind" {
         /// Batches to append.
         Append = "append",
@@ -131,15 +131,15 @@ labels! {
         Read = "read",
         /// A position to look up.
         Find = "find",
-        /// The node came to belong to a cluster.
+        /// The node joined a cluster.
         Belong = "belong",
         /// Messages of other nodes.
         Peer = "peer",
-        /// A node that came or went.
+        /// A node became alive or suspected.
         Liveness = "liveness",
-        /// What another node says of the groups that it leads.
+        /// Leader and ISR updates from another node.
         Leads = "leads",
-        /// What another node says of the compacted logs that it holds.
+        /// Compaction progress reported by another node.
         Clean = "clean",
         /// Keys that compaction found in a log.
         Surveyed = "surveyed",
@@ -153,19 +153,19 @@ labels! {
         Trim = "trim",
         /// Partitions to describe.
         Describe = "describe",
-        /// All groups to show to operators.
+        /// An inspection of all Raft groups for operators.
         Inspect = "inspect",
-        /// A leader that operators want to change.
+        /// A leadership transfer requested by an operator.
         Transfer = "transfer",
         /// Producers to list.
         Producers = "producers",
-        /// A state that stands for records.
+        /// A state to store in place of records.
         KeepState = "keep_state",
-        /// Such a state to hand out.
+        /// A request for such a stored state.
         KeptState = "kept_state",
-        /// Word from the log: records became durable, a segment was sealed, a checkpoint is done.
+        /// A WAL event: records became durable, a segment was sealed, or a checkpoint completed.
         Log = "log",
-        /// Others are to lead.
+        /// Leadership is handed off to other nodes.
         HandOver = "hand_over",
         /// The node stops.
         Stop = "stop",
@@ -181,7 +181,7 @@ labels! {
         Coordinator = "coordinator",
     }
 
-    /// Something that is waited for with a bound.
+    /// An operation that is awaited with a timeout.
     Operation = "operation" {
         /// Reading records from the log's files.
         LogRead = "log_read",
@@ -189,7 +189,7 @@ labels! {
         Commit = "commit",
         /// The rest of a request that began to arrive.
         RequestRead = "request_read",
-        /// A client to take an answer.
+        /// A client to read a response.
         AnswerWrite = "answer_write",
         /// Work in progress to end at shutdown.
         Drain = "drain",
@@ -208,7 +208,7 @@ labels! {
     }
 }
 
-/// One of Kafka's error numbers.
+/// A Kafka error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ErrorNumber(pub i16);
 

@@ -1,4 +1,4 @@
-//! What the system says about this process.
+//! Process statistics from the operating system.
 
 use std::fs;
 use std::time::Duration;

@@ -37,7 +37,7 @@ pub struct Gauge(AtomicI64);
 #[derive(Debug)]
 pub struct State(AtomicI64);
 
-/// A gauge that counts something as long as this lives, however its owner ends.
+/// A guard that keeps a gauge incremented until it is dropped, however its owner ends.
 #[derive(Debug)]
 pub struct Raised<'gauge>(&'gauge Gauge);
 
@@ -45,17 +45,17 @@ pub struct Raised<'gauge>(&'gauge Gauge);
 #[derive(Debug, Default)]
 pub struct Peak(AtomicU64);
 
-/// Time that only grows.
+/// A cumulative duration.
 #[derive(Debug, Default)]
 pub struct SecondsCounter(AtomicU64);
 
-/// A distribution of durations, told in seconds.
+/// A distribution of durations, reported in seconds.
 pub type Seconds = Histogram<1>;
 
-/// A distribution of durations, told in milliseconds.
+/// A distribution of durations, reported in milliseconds.
 pub type Milliseconds = Histogram<1_000>;
 
-/// A distribution of durations in fixed buckets, told in `PER_SECOND` units per second.
+/// A distribution of durations in fixed buckets, reported in `PER_SECOND` units per second.
 #[derive(Debug, Default)]
 pub struct Histogram<const PER_SECOND: u64> {
     /// The last bucket holds what exceeds every bound.
@@ -63,7 +63,7 @@ pub struct Histogram<const PER_SECOND: u64> {
     sum_us: AtomicU64,
 }
 
-/// A distribution whose quantiles somebody else computes.
+/// A distribution whose quantiles are computed elsewhere.
 #[derive(Debug, Default)]
 pub struct SecondsSummary {
     median_us: AtomicU64,
@@ -81,12 +81,12 @@ pub struct Family<L, M> {
 }
 
 impl Counter {
-    /// One more.
+    /// Adds one.
     pub fn increment(&self) {
         self.add(1);
     }
 
-    /// So many more.
+    /// Adds `amount`.
     pub fn add(&self, amount: u64) {
         self.0.fetch_add(amount, RELAXED);
     }
@@ -103,22 +103,22 @@ impl Counter {
 }
 
 impl Gauge {
-    /// The number from now on.
+    /// Sets the value.
     pub fn set(&self, value: i64) {
         self.0.store(value, RELAXED);
     }
 
-    /// A size or count from now on.
+    /// Sets the value to a size or count.
     pub fn set_len(&self, len: usize) {
         self.set(i64::try_from(len).unwrap_or(i64::MAX));
     }
 
-    /// More, or less if the amount is negative.
+    /// Adds `amount`, which may be negative.
     pub fn add(&self, amount: i64) {
         self.0.fetch_add(amount, RELAXED);
     }
 
-    /// One more for as long as the answer lives.
+    /// Increments the gauge until the returned guard is dropped.
     pub fn raise(&self) -> Raised<'_> {
         self.add(1);
         Raised(self)
@@ -131,7 +131,7 @@ impl Gauge {
 }
 
 impl State {
-    /// The state from now on.
+    /// Sets the state.
     pub fn set(&self, state: i64) {
         self.0.store(state, RELAXED);
     }
@@ -155,7 +155,7 @@ impl Drop for Raised<'_> {
 }
 
 impl Peak {
-    /// A number that may be the largest.
+    /// Records a value if it is a new peak.
     pub fn observe(&self, value: u64) {
         // Most values are no new peak, and reading does not take the cache line from other threads.
         if value > self.0.load(RELAXED) {
@@ -165,7 +165,7 @@ impl Peak {
 }
 
 impl SecondsCounter {
-    /// Some time more.
+    /// Adds a duration.
     pub fn add(&self, duration: Duration) {
         self.0.fetch_add(nanoseconds(duration), RELAXED);
     }
@@ -175,14 +175,14 @@ impl SecondsCounter {
         self.0.fetch_max(nanoseconds(total), RELAXED);
     }
 
-    /// All of it.
+    /// Returns the total duration.
     pub fn total(&self) -> Duration {
         Duration::from_nanos(self.0.load(RELAXED))
     }
 }
 
 impl<const PER_SECOND: u64> Histogram<PER_SECOND> {
-    /// One duration.
+    /// Records one duration.
     pub fn observe(&self, duration: Duration) {
         let duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.partition_point(|bound_us| *bound_us < duration_us);
@@ -381,7 +381,7 @@ impl<L: Label, M: Series + Default> Series for Family<L, M> {
     }
 }
 
-/// What a state is before it is known.
+/// The value of a state before it is first set.
 const NEVER_SET: i64 = -1;
 
 /// Upper ends of the buckets in microseconds: from a write to a fast disk to a client's default timeout.

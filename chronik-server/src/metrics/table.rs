@@ -5,7 +5,7 @@
 pub(super) struct Definition {
     /// The name that is scraped.
     pub(super) name: &'static str,
-    /// What it tells.
+    /// The help text.
     pub(super) sentence: &'static str,
     /// The title of its part of the table.
     pub(super) section: &'static str,
@@ -36,7 +36,7 @@ macro_rules! metrics_table {
         )+
 
         impl Metrics {
-            /// Shows every metric with its definition, in the order of the table.
+            /// Visits every metric with its definition, in the order of the table.
             fn visit(&self, visitor: &mut dyn FnMut(&table::Definition, &dyn series::Series)) {
                 $(
                     let section = concat!($($section_sentence),+).trim_ascii();

@@ -1,4 +1,4 @@
-//! Requests of other nodes survive their bytes, and no bytes harm the reader.
+//! Requests between nodes survive an encoding round trip, and no input harms the decoder.
 
 use chronik_core::catalog::{Command, Origin};
 use chronik_core::ids::{GroupUid, ReplicaId};

@@ -1,11 +1,11 @@
-//! The pause between two attempts: longer each time, bounded, and different on every node.
+//! Backoff between attempts: exponential, capped, and with jitter that differs on every node.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use super::limits::BACKOFF_FIRST;
 
-/// Pauses after failures in a row.
+/// Delays after consecutive failures.
 #[derive(Debug)]
 pub(super) struct Backoff {
     failures: u32,
@@ -27,7 +27,7 @@ impl Backoff {
         self.failures = 0;
     }
 
-    /// An attempt failed: how long to wait, between three quarters and the whole of a time that doubles.
+    /// Records a failure and returns the delay: between 75% and 100% of a duration that doubles each time.
     pub(super) fn next(&mut self) -> Duration {
         let doublings = self.failures.min(16);
         self.failures = self.failures.saturating_add(1);

@@ -1,4 +1,4 @@
-//! The circuit breaker of a peer: once it is known that nothing arrives, senders are told so at once.
+//! The circuit breaker of a peer: once the peer is known to be unreachable, sends fail immediately.
 
 use super::limits::FAILED_DIALS;
 
@@ -13,7 +13,7 @@ pub(super) enum State {
     Open,
 }
 
-/// Opens after failures in a row or silence, closes when a sign of life came back.
+/// Opens after consecutive failures or a heartbeat timeout, and closes when a heartbeat response arrives.
 #[derive(Debug)]
 pub(super) struct Breaker {
     state: State,
@@ -47,19 +47,19 @@ impl Breaker {
         }
     }
 
-    /// The peer says nothing, although it is connected.
+    /// The peer is connected but does not respond.
     pub(super) fn silent(&mut self) {
         self.state = State::Open;
     }
 
-    /// An answer came back.
+    /// A response arrived.
     pub(super) fn answered(&mut self) {
         *self = Self::new();
     }
 }
 
 impl State {
-    /// As the metric shows it.
+    /// The value reported in the metric.
     pub(super) fn number(self) -> u8 {
         match self {
             Self::Closed => 0,

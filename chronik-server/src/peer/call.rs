@@ -1,4 +1,4 @@
-//! Requests that wait for their answer.
+//! Outstanding requests to a peer.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::limits::CALLS;
 
-/// Why there is no answer.
+/// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     #[error("the breaker of the node is open: nothing was sent")]
@@ -23,13 +23,13 @@ pub enum CallError {
     Overloaded,
 }
 
-/// Requests to one peer. The lock is held for one look into the table.
+/// Outstanding requests to one peer. The lock is held for one table lookup.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     waiting: Mutex<Waiting>,
 }
 
-/// Takes its request back when it is dropped, answered or not.
+/// Unregisters its request when dropped, whether or not a response arrived.
 pub(super) struct Ticket<'calls> {
     calls: &'calls Calls,
     pub(super) id: u64,
@@ -59,16 +59,16 @@ impl Calls {
         })
     }
 
-    /// An answer came. Nobody may wait for it any more.
+    /// Delivers a response. The caller may no longer be waiting for it.
     pub(super) fn answer(&self, id: u64, outcome: Result<Bytes, String>) {
         let sender = self.lock().by_id.remove(&id);
         if let Some(sender) = sender {
-            // Whoever asked may have given up at this moment.
+            // The caller may have just given up.
             let _ = sender.send(outcome);
         }
     }
 
-    /// No answer will come any more: everybody who waits learns it at once.
+    /// Fails all outstanding requests immediately, because no response will arrive.
     pub(super) fn abandon(&self) {
         let abandoned = std::mem::take(&mut self.lock().by_id);
         drop(abandoned);

@@ -1,4 +1,5 @@
-//! Frames in tonic's words: encoded by hand into the stream's own buffer, decoded out of the buffer they arrived in.
+//! The tonic codec for frames: encoded by hand into the stream's own buffer, and decoded from the buffer they arrived
+//! in.
 
 use bytes::{Buf, BufMut};
 use tonic::Status;

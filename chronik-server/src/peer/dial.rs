@@ -1,4 +1,4 @@
-//! The connection to a peer on one lane: made, kept, and made again.
+//! The outgoing connection to a peer on one lane: connects, keeps it alive and reconnects.
 
 use std::future::Future;
 use std::io;
@@ -30,10 +30,10 @@ use super::link::Link;
 use super::liveness::{Liveness, Sign};
 use super::transport::Shared;
 
-/// The one procedure there is.
+/// The only gRPC method.
 pub(super) const PATH: &str = "/chronik.peer.v1.Peer/Stream";
 
-/// What a frame has besides the body of a call.
+/// Frame overhead on top of the body of a call.
 const HEAD_ROOM_BYTES: usize = 4096;
 
 /// Why there is no connection.
@@ -49,7 +49,7 @@ enum DialError {
     Address(#[from] hyper::http::uri::InvalidUri),
     #[error("the stream failed: {0}")]
     Stream(Status),
-    /// Trying again does not help until somebody changes something.
+    /// Retrying does not help until an operator fixes the mismatch.
     #[error("{0}")]
     Contradiction(String),
     #[error("the other side ended the stream")]
@@ -67,7 +67,7 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: Lane) {
     let mut backoff = Backoff::new(shared.options.limits.backoff_max);
     let mut diary = Diary::default();
     loop {
-        // Made before the attempt, so that a peer that appears during it is not missed.
+        // Created before the attempt, so that a peer that appears during it is not missed.
         let heard = link.heard[lane as usize].notified();
         if lane == Lane::Control {
             link.sign(Sign::Dialing);
@@ -94,7 +94,7 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: Lane) {
     }
 }
 
-/// A stream that said hello in both directions.
+/// A stream that completed the hello exchange in both directions.
 struct Connection {
     incoming: Streaming<Received>,
     /// Drives HTTP/2; dropping it ends the connection.
@@ -158,7 +158,7 @@ async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, Di
     })
 }
 
-/// Pings, and takes what comes back, until the connection is of no use.
+/// Sends pings and handles responses until the connection fails.
 async fn serve(shared: &Shared, link: &Link, lane: Lane, mut connection: Connection) -> DialError {
     let (ping, silence) = rhythm(shared, lane);
     let mut given_up = link.given_up.subscribe();
@@ -192,7 +192,7 @@ async fn serve(shared: &Shared, link: &Link, lane: Lane, mut connection: Connect
     }
 }
 
-/// Time between pings, and the silence after which the connection is given up.
+/// Returns the ping interval, and the timeout after which a silent connection is closed.
 fn rhythm(shared: &Shared, lane: Lane) -> (Duration, Duration) {
     let options = &shared.options;
     match lane {
@@ -231,7 +231,7 @@ fn check(theirs: &Identity, link: &Link, shared: &Shared) -> Result<(), String> 
     theirs.contradiction(&shared.identity()).map_or(Ok(()), Err)
 }
 
-/// What was under way is lost, and everybody who counts on it learns it.
+/// Drops everything in flight and notifies the components that depend on it.
 fn broken(shared: &Shared, link: &Link, lane: Lane) {
     link.outbox(lane).disconnect();
     link.drop_waiting(lane, shared);
@@ -251,7 +251,7 @@ fn refusal(status: Status) -> DialError {
     }
 }
 
-/// Says what happened once, and not again at every attempt.
+/// Logs a failure once instead of at every attempt.
 #[derive(Default)]
 struct Diary {
     is_failing: bool,
@@ -264,7 +264,7 @@ impl Diary {
         info!(peer = link.node().0, address = %link.member.peer_address, ?lane, "connected");
     }
 
-    /// Whether that means anything is for the one who watches over the peer to say.
+    /// The failure detector decides whether a broken connection matters.
     fn broken(&mut self, link: &Link, lane: Lane, why: &DialError) {
         match why {
             DialError::Contradiction(_) => self.failed(link, lane, why),

@@ -1,4 +1,4 @@
-//! What nodes tell each other, one frame at a time.
+//! The frames that nodes exchange.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,62 +14,62 @@ use super::wire::{Reader, WireError};
 /// One message of a stream.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Frame {
-    /// The first one in both directions.
+    /// The first frame in both directions.
     Hello(Hello),
-    /// Group messages, in the order in which they were sent.
+    /// Raft messages, in the order in which they were sent.
     Messages(Vec<GroupMessage>),
-    /// A sign of life that asks for one.
+    /// A node heartbeat, which requests a response.
     Ping(Pulse),
-    /// Its answer, with the same echo.
+    /// The heartbeat response, with the same echo.
     Pong(Pulse),
     /// A request.
     Ask { id: u64, question: Question },
-    /// The answer to the request with this id.
+    /// The response to the request with this id.
     Answer {
         id: u64,
         outcome: Result<Bytes, String>,
     },
 }
 
-/// Who speaks, to whom, and in which versions of this format.
+/// The handshake: sender, intended receiver and supported protocol versions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     pub oldest_version: u16,
     pub newest_version: u16,
     pub lane: Lane,
-    /// The node that the speaker means to reach.
+    /// The node that the sender intends to reach.
     pub to: NodeId,
     pub identity: Identity,
 }
 
-/// Who a node is.
+/// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub node: NodeId,
     /// None until the node belongs to a cluster.
     pub cluster_id: Option<Arc<str>>,
-    /// Which life of the node this is; 0 as long as nobody has counted it.
+    /// The incarnation of the node; 0 until one is assigned.
     pub incarnation: u64,
-    /// Different in every life of the process.
+    /// Differs on every start of the process.
     pub boot: u64,
 }
 
-/// A sign of life.
+/// The payload of a node heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pulse {
-    /// Chosen by the one who pings.
+    /// Chosen by the sender of the ping.
     pub echo: u64,
-    /// Whether the speaker's log takes writes.
+    /// Whether the sender's WAL accepts writes.
     pub wal_ok: bool,
     pub identity: Identity,
 }
 
-/// What is asked.
+/// The body of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// Who are you? Answered by the transport, so it works before there is a cluster.
+    /// Asks for the node's identity. Handled by the transport, so it works before there is a cluster.
     Identity,
-    /// Anything else, for the one behind the transport.
+    /// Any other request, passed to the layer above the transport.
     Call(Bytes),
 }
 
@@ -159,7 +159,7 @@ impl Frame {
 }
 
 impl Hello {
-    /// What the first frame of a stream says.
+    /// Builds the first frame of a stream.
     pub(super) fn new(lane: Lane, to: NodeId, identity: Identity) -> Self {
         Self {
             oldest_version: OLDEST_VERSION,
@@ -170,7 +170,7 @@ impl Hello {
         }
     }
 
-    /// Why this node and the other one cannot talk, if they cannot; `own` is who reads this.
+    /// Returns why this node and the sender are incompatible, if they are; `own` is the receiver's identity.
     pub(super) fn contradiction(&self, own: &Identity) -> Option<String> {
         let (oldest, newest) = (self.oldest_version, self.newest_version);
         if newest < OLDEST_VERSION || oldest > NEWEST_VERSION {
@@ -191,7 +191,7 @@ impl Hello {
 }
 
 impl Identity {
-    /// Why the two cannot be of one cluster, if they cannot.
+    /// Returns why the two nodes cannot be in the same cluster, if they cannot.
     pub(super) fn contradiction(&self, own: &Identity) -> Option<String> {
         if self.node == own.node {
             return Some(format!(
@@ -218,7 +218,7 @@ impl Identity {
         (theirs != ours).then_some(theirs)
     }
 
-    /// The identity as the body of an answer.
+    /// Encodes the identity as the body of a response.
     pub(super) fn to_bytes(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.encoded_len());
         self.encode(&mut out);

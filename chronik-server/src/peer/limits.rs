@@ -1,19 +1,19 @@
-//! Bounds of the transport, with the proofs that they fit together.
+//! Limits of the transport, with compile-time assertions that they are consistent.
 
 use std::time::Duration;
 
-/// What the transport may use and how long it waits.
+/// Resource limits and timeouts of the transport.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Bytes that wait for one peer on one lane; beyond that messages are refused.
+    /// Maximum bytes queued for one peer on one lane; beyond that messages are rejected.
     pub lane_bytes: usize,
-    /// The largest frame that is read: the largest batch that clients may send, and what is around it.
+    /// Maximum size of a received frame: the largest batch that clients may send, plus overhead.
     pub frame_bytes: usize,
-    /// How long connecting and saying hello may take.
+    /// Timeout for connecting and the handshake.
     pub connect_timeout: Duration,
-    /// The longest pause between two attempts to connect.
+    /// Maximum backoff between two attempts to connect.
     pub backoff_max: Duration,
-    /// Connections from other nodes at the same time: two for each, and as many again while they reconnect.
+    /// Maximum number of concurrent connections from other nodes: two for each, and as many again while they reconnect.
     pub connections: usize,
 }
 
@@ -29,53 +29,53 @@ impl Default for Limits {
     }
 }
 
-/// Messages that wait are cut into frames of about this size.
+/// Queued messages are split into frames of about this size.
 pub(super) const FRAME_BYTES: usize = 256 << 10;
-/// A sender hands over what it collected once it is this much, without waiting for the end of its turn.
+/// A sender flushes its batch once it reaches this size, without waiting for the end of its loop iteration.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
-/// Messages in one frame.
+/// Maximum number of messages in one frame.
 pub(super) const FRAME_MESSAGES: usize = 64 << 10;
 
-/// What may be under way in one stream before the receiver has taken it.
+/// HTTP/2 flow-control window of one stream.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 /// The same for a connection, which carries one stream.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
-/// The largest HTTP/2 frame: fewer headers and fewer turns of the loop than with the default of 16 KiB.
+/// The largest HTTP/2 frame: fewer headers and fewer loop iterations than with the default of 16 KiB.
 pub(super) const HTTP2_FRAME_BYTES: u32 = 1 << 20;
 
-/// How long a refusal may take to reach the one who is refused.
+/// Time allowed for a rejection to reach the rejected peer.
 pub(super) const FAREWELL: Duration = Duration::from_millis(500);
-/// Silence of a stream from another node after which it is closed here; its owner has given it up long before.
+/// Idle time after which an incoming stream is closed; the sending node has abandoned it long before.
 pub(super) const STREAM_IDLE: Duration = Duration::from_secs(30);
 
-/// Requests to one peer that wait for their answer.
+/// Maximum number of outstanding requests to one peer.
 pub(super) const CALLS: usize = 1024;
-/// Requests of one peer that are worked on.
+/// Maximum number of requests of one peer that are handled concurrently.
 pub(super) const CALLS_SERVED: usize = 1024;
-/// The largest request or answer.
+/// Maximum size of a request or response.
 pub(super) const CALL_BYTES: usize = 32 << 20;
-/// Answers that wait to be sent.
+/// Maximum number of responses queued for sending.
 pub(super) const ANSWERS: usize = 2048;
-/// Signs of life that wait to be looked at.
+/// Maximum number of liveness signals queued for the failure detector.
 pub(super) const SIGNS: usize = 256;
 
-/// Time between two signs of life on the bulk lane, where they only find out whether anybody reads it.
+/// Heartbeat interval on the bulk lane, where heartbeats only check that the peer still reads it.
 pub(super) const BULK_PING: Duration = Duration::from_secs(1);
-/// Silence on the bulk lane after which it is built again.
+/// Time without a response on the bulk lane after which it is reconnected.
 pub(super) const BULK_SILENCE: Duration = Duration::from_secs(20);
-/// Silence on the control lane after which both are built again, in units of `suspect_after`. A connection that
-/// outlived a cut of the network waits for ever longer times before it tries again; a new one does not.
+/// Time without a response on the control lane after which both lanes are reconnected, in units of `suspect_after`. A
+/// connection that survived a network partition retransmits with ever longer backoff; a new one does not.
 pub(super) const CONTROL_SILENCE_SUSPICIONS: u32 = 2;
-/// The first pause between two attempts to connect.
+/// The initial backoff between two attempts to connect.
 pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(50);
-/// Failed attempts in a row after which a node whose connection broke is suspected, and its breaker opens.
+/// Consecutive failed attempts after which a node whose connection broke is suspected, and its breaker opens.
 pub(super) const FAILED_DIALS: u32 = 2;
 
-// A frame's messages and its head fit into what is read.
+// A frame's messages and its header fit within the receive limit.
 const _: () = assert!(FRAME_BYTES * 2 < CALL_BYTES);
-// A whole frame may be under way while the next one is made.
+// A whole frame may be in flight while the next one is built.
 const _: () = assert!(STREAM_WINDOW_BYTES as usize >= 2 * FRAME_BYTES);
 const _: () = assert!(CONNECTION_WINDOW_BYTES >= STREAM_WINDOW_BYTES);
-// The owner of a stream notices first, so that it does not send into nothing.
+// The sending node times out first, so that it does not send into a closed stream.
 const _: () = assert!(BULK_SILENCE.as_secs() < STREAM_IDLE.as_secs());
 const _: () = assert!(BULK_PING.as_secs() * 4 < BULK_SILENCE.as_secs());

@@ -1,4 +1,4 @@
-//! Everything about one peer: its two lanes, its breaker, and the task that watches over it.
+//! All state of one peer: its two lanes, its circuit breaker, and its failure detector task.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -17,19 +17,19 @@ use super::transport::Shared;
 use super::{Lane, Member, dial};
 use crate::metrics::PeerNode;
 
-/// What others may do with a peer.
+/// The shared handle to a peer.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) member: Member,
     pub(super) calls: Calls,
     control: Arc<Outbox>,
     bulk: Arc<Outbox>,
-    /// What the breaker says on each lane, for those who send.
+    /// The breaker state of each lane, read by senders.
     breakers: [AtomicU8; 2],
     signs: mpsc::Sender<Sign>,
-    /// The peer was heard of: an attempt to connect need not wait.
+    /// Notified when the peer contacts this node, so that a reconnect skips its backoff.
     pub(super) heard: [Notify; 2],
-    /// Counts control connections that were given up, and takes the bulk connection with them.
+    /// Counts closed control connections; each one also closes the bulk connection.
     pub(super) given_up: watch::Sender<u64>,
     /// The cluster that the peer named in its last hello, if that is not this node's.
     pub(super) foreign_cluster: watch::Sender<Option<Arc<str>>>,
@@ -72,17 +72,17 @@ impl Link {
         self.breakers[lane as usize].load(Ordering::Relaxed) != State::Closed.number()
     }
 
-    /// Something was observed. Signs come again, so one that does not fit may be lost.
+    /// Reports a liveness signal. Signals repeat, so one may be dropped if the queue is full.
     pub(super) fn sign(&self, sign: Sign) {
         let _ = self.signs.try_send(sign);
     }
 
-    /// The peer has just said hello: both lanes try to connect now if they were waiting.
+    /// The peer has just sent a hello: both lanes reconnect now if they were backing off.
     pub(super) fn peer_appeared(&self) {
         self.heard.iter().for_each(Notify::notify_waiters);
     }
 
-    /// Nothing that waits will ever be sent.
+    /// Closes the link: nothing that is queued will be sent.
     pub(super) fn close(&self, shared: &Shared) {
         for breaker in &self.breakers {
             breaker.store(State::Open.number(), Ordering::Relaxed);
@@ -91,7 +91,7 @@ impl Link {
         self.drop_waiting(Lane::Bulk, shared);
     }
 
-    /// What waits on a lane is lost, and so are answers that were awaited there.
+    /// Drops the messages queued on a lane, and fails the requests that awaited a response on it.
     pub(super) fn drop_waiting(&self, lane: Lane, shared: &Shared) {
         let lost = self.outbox(lane).clear();
         let metrics = &shared.options.metrics.peer;
@@ -102,7 +102,7 @@ impl Link {
     }
 }
 
-/// Keeps both lanes connected and watches over the peer, for ever.
+/// Keeps both lanes connected and runs the failure detector; never returns.
 pub(super) async fn run(shared: Arc<Shared>, link: Arc<Link>, observed: mpsc::Receiver<Sign>) {
     tokio::join!(
         watch_over(&shared, &link, observed),
@@ -137,7 +137,8 @@ async fn watch_over(shared: &Shared, link: &Link, mut observed: mpsc::Receiver<S
             }
         };
         if matches!(change, Some(Liveness::Alive { .. })) {
-            // Whoever hears that the node is there may send to it at once: it waits until the lanes are connected.
+            // A component that learns that the node is alive may send to it at once: messages are queued until the
+            // lanes are connected.
             breaker.answered();
         }
         publish(shared, link, &breaker, is_congested);
@@ -156,8 +157,9 @@ fn turn(breaker: &mut Breaker, sign: Sign) {
     }
 }
 
-/// Senders see the breaker's state; what waits behind an open one is dropped, because it would arrive too late. A node
-/// that is merely slow gets what waits for it, and no more records until half of that has left.
+/// Publishes the breaker state to senders; messages queued behind an open breaker are dropped, because they would
+/// arrive too late. A node that is merely slow still gets its queued messages, but no more records until half of the
+/// queue has drained.
 fn publish(shared: &Shared, link: &Link, breaker: &Breaker, is_congested: bool) {
     let control = breaker.state();
     let bulk = match control {

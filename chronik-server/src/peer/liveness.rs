@@ -1,4 +1,4 @@
-//! Whether a peer lives: signs come in, changes go out. It keeps no clock and sends nothing.
+//! The failure detector of a peer: liveness signals come in, state changes go out. It reads no clock and sends nothing.
 
 use std::time::{Duration, Instant};
 
@@ -6,35 +6,35 @@ use chronik_core::ids::NodeId;
 
 use super::limits::FAILED_DIALS;
 
-/// What became of a node.
+/// A change in the liveness of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Liveness {
     /// The groups it leads need another leader.
     Suspect { node: NodeId, why: Doubt },
-    /// It is there, and what is sent to it is taken; `boot` differs from the last one if its process is a new one.
+    /// It is alive and accepts messages; `boot` differs from the last one if its process has restarted.
     Alive { node: NodeId, boot: u64 },
-    /// Messages to it were lost. It may live nonetheless.
+    /// Messages to it were lost. It may still be alive.
     Unreachable(NodeId),
 }
 
 /// Why a node is suspected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// It says nothing. Connections to it may be open all the same, and whoever asked it something waits.
+    /// It does not respond. Connections to it may still be open, so requests to it hang.
     Silent,
-    /// Connections to it broke and no new ones can be made: whoever was connected to it knows.
+    /// Connections to it broke and new ones fail, so everything that was connected to it has noticed.
     Refused,
-    /// It speaks, but its log takes no writes.
+    /// It responds, but its WAL accepts no writes.
     Stalled,
 }
 
-/// What is observed of a node.
+/// A liveness signal observed for a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sign {
-    /// It answered: what is sent to it arrives, and what it sends arrives here. Less would leave one of two nodes
-    /// between which only one way is open with its leaders, and the other one waiting for them.
+    /// It responded to a ping, so both directions work. With a weaker signal, a one-way partition between two nodes
+    /// would leave one with its leaderships and the other waiting for those leaders.
     Pulse { boot: u64, wal_ok: bool },
-    /// It says of itself that its log takes no writes.
+    /// It reports that its WAL accepts no writes.
     Stalled,
     /// The control connection to it broke.
     Broken,
@@ -42,13 +42,13 @@ pub(super) enum Sign {
     Dialing,
     /// An attempt to connect to it failed.
     DialFailed,
-    /// An answer came back over the control lane.
+    /// A response arrived over the control lane.
     Answered,
-    /// It takes records more slowly than they come: as many wait for it as may.
+    /// It accepts records more slowly than they are sent, and its queue is full.
     Congested,
 }
 
-/// One peer, seen from here.
+/// The failure detector state for one peer.
 #[derive(Debug)]
 pub(super) struct Watch {
     node: NodeId,
@@ -60,7 +60,7 @@ pub(super) struct Watch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Never heard of.
+    /// Never heard from.
     Unknown,
     Alive {
         boot: u64,
@@ -68,7 +68,8 @@ enum State {
     Suspect(Doubt),
 }
 
-/// The part of the time until suspicion that a look may be late, and that is then given to a silent node.
+/// The grace period is the failure timeout divided by this: a check may be that late, and after a later one a silent
+/// node gets that much more time.
 const GRACE_SHARE: u32 = 4;
 
 impl Watch {
@@ -82,7 +83,7 @@ impl Watch {
         }
     }
 
-    /// Something was observed.
+    /// Handles a liveness signal.
     pub(super) fn sign(&mut self, sign: Sign, now: Instant) -> Option<Liveness> {
         match sign {
             Sign::Pulse { wal_ok: false, .. } | Sign::Stalled => {
@@ -97,7 +98,7 @@ impl Watch {
             }
             Sign::DialFailed => {
                 self.failed_dials = self.failed_dials.saturating_add(1);
-                // A pulse since the last look would have set the count back.
+                // A heartbeat response in the meantime would have reset the count.
                 (self.failed_dials >= FAILED_DIALS)
                     .then(|| self.suspect(Doubt::Refused))
                     .flatten()
@@ -106,13 +107,15 @@ impl Watch {
         }
     }
 
-    /// When silence becomes suspicion; none while it says nothing already.
+    /// Returns when the node becomes suspected if it stays silent; `None` if it is already suspected for not
+    /// responding.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let is_silent = matches!(self.state, State::Suspect(Doubt::Silent | Doubt::Refused));
         (!is_silent).then(|| self.last_pulse + self.suspect_after)
     }
 
-    /// Time passed. Whoever looks much too late was away itself, and hears first what came meanwhile.
+    /// Checks the timeout. A check that runs much too late means that this node was stalled itself, so it first
+    /// processes what arrived meanwhile.
     pub(super) fn passed(&mut self, now: Instant) -> Option<Liveness> {
         let deadline = self.deadline()?;
         let grace = self.suspect_after / GRACE_SHARE;
@@ -136,7 +139,7 @@ impl Watch {
         })
     }
 
-    /// Another doubt is news: who is stalled still answers, who is silent does not.
+    /// A different reason is reported as a change: a stalled node still responds, a silent one does not.
     fn suspect(&mut self, why: Doubt) -> Option<Liveness> {
         let known = self.state == State::Suspect(why);
         self.state = State::Suspect(why);

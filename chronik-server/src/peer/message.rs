@@ -1,4 +1,5 @@
-//! A group's message as bytes: only what it says, and payloads by reference until they are copied into the frame.
+//! The encoding of a Raft message: only the fields that are set, with payloads by reference until they are copied into
+//! the frame.
 
 use bytes::{BufMut, Bytes};
 use chronik_core::group::eraftpb::{
@@ -90,12 +91,12 @@ impl GroupMessage {
     }
 }
 
-/// Group, type and what is present.
+/// Group, message type and the bitmap of present fields.
 pub(super) const HEAD_BYTES: usize = 8 + 1 + 2;
 
 /// Raft sends at most a megabyte at once, and an entry takes more than a byte of it.
 const ENTRIES_MAX: usize = 1 << 20;
-/// Replicas of a group; there are fifteen at most, twice that in a change.
+/// Maximum number of replicas in a group; there are fifteen at most, twice that during a membership change.
 const MEMBERS_MAX: usize = 256;
 const ENTRY_HEAD_BYTES: usize = 1 + 8 + 8 + 4 + 4;
 

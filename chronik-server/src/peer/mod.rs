@@ -1,8 +1,8 @@
-//! The door to other nodes: two lanes to each of them, who is alive, and a breaker that refuses at once what a dead
-//! or slow node could not take.
+//! The transport between nodes: two lanes to each peer, a failure detector, and a circuit breaker that immediately
+//! rejects what a dead or slow node could not accept.
 //!
-//! This room knows nodes and nothing of what they tell each other: group messages go out by reference and come in
-//! without a copy, requests and answers are bytes. It never blocks the one who sends; what does not fit is refused.
+//! This component knows nodes but not the contents of their messages: Raft messages are sent by reference and received
+//! without a copy, and requests and responses are bytes. It never blocks the sender; what does not fit is rejected.
 
 mod backoff;
 mod breaker;
@@ -38,10 +38,10 @@ pub use message::GroupMessage;
 pub use peers::{Peers, Refused};
 pub use transport::Transport;
 
-/// Two ways to a node, so that a long append never delays a heartbeat.
+/// The two connections to a node, so that a long append never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Signs of life, votes, answers, heartbeats, requests.
+    /// Node heartbeats, votes, responses, Raft heartbeats and requests.
     Control,
     /// Messages with entries or snapshots.
     Bulk,
@@ -58,23 +58,23 @@ pub struct Member {
 /// The part of this node's identity that it gets only when it joins a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Belonging {
-    /// None until birth.
+    /// None until the node has bootstrapped or joined a cluster.
     pub cluster_id: Option<Arc<str>>,
-    /// Which life of the node this is; 0 as long as nobody has counted it.
+    /// The incarnation of the node; 0 until one is assigned.
     pub incarnation: u64,
 }
 
 /// What the transport needs to know of this node.
 pub struct Options {
     pub node: NodeId,
-    /// Different in every life of the process.
+    /// Differs on every start of the process.
     pub boot: u64,
     pub belonging: watch::Receiver<Belonging>,
-    /// Whether the log takes writes: false once work has waited for too long for a sync.
+    /// Whether the WAL accepts writes: false once work has waited too long for an fsync.
     pub wal_ok: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Time between two signs of life.
+    /// Interval between node heartbeats.
     pub ping: Duration,
-    /// Silence after which a node is suspected.
+    /// Time without a heartbeat after which a node is suspected.
     pub suspect_after: Duration,
     pub limits: Limits,
     pub metrics: Arc<Metrics>,
@@ -82,17 +82,17 @@ pub struct Options {
 
 /// Where messages of other nodes arrive. Nothing here may block: it runs on the tasks that read the network.
 pub trait Inbox: Send + Sync + 'static {
-    /// In the order in which they were sent on their lane. What cannot be taken is dropped by the inbox.
+    /// Delivers messages in the order in which they were sent on their lane. The inbox drops what it cannot accept.
     fn messages(&self, from: NodeId, messages: Vec<GroupMessage>);
 
-    /// A request that wants an answer.
+    /// Handles a request that expects a response.
     fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
 
-    /// A node came, went, or lost what was sent to it.
+    /// A node became alive or suspected, or messages to it were lost.
     fn liveness(&self, change: Liveness);
 }
 
-/// The two halves: the sending one for everybody, and the one that does the work.
+/// Creates the two halves: the shared sending handle, and the transport that does the I/O.
 pub fn new(options: Options) -> (Peers, Transport) {
     transport::new(options)
 }

@@ -1,5 +1,5 @@
-//! What waits to be sent to one peer on one lane: bounded in bytes, filled without waiting, emptied by the stream of
-//! the connection that is there at the time.
+//! The send queue for one peer on one lane: bounded in bytes, filled without blocking, and drained by the stream of the
+//! current connection.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -14,11 +14,11 @@ use super::limits::{FRAME_BYTES, FRAME_MESSAGES};
 use super::message::GroupMessage;
 use crate::metrics::{Metrics, PeerNode};
 
-/// The queue of a lane. Its lock is held for a few moves of pointers, never across anything that waits.
+/// The queue of a lane. Its lock is held for a few pointer moves, never across a wait.
 #[derive(Debug)]
 pub(super) struct Outbox {
     queue: Mutex<Queue>,
-    /// What the queue holds, readable without its lock.
+    /// Bytes in the queue, readable without its lock.
     bytes: AtomicUsize,
     bytes_max: usize,
 }
@@ -41,10 +41,10 @@ pub(super) struct Outflow {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// Signs of life, requests: they go before what waits.
+    /// Node heartbeats and requests, which are sent before queued messages.
     urgent: VecDeque<(Frame, usize)>,
     messages: VecDeque<(GroupMessage, usize)>,
-    /// Which connection may empty the queue.
+    /// The connection that may drain the queue.
     connection: u64,
     waker: Option<Waker>,
 }
@@ -58,14 +58,14 @@ impl Outbox {
         })
     }
 
-    /// Whether so many bytes more may wait. A lane with little in it takes one message of any size, else a message
-    /// larger than the bound could never go.
+    /// Whether `bytes` more fit in the queue. A nearly empty lane accepts one message of any size; otherwise a message
+    /// larger than the limit could never be sent.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         let waiting = self.bytes.load(Ordering::Relaxed);
         waiting < FRAME_BYTES || waiting + bytes <= self.bytes_max
     }
 
-    /// Whether enough of a full queue has left that more may come.
+    /// Whether a full queue has drained enough to accept messages again.
     pub(super) fn is_half_empty(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) <= self.bytes_max / 2
     }
@@ -79,7 +79,7 @@ impl Outbox {
         wake(queue);
     }
 
-    /// A frame that goes before all messages. Its sender asks first whether there is room.
+    /// Queues a frame ahead of all messages. The caller checks first that there is room.
     pub(super) fn push_urgent(&self, frame: Frame) {
         let bytes = frame.encoded_len();
         let mut queue = self.lock();
@@ -108,14 +108,14 @@ impl Outbox {
         }
     }
 
-    /// The connection is gone: its stream ends, if it still lives.
+    /// The connection is gone: ends its stream, if that is still running.
     pub(super) fn disconnect(&self) {
         let mut queue = self.lock();
         queue.connection += 1;
         wake(queue);
     }
 
-    /// Forgets what waits, and says how many messages that were.
+    /// Drops everything queued and returns the number of messages dropped.
     pub(super) fn clear(&self) -> usize {
         let mut queue = self.lock();
         queue.urgent.clear();

@@ -1,4 +1,5 @@
-//! The half that sends. Cheap to clone; every clone collects by itself and keeps the order of what it sends.
+//! The sending half of the transport. Cheap to clone; every clone batches separately and preserves the order of what it
+//! sends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use super::transport::Links;
 use super::{Lane, Member};
 use crate::metrics::{Metrics, PeerNode};
 
-/// Why a message was not taken. It is lost; Raft sends again what matters.
+/// Why a message was rejected. It is lost; Raft resends what matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     #[error("as much waits for the node as may")]
@@ -31,12 +32,12 @@ pub enum Refused {
     Unknown,
 }
 
-/// Sends to other nodes without ever waiting, and asks them.
+/// Sends messages to other nodes without blocking, and makes requests to them.
 pub struct Peers {
     members: watch::Sender<Vec<Member>>,
     links: watch::Receiver<Arc<Links>>,
     metrics: Arc<Metrics>,
-    /// What this clone collected since its last flush, for every peer it sends to.
+    /// The messages that this clone batched since its last flush, per peer.
     outgoing: Vec<Outgoing>,
 }
 
@@ -62,8 +63,7 @@ impl Peers {
         peers
     }
 
-    /// The peers as now known. New ones are connected to, those that are missing are dropped; this node itself is
-    /// passed over.
+    /// Sets the current peers. New ones are connected to and missing ones are dropped; this node itself is skipped.
     pub fn set_members(&self, members: Vec<Member>) {
         self.members.send_if_modified(|known| {
             let is_new = *known != members;
@@ -72,7 +72,7 @@ impl Peers {
         });
     }
 
-    /// Takes one group message, to be sent at the next flush or earlier.
+    /// Buffers one Raft message, to be sent at the next flush or earlier.
     pub fn send(&mut self, to: NodeId, lane: Lane, message: GroupMessage) -> Result<(), Refused> {
         self.look_for_changes();
         let Some(outgoing) = self.outgoing.iter_mut().find(|out| out.link.node() == to) else {
@@ -86,7 +86,7 @@ impl Peers {
         outcome
     }
 
-    /// Hands over everything that was taken: the end of a turn.
+    /// Moves all buffered messages to the send queues; called at the end of a loop iteration.
     pub fn flush(&mut self) {
         for outgoing in &mut self.outgoing {
             outgoing.flush(Lane::Control);
@@ -94,7 +94,7 @@ impl Peers {
         }
     }
 
-    /// Asks a node and waits for its answer. With an open breaker the refusal comes at once.
+    /// Sends a request to a node and waits for the response. Fails immediately if the breaker is open.
     pub async fn call(
         &self,
         to: NodeId,
@@ -128,7 +128,7 @@ impl Peers {
         refused.map(|link| link.node()).collect()
     }
 
-    /// Who a node is, also before there is a cluster.
+    /// Asks a node for its identity; works before there is a cluster.
     pub async fn hello(&self, to: NodeId, deadline: Duration) -> Result<Identity, CallError> {
         let answer = self.ask(to, Question::Identity, deadline).await?;
         Identity::from_bytes(answer).map_err(|error| CallError::Refused(error.to_string()))
@@ -167,14 +167,14 @@ impl Peers {
         }
     }
 
-    /// The link to a member, which may have been named a moment ago; none once the transport has ended.
+    /// Waits for the link to a member, which may have just been added; `None` once the transport has stopped.
     async fn link(&self, to: NodeId) -> Option<Arc<Link>> {
         let mut links = self.links.clone();
         let found = links.wait_for(|links| links.contains_key(&to)).await;
         found.ok().map(|links| links[&to].clone())
     }
 
-    /// Follows the links that the transport made or ended since.
+    /// Picks up the links that the transport created or closed since the last call.
     fn look_for_changes(&mut self) {
         if !self.links.has_changed().unwrap_or(false) {
             return;
@@ -195,7 +195,7 @@ impl Peers {
 }
 
 impl Clone for Peers {
-    /// The clone begins with nothing collected.
+    /// The clone starts with empty batches.
     fn clone(&self) -> Self {
         Self::new(
             self.members.clone(),

@@ -1,4 +1,4 @@
-//! Connections from other nodes: who they are, and what they send.
+//! Incoming connections from other nodes: the handshake and the frames they send.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -38,7 +38,7 @@ use super::{GroupMessage, Lane};
 use crate::accept::Activity;
 use crate::metrics::PeerNode;
 
-/// Serves one connection, which carries one stream: it ends with it.
+/// Serves one connection, which carries one stream and closes when that stream ends.
 pub(super) async fn connection(shared: Arc<Shared>, tcp: TcpStream, activity: Activity) {
     if let Err(error) = tcp.set_nodelay(true) {
         debug!(%error, "a peer's connection ended at once");
@@ -65,7 +65,7 @@ pub(super) async fn connection(shared: Arc<Shared>, tcp: TcpStream, activity: Ac
     }
 }
 
-/// How far a connection is.
+/// The phase of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Connected,
@@ -114,7 +114,7 @@ async fn answer(
         .await)
 }
 
-/// Says that the stream has ended, however it did.
+/// Signals on drop that the stream has ended, for any reason.
 struct EndOfStream(watch::Sender<Phase>);
 
 impl Drop for EndOfStream {
@@ -123,7 +123,7 @@ impl Drop for EndOfStream {
     }
 }
 
-/// Hears the first frame and decides whether there will be others.
+/// Reads the hello frame and decides whether to accept the stream.
 struct Greeter {
     shared: Arc<Shared>,
     activity: Activity,
@@ -201,7 +201,7 @@ async fn greet(
     }))
 }
 
-/// What goes back on a stream; dropping it ends the reading.
+/// The response half of a stream; dropping it stops the reader.
 struct Answers {
     answers: mpsc::Receiver<Result<Frame, Status>>,
     _reading: JoinSet<()>,
@@ -215,7 +215,7 @@ impl Stream for Answers {
     }
 }
 
-/// Reads one stream. Requests are worked on here, too, so that a stream is one task.
+/// Reads one stream. Requests are handled here too, so that a stream is one task.
 struct Reading {
     shared: Arc<Shared>,
     peer: NodeId,
@@ -224,7 +224,7 @@ struct Reading {
     calls: FuturesUnordered<BoxFuture<'static, Frame>>,
 }
 
-/// The one who reads the answers does not keep up, or said what cannot be.
+/// The peer reads responses too slowly, or violated the protocol.
 enum Fault {
     SlowReader,
     Refused(Status),
@@ -249,7 +249,7 @@ impl Reading {
                 Ok(()) => {}
                 Err(Fault::SlowReader) => return,
                 Err(Fault::Refused(status)) => {
-                    // If this does not fit, the end of the stream says enough.
+                    // If the queue is full, closing the stream is signal enough.
                     let _ = self.answers.try_send(Err(status));
                     return;
                 }

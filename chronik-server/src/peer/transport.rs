@@ -1,4 +1,4 @@
-//! The half that works: accepts other nodes, and keeps a link to each member.
+//! The I/O half of the transport: accepts connections from other nodes and keeps a link to each member.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,10 +17,10 @@ use super::{Inbox, Lane, Member, Options, serve};
 use crate::accept::{Connections, WhenFull};
 use crate::metrics::Listener;
 
-/// All peers by their number.
+/// All peers by node id.
 pub(super) type Links = BTreeMap<NodeId, Arc<Link>>;
 
-/// The half that works. It does nothing before it is run.
+/// The I/O half of the transport. It does nothing until it is run.
 pub struct Transport {
     options: Options,
     members: watch::Receiver<Vec<Member>>,
@@ -114,7 +114,7 @@ impl Shared {
         self.links.borrow().get(&node).cloned()
     }
 
-    /// A stream of this peer is read from now on. The receiver hears when another one takes its place.
+    /// Registers an incoming stream of this peer. The returned receiver is notified when another stream replaces it.
     ///
     /// A second process with the same node id and an empty or outdated directory does not end the member's streams.
     pub(super) fn begin_stream(&self, peer: &Identity, lane: Lane) -> oneshot::Receiver<()> {
@@ -135,7 +135,7 @@ impl Shared {
     }
 }
 
-/// Makes links for members that came, and ends those of members that went.
+/// Creates links for added members and closes those of removed members.
 struct Keeper {
     shared: Arc<Shared>,
     links: watch::Sender<Arc<Links>>,
@@ -150,7 +150,7 @@ impl Keeper {
             self.set(wanted);
             tokio::select! {
                 changed = members.changed() => if changed.is_err() {
-                    // Nobody is left who could send.
+                    // All sending handles were dropped.
                     return;
                 },
                 Some(ended) = self.tasks.join_next_with_id() => self.ended(ended),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// Why bytes of another node were refused.
+/// Why bytes from another node were rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     #[error("{needed} bytes were needed at position {position}, {left} are left")]
@@ -56,13 +56,13 @@ impl Reader {
         }
     }
 
-    /// Bytes behind their length.
+    /// Reads a length-prefixed byte string.
     pub(super) fn bytes(&mut self) -> Result<Bytes, WireError> {
         let len = self.len()?;
         self.cut(len)
     }
 
-    /// So many bytes, sharing the memory of the frame.
+    /// Reads `len` bytes, sharing the memory of the frame.
     pub(super) fn cut(&mut self, len: usize) -> Result<Bytes, WireError> {
         let begin = self.position;
         self.take(len)?;
@@ -74,7 +74,8 @@ impl Reader {
             .map(|len| usize::try_from(len).expect("32 bits fit an address"))
     }
 
-    /// A count of things that take at least so many bytes each: memory for them is justified by what was received.
+    /// Reads a count of elements that take at least `least_bytes` each, so that any allocation for them is backed by
+    /// received bytes.
     pub(super) fn count(
         &mut self,
         what: &'static str,

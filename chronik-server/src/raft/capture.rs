@@ -1,4 +1,4 @@
-//! Groups as they are now, for a snapshot: a few in each turn of the loop, so that nobody waits for it.
+//! Captures the current state of groups for a snapshot: a few per loop iteration, so that other work is not delayed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,23 +12,23 @@ use super::replica::{Replica, State};
 use super::shard::Shard;
 use crate::snapshots::Part;
 
-/// What became of a question for groups.
+/// The result of a capture request.
 #[derive(Debug)]
 pub(crate) struct Captured {
-    /// So many of the groups that were asked for were looked at; the others are asked for again.
+    /// Number of requested groups that were processed; the caller requests the rest again.
     pub(crate) looked_at: usize,
-    /// Those that are here and know something.
+    /// The captured groups: those that this node hosts and that have state.
     pub(crate) parts: Vec<Part>,
 }
 
-/// What the groups that keep state have written since the process began.
+/// The entries and bytes that stateful groups have written since the process started.
 #[derive(Debug, Default)]
 pub(crate) struct StateLog {
     entries: AtomicU64,
     bytes: AtomicU64,
 }
 
-/// What one turn of the loop captures. A state that is larger comes alone.
+/// Limits on what one loop iteration captures. A larger state is captured alone.
 const TURN_BYTES: usize = 256 << 10;
 const TURN_GROUPS: usize = 64;
 
@@ -54,7 +54,7 @@ impl Shard {
 }
 
 impl Replica {
-    /// None as long as the replica knows nothing of its group.
+    /// Returns `None` while the replica has no state of its group.
     fn part(&self) -> Option<Part> {
         match &self.state {
             State::Meta(meta) => part_of_meta(meta),

@@ -1,8 +1,8 @@
-//! Replicas on the move: what they get from this node, how fast, and when it is whose turn.
+//! Throttles and schedules the catch-up traffic that this node sends to replicas being reassigned.
 //!
-//! While there is a throttle, or an operation stands still, the groups keep back what their learners on the move lack.
-//! They stand in one line, and each gets one message when its turn comes, as long as the throttle is open: nobody else
-//! is in that line. One that is paused does not stand in it.
+//! While a throttle is set or an operation is paused, Raft groups hold back the entries that their new learners lack.
+//! These groups wait in one round-robin queue, and each sends one message per turn while the throttle is open. No other
+//! traffic uses that queue. A paused group is not queued.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -20,22 +20,22 @@ use super::shard::Shard;
 pub(super) struct CatchUp {
     began: Instant,
     throttle: Throttle,
-    /// Groups that have something to release, each of them once.
+    /// Groups with held-back messages to release, each queued at most once.
     line: VecDeque<GroupUid>,
 }
 
-/// How fast something went lately.
+/// Measures a recent transfer rate.
 #[derive(Debug, Default)]
 pub(super) struct Flow {
     total: u64,
-    /// What the total was when; the oldest first.
+    /// Samples of the running total with their times, oldest first.
     marks: VecDeque<(Instant, u64)>,
 }
 
-/// The rate is that of so long a while.
+/// Window over which the rate is measured.
 const WINDOW: Duration = Duration::from_secs(5);
 const MARK_EVERY: Duration = Duration::from_millis(250);
-/// A single message is no rate.
+/// Minimum span that the rate is averaged over: a single message does not define a rate.
 const LEAST_SPAN: Duration = Duration::from_secs(1);
 
 impl Default for CatchUp {
@@ -49,7 +49,7 @@ impl Default for CatchUp {
 }
 
 impl CatchUp {
-    /// When somebody who waits may send; none if nobody waits.
+    /// Returns when the next queued group may send, or `None` if the queue is empty.
     pub(super) fn next_due(&self, now: Instant) -> Option<Instant> {
         let opens_in = self
             .throttle
@@ -64,7 +64,7 @@ impl CatchUp {
 }
 
 impl Flow {
-    /// So many bytes left now.
+    /// Records that `bytes` were sent now.
     pub(super) fn note(&mut self, now: Instant, bytes: u64) {
         let newest = self.marks.back();
         if newest.is_none_or(|(at, _)| now.duration_since(*at) >= MARK_EVERY) {
@@ -75,7 +75,7 @@ impl Flow {
         self.total += bytes;
     }
 
-    /// Bytes in a second.
+    /// Returns the rate in bytes per second.
     pub(super) fn rate(&self, now: Instant) -> u64 {
         let mut marks = self.marks.iter();
         let oldest = marks.find(|(at, _)| now.duration_since(*at) <= WINDOW);
@@ -88,7 +88,7 @@ impl Flow {
 }
 
 impl Shard {
-    /// What the catalog says of throttles and pauses is so from now on, on whichever node a group is led.
+    /// Applies the catalog's throttle and pauses, regardless of which node leads a group.
     pub(super) fn pace_moves(&mut self) {
         let Some(catalog) = self.meta().map(|meta| meta.catalog.clone()) else {
             return;
@@ -106,7 +106,7 @@ impl Shard {
         waiting.into_iter().for_each(|group| self.touch(group));
     }
 
-    /// A group that has something to release stands in line, unless its move stands still.
+    /// Queues a group that has held-back messages, unless its reassignment is paused.
     pub(super) fn line_up(&mut self, group: GroupUid) {
         let has_waiting = |replica: &Replica| replica.group().has_waiting();
         if !self.replicas.get(&group).is_some_and(has_waiting) || self.is_paused(group) {
@@ -119,7 +119,7 @@ impl Shard {
         }
     }
 
-    /// One message after the other leaves, as long as the throttle is open.
+    /// Sends held-back messages one at a time while the throttle is open.
     pub(super) fn release_catch_up(&mut self) {
         let now_ms = self.catch_up.now_ms();
         while self.catch_up.throttle.is_open(now_ms) {
@@ -151,12 +151,12 @@ impl Shard {
 }
 
 impl Replica {
-    /// Its move stands still.
+    /// Whether the replica's reassignment is paused.
     pub(super) fn is_paused(&self, catalog: &Catalog) -> bool {
         self.moving.is_some_and(|id| catalog.paused.contains(&id))
     }
 
-    /// The bytes of a message that a replica on the move gets to catch up; none of any other message.
+    /// Returns the payload size of a catch-up message to a replica being reassigned, and 0 for any other message.
     pub(super) fn catch_up_bytes(&self, message: &Message) -> u64 {
         let is_coming = || self.coming.contains(&ReplicaId(message.to).node());
         match self.moving.is_some() && is_coming() && self.group().learns(message.to) {
@@ -165,7 +165,7 @@ impl Replica {
         }
     }
 
-    /// What operators want to know of a move.
+    /// Returns the progress of a reassignment, for operators.
     pub(super) fn catch_up(
         &self,
         now: Instant,
@@ -185,7 +185,7 @@ impl Replica {
         })
     }
 
-    /// Whose messages have to wait for their turn.
+    /// Returns the replicas whose catch-up messages must go through the queue.
     fn paced(&self, catalog: &Catalog) -> Vec<u64> {
         if self.moving.is_none() || (catalog.throttle.is_none() && !self.is_paused(catalog)) {
             return Vec::new();

@@ -1,5 +1,5 @@
-//! Tells followers what is committed. The next proposal carries it; where none comes for a while, it goes alone: that
-//! costs two messages and their answers for each commit.
+//! Broadcasts the commit index to followers. Normally the next proposal carries it. If none arrives for a while, it is
+//! sent separately, at the cost of two messages and their responses per commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -8,18 +8,20 @@ use chronik_core::ids::GroupUid;
 
 use super::shard::Shard;
 
-/// What waits for a proposal that tells it: longer than the pauses between the batches of a busy producer.
+/// How long a commit notification waits for a proposal to carry it: longer than the gaps between the batches of a busy
+/// producer.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// The same while somebody reads the group at a follower, who sees a record so much later.
+/// The same delay while a consumer fetches from a follower, where it postpones the visibility of records by that much.
 const PATIENCE_OF_READERS: Duration = Duration::from_millis(5);
-/// A reader at the end of a log asks its leader, and then waits for records for so long at most, as a rule.
+/// How long a follower fetch counts as recent: a fetch at the end of a log queries the leader and then usually waits at
+/// most this long for records.
 const READ_LATELY: Duration = Duration::from_secs(5);
 
-/// Groups whose followers do not know yet what is committed.
+/// Groups whose followers have not yet been sent the current commit index.
 #[derive(Default)]
 pub(super) struct Commits {
     line: BTreeSet<(Instant, GroupUid)>,
-    /// When a group's turn is, and what was committed when it came into the line.
+    /// Each group's deadline, and its commit index when it was queued.
     untold: BTreeMap<GroupUid, (Instant, u64)>,
 }
 
@@ -41,7 +43,7 @@ impl Commits {
 }
 
 impl Shard {
-    /// The followers of this group are told in time, unless a proposal does it.
+    /// Schedules a commit notification to this group's followers, in case no proposal carries it first.
     pub(super) fn note_untold(&mut self, group: GroupUid) {
         let Some(replica) = self.replicas.get(&group) else {
             return;
@@ -53,7 +55,7 @@ impl Shard {
             let is_read = replica
                 .read_elsewhere
                 .is_some_and(|at| now - at < READ_LATELY);
-            // Snapshots are made of what is committed, on any node.
+            // Any node may create a snapshot, and it uses only committed entries.
             let patience = match is_read || replica.keeps_state() {
                 true => PATIENCE_OF_READERS,
                 false => PATIENCE,
@@ -62,7 +64,7 @@ impl Shard {
         }
     }
 
-    /// A follower asks what is committed, for somebody who reads there.
+    /// A follower requests the commit index in order to serve a fetch.
     pub(super) fn note_reader(&mut self, group: GroupUid) {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.read_elsewhere = Some(Instant::now());
@@ -81,7 +83,7 @@ impl Shard {
                 replica.tell_commit(committed.expect("who is in the line has a reason"));
                 self.touch(group);
             }
-            // What was committed since then has a time of its own.
+            // Entries committed since then get their own deadline.
             self.note_untold(group);
         }
     }

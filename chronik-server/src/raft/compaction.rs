@@ -1,8 +1,8 @@
 //! Key compaction of the partitions that this node holds, one pass at a time.
 //!
-//! The shard picks the partition that is worth it most. A thread of its own reads where the keys of its new records are,
-//! then the log's low-priority thread copies what is left, and readers are sent to the copy. Every replica does so by
-//! itself; what they agree on is only when tombstones may go (see [`CleanLog`]).
+//! The shard picks the partition that benefits most. A dedicated thread scans its new records for the offsets of their
+//! keys, then the log's low-priority thread copies the surviving records, and readers are redirected to the copy. Each
+//! replica compacts independently; replicas only agree on when tombstones may be removed (see [`CleanLog`]).
 
 mod cleaner;
 mod survey;
@@ -31,7 +31,7 @@ use cleaner::Cleaner;
 use survey::Job;
 pub(super) use survey::Surveyed;
 
-/// Passes, what they left, and what other nodes say of theirs.
+/// The running pass, the work that earlier passes left, and the progress reported by other nodes.
 pub(super) struct Compaction {
     pub(super) due: Instant,
     pub(super) interval: Duration,
@@ -40,18 +40,18 @@ pub(super) struct Compaction {
     running: Option<Running>,
     /// What the last pass over each log left to do.
     left: HashMap<GroupUid, LeftBehind>,
-    /// Logs with more keys than there is memory for.
+    /// Logs whose keys do not fit in the dedupe buffer.
     too_large: HashSet<GroupUid>,
-    /// How far other replicas are clean.
+    /// The clean offsets reported by other replicas.
     told: BTreeMap<(GroupUid, u64), CleanLog>,
 }
 
-/// How far one replica's log is clean: it holds no record below `offset` that a newer one below `offset` hides.
+/// The clean offset of one replica's log: no record below `offset` is superseded by a newer one below `offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CleanLog {
     pub(crate) group: GroupUid,
     pub(crate) replica: u64,
-    /// The members that it knew then; what was said among others does not count.
+    /// The membership that the replica knew at the time; a report made under another membership is ignored.
     pub(crate) members_as_of: u64,
     pub(crate) offset: i64,
 }
@@ -64,11 +64,11 @@ struct Running {
     since: Instant,
 }
 
-/// Tombstones that were not due.
+/// Tombstones that a pass could not remove yet.
 #[derive(Clone, Copy)]
 struct LeftBehind {
     until_ms: i64,
-    /// What was known then of the other members.
+    /// The offset below which the other members' reports allowed tombstone removal at that time.
     tombstones_below: i64,
     at_ms: i64,
 }
@@ -94,7 +94,7 @@ impl Compaction {
 }
 
 impl Compaction {
-    /// A group that is destroyed is nobody's business any more.
+    /// Drops all state of a destroyed group.
     pub(super) fn forget(&mut self, group: GroupUid) {
         self.left.remove(&group);
         self.too_large.remove(&group);
@@ -103,7 +103,7 @@ impl Compaction {
 }
 
 impl Shard {
-    /// Begins the pass that is worth most, unless one is under way.
+    /// Starts a pass over the dirtiest log, unless one is running.
     pub(super) fn compact(&mut self) {
         if self.compaction.running.is_some() {
             return;
@@ -123,7 +123,7 @@ impl Shard {
         }
     }
 
-    /// The keys are known: now the log is cleaned with them.
+    /// The key scan has finished: starts rewriting the log with its result.
     pub(super) fn surveyed(&mut self, surveyed: Surveyed) {
         let Surveyed {
             group,
@@ -159,7 +159,7 @@ impl Shard {
         self.clean(keys, now_ms, tombstones_below, producers);
     }
 
-    /// A part of the log is clean, or nothing could be done.
+    /// Handles the end of a rewrite step: part of the log is clean, or nothing could be rewritten.
     pub(super) fn rewritten(&mut self, group: GroupUid, last_index: Option<u64>) {
         let Some(running) = self.compaction.running.take_if(|run| run.group == group) else {
             return;
@@ -187,7 +187,7 @@ impl Shard {
         self.compact();
     }
 
-    /// How far the logs are clean that are compacted here, for the other nodes.
+    /// Returns the clean offsets of the local compacted logs, to report to other nodes.
     pub(super) fn clean_logs(&self) -> Vec<CleanLog> {
         let groups = self.compacted_groups();
         let logs = groups.filter_map(|(group, _)| {
@@ -204,7 +204,7 @@ impl Shard {
 
     pub(super) fn hear_clean(&mut self, from: NodeId, logs: Vec<CleanLog>) {
         for log in logs {
-            // A node speaks for its own replicas, and of groups that matter here.
+            // Accept only reports about the sender's own replicas, for groups with a replica on this node.
             if ReplicaId(log.replica).node() == from && self.replicas.contains_key(&log.group) {
                 self.compaction.told.insert((log.group, log.replica), log);
             }
@@ -226,7 +226,7 @@ impl Shard {
 
     fn candidate(&self, group: GroupUid, cleaning: &Cleaning, now_ms: i64) -> Option<Candidate> {
         let replica = self.replicas.get(&group)?;
-        // A pass over a damaged log would fail again each time, and keep other partitions from their turn.
+        // A pass over a damaged log would fail every time and starve other partitions.
         if self.compaction.too_large.contains(&group) || self.damaged.local(group).is_some() {
             return None;
         }
@@ -307,7 +307,7 @@ impl Shard {
             rewrite: cleaner,
         };
         match self.writer.rewrite(order) {
-            // It begins with a checkpoint.
+            // A rewrite starts with a checkpoint.
             Ok(()) => self.upkeep.checkpoint_soon = true,
             Err(_) => self.compaction.running = None,
         }
@@ -319,7 +319,7 @@ impl Shard {
         clean.map_or(0, |piece| piece.next_offset as i64)
     }
 
-    /// Below this, tombstones hide nothing any more, as far as is known here.
+    /// Returns the offset below which tombstones no longer supersede any record, as far as this node knows.
     fn tombstones_below(&self, group: GroupUid) -> i64 {
         let Some(replica) = self.replicas.get(&group).map(|replica| replica.group()) else {
             return 0;
@@ -346,7 +346,7 @@ impl Shard {
         tombstones_below(all, members_as_of, told)
     }
 
-    /// Where the batches are by which producers are known again.
+    /// Returns, per producer, the base offsets of the batches from which its state is recovered.
     fn remembered_batches(&self, group: GroupUid) -> HashMap<i64, Vec<i64>> {
         let Some(State::Records(records)) = self.replicas.get(&group).map(|one| &one.state) else {
             return HashMap::new();

@@ -1,10 +1,11 @@
-//! Reads that no replica can answer by itself: what was acknowledged when somebody asked is shown, whoever acknowledged it.
+//! Linearizable reads (ReadIndex): a read sees everything acknowledged before it arrived, whichever leader acknowledged
+//! it.
 //!
-//! A follower learns of a commit a moment after its leader. A read at the end of what it knows therefore waits until
-//! the leader, and a majority that still takes it for the leader, has said what is committed. Where a log ends is asked
-//! of the leader, which may have lost its majority to another one and not know it yet: it waits in the same way. Clients
-//! hear of a new leader before it has committed anything: until then it is asked like a follower. All reads of a
-//! partition that come while one such question is on its way share the next one. Others need nobody.
+//! A follower learns of a commit shortly after its leader. A read at the end of the follower's committed log therefore
+//! waits until the leader, confirmed by a majority, has reported the commit index. An end offset query goes to the
+//! leader, which may have been deposed without knowing it yet, so it waits in the same way. Clients learn of a new
+//! leader before it has committed anything: until then it is treated like a follower. All reads of a partition that
+//! arrive while one ReadIndex request is in flight share the next one. Other reads need no confirmation.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -36,7 +37,7 @@ enum Asked {
 }
 
 impl Shard {
-    /// The read itself, if it can be answered now; else it is kept until it can be.
+    /// Returns the read if it can be answered now; otherwise parks it until it is confirmed.
     pub(super) fn confirm_first(&mut self, mut read: Box<Read>) -> Option<Box<Read>> {
         if read.source != Source::AnyReplica {
             return Some(read);
@@ -55,7 +56,7 @@ impl Shard {
         None
     }
 
-    /// Tells the end of a log once a majority has said that this node still leads it.
+    /// Responds with the end offset of a log once a majority has confirmed that this node is still its leader.
     pub(super) fn find_end(&mut self, find: Find) {
         let confirms = !self.settings.planted.is(Fault::ReadNotConfirmed);
         match confirms && self.leads(find.group) {
@@ -64,7 +65,7 @@ impl Shard {
         }
     }
 
-    /// Asks the leader of each group, and a majority of it, what is committed.
+    /// Sends a ReadIndex request for each group, which its leader confirms with a majority.
     fn ask(&mut self, groups: &[GroupUid], asked: Asked) {
         let number = self.confirming.next_number;
         self.confirming.next_number += 1;
@@ -80,13 +81,13 @@ impl Shard {
         let waiting = Waiting {
             asked,
             missing: groups.len(),
-            // A leader that stays silent for so long is one no more: the reader should look for another.
+            // A leader that is silent for this long has lost leadership: the reader should look for the new one.
             until: Instant::now() + self.settings.absence,
         };
         self.confirming.waiting.insert(number, waiting);
     }
 
-    /// Everything that was asked up to this round is visible here.
+    /// Completes the reads waiting for ReadIndex rounds up to this one, whose entries are now visible locally.
     pub(super) fn confirmed(&mut self, group: GroupUid, round: u64) {
         while let Some(number) = self.next_confirmed(group, round) {
             let all = &mut self.confirming.waiting;
@@ -105,7 +106,7 @@ impl Shard {
         }
     }
 
-    /// Whoever waited for too long is sent to the leader, if one is known, or told to ask again.
+    /// Expires reads that waited too long: the client is redirected to the leader, if one is known, or must retry.
     pub(super) fn give_up_confirming(&mut self) {
         let now = Instant::now();
         let late = |_: &u64, waiting: &mut Waiting| waiting.until <= now;
@@ -143,7 +144,7 @@ impl Shard {
     }
 }
 
-/// Whether a replica may not know yet of what the reader could have been told of: one that follows, has just been
+/// Whether a replica may be unaware of commits that the reader could already know of: it is a follower, was just
 /// elected, or has just started.
 fn is_behind(replica: &Replica, partition: &ReadPartition) -> bool {
     let State::Records(records) = &replica.state else {

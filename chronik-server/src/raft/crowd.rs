@@ -1,11 +1,12 @@
-//! Requests that came together were answered together, and their clients will come again together, but one after the
-//! other. The first of them waits for the rest, so that one cycle of the shard, and one sync, serves them all.
+//! Delays produce requests so that they share one shard cycle and one fsync (group commit). Requests that arrived
+//! together are acknowledged together, so their clients send the next ones at about the same time. The first to arrive
+//! waits for the rest.
 //!
-//! How many there usually are is learnt from how many had no answer at once. Whoever does not come back soon after its
-//! answer is not waited for, and who is alone waits for nobody.
+//! The usual number of requests is learned from how many were in flight at once. A client that does not send again soon
+//! after its response is not waited for, and a single client never waits.
 //!
-//! Company saves processor time and costs latency, so how long others are waited for depends on how scarce processors
-//! are: many times as long as this thread itself waits for one when it is woken.
+//! Lingering saves CPU time and costs latency, so its duration depends on CPU contention: it is a multiple of this
+//! thread's own run-queue delay after a wakeup.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,32 +16,32 @@ use chronik_inbox::Inbox;
 
 use super::turns::Turns;
 
-/// How many times as long as for a processor others are waited for. While processors are idle, that is about a
-/// millisecond; while all are busy, five to ten.
+/// Linger time as a multiple of the run-queue delay. This gives about a millisecond with idle CPUs, and five to ten
+/// when all are busy.
 const TURNS_OF_PATIENCE: u32 = 50;
-/// How often the wait for processors is looked at.
+/// How often the run-queue delay is sampled.
 const LEARN_EVERY: Duration = Duration::from_millis(100);
 
 /// The produce requests that a shard serves.
 #[derive(Debug)]
 pub(super) struct Crowd {
-    /// Requests that ever came, and those of them that have their answer.
+    /// Total number of requests received, and of those that have been answered.
     came: usize,
     answered: Arc<AtomicUsize>,
-    /// How many had no answer at once lately.
+    /// The recent number of requests in flight at once.
     usual: usize,
-    /// How many had their answer at the last look, and when one more got it.
+    /// Number of answered requests at the last check, and when it last increased.
     seen: usize,
     answered_at: Instant,
-    /// How long after their answers others are waited for, and at most.
+    /// How long after the last response the shard waits for further requests, and the upper limit for that.
     patience: Duration,
     most_patience: Duration,
-    /// The thread's turns when its patience was learnt last, and when that is due again.
+    /// The thread's scheduler statistics at the last update of the linger time, and when the next update is due.
     turns: Option<Turns>,
     learn_at: Instant,
 }
 
-/// A request without an answer; whoever answers it drops this.
+/// Guard for a request in flight, dropped when the response is sent.
 #[derive(Debug)]
 pub(super) struct Unanswered(Arc<AtomicUsize>);
 
@@ -60,7 +61,7 @@ impl Crowd {
         }
     }
 
-    /// Nothing is left to do: sleeps through the first requests, which would only wake this thread to wait for the others.
+    /// Called when idle: sleeps through the first requests, which would only wake this thread to wait for the others.
     pub(super) fn expect<T>(&self, inbox: &mut Inbox<T>, at_most: Duration) {
         let away = self.usual.saturating_sub(self.unanswered());
         if away > 1 {
@@ -68,7 +69,7 @@ impl Crowd {
         }
     }
 
-    /// A request is here: waits for those that usually come with it.
+    /// Called when a request has arrived: waits for the others that usually arrive with it.
     pub(super) fn gather<T>(&mut self, inbox: &mut Inbox<T>) {
         let here = self.unanswered() + 1;
         if here < self.usual {
@@ -82,7 +83,7 @@ impl Crowd {
         Unanswered(self.answered.clone())
     }
 
-    /// To be called after answers were given.
+    /// Must be called after responses were sent.
     pub(super) fn look(&mut self) {
         let answered = self.answered.load(Ordering::Relaxed);
         if answered != self.seen {
@@ -128,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    /// Nobody waits for so long, unless it is for ever.
+    /// A timeout that only a hanging test reaches.
     const LONG: Duration = Duration::from_secs(60);
 
     fn crowd(patience: Duration) -> Crowd {
@@ -160,7 +161,7 @@ mod tests {
         assert_eq!([inbox.try_recv(), inbox.try_recv()], [Ok(2), Ok(3)]);
         let _open = others.join().expect("both are sent");
         let _unanswered = [crowd.join(), crowd.join()];
-        // All three are here with this one.
+        // Including this request, all three have arrived.
         crowd.gather(&mut inbox);
     }
 
@@ -168,7 +169,7 @@ mod tests {
     fn after_their_answers_all_are_expected_back() {
         let (sender, mut inbox) = inbox(8);
         let mut crowd = crowd(LONG);
-        // The log's notice, which pressed, ends the cycle that answers them.
+        // The log's event, which is urgent, ends the cycle that answers them.
         sender.try_send(0).expect("there is room");
         while inbox.try_recv().is_ok() {}
         answer_at_once(&mut crowd, 2);

@@ -1,4 +1,4 @@
-//! Obeys what groups order, in their order, and takes what the log reports.
+//! Executes the actions that Raft groups emit, in order, and handles events from the log.
 
 use std::time::Instant;
 
@@ -19,9 +19,9 @@ use super::shard::Shard;
 use super::{Author, Installed, Token};
 use crate::metrics::ProducePhase;
 
-/// The exit code of a node that can no longer keep its promises.
+/// The exit code of a node that can no longer guarantee durability.
 const STORAGE_FAILED: i32 = 70;
-/// The column of an entry that is about the group itself.
+/// The row flag of an entry that changes the group's membership.
 pub(super) const CHANGES_MEMBERS: u8 = 0x01;
 
 impl Replica {
@@ -63,7 +63,7 @@ impl Shard {
         }
     }
 
-    /// What the log says, in its order.
+    /// Handles an event from the log. Events are handled in the order emitted.
     pub(super) fn noticed(&mut self, notice: Notice<Token>) {
         match notice {
             Notice::Durable(tasks) => {
@@ -89,7 +89,8 @@ impl Shard {
         }
     }
 
-    /// The same look at a group after everything it did: who waited for it to lead, and how long commits took.
+    /// Runs after all activity of a group: notifies callers waiting for it to have a leader, and records commit
+    /// latencies.
     pub(super) fn look_at(&mut self, group: GroupUid) {
         let Some(replica) = self.replicas.get_mut(&group) else {
             return;
@@ -102,7 +103,7 @@ impl Shard {
         if let State::Records(records) = &mut replica.state
             && records.replica.group().is_alone()
         {
-            // Nobody else needs what is committed: readers have a cache of their own.
+            // No follower needs the committed entries, and readers have their own cache.
             let committed = records.replica.group().committed();
             records.replica.evict(committed);
         }
@@ -268,7 +269,7 @@ impl Shard {
             latency.observe(installed.begun.elapsed());
         }
         for (group, row) in task.rows {
-            // A group may have been destroyed while its entries were on their way.
+            // A group may have been destroyed while its entries were being written.
             if self.replicas.contains_key(&GroupUid(group)) {
                 self.index.insert(group, row);
             }
@@ -296,7 +297,7 @@ fn holds(replicas: &FxHashMap<GroupUid, Replica>, author: Author) -> bool {
     replica.is_some_and(|replica| replica.as_author() == author)
 }
 
-/// After the log is closed: tells those whose batches it still wrote, as far as nobody else has to agree.
+/// After the log is closed: acknowledges the batches that it still wrote, if they commit without any other replica.
 pub(super) fn answer_last(
     replicas: &mut FxHashMap<GroupUid, Replica>,
     durable: Vec<Durable<Token>>,
@@ -332,7 +333,7 @@ pub(super) fn answer_last(
     }
 }
 
-/// A snapshot in the log; `log` is what it made of the partition.
+/// Builds the log record of an installed snapshot; `log` is the resulting partition state.
 pub(super) fn install_record(group: GroupUid, install: &Install, log: Option<&Log>) -> Record {
     let mut record = Record::new(Kind::SnapshotInstall, group.0, install.encode());
     record.index = install.trim.index;
@@ -341,13 +342,13 @@ pub(super) fn install_record(group: GroupUid, install: &Install, log: Option<&Lo
     record
 }
 
-/// Where the records of new entries begin. Those without records stand at the next offset, whatever it is.
+/// Returns the first record offset of new entries. Entries without records take the next offset.
 fn first_offset(entries: &[Entry], log: &Log) -> i64 {
     let first = entries.iter().find_map(batches_of);
     first.map_or(log.end_offset(), |bytes| header_of(bytes).base_offset)
 }
 
-/// An entry as the log keeps it. A partition's entry is its batches and nothing else.
+/// Converts an entry to its log record. A partition's entry consists only of its batches.
 fn records_entry(
     group: GroupUid,
     entry: Entry,

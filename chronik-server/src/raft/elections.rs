@@ -1,6 +1,8 @@
-//! Who stands for election when: at once where nobody leads and this node should, later where others come first.
+//! Decides when this node campaigns: immediately if a group has no leader and this node has priority, later if other
+//! nodes do.
 //!
-//! Raft's own timeouts remain as the backup. What is done here costs at most a vote that is refused: safety is Raft's.
+//! Raft's own election timeouts remain as a fallback. A wrong decision here costs at most a rejected vote: safety comes
+//! from Raft.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -20,74 +22,75 @@ use super::replica::Replica;
 use super::shard::Shard;
 use crate::peer::{Doubt, Liveness};
 
-/// What is known of other nodes, and when which group is looked at.
+/// The liveness of other nodes, and each group's next election check.
 #[derive(Default)]
 pub(super) struct Elections {
-    /// Nodes that are there, and since when.
+    /// Live nodes, and since when they are alive.
     alive: BTreeMap<NodeId, Instant>,
-    /// Nodes that went, since when and why.
+    /// Suspected nodes, with the time and reason of the suspicion.
     gone: BTreeMap<NodeId, (Instant, Doubt)>,
-    /// Which process of a node was there last.
+    /// The last seen boot id of each node.
     boots: BTreeMap<NodeId, u64>,
-    /// Nodes that just went, or may have, and until when clients wait for those who take over.
+    /// Nodes that just failed or may have failed, and until when clients wait for the failover.
     shaken: BTreeMap<NodeId, Instant>,
-    /// Other nodes that should not lead, as they say themselves: their disks are full, or they stop.
+    /// Other nodes that declared themselves ineligible to lead because their disk is full or they are shutting down.
     full: BTreeSet<NodeId>,
     due: BinaryHeap<Reverse<(Instant, GroupUid)>>,
-    /// The time that counts of each group in `due`: the earliest one that was asked for.
+    /// The effective deadline of each group in `due`: the earliest one requested.
     scheduled: BTreeMap<GroupUid, Instant>,
-    /// Candidacies of this node, of groups that have no leader since then.
+    /// This node's campaigns in groups that have had no leader since.
     stood: BTreeMap<GroupUid, Stood>,
-    /// When this node let go of a group for another one to lead.
+    /// When this node started transferring each group's leadership to another node.
     given: BTreeMap<GroupUid, Instant>,
-    /// This node stops, and leads nothing any more that another one could lead.
+    /// This node is shutting down and gives up all leadership that another node could take.
     leaves: bool,
     handing_over: Option<HandOver>,
-    /// Groups whose leader an operator chose, and until when the preferred one does not get them back.
+    /// Groups whose leader an operator chose, and until when leadership is not returned to the preferred leader.
     held: BTreeMap<GroupUid, Instant>,
 }
 
-/// When this node stood last, and how many candidacies it had given up by then.
+/// When this node last campaigned, and how many campaigns it had abandoned by then.
 #[derive(Clone, Copy)]
 struct Stood {
     at: Instant,
     given_up: u32,
 }
 
-/// Who waits until others lead.
+/// The caller waiting for all leadership transfers to finish.
 struct HandOver {
     reply: oneshot::Sender<()>,
 }
 
-/// Between the candidacies of two survivors: the first must have had its chance.
+/// Delay between the campaigns of two surviving nodes, so that the first has time to win.
 const RANK_PAUSE: Duration = Duration::from_millis(400);
-/// How soon a candidacy that came to nothing is repeated: survivors do not notice a death in the same millisecond,
-/// and those who have not yet refuse without a word.
+/// Delay before a failed campaign is retried: survivors do not detect a failure in the same millisecond, and those that
+/// have not yet detected it silently ignore the request.
 const REPEAT_AFTER: Duration = Duration::from_millis(50);
-/// Votes that were asked for get this long to arrive: standing again begins another term. Each further time they get
-/// twice as long, because every vote waits for a disk.
+/// Timeout for requested votes, since campaigning again starts another term. It doubles with each retry, because every
+/// vote waits for an fsync.
 const VOTES_AFTER: Duration = Duration::from_millis(500);
 const MOST_DOUBLINGS: u32 = 2;
-/// Whoever a group was given to gets this long: then something went wrong.
+/// Time that the target of a leadership transfer gets before the transfer is considered failed.
 const GIVEN_PAUSE: Duration = Duration::from_secs(2);
-/// A node that starts waits for signs of a leader first: heartbeats come twice a second.
+/// A starting node first waits this long to hear from a leader: heartbeats are sent twice a second.
 const START_PAUSE: Duration = Duration::from_millis(600);
-/// An election that others began gets this long.
+/// Time allowed for an election that another node started.
 const OTHERS_PAUSE: Duration = Duration::from_millis(500);
-/// Candidacies in one cycle, so that a dead node with many leaders does not stall everything else.
+/// Maximum campaigns per cycle, so that the failure of a node that led many groups does not stall everything else.
 const MAX_CAMPAIGNS: usize = 200;
-/// A node that just came back may be about to go again.
+/// Time until a node that came back counts as stable: it may be about to fail again.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 /// How long an operator's choice of a leader lasts.
 const HOLD: Duration = Duration::from_secs(600);
-/// How long clients that ask who leads wait for the end of an election. Most end before: a process that is gone is noticed
-/// after 0.1 s.
+/// Maximum time that clients asking for the leader wait for an election to finish. Most finish sooner: a dead process
+/// is detected after 0.1 s.
 const HEIRS_AFTER: Duration = Duration::from_millis(600);
-/// The same while a node may be gone or not: a broken connection has been made again by then, or the node is suspected.
+/// The same while it is unclear whether a node has failed: by then a broken connection has been re-established, or the
+/// node is suspected.
 const CERTAIN_AFTER: Duration = Duration::from_millis(250);
-/// Leaders that move back to their preferred nodes at once.
+/// Maximum number of leadership transfers to preferred leaders at once.
 const MAX_TRANSFERS: usize = 50;
-/// Entries that whoever takes over may lack: writes wait until it has them.
+/// Maximum number of entries that a transfer target may lack: writes wait until it has them.
 const MOST_MISSING: u64 = 64;
 
 impl Elections {
@@ -103,19 +106,19 @@ impl Elections {
         self.alive.contains_key(&node)
     }
 
-    /// It was suspected, and did not come back since.
+    /// Whether the node was suspected and has not come back since.
     pub(super) fn is_gone(&self, node: NodeId) -> bool {
         self.gone.contains_key(&node)
     }
 
-    /// Whether time may pass more slowly for a group. The catalog's is always awake: every start and every new member
-    /// waits for it.
+    /// Whether a group may be quiescent and tick more slowly. The metadata group never is: every startup and every new
+    /// member waits for it.
     pub(super) fn lets_rest(&self, group: &Group) -> bool {
         group.uid() != GroupUid::META
             && group.rests(|replica| self.is_alive(ReplicaId(replica).node()))
     }
 
-    /// What is known of every node that was ever heard of.
+    /// Returns the liveness of every node that this node has ever heard of.
     pub(super) fn sights(&self, now: Instant) -> Vec<Sight> {
         let sight = |node: &NodeId, is_alive: bool, since: Instant| Sight {
             node: *node,
@@ -129,30 +132,31 @@ impl Elections {
         alive.chain(gone).collect()
     }
 
-    /// Nodes that no client can talk to, and since when.
+    /// Returns the nodes that no client can reach, and since when.
     pub(super) fn away(&self) -> BTreeMap<NodeId, Instant> {
         let gone = self.gone.iter();
         let away = gone.filter(|(_, (_, why))| *why != Doubt::Stalled);
         away.map(|(node, (since, _))| (*node, *since)).collect()
     }
 
-    /// Nodes whose partitions may be taken over just now.
+    /// Returns the nodes whose partitions may be failing over right now.
     pub(super) fn shaken(&self) -> BTreeMap<NodeId, Instant> {
         self.shaken.clone()
     }
 
-    /// Somebody leads a group: the next election is another matter.
+    /// Resets a group's election state once it has a leader.
     pub(super) fn settled(&mut self, group: GroupUid, leads_here: bool) {
         self.stood.remove(&group);
         self.given.remove(&group);
-        // Or a hand-over at just that time would find this node in its way.
+        // Otherwise a campaign of this node could disrupt a leadership transfer happening at that time.
         self.scheduled.remove(&group);
         if !leads_here {
             self.held.remove(&group);
         }
     }
 
-    /// Another node has this one's vote: standing before it could win would begin yet another term.
+    /// Cancels the scheduled campaign after voting for another node: campaigning before that node could win would start
+    /// yet another term.
     pub(super) fn stand_back(&mut self, group: GroupUid) {
         self.scheduled.remove(&group);
     }
@@ -164,7 +168,7 @@ impl Elections {
         }
     }
 
-    /// A group that is to be looked at now.
+    /// Returns the next group whose election check is due.
     fn take_due(&mut self, now: Instant) -> Option<GroupUid> {
         while let Some(Reverse((at, group))) = self.due.peek().copied()
             && at <= now
@@ -189,7 +193,7 @@ impl Shard {
                 self.elections.alive.insert(node, Instant::now());
                 self.elections.gone.remove(&node);
                 if is_new {
-                    // It came back before anybody missed it, and leads nothing of what the process before it led.
+                    // It restarted before it was suspected, and leads none of the groups that its previous process led.
                     self.suspect(node);
                 } else {
                     self.elections.shaken.remove(&node);
@@ -203,13 +207,15 @@ impl Shard {
                 let now = Instant::now();
                 self.elections.gone.insert(node, (now, why));
                 self.elections.shaken.insert(node, now + HEIRS_AFTER);
-                // Also who was gone: it may lead again what it led before its log stalled.
+                // Also for a node that was already suspected: it may again lead the groups that it led before its log
+                // stalled.
                 self.suspect(node);
                 self.publish_view();
             }
             Liveness::Unreachable(node) => {
                 self.unreachable(node);
-                // A connection to it broke. Its clients lost theirs at the same time, and ask at once who leads.
+                // A connection to it broke. Its clients lost theirs at the same time and immediately ask for the
+                // leader.
                 if self.elections.is_alive(node) {
                     let until = Instant::now() + CERTAIN_AFTER;
                     self.elections.shaken.insert(node, until);
@@ -219,7 +225,7 @@ impl Shard {
         }
     }
 
-    /// A group just began here: the first of its nodes that is there stands at once, and alone.
+    /// Schedules the first election of a new group: only its highest-priority live node campaigns immediately.
     pub(super) fn elect_newborn(&mut self, group: GroupUid) {
         let Some(rank) = self.rank(group) else {
             return;
@@ -228,14 +234,14 @@ impl Shard {
         self.elections.schedule(group, Instant::now() + pause);
     }
 
-    /// Every group of the last run looks for a leader.
+    /// Schedules an election for every group recovered at startup.
     pub(super) fn elect_after_start(&mut self) {
         let now = Instant::now();
         let groups: Vec<GroupUid> = self.replicas.keys().copied().collect();
         for group in groups {
             match self.replicas[&group].group().is_alone() {
                 true => self.elections.schedule(group, now),
-                // All nodes may start at once: those that stand in the same moment would take each other's votes.
+                // All nodes may start at once, and simultaneous campaigns would split the vote.
                 false => {
                     let pause = START_PAUSE + RANK_PAUSE * self.place_among(group, |_| true);
                     self.elections.schedule(group, now + pause);
@@ -244,7 +250,7 @@ impl Shard {
         }
     }
 
-    /// A group lost its leader, or an election began: if it comes to nothing, this node helps.
+    /// A group lost its leader, or an election started: schedules a campaign in case no leader is elected.
     pub(super) fn leader_lost(&mut self, group: GroupUid) {
         if let Some(rank) = self.rank(group) {
             let given = self.elections.given.get(&group);
@@ -255,8 +261,8 @@ impl Shard {
         }
     }
 
-    /// Who comes first asked for a vote that it cannot get, because it lacks entries that are here: the second in line
-    /// need not wait any longer.
+    /// The highest-priority node requested a vote that it cannot get, because it lacks entries that this node has: the
+    /// second node need not wait any longer.
     pub(super) fn stand_instead(&mut self, group: GroupUid) {
         if let Some(rank) = self.rank(group) {
             let pause = RANK_PAUSE * rank.saturating_sub(1);
@@ -264,7 +270,7 @@ impl Shard {
         }
     }
 
-    /// Stands for election where it is time.
+    /// Starts the campaigns that are due.
     pub(super) fn run_elections(&mut self) {
         let now = Instant::now();
         for _ in 0..MAX_CAMPAIGNS {
@@ -275,11 +281,11 @@ impl Shard {
         }
     }
 
-    /// Lets others lead, as this node stops.
+    /// Transfers leadership to other nodes because this node is shutting down.
     pub(super) fn hand_over(&mut self, reply: oneshot::Sender<()>) {
         self.elections.handing_over = Some(HandOver { reply });
         self.elections.leaves = true;
-        // Or those who get the groups would soon lead them back to the node that they prefer.
+        // Otherwise the new leaders would soon transfer the groups back to this node as their preferred leader.
         self.tell_whether_to_lead();
         info!(
             groups = self.led_groups().len(),
@@ -289,7 +295,7 @@ impl Shard {
         self.note_handed_over();
     }
 
-    /// Whoever waits for the end of the hand-over is told once nothing is left to hand over.
+    /// Notifies the caller waiting for the handoff once no leadership is left to transfer.
     pub(super) fn note_handed_over(&mut self) {
         if self.elections.handing_over.is_none() {
             return;
@@ -306,7 +312,7 @@ impl Shard {
         }
     }
 
-    /// Tries again to hand over what was not taken.
+    /// Retries the leadership transfers that did not succeed.
     pub(super) fn push_hand_over(&mut self) {
         if self.elections.is_handing_over() {
             self.transfer_everything(Why::Stopping);
@@ -314,7 +320,7 @@ impl Shard {
         }
     }
 
-    /// Hands over whatever another node could lead.
+    /// Transfers leadership of every group that another node could lead.
     pub(super) fn transfer_everything(&mut self, why: Why) {
         self.led_groups()
             .into_iter()
@@ -350,17 +356,18 @@ impl Shard {
             .find(has_damaged_entries)
     }
 
-    /// Says to the others whether they may hand something over to this node.
+    /// Announces to the other nodes whether they may transfer leadership to this node.
     pub(super) fn tell_whether_to_lead(&self) {
         let news = News::Full(self.disk_full || self.elections.leaves);
-        // Whoever carries it is busy: the next round makes up for it.
+        // If the sending task is busy, the next round repeats the update.
         let _ = self.news.try_send(news);
         let _ = self
             .news
             .try_send(News::Damaged(self.damaged.local_groups()));
     }
 
-    /// Another node says whether its disk is full, or it stops. Who just started says so as soon as it takes messages.
+    /// Handles another node's report of whether its disk is full or it is shutting down. A node that just started sends
+    /// one as soon as it accepts messages.
     pub(super) fn hear_full(&mut self, from: NodeId, is_full: bool) {
         match is_full {
             true => self.elections.full.insert(from),
@@ -369,7 +376,7 @@ impl Shard {
         self.with_peers_on(from, Replica::greet);
     }
 
-    /// Leads back to preferred nodes what others lead, a few at a time.
+    /// Transfers leadership back to preferred leaders, a few groups at a time.
     pub(super) fn balance_leaders(&mut self) {
         if self.elections.is_handing_over() {
             return;
@@ -402,15 +409,16 @@ impl Shard {
         }
     }
 
-    /// An operator lets this node lead a group: for a while the preferred node does not get it back by itself.
+    /// An operator chose this node to lead a group: suspends the automatic transfer to the preferred leader for a
+    /// while.
     pub(super) fn keep_leading(&mut self, group: GroupUid) {
         let until = Instant::now() + HOLD;
         self.elections.held.insert(group, until);
-        // Whoever hands over knows it too, but may be gone when somebody asks.
+        // The old leader records the reason too, but may be down when the history is requested.
         self.history.because(group, Why::Operator);
     }
 
-    /// Hands groups to the nodes that somebody wants to lead them, where that costs nobody anything.
+    /// Transfers leadership of groups to the requested nodes, where that is possible without disruption.
     pub(super) fn hand_to(&mut self, wanted: Vec<(GroupUid, NodeId)>) {
         for (group, node) in wanted {
             let is_there = self.elections.is_alive(node);
@@ -422,7 +430,7 @@ impl Shard {
         }
     }
 
-    /// The replica on a node, if it could lead at once instead of this one.
+    /// Returns the replica on a node, if it could take over leadership from this one immediately.
     fn able_to_lead(&self, replica: &Replica, node: NodeId) -> Option<u64> {
         let to = replica.able_to_lead(node)?;
         let can_write = !self.elections.full.contains(&node);
@@ -446,7 +454,7 @@ impl Shard {
         if !is_waiting && let Some(replica) = self.replicas.get_mut(&group) {
             replica.campaign();
             self.history.because_at_least(group, Why::Leaderless);
-            // Who was only asked whether it would vote has written nothing.
+            // A pre-vote makes the other nodes write nothing to disk.
             let given_up = stood.map_or(0, |stood| stood.given_up + u32::from(is_candidate));
             self.elections
                 .stood
@@ -457,12 +465,13 @@ impl Shard {
             .schedule(group, now + REPEAT_AFTER + RANK_PAUSE * rank);
     }
 
-    /// Whether this node may lead a group now, and nobody should rather.
+    /// Whether this node may lead a group now and no other node has higher priority.
     pub(super) fn comes_first(&self, group: GroupUid) -> bool {
         !self.elections.is_handing_over() && self.rank(group) == Some(0)
     }
 
-    /// How many of a group's voters that are there come before this one; none if they are too few to elect anybody.
+    /// Returns the number of a group's live voters with higher priority than this node; `None` if the live voters are
+    /// not a quorum.
     fn rank(&self, group: GroupUid) -> Option<u32> {
         let replica = self.replicas.get(&group)?;
         let members = replica.group().members();
@@ -475,7 +484,7 @@ impl Shard {
         votes.then(|| self.place_among(group, is_there))
     }
 
-    /// How many of a group's voters that count come before this node.
+    /// Returns the number of a group's voters that satisfy `counts` and have higher priority than this node.
     fn place_among(&self, group: GroupUid, counts: impl Fn(NodeId) -> bool) -> u32 {
         let replica = &self.replicas[&group];
         let order = succession(group, &replica.preference);
@@ -487,7 +496,7 @@ impl Shard {
         u32::try_from(before.count()).unwrap_or(u32::MAX)
     }
 
-    /// Groups without a leader are looked at soon.
+    /// Schedules an election check soon for every leaderless group.
     fn look_for_leaders(&mut self, pause: Duration) {
         let leaderless = |replica: &Replica| replica.group().leadership().leader == 0;
         let groups: Vec<GroupUid> = self
@@ -508,7 +517,7 @@ impl Shard {
         }
     }
 
-    /// The leaders of a node are given up: whoever is first among the survivors stands.
+    /// Fails over the groups that a node leads: the highest-priority survivor campaigns.
     fn suspect(&mut self, node: NodeId) {
         let now = Instant::now();
         let led_there = |replica: &Replica| {
@@ -535,13 +544,13 @@ impl Shard {
         self.abdicate_where_alone();
     }
 
-    /// Gives up what this node leads with too few others there to commit anything: clients that wait would wait for
-    /// as long as it takes Raft to count, and others may lead already.
+    /// Steps down in groups with too few live nodes to commit anything. Otherwise clients would wait until Raft's own
+    /// quorum check expires, and another node may already be leader.
     fn abdicate_where_alone(&mut self) {
         let me = self.settings.node;
         let is_there = |voter: u64| {
             let node = ReplicaId(voter).node();
-            // Who only waits for its disk goes on by itself, and nobody else could lead without it.
+            // A node that is only stalled on its disk recovers by itself, and no other node could lead without it.
             let stalls = matches!(self.elections.gone.get(&node), Some((_, Doubt::Stalled)));
             node == me || stalls || self.elections.alive.contains_key(&node)
         };
@@ -569,8 +578,8 @@ impl Shard {
         }
     }
 
-    /// A process that got no time for so long may have been replaced, and what it would show first is what was there
-    /// before. It leads nothing until it was elected again.
+    /// Steps down after a long stall of this process: it may have been deposed, and would serve stale data first. It
+    /// leads nothing until it is re-elected.
     pub(super) fn notice_absence(&mut self, now: Instant) {
         let late = now.saturating_duration_since(self.upkeep.due);
         if late < self.settings.absence || self.settings.planted.is(Fault::ReadNotConfirmed) {
@@ -588,12 +597,12 @@ impl Shard {
         self.abdicate_from(groups);
     }
 
-    /// What was sent to a node may be lost: leaders probe before they send more.
+    /// Messages to a node may have been lost: leaders probe before they send more.
     fn unreachable(&mut self, node: NodeId) {
         self.with_peers_on(node, |replica, peer| replica.unreachable(peer));
     }
 
-    /// Tells each leader here something of its peer on a node.
+    /// Calls `tell` for each local leader with its peer on the given node.
     fn with_peers_on(&mut self, node: NodeId, tell: impl Fn(&mut Replica, u64)) {
         for group in self.led_groups() {
             let replica = self.replicas.get_mut(&group).expect("it is led here");
@@ -635,7 +644,8 @@ impl Shard {
         Ok(())
     }
 
-    /// The voter that is there and has most of the log; one that cannot write, is damaged or is to leave only if there is no other.
+    /// Returns the live voter with the longest log. One that cannot write, is damaged or is being removed is chosen
+    /// only if there is no other.
     fn successor(&self, group: GroupUid) -> Option<u64> {
         let replica = self.replicas.get(&group)?;
         let is_full = |peer: u64| self.elections.full.contains(&ReplicaId(peer).node());
@@ -653,7 +663,7 @@ impl Shard {
                 let replica = ReplicaId(peer.replica);
                 self.elections.alive.contains_key(&replica.node()) && self.is_of_today(replica)
             })
-            // From one full disk to the next nothing is won.
+            // Nothing is gained by transferring from one full disk to another.
             .filter(|peer| !(self.disk_full && is_full(peer.replica)))
             .max_by_key(|peer| {
                 let place = place(peer.replica);
@@ -674,14 +684,14 @@ impl Stood {
     }
 }
 
-/// The place of a node among others; one that is not there comes last.
+/// Returns a node's position in the order; a node that is not listed comes last.
 fn place_in(order: &[NodeId], node: NodeId) -> usize {
     let place = order.iter().position(|other| *other == node);
     place.unwrap_or(usize::MAX)
 }
 
 impl Replica {
-    /// The voter on a node, if it lacks next to nothing.
+    /// Returns the voter on a node, if it is almost caught up.
     fn able_to_lead(&self, node: NodeId) -> Option<u64> {
         let group = self.group();
         let members = group.members();

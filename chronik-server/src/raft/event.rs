@@ -1,4 +1,4 @@
-//! Everything that can happen to a shard, and the words in which it answers.
+//! The events that a shard handles, and its response types.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,33 +22,33 @@ use super::recovery::Belong;
 use crate::metrics::EventKind;
 use crate::peer::{GroupMessage, Liveness};
 
-/// The closed list of what a shard reacts to.
+/// The closed list of events that a shard handles.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// All batches of one produce request.
     Append(Vec<Append>),
     Read(Box<Read>),
     Find(Find),
-    /// This node belongs to a cluster from now on.
+    /// This node is now a member of a cluster.
     Belong(Belong),
-    /// Messages of another node's replicas.
+    /// Raft messages from another node's replicas.
     Peer {
         from: NodeId,
         messages: Vec<GroupMessage>,
     },
-    /// A node came, went, or lost what was sent to it.
+    /// A node became alive or suspected, or messages to it were lost.
     Liveness(Liveness),
-    /// What another node says of the groups that it leads.
+    /// Leader and ISR updates from another node for the groups that it leads.
     Leads {
         from: NodeId,
         news: Vec<Leads>,
     },
-    /// What another node says of the compacted logs that it holds.
+    /// The clean offsets of another node's compacted logs.
     Clean {
         from: NodeId,
         logs: Vec<CleanLog>,
     },
-    /// Where the keys of a log are.
+    /// The result of a compaction key scan.
     Surveyed(Surveyed),
     /// Entries that were read from disk for a replica of another node.
     Fetched {
@@ -56,7 +56,7 @@ pub(crate) enum Event {
         fetch: Fetch,
         entries: Vec<Entry>,
     },
-    /// Whoever waits for a proposal of this node, before it is sent anywhere.
+    /// Registers the caller waiting for a proposal of this node, before the proposal is sent anywhere.
     Await {
         number: u64,
         reply: oneshot::Sender<Outcome>,
@@ -66,13 +66,13 @@ pub(crate) enum Event {
         proposal: Box<Proposal>,
         taken: oneshot::Sender<Result<(), ProposeError>>,
     },
-    /// A producer id of the block that this node took; none if it is used up.
+    /// Requests a producer id from this node's block; `None` if the block is exhausted.
     ProducerId {
         reply: oneshot::Sender<Option<i64>>,
     },
-    /// Another block of producer ids.
+    /// A new block of producer ids.
     ProducerIds(Range<i64>),
-    /// Records below `offset` are to go; -1 stands for the high watermark.
+    /// Deletes the records below `offset`; -1 means the high watermark.
     Trim {
         group: GroupUid,
         offset: i64,
@@ -82,16 +82,16 @@ pub(crate) enum Event {
         groups: Vec<GroupUid>,
         reply: oneshot::Sender<Vec<Option<Description>>>,
     },
-    /// Everything that operators may see.
+    /// Requests all state that is visible to operators.
     Inspect {
         reply: oneshot::Sender<Inspection>,
     },
-    /// The first few of these groups as they are, for a snapshot.
+    /// Captures the current state of the first few of these groups, for a snapshot.
     Capture {
         groups: Vec<GroupUid>,
         reply: oneshot::Sender<Captured>,
     },
-    /// Another node says whether its disk is full.
+    /// Another node reports whether its disk is full.
     Full {
         from: NodeId,
         is_full: bool,
@@ -101,23 +101,23 @@ pub(crate) enum Event {
         from: NodeId,
         groups: Vec<GroupUid>,
     },
-    /// This node is about to lead a group because an operator wants it.
+    /// This node is about to lead a group at an operator's request.
     Hold(GroupUid),
-    /// Who of the other nodes lives, as far as is known here.
+    /// Requests this node's view of the liveness of the other nodes.
     Sights {
         reply: oneshot::Sender<Vec<Sight>>,
     },
-    /// When groups changed their leaders.
+    /// Requests the history of leader changes.
     History {
         reply: oneshot::Sender<Vec<Change>>,
     },
-    /// An operator wants another leader.
+    /// An operator requests a leadership transfer.
     Transfer(Transfer),
     Producers {
         group: GroupUid,
         reply: oneshot::Sender<Result<Vec<(i64, Producer)>, GroupError>>,
     },
-    /// The state that stands for all records below `offset`, which may then be trimmed.
+    /// The state that replaces all records below `offset`, which may then be trimmed.
     KeepState {
         group: GroupUid,
         /// The leader epoch in which the state was built; in any other it is dropped.
@@ -131,24 +131,24 @@ pub(crate) enum Event {
         reply: oneshot::Sender<Result<KeptState, GroupError>>,
     },
     Log(chronik_wal::Notice<super::Token>),
-    /// Let others lead; answered when this node leads nothing that another one could.
+    /// Transfers leadership away; answered once this node leads no group that another node could lead.
     HandOver {
         reply: oneshot::Sender<()>,
     },
-    /// Let these nodes lead these groups, as far as they are led here and can be handed over at once.
+    /// Transfers these groups to these nodes, if they are led here and can be transferred immediately.
     HandTo(Vec<(GroupUid, NodeId)>),
-    /// How the metadata group stands, in the eyes of its leader; none if it is led elsewhere.
+    /// Requests the leader's view of the metadata quorum; `None` if another node leads it.
     Quorum {
         reply: oneshot::Sender<Option<Quorum>>,
     },
-    /// Write what is there, take a last checkpoint and end.
+    /// Flushes pending writes, takes a final checkpoint and stops.
     Stop {
         reply: oneshot::Sender<()>,
     },
 }
 
 impl Event {
-    /// What it is counted as.
+    /// Returns the kind under which the event is counted in metrics.
     pub(crate) fn kind(&self) -> EventKind {
         match self {
             Event::Append(_) => EventKind::Append,
@@ -188,26 +188,26 @@ pub(crate) struct Append {
     pub(crate) header: BatchHeader,
     pub(crate) batch: BytesMut,
     pub(crate) acks: Acks,
-    /// The batch is refused in any other leader epoch.
+    /// The batch is rejected in any other leader epoch.
     pub(crate) expected_epoch: Option<i32>,
     pub(crate) reply: oneshot::Sender<Result<Appended, AppendError>>,
 }
 
-/// The answer of an append, sent when it is durable.
+/// The response to an append, sent once it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
     pub base_offset: i64,
     pub log_start_offset: i64,
 }
 
-/// A question to several partitions at once.
+/// A read from several partitions at once.
 #[derive(Debug)]
 pub(crate) struct Read {
     pub(crate) partitions: Vec<ReadPartition>,
     pub(crate) source: Source,
-    /// Over all partitions; the first batch goes out even if it is larger (KIP-74).
+    /// Limit across all partitions; the first batch is returned even if it is larger (KIP-74).
     pub(crate) max_bytes: usize,
-    /// If less than its least is there, the waiter is told when more comes.
+    /// If fewer than its minimum bytes are available, the waiter is notified when more arrive.
     pub(crate) waiter: Option<Arc<Waiter>>,
     pub(crate) reply: oneshot::Sender<Vec<Result<Found, ReadError>>>,
 }
@@ -216,11 +216,11 @@ pub(crate) struct Read {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     Leader,
-    /// Any, once it shows everything that was acknowledged when it was asked.
+    /// Any replica, once it exposes everything that was acknowledged before the read arrived.
     AnyReplica,
-    /// Any: that was confirmed for this look.
+    /// Any replica: that has already been confirmed for this read attempt.
     Confirmed,
-    /// The one here, with what it knows to be committed, whoever leads.
+    /// The local replica, up to the commit index it knows, regardless of which node leads.
     Own,
 }
 
@@ -229,18 +229,18 @@ pub struct ReadPartition {
     pub group: GroupUid,
     pub offset: i64,
     pub max_bytes: usize,
-    /// The epoch that the client believes in, if it says one.
+    /// The client's current leader epoch, if it sent one.
     pub expected_epoch: Option<i32>,
 }
 
-/// What a partition holds from an offset on.
+/// The data of a partition from an offset onward.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) bounds: Bounds,
     pub(crate) data: Data,
 }
 
-/// The edges of a partition's log.
+/// The offset bounds of a partition's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     pub start_offset: i64,
@@ -253,11 +253,11 @@ pub struct Bounds {
 pub(crate) enum Data {
     /// Whole batches from memory.
     Cached(Vec<Bytes>),
-    /// Whole batches on disk, to be read by the one who asked.
+    /// Whole batches on disk, to be read by the caller.
     Stored(chronik_wal::Plan),
 }
 
-/// A question about where something is in one partition.
+/// An offset query for one partition.
 #[derive(Debug)]
 pub(crate) struct Find {
     pub(crate) group: GroupUid,
@@ -268,13 +268,13 @@ pub(crate) struct Find {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sought {
-    /// As this node knows them.
+    /// The offset bounds as this node knows them.
     Bounds,
-    /// The bounds, the end confirmed by a majority: nothing that was acknowledged before lies behind it.
+    /// The bounds, with the end confirmed by a majority: no previously acknowledged record lies beyond it.
     End,
     /// The first batch, of those that end after `from`, with a record at or after this time.
     Timestamp { from: i64, timestamp: i64 },
-    /// The same, with the newest record.
+    /// The same, for the record with the highest timestamp.
     MaxTimestamp { from: i64 },
     /// The end of the largest epoch at or below this one.
     EpochEnd(i32),
@@ -285,13 +285,13 @@ pub enum Sought {
 #[derive(Debug)]
 pub(crate) enum Position {
     Bounds(Bounds),
-    /// The batch to look into, none if there is no such record.
+    /// The batch to search; `None` if there is no such record.
     Batch(Bounds, Option<chronik_wal::Plan>),
     EpochEnd(Option<(i32, i64)>),
     Epoch(Option<i32>),
 }
 
-/// What there is to say of a group for operators.
+/// A summary of a group for operators.
 #[derive(Clone, Copy, Debug)]
 pub struct Description {
     pub bounds: Bounds,
@@ -299,7 +299,7 @@ pub struct Description {
     pub leads: bool,
 }
 
-/// The metadata group and how far its members are.
+/// The metadata group and the replication progress of its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quorum {
     pub leader: NodeId,
@@ -312,11 +312,11 @@ pub struct Quorum {
 pub struct QuorumMember {
     pub node: NodeId,
     pub votes: bool,
-    /// Its log is known to be the leader's up to here.
+    /// The highest index at which its log is known to match the leader's.
     pub matched: u64,
 }
 
-/// A state that stands for records, and the first offset that it does not cover.
+/// A state that replaces records, and the first offset that it does not cover.
 #[derive(Clone, Debug, Default)]
 pub struct KeptState {
     pub offset: i64,
@@ -324,7 +324,7 @@ pub struct KeptState {
     pub bounds: Option<Bounds>,
 }
 
-/// Where to go instead.
+/// The leader that the client should use instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hint {
     pub leader: Option<NodeId>,
@@ -407,7 +407,7 @@ pub enum GroupError {
 #[derive(Debug)]
 pub(crate) struct Waiter {
     missing_bytes: AtomicU64,
-    /// The answer that came with it was enough: nobody waits.
+    /// The response to the initial read had enough bytes, so the fetch does not wait.
     settled: AtomicBool,
     done: AtomicBool,
     woken: Notify,
@@ -423,17 +423,18 @@ impl Waiter {
         })
     }
 
-    /// The reader gets all that it wants at once.
+    /// Marks the fetch as satisfied without waiting.
     pub(crate) fn settle(&self) {
         self.settled.store(true, Ordering::Release);
     }
 
-    /// Whether the answer is what the reader wants. One that was woken since has to look again: its answer is older.
+    /// Whether the response already satisfies the fetch. A fetch that was woken since must read again, because its
+    /// response is stale.
     pub(crate) fn is_settled(&self) -> bool {
         self.settled.load(Ordering::Acquire)
     }
 
-    /// Whether `present` bytes satisfy it; what is missing is counted from here on.
+    /// Whether `present` bytes satisfy the fetch; subtracts them from the bytes still missing.
     pub(crate) fn has_enough(&self, present: u64) -> bool {
         let missing = self
             .missing_bytes
@@ -443,7 +444,7 @@ impl Waiter {
         missing == 0
     }
 
-    /// More became visible. Only the shard calls this, hence no read-modify-write race.
+    /// Counts newly visible bytes. Only the shard calls this, hence no read-modify-write race.
     pub(crate) fn add(&self, bytes: u64) {
         let missing = self
             .missing_bytes
@@ -455,13 +456,13 @@ impl Waiter {
         }
     }
 
-    /// Something happened that the reader must see at once.
+    /// Wakes the fetch for a change that it must see immediately.
     pub(crate) fn wake(&self) {
         self.done.store(true, Ordering::Release);
         self.woken.notify_one();
     }
 
-    /// Whether the shard may forget it.
+    /// Whether the shard may drop this waiter.
     pub(crate) fn is_done(&self) -> bool {
         self.done.load(Ordering::Acquire)
     }

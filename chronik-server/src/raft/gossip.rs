@@ -1,6 +1,7 @@
-//! What leaders tell all nodes of their groups: who leads, and who keeps up.
+//! Leader and ISR updates that leaders broadcast to all nodes.
 //!
-//! Nodes with a replica learn leaders by Raft; the others, and everybody about replicas that lag, learn them here.
+//! Nodes with a replica learn the leader through Raft. The other nodes learn it here, and all nodes learn here which
+//! replicas lag.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,41 +13,41 @@ use super::compaction::CleanLog;
 use super::shard::Shard;
 use super::upkeep::MEMBERS_EVERY;
 
-/// One group as its leader sees it.
+/// The leader and ISR of one group, as its leader sees them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Leads {
     pub(crate) group: GroupUid,
     pub(crate) epoch: i32,
     /// False if the sender knows no leader, and will not lead in this or any earlier epoch.
     pub(crate) is_leader: bool,
-    /// Nodes that hold it and do not keep up.
+    /// Nodes that hold a replica and are out of the ISR.
     pub(crate) lagging: Vec<NodeId>,
-    /// The version of the catalog in which the move began that came to its end; 0 if none did.
+    /// The catalog version in which the now completed reassignment started; 0 if there is none.
     pub(crate) settled: u64,
-    /// The voters during a reassignment, when the catalog does not say who they are; otherwise empty.
+    /// The voters during a reassignment, when the catalog does not list them; otherwise empty.
     pub(crate) voters: Vec<ReplicaId>,
 }
 
-/// What one node tells all others.
+/// An update that one node broadcasts to all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum News {
     Leads(Vec<Leads>),
-    /// How far the compacted logs are clean that it holds.
+    /// The clean offsets of the sender's compacted logs.
     Clean(Vec<CleanLog>),
-    /// Whether it should lead nothing: its disk is full, or it stops.
+    /// Whether the sender is ineligible to lead: its disk is full, or it is shutting down.
     Full(bool),
-    /// All groups whose replica on it is damaged.
+    /// All groups whose replica on the sender is damaged.
     Damaged(Vec<GroupUid>),
 }
 
-/// What was told last, and when everything has to be told again.
+/// The updates sent last, and the round counter that triggers a full resend.
 #[derive(Default)]
 pub(super) struct Gossip {
     told: BTreeMap<GroupUid, Leads>,
     rounds: u32,
 }
 
-/// Every so many rounds everything is told: somebody may have missed something.
+/// Number of rounds between full resends, since a node may have missed an update.
 const TELL_ALL_EVERY: u32 = 10;
 
 /// The time between two rounds in which a leader announces all its partitions.
@@ -55,7 +56,7 @@ pub(super) fn full_round_interval(tick: Duration) -> Duration {
 }
 
 impl Shard {
-    /// Tells what changed of the groups that this node leads.
+    /// Broadcasts the changes in the groups that this node leads.
     pub(super) fn gossip(&mut self) {
         if self.is_single() {
             return;
@@ -75,8 +76,8 @@ impl Shard {
                 continue;
             }
             let members = group.members();
-            // A node that was wiped keeps up once its new replica votes, whatever the old one had, and the old one does not:
-            // while both do, the group can be lost with one more node.
+            // A wiped node is in the ISR only once its new replica is a voter and the old one is not, whatever the old
+            // one held: while both are voters, one more node failure can lose the group.
             let keeps_up = |node: &NodeId| {
                 let present = replica.number_of(*node, &catalog).0;
                 let is_needed = |voters: &Vec<u64>| voters.is_empty() || voters.contains(&present);
@@ -111,7 +112,7 @@ impl Shard {
         let news: Vec<Leads> = leads.values().filter(is_news).cloned().collect();
         self.gossip.told = leads;
         if !news.is_empty() {
-            // Whoever carries it is busy: the next round that tells all makes up for it.
+            // If the sending task is busy, the next full round repeats the update.
             let _ = self.news.try_send(News::Leads(news));
         }
         if tells_all {
@@ -123,7 +124,7 @@ impl Shard {
         }
     }
 
-    /// A node came in a new life: it keeps up nowhere until leaders say so.
+    /// A node has a new incarnation: it is out of every ISR until the leaders report otherwise.
     pub(super) fn note_new_life(&mut self, node: NodeId) {
         let Some(meta) = self.meta() else {
             return;
@@ -141,7 +142,7 @@ impl Shard {
         }
     }
 
-    /// What another node says of the groups that it leads.
+    /// Handles another node's leader and ISR updates for the groups that it leads.
     pub(super) fn hear(&mut self, from: NodeId, news: Vec<Leads>) {
         self.finish_moves(&news);
         for Leads {

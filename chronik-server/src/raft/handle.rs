@@ -1,4 +1,4 @@
-//! The only way to a shard: a bounded inbox that refuses when it is full.
+//! The only way to reach a shard: a bounded inbox that rejects events when it is full.
 
 use std::sync::Arc;
 use std::sync::mpsc::TrySendError;
@@ -17,7 +17,7 @@ use super::recovery::Belong;
 use crate::metrics::{Metrics, Queue};
 use crate::peer::{GroupMessage, Liveness};
 
-/// Sends events to the shard; never waits. What cannot be taken is answered at once.
+/// Sends events to the shard without blocking. An event that cannot be queued is rejected immediately.
 #[derive(Clone)]
 pub(crate) struct ShardHandle {
     inbox: Sender<Event>,
@@ -29,13 +29,13 @@ impl ShardHandle {
         ShardHandle { inbox, metrics }
     }
 
-    /// Hands an event over. If the inbox is full or the shard has ended, whoever waits learns it now: a reply that is
-    /// dropped says "stopping", and appends and reads are told that a retry makes sense.
+    /// Queues an event. If the inbox is full or the shard has stopped, the caller learns it immediately: a dropped
+    /// reply means "stopping", and appends and reads get a retriable error.
     pub(crate) fn offer(&self, event: Event) {
         self.try_offer(event);
     }
 
-    /// The same, and whether there was room for it.
+    /// The same, but returns whether the event was queued.
     fn try_offer(&self, event: Event) -> bool {
         let sent = match &event {
             Event::Append(_) => self.inbox.try_send_gently(event),
@@ -54,7 +54,7 @@ impl ShardHandle {
 }
 
 impl ShardHandle {
-    /// Takes another node's messages, unless they are damaged or there is no room: Raft sends again what matters.
+    /// Queues another node's messages, unless they are corrupt or the inbox is full: Raft retransmits what is needed.
     pub(crate) fn receive(
         &self,
         from: NodeId,
@@ -68,27 +68,27 @@ impl ShardHandle {
         }
     }
 
-    /// This node belongs to a cluster from now on.
+    /// Notifies the shard that this node is now a member of a cluster.
     pub(crate) fn belong(&self, belong: Belong) {
         self.offer(Event::Belong(belong));
     }
 
-    /// What became known of another node; whether it was taken.
+    /// Reports a change in another node's liveness. Returns whether it was queued.
     pub(crate) fn liveness(&self, change: Liveness) -> bool {
         self.try_offer(Event::Liveness(change))
     }
 
-    /// What another node says of the groups that it leads.
+    /// Passes on another node's leader and ISR updates.
     pub(crate) fn hear(&self, from: NodeId, news: Vec<Leads>) {
         self.offer(Event::Leads { from, news });
     }
 
-    /// What another node says of the compacted logs that it holds.
+    /// Passes on the clean offsets of another node's compacted logs.
     pub(crate) fn hear_clean(&self, from: NodeId, logs: Vec<CleanLog>) {
         self.offer(Event::Clean { from, logs });
     }
 
-    /// Another node says whether its disk is full.
+    /// Passes on another node's report of whether its disk is full.
     pub(crate) fn hear_full(&self, from: NodeId, is_full: bool) {
         self.offer(Event::Full { from, is_full });
     }
@@ -98,19 +98,19 @@ impl ShardHandle {
         self.offer(Event::Damaged { from, groups });
     }
 
-    /// Lets these nodes lead these groups, as far as that is possible at once.
+    /// Transfers leadership of these groups to these nodes, where that is possible immediately.
     pub(crate) fn hand_to(&self, wanted: Vec<(GroupUid, NodeId)>) {
         self.offer(Event::HandTo(wanted));
     }
 
-    /// Everything that operators may see; none if the shard ends or has too much to do.
+    /// Returns all state that is visible to operators; `None` if the shard is stopping or overloaded.
     pub(crate) async fn inspect(&self) -> Option<Inspection> {
         let (reply, inspection) = oneshot::channel();
         self.offer(Event::Inspect { reply });
         inspection.await.ok()
     }
 
-    /// The first few of these groups as they are; none if the shard ends or has too much to do.
+    /// Captures the current state of the first few of these groups; `None` if the shard is stopping or overloaded.
     pub(crate) async fn capture(&self, groups: &[GroupUid]) -> Option<Captured> {
         let groups = groups.to_vec();
         let (reply, captured) = oneshot::channel();
@@ -118,26 +118,26 @@ impl ShardHandle {
         captured.await.ok()
     }
 
-    /// Who of the other nodes lives; none if the shard ends or has too much to do.
+    /// Returns the liveness of the other nodes; `None` if the shard is stopping or overloaded.
     pub(crate) async fn sights(&self) -> Option<Vec<Sight>> {
         let (reply, sights) = oneshot::channel();
         self.offer(Event::Sights { reply });
         sights.await.ok()
     }
 
-    /// This node is about to lead a group because an operator wants it.
+    /// Notifies the shard that this node is about to lead a group at an operator's request.
     pub(crate) fn hold(&self, group: GroupUid) {
         self.offer(Event::Hold(group));
     }
 
-    /// When groups changed their leaders; none if the shard ends or has too much to do.
+    /// Returns the history of leader changes; `None` if the shard is stopping or overloaded.
     pub(crate) async fn history(&self) -> Option<Vec<Change>> {
         let (reply, changes) = oneshot::channel();
         self.offer(Event::History { reply });
         changes.await.ok()
     }
 
-    /// Hands a group over, if this node leads it; none if the shard ends or has too much to do.
+    /// Transfers leadership of a group, if this node leads it; `None` if the shard is stopping or overloaded.
     pub(crate) async fn transfer(
         &self,
         group: GroupUid,
@@ -156,19 +156,19 @@ impl ShardHandle {
         outcome.await.ok()
     }
 
-    /// Lets others lead what this node leads; returns when that is done.
+    /// Transfers this node's leadership to other nodes, and returns when that is done.
     pub(crate) async fn hand_over(&self) {
         let (reply, done) = oneshot::channel();
         self.offer(Event::HandOver { reply });
-        // An error means that the shard has ended, or has too much work to care.
+        // An error means that the shard has stopped or is overloaded.
         let _ = done.await;
     }
 
-    /// Lets the shard write what it has, and returns when it has ended.
+    /// Makes the shard flush its pending writes, and returns when it has stopped.
     pub(crate) async fn stop(&self) {
         let (reply, ended) = oneshot::channel();
         let inbox = self.inbox.clone();
-        // The inbox may be full: the shard empties it, and this order must not be lost.
+        // The inbox may be full: the shard drains it, and this event must not be lost.
         let sent = tokio::task::spawn_blocking(move || inbox.send(Event::Stop { reply })).await;
         if matches!(sent, Ok(Ok(()))) {
             let _ = ended.await;

@@ -11,27 +11,28 @@ use super::history::Why;
 use super::replica::Replica;
 use super::shard::Shard;
 
-/// What operators are told.
+/// The health status reported to operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Health {
-    /// Why the node is not ready; none while it is.
+    /// Why the node is not ready; `None` while it is ready.
     pub(crate) not_ready: Option<String>,
     pub(crate) has_metadata_leader: bool,
-    /// The newest sign that the data directory was rolled back.
+    /// The latest evidence that the data directory was rolled back.
     pub(crate) lost_entries: Option<LostEntries>,
 }
 
-/// Since when the log owes a sync. Written by the shard, read by those who tell other nodes.
+/// Tracks how long the log has been waiting for an fsync. Written by the shard, read by the tasks that report to other
+/// nodes.
 #[derive(Debug)]
 pub(crate) struct SyncWatch {
     started: Instant,
-    /// A log that owes a sync for so long stalls.
+    /// The log counts as stalled once an fsync is outstanding for this long.
     stall: Duration,
-    /// Milliseconds since the start, and 0 while nothing waits.
+    /// When the wait began, in milliseconds since startup; 0 while no write is waiting.
     waiting_since_ms: AtomicU64,
 }
 
-/// A failover is shorter: what lasts longer is worth telling.
+/// Longer than a failover: a group that stays leaderless for this long is worth a warning.
 const TELL_AFTER: Duration = Duration::from_millis(1500);
 const WARN_AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// A disk that has not completed an fsync for this long has failed.
@@ -46,12 +47,12 @@ impl SyncWatch {
         }
     }
 
-    /// Whether the log takes writes in time.
+    /// Whether the log completes writes in time.
     pub(crate) fn is_ok(&self) -> bool {
         self.waited() < self.stall
     }
 
-    /// For how long the oldest write has waited for its fsync.
+    /// Returns how long the oldest write has waited for its fsync.
     fn waited(&self) -> Duration {
         match self.waiting_since_ms.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -59,7 +60,7 @@ impl SyncWatch {
         }
     }
 
-    /// Something waits from now on, or nothing does.
+    /// Restarts the wait timer if a write is waiting, and clears it otherwise.
     pub(super) fn waits(&self, waits: bool) {
         let since_ms = if waits { self.now_ms().max(1) } else { 0 };
         self.waiting_since_ms.store(since_ms, Ordering::Relaxed);
@@ -71,7 +72,7 @@ impl SyncWatch {
 }
 
 impl Shard {
-    /// Tasks went to the log.
+    /// Records that tasks were submitted to the log.
     pub(super) fn note_submitted(&mut self, tasks: usize) {
         if self.unsynced == 0 && tasks > 0 {
             self.sync_watch.waits(true);
@@ -79,14 +80,15 @@ impl Shard {
         self.unsynced += tasks;
     }
 
-    /// Tasks are durable: whatever else waits began to wait for its own sync now.
+    /// Records that tasks are durable. The wait of any remaining tasks for their own fsync starts now.
     pub(super) fn note_synced(&mut self, tasks: usize) {
         self.unsynced -= tasks;
         self.sync_watch.waits(self.unsynced > 0);
     }
 
-    /// A node that cannot write leads nothing that another one could: clients would be refused for as long as it lasts,
-    /// and its messages would keep others from ever suspecting it. Nor does it lead a group that it cannot read.
+    /// A node that cannot write gives up all leadership that another node could take: otherwise clients would be
+    /// rejected for as long as the condition lasts, and its messages would keep the others from ever suspecting it. It
+    /// also gives up groups that it cannot read.
     pub(super) fn shed_leadership_if_unable(&mut self) {
         if self.disk_full || !self.sync_watch.is_ok() {
             self.transfer_everything(Why::Storage);
@@ -160,7 +162,7 @@ impl Shard {
         }
     }
 
-    /// Nodes that should be there and are not.
+    /// Returns the other cluster members that are not known to be alive.
     fn silent_nodes(&self) -> impl Iterator<Item = NodeId> {
         let me = self.settings.node;
         let known = self.meta().map(|meta| meta.catalog.nodes.keys().copied());

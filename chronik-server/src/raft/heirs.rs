@@ -1,12 +1,12 @@
-//! Partitions that are just created are led at once, by the first of their nodes.
+//! The first node of a newly created partition assumes leadership immediately, without a vote.
 
 use chronik_core::catalog::Partition;
 
 use super::shard::Shard;
 
 impl Shard {
-    /// Leads the new partitions whose heir is here. Only for a creation that nobody here can have seen before, not even
-    /// an earlier process: it might have led already.
+    /// Assumes leadership of the new partitions whose initial leader is this node. Only for a creation that this node
+    /// cannot have seen before, not even in an earlier process, which might have led already.
     pub(super) fn inherit(&mut self, created: &[Partition]) {
         let me = self.belong.as_ref().map(|belong| belong.replica);
         for partition in created {

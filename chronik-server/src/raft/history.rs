@@ -1,4 +1,5 @@
-//! When groups changed their leaders and why, as far as this node knows. Bounded, and begun anew with every start.
+//! The history of leader changes and their causes, as far as this node knows. It is bounded and starts empty after
+//! every restart.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -7,7 +8,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 
 use crate::clock;
 
-/// One change: who leads a group from then on.
+/// One change of a group's leader.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     /// When this node learned of it, by its wall clock.
@@ -15,27 +16,27 @@ pub(crate) struct Change {
     pub(crate) group: GroupUid,
     pub(crate) term: u64,
     pub(crate) leader: Option<NodeId>,
-    /// For how long this node knew of no leader before.
+    /// How long this node knew of no leader before the change.
     pub(crate) leaderless: Option<Duration>,
     pub(crate) why: Option<Why>,
 }
 
-/// What this node did or noticed before a change.
+/// The cause of a change: what this node did or observed before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Why {
-    /// An operator asked for it.
+    /// An operator requested it.
     Operator,
-    /// The node that led says nothing.
+    /// The leader's node stopped responding.
     Suspected(NodeId),
-    /// This node stops, and hands over what it leads.
+    /// This node is shutting down and transfers its leadership.
     Stopping,
-    /// The replica that led is to leave the group.
+    /// The leader's replica is being removed from the group.
     Moved,
     /// The log of this node stalls, its disk is full, or its replica is damaged.
     Storage,
-    /// The node that should lead is back.
+    /// The preferred leader is back.
     Preferred,
-    /// This node knew of no leader, and stood.
+    /// This node knew of no leader and campaigned.
     Leaderless,
 }
 
@@ -45,47 +46,47 @@ struct Cause {
     since: Instant,
 }
 
-/// The newest changes.
+/// The most recent leader changes.
 #[derive(Debug, Default)]
 pub(super) struct History {
     changes: VecDeque<Change>,
-    /// What the next change of a group will be put down to.
+    /// The cause to which each group's next change will be attributed.
     causes: BTreeMap<GroupUid, Cause>,
-    /// Since when groups have no leader.
+    /// Since when each leaderless group has had no leader.
     leaderless: BTreeMap<GroupUid, Instant>,
 }
 
 const MAX_CHANGES: usize = 4096;
-/// What had no consequence for so long will have none, as long as somebody leads.
+/// A cause that has led to no change for this long expires, provided that the group has a leader.
 const CAUSE_AGE: Duration = Duration::from_secs(30);
 
 impl History {
-    /// What will change the leader of a group, if anything does.
+    /// Records the cause of a group's next leader change, should there be one.
     pub(super) fn because(&mut self, group: GroupUid, why: Why) {
         let since = Instant::now();
         self.causes.insert(group, Cause { why, since });
     }
 
-    /// The same, unless something else is known to have begun it.
+    /// The same, unless another cause is already recorded.
     pub(super) fn because_at_least(&mut self, group: GroupUid, why: Why) {
         if self.cause(group).is_none() {
             self.because(group, why);
         }
     }
 
-    /// Another pair of term and leader is known.
+    /// Records a new pair of term and leader.
     pub(super) fn note(&mut self, group: GroupUid, term: u64, leader: Option<NodeId>) -> Change {
         let now = Instant::now();
         let why = self.cause(group);
         let since = match leader {
-            // It stays without one: the beginning counts.
+            // If the group was already leaderless, keep the original start time.
             None => {
                 self.leaderless.entry(group).or_insert(now);
                 None
             }
             Some(_) => self.leaderless.remove(&group),
         };
-        // A cause explains the leader that comes of it, and stays until there is one.
+        // A cause explains the resulting leader, so it is kept until there is one.
         if leader.is_some() {
             self.causes.remove(&group);
         }
@@ -110,7 +111,7 @@ impl History {
         (is_awaited || cause.since.elapsed() < CAUSE_AGE).then_some(cause.why)
     }
 
-    /// Everything that is remembered, oldest first.
+    /// Returns all retained changes, oldest first.
     pub(super) fn changes(&self) -> Vec<Change> {
         self.changes.iter().cloned().collect()
     }

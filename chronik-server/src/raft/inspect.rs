@@ -1,4 +1,4 @@
-//! What operators see of this node's groups, and the one thing they may tell them: who shall lead.
+//! The operator's view of this node's Raft groups, and their only operator command: leadership transfer.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ pub(crate) struct Inspection {
     pub(crate) sights: Vec<Sight>,
 }
 
-/// Another node, as this one sees it.
+/// The liveness of another node, as this node sees it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sight {
     pub(crate) node: NodeId,
@@ -26,7 +26,7 @@ pub(crate) struct Sight {
     pub(crate) since: Duration,
 }
 
-/// One group as its replica here sees it.
+/// One group as its local replica sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupView {
     pub(crate) group: GroupUid,
@@ -38,27 +38,27 @@ pub(crate) struct GroupView {
     pub(crate) persisted: u64,
     pub(crate) first: u64,
     pub(crate) last: u64,
-    /// For how long this term and leader are known.
+    /// How long this term and leader have been known.
     pub(crate) since: Duration,
     pub(crate) voters: Vec<ReplicaId>,
     pub(crate) learners: Vec<ReplicaId>,
     pub(crate) outgoing: Vec<ReplicaId>,
-    /// Empty unless it leads.
+    /// Empty unless this replica is the leader.
     pub(crate) progress: Vec<Progress>,
-    /// None unless it leads and moves.
+    /// `None` unless this replica is the leader and a reassignment is in progress.
     pub(crate) catch_up: Option<CatchUp>,
     pub(crate) last_election: Option<Change>,
     pub(crate) damage: Option<chronik_wal::Damage>,
 }
 
-/// What a leader knows of replicas of its group that are on the move.
+/// A leader's view of the catch-up of replicas being reassigned.
 #[derive(Clone, Debug)]
 pub(crate) struct CatchUp {
     pub(crate) log_bytes: u64,
     pub(crate) bytes_per_second: u64,
-    /// For which something waits until the throttle is open.
+    /// Nodes whose messages are held back until the throttle opens.
     pub(crate) held_back: Vec<NodeId>,
-    /// This node copies as many groups as it does at once.
+    /// This node is at its limit of groups that it copies concurrently.
     pub(crate) waits_for_turn: bool,
 }
 
@@ -68,11 +68,11 @@ pub(crate) enum Role {
     Follower,
     Candidate,
     Learner,
-    /// It was a member, and is none any more.
+    /// The replica is no longer a member.
     Absent,
 }
 
-/// How far a member is, in the eyes of its leader.
+/// A member's replication progress, as its leader sees it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Progress {
     pub(crate) replica: ReplicaId,
@@ -83,20 +83,20 @@ pub(crate) struct Progress {
     pub(crate) is_in_sync: bool,
 }
 
-/// An operator's wish that another node leads a group.
+/// An operator's request to transfer the leadership of a group.
 #[derive(Debug)]
 pub(crate) struct Transfer {
     pub(crate) group: GroupUid,
-    /// The member that has most of the log, if nobody is named.
+    /// The target; if none is given, the member with the longest log.
     pub(crate) to: Option<NodeId>,
-    /// Refused in another term.
+    /// The request is rejected in any other term.
     pub(crate) expected_term: Option<u64>,
-    /// Only says what would be done.
+    /// Only reports what would be done.
     pub(crate) is_dry_run: bool,
     pub(crate) reply: oneshot::Sender<Result<Transferring, TransferError>>,
 }
 
-/// A transfer that was begun, or would be.
+/// A transfer that was started, or would be in a dry run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transferring {
     pub(crate) to: NodeId,
@@ -130,18 +130,19 @@ pub(crate) enum TransferError {
     InProgress,
 }
 
-/// When the log had which length: how long ago a member fell behind. It grows coarser with age, never longer.
+/// Samples of the log's last index over time, used to compute how long ago a member fell behind. Its size is bounded:
+/// older samples become sparser.
 #[derive(Debug, Default)]
 pub(super) struct Trail {
     marks: VecDeque<(Instant, u64)>,
 }
 
 const MAX_MARKS: usize = 64;
-/// A member that lacks more gets its entries first, and the group takes no writes meanwhile.
+/// A target that lags by more entries would have to receive them first, and the group accepts no writes meanwhile.
 const MAX_TRANSFER_LAG: u64 = 1000;
 
 impl Trail {
-    /// The log has this length now.
+    /// Records the log's current last index.
     pub(super) fn note(&mut self, now: Instant, last: u64) {
         if self.marks.back().is_some_and(|(_, known)| *known >= last) {
             return;
@@ -160,7 +161,7 @@ impl Trail {
         self.marks.clear();
     }
 
-    /// For how long something has been there that lies behind `matched`.
+    /// Returns the age of the oldest entry after `matched`.
     fn lag(&self, now: Instant, matched: u64) -> Duration {
         let missed = self.marks.iter().find(|(_, last)| *last > matched);
         missed.map_or(Duration::ZERO, |(since, _)| now - *since)
@@ -168,7 +169,7 @@ impl Trail {
 }
 
 impl Shard {
-    /// A snapshot for operators, made only when they ask.
+    /// Builds a point-in-time view for operators, only on request.
     pub(super) fn inspect(&self) -> Inspection {
         let now = Instant::now();
         let has_turns = self.has_turns();
@@ -185,7 +186,7 @@ impl Shard {
         }
     }
 
-    /// Hands a group over as an operator wishes, unless that would stop it.
+    /// Transfers leadership as an operator requested, unless that would stall the group.
     pub(super) fn transfer_for_operator(&mut self, transfer: Transfer) {
         let outcome = self.check_transfer(&transfer).and_then(|(to, plan)| {
             if !transfer.is_dry_run {
@@ -196,7 +197,7 @@ impl Shard {
             }
             Ok(plan)
         });
-        // Whoever asked may have given up.
+        // The caller may have stopped waiting.
         let _ = transfer.reply.send(outcome);
     }
 

@@ -1,4 +1,4 @@
-//! Which replicas this node holds, how they begin, and how groups get from the members they have to those they should.
+//! Creates the replicas that this node holds, and reconciles each Raft group's members with its assignment.
 
 use std::sync::Arc;
 
@@ -19,33 +19,33 @@ use super::records::Records;
 use super::replica::{Replica, State};
 use super::shard::Shard;
 
-/// What a group's `GroupCreate` says, so that it can be built before the catalog is known.
+/// The contents of a group's `GroupCreate` record, from which the group can be built before the catalog is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Birth {
     pub(super) topic: TopicId,
     pub(super) partition: u32,
-    /// The number of this node's replica.
+    /// The id of this node's replica.
     pub(super) replica: ReplicaId,
-    /// In the order of preference. Without voters the replica joins a group that exists.
+    /// In order of preference. If empty, the replica joins an existing group.
     pub(super) voters: Vec<ReplicaId>,
 }
 
-/// A replica that begins, and what the log says of it.
+/// A newly created replica, and what is written to the log for it.
 pub(super) struct Begun {
     pub(super) state: State,
     /// Where its log begins.
     pub(super) start: Trim,
-    /// What stands behind its creation, if more than that is known.
+    /// Records that follow its creation record, if it starts with more state than that.
     pub(super) records: Vec<Record>,
 }
 
 const BIRTH_VERSION: u8 = 2;
-/// Groups with a replica that catches up, of those that one node leads: moves wait for each other, so that clients do
-/// not wait for moves.
+/// Maximum number of groups led by one node that have a replica catching up: reassignments wait for each other so that
+/// clients do not wait for reassignments.
 const MOST_LEARNING: usize = 16;
 
 impl Shard {
-    /// Begins the replicas of a topic that belong to this node and are not here yet, all in one cycle.
+    /// Creates the missing replicas of a topic that are assigned to this node, all in one cycle.
     pub(super) fn host(&mut self, topic: &Topic, first: usize) {
         let Some(me) = self.belong.as_ref().map(|belong| belong.replica) else {
             return;
@@ -54,8 +54,8 @@ impl Shard {
         for (number, partition) in topic.partitions.iter().enumerate().skip(first) {
             let group = partition.group;
             let me = me.again(partition.times_left(node));
-            // One that left the group has nothing to say in it any more. This catalog may be older than the replica,
-            // as after a restart: only what it says to have left is destroyed.
+            // A replica that left the group must no longer take part in it. This catalog may be older than the replica,
+            // as after a restart, so a replica is destroyed only if the catalog records that it left.
             let is_stale = |replica: &Replica| {
                 ReplicaId(replica.group().replica()).times() < partition.times_left(node)
             };
@@ -68,7 +68,7 @@ impl Shard {
                 continue;
             }
             let is_founder = partition.born.contains(&me);
-            // A new cluster begins with one node that has everything, until the others are there.
+            // A new cluster starts with one node that holds all data, until the other nodes have joined.
             let has_all_of_it = is_founder && self.seeds.has(group);
             if !partition.replicas.contains(&node) && !has_all_of_it {
                 self.statuses.entry(group).or_default();
@@ -90,7 +90,7 @@ impl Shard {
         }
     }
 
-    /// Begins a replica: its creation is in the log before anything of it.
+    /// Creates a replica. Its creation record precedes all its other records in the log.
     pub(super) fn begin_replica(
         &mut self,
         group: GroupUid,
@@ -102,7 +102,7 @@ impl Shard {
         let begun = begun.unwrap_or_else(|| birth.begin(&settings));
         let created_at = match begun.records.is_empty() {
             true => begun.start,
-            // What follows says where the log begins.
+            // The following records define where the log begins.
             false => Trim::default(),
         };
         let created = Record {
@@ -124,8 +124,8 @@ impl Shard {
         self.deliver_held(group);
     }
 
-    /// Whoever reads the destruction in the log finds before it that the metadata group had committed the reason for it:
-    /// a catalog that is older would begin the replica again, empty, with a number that has voted.
+    /// Destroys the local replica. In the log, the metadata commit that caused this precedes the destruction record:
+    /// otherwise recovery with an older catalog would recreate the replica empty, under an id that has already voted.
     pub(super) fn destroy_group(&mut self, group: GroupUid) {
         let Some(mut replica) = self.replicas.remove(&group) else {
             return;
@@ -147,7 +147,7 @@ impl Shard {
         self.group_has_leader(group);
     }
 
-    /// Every group that this node leads takes one step towards the members that it should have.
+    /// Moves every group that this node leads one step towards its target membership.
     pub(super) fn reconcile_members(&mut self) {
         if self.is_single() {
             return;
@@ -165,12 +165,12 @@ impl Shard {
             }
             let group = replica.group();
             let (mut voters, learners) = replica.wanted(&catalog);
-            // One that is not there does not keep the others from learning.
+            // An unavailable replica must not block the others from catching up.
             voters.sort_by_key(|voter| !self.is_there(*voter));
             let (peers, committed) = (group.peers(), group.committed());
             let members = group.members();
             let step = membership::next_step(&members, &voters, &learners, &peers, committed);
-            // A vote is not throttled: whoever has one gets all that it lacks at once.
+            // Voters are not throttled: a voter receives all missing entries at once.
             let waits = |change: &Change| matches!(change, Change::Voter(replica) if group.waits_for_release(*replica));
             if step.iter().flatten().any(waits) {
                 continue;
@@ -181,7 +181,7 @@ impl Shard {
                 .any(|change| matches!(change, Change::Learner(_)));
             if begins && *uid != GroupUid::META {
                 let is_absent = |change: &Change| matches!(change, Change::Learner(replica) if !self.is_there(*replica));
-                // A group with a turn keeps it, also if somebody else is to learn now.
+                // A group keeps its catch-up slot, even if another replica is to become the learner now.
                 let has_turn = self.learns(replica);
                 let has_to_wait = !has_turn && learning >= MOST_LEARNING;
                 if has_to_wait || step.iter().flatten().any(is_absent) {
@@ -198,19 +198,19 @@ impl Shard {
             .for_each(|(group, changes)| self.take_step(group, changes));
     }
 
-    /// Whether this node may begin to copy one more group.
+    /// Whether this node may start copying one more group.
     pub(super) fn has_turns(&self) -> bool {
         self.learning() < MOST_LEARNING
     }
 
-    /// Groups with a replica that catches up, of those that this node leads.
+    /// Returns the number of groups led by this node that have a replica catching up.
     fn learning(&self) -> usize {
         let led = self.replicas.values().filter(|replica| replica.serves());
         led.filter(|replica| self.learns(replica)).count()
     }
 
-    /// Whether the group has a turn. What stands still for an operator takes none from others, and neither does a learner
-    /// that is not there: it may never come back.
+    /// Whether the group occupies a catch-up slot. A reassignment paused by an operator does not, and neither does an
+    /// unavailable learner, which may never come back.
     fn learns(&self, replica: &Replica) -> bool {
         let catalog = self.meta().map(|meta| &meta.catalog);
         let is_paused = catalog.is_some_and(|catalog| replica.is_paused(catalog));
@@ -222,14 +222,15 @@ impl Shard {
                 .any(|learner| self.is_there(*learner))
     }
 
-    /// Whether a replica's node is there, in the life that the replica is of.
+    /// Whether a replica's node is alive and the replica belongs to its current incarnation.
     fn is_there(&self, replica: u64) -> bool {
         let replica = ReplicaId(replica);
         let node = replica.node();
         (node == self.settings.node || self.elections.is_alive(node)) && self.is_of_today(replica)
     }
 
-    /// A leader that is to leave goes last, and hands over first: whoever waits for it then waits for no election.
+    /// A leader that is being removed goes last and transfers leadership first, so that its clients need not wait for
+    /// an election.
     fn take_step(&mut self, group: GroupUid, mut changes: Vec<Change>) {
         let Some(replica) = self.replicas.get_mut(&group) else {
             return;
@@ -246,7 +247,7 @@ impl Shard {
         }
     }
 
-    /// Moves whose groups have the members that they were to have are over: the leader of the metadata group says so.
+    /// On the metadata leader, completes the reassignments whose groups have reached their target membership.
     pub(super) fn finish_moves(&mut self, news: &[Leads]) {
         let leads = |meta: &&Meta| meta.group.serves();
         if news.iter().all(|told| told.settled == 0) || self.meta().filter(leads).is_none() {
@@ -262,7 +263,7 @@ impl Shard {
         let moving = meta.catalog.moving();
         let over = moving.filter(|(_, _, partition)| is_over(partition));
         let finish = |(topic, number, partition): (&Arc<Topic>, usize, &Partition)| Proposal {
-            // Nobody waits for the answer.
+            // No caller waits for the outcome.
             origin: Origin {
                 boot: self.settings.boot,
                 number: 0,
@@ -275,14 +276,14 @@ impl Shard {
         };
         let proposals: Vec<Proposal> = over.map(finish).collect();
         for proposal in proposals {
-            // Whoever leads next hears of it again.
+            // If this fails, the next metadata leader receives the update again.
             let _ = self.propose(&proposal);
         }
     }
 }
 
 impl Replica {
-    /// The numbers of those that should vote in the group now, and of those that should only learn.
+    /// Returns the ids of the replicas that should now be voters, and of those that should be learners.
     fn wanted(&self, catalog: &Catalog) -> (Vec<u64>, Vec<u64>) {
         if self.is_paused(catalog) {
             let present = |number: u64| self.number_of(ReplicaId(number).node(), catalog).0;
@@ -291,7 +292,7 @@ impl Replica {
         self.destination(catalog)
     }
 
-    /// Who should vote in the group, and who should only learn, once its move has arrived.
+    /// Returns the voters and the learners that the group should have once its reassignment is complete.
     fn destination(&self, catalog: &Catalog) -> (Vec<u64>, Vec<u64>) {
         let number = |node: NodeId| self.number_of(node, catalog).0;
         match self.uid() {
@@ -312,7 +313,7 @@ impl Replica {
         self.has_exactly(self.wanted(catalog))
     }
 
-    /// Whether the group has exactly the members that its move wants.
+    /// Whether the group has exactly the target members of its reassignment.
     pub(super) fn has_arrived(&self, catalog: &Catalog) -> bool {
         self.has_exactly(self.destination(catalog))
     }
@@ -335,7 +336,7 @@ impl super::shard::Settings {
             uid: group,
             replica: replica.0,
             boot: self.boot,
-            // Different on the voters of a group, as long as their nodes have neighbouring numbers.
+            // Differs among the voters of a group, provided that their nodes have consecutive ids.
             election_ticks: self.election_ticks + spread as usize,
             heartbeat_ticks: self.heartbeat_ticks,
             applies_entries: group == GroupUid::META,
@@ -349,7 +350,7 @@ impl super::shard::Settings {
 }
 
 impl Birth {
-    /// A replica of a group that is born, or one that joins a group.
+    /// Creates a replica of a new group, or one that joins an existing group.
     fn begin(&self, settings: &GroupSettings) -> Begun {
         let voters: Vec<u64> = self.voters.iter().map(|voter| voter.0).collect();
         let start = match voters.is_empty() {
@@ -417,7 +418,7 @@ impl Birth {
         })
     }
 
-    /// Whom to prefer as leader, until the catalog says it.
+    /// Returns the leader preference order to use until the catalog provides one.
     pub(super) fn preference(&self) -> Vec<NodeId> {
         self.voters.iter().map(|voter| voter.node()).collect()
     }

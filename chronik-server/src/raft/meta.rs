@@ -1,5 +1,5 @@
-//! The metadata group: proposals of any node come in, every node applies them in the same order, and who made one is
-//! answered where it was made.
+//! The metadata group: it takes proposals from any node, every node applies them in the same order, and the proposing
+//! node responds to its caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,24 +23,24 @@ use super::shard::Shard;
 use crate::broker::view::View;
 use crate::metrics::TopicPhase;
 
-/// The metadata group's replica and what its entries made.
+/// The metadata group's replica and the state built from its entries.
 pub(super) struct Meta {
     pub(super) group: Group,
     pub(super) catalog: Catalog,
     pub(super) applied: u64,
-    /// The last entry that was there when this process took up the group: an earlier one may have applied it.
+    /// The last index in the log when this process opened the group: an earlier process may have applied it.
     found: u64,
     actions: Vec<Action>,
 }
 
-/// What this node proposed and waits for.
+/// This node's pending proposals.
 #[derive(Default)]
 pub(super) struct Proposals {
     waiting: BTreeMap<u64, Waiting>,
     /// Creations that are applied, but whose groups do not all have a leader yet.
     creations: Vec<Creation>,
     producer_ids: Range<i64>,
-    /// The cluster was founded from here, or is about to be.
+    /// This node has proposed bootstrapping the cluster, which may not be committed yet.
     has_founded: bool,
 }
 
@@ -56,7 +56,7 @@ struct Creation {
 }
 
 const META_STATE_VERSION: u8 = 2;
-/// Applied entries that stay in memory for nodes that lag a little.
+/// Number of applied entries kept in memory for slightly lagging nodes.
 const KEPT_ENTRIES: u64 = 256;
 
 impl Meta {
@@ -70,7 +70,7 @@ impl Meta {
         }
     }
 
-    /// Takes a peer's message, unless it carries a command or a catalog that could not be applied.
+    /// Processes a peer's message, unless it carries a command or a catalog that could not be applied.
     pub(super) fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
         let install = Install::from_message(&message);
         if install.is_some_and(|install| Catalog::decode(&install.state).is_err()) {
@@ -104,7 +104,7 @@ impl Meta {
         self.actions = actions;
     }
 
-    /// The whole state, for a checkpoint.
+    /// Encodes the whole state for a checkpoint.
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Writer::new();
         out.u8(META_STATE_VERSION)
@@ -114,14 +114,15 @@ impl Meta {
         out.finish()
     }
 
-    /// What a snapshot of another node says replaces everything.
+    /// Replaces the whole state with another node's snapshot.
     fn install(&mut self, install: &Install) {
         self.catalog =
             Catalog::decode(&install.state).expect("a leader of this version wrote this snapshot");
         self.applied = install.trim.index;
     }
 
-    /// Says whether a snapshot was offered, which lets the group go on.
+    /// Forwards the group's actions. Returns whether a snapshot was offered, which lets the group make further
+    /// progress.
     fn hand_on(&mut self, actions: &mut Vec<Action>, out: &mut Vec<Order<Ticket>>) -> bool {
         let mut offers = false;
         for action in actions.drain(..) {
@@ -158,7 +159,7 @@ pub(super) fn decode_state(
 }
 
 impl Shard {
-    /// Remembers who waits for a proposal of this node.
+    /// Registers the caller waiting for a proposal of this node.
     pub(super) fn await_proposal(&mut self, number: u64, reply: oneshot::Sender<Outcome>) {
         let waiting = Waiting {
             reply,
@@ -167,9 +168,9 @@ impl Shard {
         self.proposals.waiting.insert(number, waiting);
     }
 
-    /// Takes a proposal if this node leads the metadata group.
+    /// Accepts a proposal if this node leads the metadata group.
     pub(super) fn propose(&mut self, proposal: &Proposal) -> Result<(), ProposeError> {
-        // What frees space is taken as long as there is any.
+        // Commands that free space are accepted as long as any space is left.
         let grows = matches!(
             proposal.command,
             Command::CreateTopics { .. } | Command::AddPartitions { .. }
@@ -190,7 +191,7 @@ impl Shard {
         }
     }
 
-    /// A producer id of this node's block.
+    /// Returns the next producer id from this node's block.
     pub(super) fn producer_id(&mut self) -> Option<i64> {
         self.proposals.producer_ids.next()
     }
@@ -201,7 +202,7 @@ impl Shard {
         }
     }
 
-    /// Applies committed proposals in order, publishes the result, and only then answers.
+    /// Applies committed proposals in order, publishes the result, and only then responds.
     pub(super) fn apply(&mut self, group: GroupUid, entries: Vec<Entry>) {
         assert_eq!(group, GroupUid::META, "records are not applied");
         let mut outcomes = Vec::with_capacity(entries.len());
@@ -215,7 +216,7 @@ impl Shard {
         }
     }
 
-    /// A snapshot replaced the catalog: groups that were created or deleted meanwhile follow.
+    /// After a snapshot replaced the catalog, creates and destroys local replicas to match it.
     pub(super) fn catalog_replaced(&mut self) {
         let Some(meta) = self.meta() else {
             return;
@@ -233,7 +234,8 @@ impl Shard {
         self.publish_view();
     }
 
-    /// Whether a replica is of its node's present life. A node that was wiped answers, but not for what it was before.
+    /// Whether a replica belongs to its node's current incarnation. A wiped node responds, but not for the replicas of
+    /// its earlier incarnation.
     pub(super) fn is_of_today(&self, replica: ReplicaId) -> bool {
         let meta = self.meta();
         meta.is_none_or(|meta| meta.catalog.incarnation(replica.node()) == replica.incarnation())
@@ -246,7 +248,8 @@ impl Shard {
         }
     }
 
-    /// Nobody else is there to hold anything or to be told anything. The last one that left the catalog may still vote.
+    /// Whether there is no other node to hold replicas or receive updates. The last node removed from the catalog may
+    /// still be a voter.
     pub(super) fn is_single(&self) -> bool {
         self.meta().is_none_or(|meta| {
             let nodes = meta.catalog.nodes.len().max(meta.catalog.meta_voters.len());
@@ -270,7 +273,7 @@ impl Shard {
         }));
     }
 
-    /// The metadata group leads here: a cluster without an id gets one.
+    /// Called when this node leads the metadata group: bootstraps the cluster if it has no id yet.
     pub(super) fn found_if_new(&mut self) {
         let is_new = self
             .meta()
@@ -300,7 +303,7 @@ impl Shard {
         self.proposals.has_founded = self.propose(&proposal).is_ok();
     }
 
-    /// A group has a leader now: topics whose creation waited for it may be told.
+    /// A group now has a leader: completes the topic creations that were waiting for it.
     pub(super) fn group_has_leader(&mut self, group: GroupUid) {
         let creations = &mut self.proposals.creations;
         creations
@@ -314,7 +317,7 @@ impl Shard {
         }
     }
 
-    /// Forgets who no longer waits.
+    /// Drops the callers that have stopped waiting.
     pub(super) fn sweep_proposals(&mut self) {
         let waits = |waiting: &Waiting| !waiting.reply.is_closed();
         self.proposals.waiting.retain(|_, waiting| waits(waiting));
@@ -375,7 +378,7 @@ impl Shard {
         Some((origin, outcome))
     }
 
-    /// Makes the groups of this node match what happened to a topic.
+    /// Updates this node's replicas to match a topic change.
     fn follow(&mut self, outcome: &TopicOutcome, is_news: bool) {
         match outcome {
             TopicOutcome::Created(topic) => self.host_new(topic, 0, is_news),
@@ -405,7 +408,7 @@ impl Shard {
         }
     }
 
-    /// Begins what this node should hold and does not: in another life it has nothing yet.
+    /// Creates the replicas that this node should hold but lacks: a new incarnation starts with none.
     pub(super) fn host_everything(&mut self) {
         let Some(meta) = self.meta() else {
             return;

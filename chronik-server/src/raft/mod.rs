@@ -1,9 +1,10 @@
-//! The shell around `chronik_core::group`: one thread owns all groups, obeys their orders and answers who waits.
+//! The I/O shell around `chronik_core::group`: one thread owns all Raft groups, executes their actions and responds to
+//! waiting callers.
 //!
-//! The way of an append: [`handle`] puts it into the shard's bounded inbox; [`shard`] hands it to its partition, which
-//! gives it an offset and proposes it with everything else of the cycle; [`effects`] hands messages to other nodes and
-//! entries to the log's writer; after the sync the log reports back, a majority commits, and [`records`] answers.
-//! Nobody outside can name the channel.
+//! The path of an append: [`handle`] puts it into the shard's bounded inbox; [`shard`] passes it to its partition,
+//! which assigns an offset and proposes it with the rest of the cycle's batches; [`effects`] sends messages to other
+//! nodes and entries to the log's writer; after the fsync the log reports back, a majority commits, and [`records`]
+//! responds. The channel is private to this module.
 
 pub(crate) mod event;
 
@@ -52,33 +53,33 @@ pub(crate) use handle::ShardHandle;
 pub(crate) use health::{Health, SyncWatch};
 pub(crate) use recovery::{Belong, MetaBirth, Start, Started, start};
 
-/// What a task in the log was for, told back when it is durable.
+/// The purpose of a log task, handed back when the task is durable.
 #[derive(Debug)]
 pub(crate) enum Token {
-    /// A replica's ready of this number, and what it installs if it begins anew.
+    /// A replica's Raft ready with this number, and the snapshot that it installs, if any.
     Ready {
         of: Author,
         number: u64,
         installed: Option<Installed>,
     },
-    /// The start of a log moved.
+    /// The log start offset advanced.
     Trimmed { of: Author, trim: Trim, offset: i64 },
-    /// Nothing waits for it.
+    /// No action is needed on completion.
     Noted,
 }
 
-/// Whose records they are. While they are on their way, the replica may be destroyed and another one of the same group
-/// begin, which must not take them for its own.
+/// Identifies the replica that wrote records. While they are in flight, it may be destroyed and another replica of the
+/// same group created, which must not mistake them for its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Author {
     group: GroupUid,
     replica: u64,
 }
 
-/// A snapshot of another node on its way into the log.
+/// A snapshot from another node that is being written to the log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Installed {
-    /// Where the group's log begins anew.
+    /// The new start of the group's log.
     trim: chronik_wal::Trim,
     begun: Instant,
 }

@@ -23,20 +23,20 @@ use super::shard::Shard;
 use crate::metrics::Metrics;
 use crate::peer::{GroupMessage, Lane};
 
-/// What candidates and heirs say of groups that this node is about to learn of.
+/// Early messages from candidates and initial leaders for groups that this node is about to learn of.
 #[derive(Default)]
 pub(super) struct Held {
     messages: VecDeque<(Instant, GroupUid, Message)>,
 }
 
-/// How long a message waits for its group.
+/// How long a message is held until its group is created.
 const HOLD_FOR: Duration = Duration::from_secs(2);
 const MAX_HELD: usize = 16 * 1024;
-/// Reads for lagging replicas that wait for the disk.
+/// Maximum number of queued disk reads for lagging replicas.
 const MAX_FETCHES: usize = 256;
 
 impl Shard {
-    /// Hands a group's messages to the transport; what it does not take is lost, which Raft is told.
+    /// Passes a group's messages to the transport. A message that it rejects is lost, which is reported to Raft.
     pub(super) fn send(&mut self, group: GroupUid, messages: Vec<Message>) {
         let Some(replica) = self.replicas.get_mut(&group) else {
             return;
@@ -64,23 +64,23 @@ impl Shard {
         }
     }
 
-    /// Messages of another node, in its order.
+    /// Handles another node's messages in the order sent.
     pub(super) fn receive(&mut self, from: NodeId, messages: Vec<GroupMessage>) {
         let is_peer = self.peers.is_member(from);
         for GroupMessage { group, message } in messages {
             let group = GroupUid(group);
-            // A node speaks for its own replicas only.
+            // A node may send messages only from its own replicas.
             if is_peer && ReplicaId(message.from).node() == from {
                 self.deliver(group, message);
             } else if !is_peer || message.get_msg_type() != MessageType::MsgReadIndex {
-                // A former leader forwards ReadIndex requests; their sender asks again.
+                // A former leader forwards ReadIndex requests; their sender retries.
                 let reason = InvalidMessage::NotMember;
                 self.dropped.record(from, group, reason, &self.metrics);
             }
         }
     }
 
-    /// What came before its group.
+    /// Delivers the messages that arrived before their group was created.
     pub(super) fn deliver_held(&mut self, group: GroupUid) {
         let held = std::mem::take(&mut self.held.messages);
         for (until, uid, message) in held {
@@ -101,7 +101,7 @@ impl Shard {
         if self.fetches.try_send(job).is_err()
             && let Some(replica) = self.replicas.get_mut(&group)
         {
-            // The peer asks again with its next heartbeat.
+            // The peer's next heartbeat triggers a retry.
             replica.fetched(fetch, Vec::new());
         }
     }
@@ -127,7 +127,8 @@ impl Shard {
         let kind = message.get_msg_type();
         let lacks_entries = replica.group().has_more_than(&message);
         if asks_for_vote(kind) {
-            // A leader whose log stalls still sends heartbeats: they must not keep anybody from voting for another one.
+            // A leader whose log is stalled still sends heartbeats: they must not keep followers from voting for
+            // another candidate.
             let leader = replica.group().leadership().leader;
             if self.elections.is_gone(ReplicaId(leader).node()) {
                 replica.suspect(leader);
@@ -150,8 +151,8 @@ impl Shard {
         }
     }
 
-    /// Refuses an incarnation that has ended, unless it is still a member of the group. Other non-members pass: a
-    /// lagging replica may not know its leader yet.
+    /// Rejects a stale incarnation, unless it is still a member of the group. Other non-members pass: a lagging replica
+    /// may not know its leader yet.
     fn check_sender(&self, group: GroupUid, sender: ReplicaId) -> Result<(), InvalidMessage> {
         let has_ended = |meta: &Meta| meta.catalog.ending(sender.node(), sender.incarnation());
         let is_stranger = |replica: &Replica| !replica.group().members().contains(sender.0);
@@ -174,7 +175,8 @@ impl Shard {
     }
 }
 
-/// Appends keep one order, the empty ones as well: one that overtakes another is refused and costs a round.
+/// All appends, including empty ones, share a lane to stay in order: one that overtakes another is rejected and costs a
+/// round trip.
 fn lane_of(message: &Message) -> Lane {
     match message.get_msg_type() {
         MessageType::MsgAppend | MessageType::MsgSnapshot => Lane::Bulk,
@@ -182,10 +184,10 @@ fn lane_of(message: &Message) -> Lane {
     }
 }
 
-/// Drops messages whose batches were damaged on their way, before anybody takes them for good.
+/// Drops messages whose batches were corrupted in transit, before a replica accepts them as valid.
 pub(super) fn sound(from: NodeId, messages: &mut Vec<GroupMessage>, metrics: &Arc<Metrics>) {
     messages.retain(|message| {
-        // Questions about what is committed carry entries, too, which are none of a log.
+        // ReadIndex messages also carry entries, but those are not log entries.
         let has_batches = message.group != GroupUid::META.0
             && message.message.get_msg_type() == MessageType::MsgAppend;
         let is_sound = !has_batches || message.message.entries.iter().all(is_sound_entry);
@@ -236,7 +238,7 @@ fn read_all(reader: &Reader, inbox: &Sender<Event>, work: &Receiver<Job>, plante
                 .map(entry_of)
                 .take_while(|entry| entry.index < fetch.high)
                 .collect(),
-            // The reader has reported it.
+            // The reader has already reported the damage.
             Err(ReadError::Damaged(_)) => Vec::new(),
             Err(error) => {
                 warn!(%group, %error, "entries for a lagging replica could not be read");
@@ -253,7 +255,7 @@ fn read_all(reader: &Reader, inbox: &Sender<Event>, work: &Receiver<Job>, plante
             fetch,
             entries,
         };
-        // The shard has ended: nobody needs them any more.
+        // The shard has stopped, so the entries are no longer needed.
         if inbox.send(fetched).is_err() {
             return;
         }

@@ -68,7 +68,7 @@ impl Readiness {
         }
     }
 
-    /// Looks at one Raft group after it changed. Returns whether the node became ready.
+    /// Checks one Raft group after it changed. Returns whether the node became ready.
     pub(super) fn check_group(
         &mut self,
         me: ReplicaId,
@@ -89,7 +89,7 @@ impl Readiness {
         self.pending.is_empty() && self.check_all(me, replicas)
     }
 
-    /// Looks at every pending partition. Returns whether the node became ready.
+    /// Checks every pending partition. Returns whether the node became ready.
     pub(super) fn check_all(&mut self, me: ReplicaId, replicas: &Replicas) -> bool {
         if self.is_ready {
             return false;
@@ -124,7 +124,7 @@ impl Readiness {
         self.is_ready
     }
 
-    /// What the node waits for; none once it is ready.
+    /// Returns what the node is waiting for; `None` once it is ready.
     pub(super) fn missing(&self, me: ReplicaId, replicas: &Replicas) -> Option<String> {
         if self.is_ready {
             return None;

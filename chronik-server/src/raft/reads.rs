@@ -1,4 +1,4 @@
-//! Answers questions about partitions from memory, or with a plan that the asker reads from disk.
+//! Serves reads and queries on partitions from memory, or returns a plan that the caller reads from disk.
 
 use std::collections::BTreeMap;
 
@@ -171,7 +171,7 @@ impl Shard {
             }
             None => {
                 self.metrics.fetch.cache_misses.increment();
-                // What is on disk is not measured here: it counts as all that it may be.
+                // Data on disk is not measured here: it is charged at its maximum size.
                 room.take(most.max(1));
                 Data::Stored(
                     self.index
@@ -190,7 +190,7 @@ impl Shard {
     ) -> Result<Position, ReadError> {
         let (bounds, records) = self.readable(group, expected_epoch, Source::Leader)?;
         let log = records.log();
-        // Below it there may be entries that are still on this disk, but nobody may read them.
+        // Entries below the log start offset may still be on this disk, but must not be read.
         let start = |from: i64| from.max(log.start_offset()) as u64;
         let index = &self.index;
         Ok(match what {
@@ -207,8 +207,8 @@ impl Shard {
         })
     }
 
-    /// A partition that may be read now: led here, in a term that has committed, or on any replica if the source allows
-    /// it; and in the epoch the client knows.
+    /// Returns a partition if it may be read now: this node leads it and has committed in its term, or the source
+    /// allows any replica; and the client's leader epoch matches.
     fn readable(
         &self,
         group: GroupUid,
@@ -262,7 +262,7 @@ impl Shard {
     }
 }
 
-/// How much of an answer may still be filled. The very first batch goes out whatever its size (KIP-74).
+/// The remaining byte budget of a response. The very first batch is returned regardless of its size (KIP-74).
 struct Room {
     left: usize,
     first: bool,

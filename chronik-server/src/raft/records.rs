@@ -1,4 +1,4 @@
-//! A partition on this node: its replica, the newest batches in memory, and who waits for what.
+//! A partition on this node: its replica, the newest batches in memory, and the requests waiting on it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use tokio::sync::oneshot;
 use super::crowd::Unanswered;
 use super::event::{Append, AppendError, Appended, GroupError, Hint, TrimError, Waiter};
 
-/// Who waits for what became of a proposal.
+/// The caller waiting for the outcome of a proposal.
 #[derive(Debug)]
 pub(super) enum Ticket {
-    /// The first batch of a request stands for it.
+    /// Only the first batch of a request carries the request's in-flight guard.
     Append(
         oneshot::Sender<Result<Appended, AppendError>>,
         Option<Unanswered>,
@@ -25,13 +25,13 @@ pub(super) enum Ticket {
     Nobody,
 }
 
-/// What becomes of a proposal, until whoever waits is told.
+/// The outcome of a proposal, pending delivery to its caller.
 pub(super) struct Told {
     pub(super) ticket: Ticket,
     pub(super) answer: Answer,
-    /// Where to go instead.
+    /// The leader that the client should use instead.
     pub(super) hint: Hint,
-    /// What a producer is told with its place.
+    /// Returned to the producer together with its offset.
     pub(super) log_start_offset: i64,
 }
 
@@ -39,11 +39,11 @@ pub(super) struct Records {
     pub(super) replica: partition::Replica<Ticket>,
     /// The newest committed or uncommitted entries with records, oldest first.
     cached: VecDeque<Cached>,
-    /// Fetches that wait for more.
+    /// Fetches waiting for more records.
     waiters: Vec<Arc<Waiter>>,
-    /// Rounds of confirmation and the reads that wait for them, in their order.
+    /// ReadIndex rounds and the reads waiting for them, in order.
     pub(super) confirming: VecDeque<(u64, u64)>,
-    /// What is visible, and hence was told to those who wait.
+    /// The high watermark last announced to waiting fetches.
     visible: i64,
 }
 
@@ -69,7 +69,7 @@ impl Records {
         self.replica.log()
     }
 
-    /// Readers see what lies below.
+    /// Returns the offset below which records are visible to readers.
     pub(super) fn visible_end(&self) -> i64 {
         let planted = self.replica.group().planted();
         match planted.is(Fault::ServeAboveCommit) {
@@ -96,7 +96,7 @@ impl Records {
         );
     }
 
-    /// Takes an entry that the replica accepted into memory; returns the bytes that it holds there now.
+    /// Caches an entry that the replica accepted, and returns the bytes that it occupies in the cache.
     pub(super) fn cache(&mut self, entry: &Entry, header: &batch::BatchHeader) -> usize {
         self.cached.push_back(Cached {
             index: entry.index,
@@ -107,7 +107,8 @@ impl Records {
         entry.data.len()
     }
 
-    /// Forgets what entries from `index` on replace. The bytes stay counted until their turn of eviction comes.
+    /// Drops the cached entries from `index` on, which are being overwritten. Their bytes stay counted until they are
+    /// due for eviction.
     pub(super) fn replace_from(&mut self, index: u64) {
         while self
             .cached
@@ -116,23 +117,23 @@ impl Records {
         {}
     }
 
-    /// A log that begins anew has nothing of what was before.
+    /// Clears the cache when the log is reset.
     pub(super) fn forget_cached(&mut self) {
         self.cached.clear();
     }
 
-    /// Readers may see the records below.
+    /// Makes the records below the high watermark visible to readers.
     pub(super) fn show(&mut self, high_watermark: i64) {
         let from = std::mem::replace(&mut self.visible, high_watermark);
         self.wake_waiters(from, high_watermark);
     }
 
-    /// Leadership changed: whoever waits for records has to look elsewhere, or again.
+    /// Wakes all waiting fetches after a leadership change, so that they retry here or on another node.
     pub(super) fn wake_all(&mut self) {
         self.waiters.drain(..).for_each(|waiter| waiter.wake());
     }
 
-    /// Registers a fetch. Finished ones are dropped on the way, which bounds the list by the fetches in flight.
+    /// Registers a fetch. Also drops finished ones, which bounds the list by the number of fetches in flight.
     pub(super) fn wait(&mut self, waiter: Arc<Waiter>) {
         self.waiters
             .retain(|waiter| !waiter.is_done() && Arc::strong_count(waiter) > 1);
@@ -166,7 +167,7 @@ impl Records {
         Some(batches)
     }
 
-    /// Forgets the batches up to an entry, of which less is left on disk. Their bytes stay counted as well.
+    /// Drops the cached batches up to an entry after they were compacted on disk. Their bytes also stay counted.
     pub(super) fn forget_through(&mut self, index: u64) {
         while self
             .cached
@@ -211,7 +212,7 @@ impl Told {
         } = self;
         match ticket {
             Ticket::Append(reply, request) => {
-                // Before the client can send the next one.
+                // Drop it before the client can send its next request.
                 drop(request);
                 let result = match answer {
                     Answer::Appended { base_offset } | Answer::Written { base_offset } => {
@@ -239,7 +240,8 @@ impl Told {
     }
 }
 
-/// The batches of an entry, if it has any: it may also order something, change members, or begin a term.
+/// Returns the batches of an entry, if it has any: it may instead be a control entry, a membership change, or the start
+/// of a term.
 pub(super) fn batches_of(entry: &Entry) -> Option<&Bytes> {
     let has_batches =
         !entry.data.is_empty() && !changes_members(entry) && !Control::is(&entry.data);

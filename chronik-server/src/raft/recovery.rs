@@ -1,4 +1,4 @@
-//! From the node's log to a running shard: groups are rebuilt from storage alone.
+//! Starts a shard from the node's log: Raft groups are rebuilt from storage alone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,21 +51,21 @@ use crate::neighbours::Directory;
 use crate::peer::Peers;
 use crate::snapshots::{Restored, RestoredError};
 
-/// All that a shard needs to begin.
+/// Everything that a shard needs to start.
 pub(crate) struct Start {
     pub(crate) log: chronik_wal::Options,
     pub(crate) planted: Planted,
     pub(crate) node: NodeId,
-    /// Different in every life of the process.
+    /// Different for every start of the process.
     pub(crate) boot: u64,
     pub(crate) peers: Peers,
     pub(crate) sync_watch: Arc<SyncWatch>,
     pub(crate) tick: Duration,
-    /// How long after their answers requests wait for each other.
+    /// Maximum time after the last response that produce requests are delayed to share an fsync.
     pub(crate) gather_max: Duration,
     pub(crate) election_ticks: usize,
     pub(crate) heartbeat_ticks: usize,
-    /// Silence after which the other nodes give this one up.
+    /// Failure timeout after which the other nodes suspect this one.
     pub(crate) suspect_after: Duration,
     pub(crate) lag_max: Duration,
     pub(crate) cache_bytes: usize,
@@ -75,42 +75,43 @@ pub(crate) struct Start {
     pub(crate) key_bytes: usize,
     pub(crate) min_insync_replicas: u32,
     pub(crate) snapshot_log_entries: u64,
-    /// A snapshot that this node was restored from, if it was.
+    /// The snapshot that this node was restored from, if any.
     pub(crate) restored: Option<Restored>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// What a node is in its cluster.
+/// A node's identity in its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Belong {
     pub(crate) replica: ReplicaId,
-    /// How the metadata group begins here, unless it did already.
+    /// How the local metadata replica is bootstrapped, unless it already exists.
     pub(crate) meta: MetaBirth,
-    /// The id that the cluster gets if it is founded from here.
+    /// The cluster id to use if this node bootstraps the cluster.
     pub(crate) cluster_id: String,
 }
 
-/// How a node comes to take part in the metadata group.
+/// How a node becomes a member of the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MetaBirth {
-    /// Nodes found a cluster together, each in its first life.
+    /// The nodes bootstrap a cluster together, each in its first incarnation.
     Founded {
         founders: Vec<NodeId>,
-        /// Directories of others that were empty then: their nodes are founders even if they come late.
+        /// Data directories of other nodes that were empty at the time: those nodes are bootstrap voters even if they
+        /// arrive late.
         seen: Vec<(NodeId, Directory)>,
     },
-    /// The cluster exists; its leader sends what there is.
+    /// The cluster exists, and its leader sends the current state.
     Joined,
 }
 
-/// A shard that runs.
+/// A running shard.
 pub(crate) struct Started {
     pub(crate) shard: ShardHandle,
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) reader: chronik_wal::Reader,
-    /// Counts changes of leaders.
+    /// Counts leader changes.
     pub(crate) leader_changes: watch::Receiver<u64>,
-    /// What there is to tell other nodes of the groups that are led here.
+    /// Updates for other nodes about the groups that this node leads.
     pub(crate) news: mpsc::Receiver<News>,
     pub(crate) health: watch::Receiver<Health>,
     pub(crate) thread: JoinHandle<()>,
@@ -135,11 +136,11 @@ pub(crate) enum StartError {
     Thread(#[source] std::io::Error),
 }
 
-/// Requests wait here for the shard; a full inbox refuses.
+/// Capacity of the shard's inbox; a full inbox rejects requests.
 const INBOX_EVENTS: usize = 16 * 1024;
-/// Rounds of gossip that wait to be carried.
+/// Maximum number of update rounds queued for sending.
 const NEWS_ROUNDS: usize = 8;
-/// How long a replica keeps up before it is in sync again.
+/// How long a replica must keep up before it rejoins the ISR.
 const LAG_RETURN: Duration = Duration::from_secs(2);
 
 /// Recovers the log and starts the shard's thread. Returns before groups have leaders.
@@ -161,7 +162,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let notices = sender.clone();
     let metrics = start.metrics.clone();
     let (writer, reader, index) = recovered.start(move |notice| {
-        // Nobody reads any more when the shard has ended: then nobody waits either.
+        // Sending fails only after the shard has stopped, and then no caller is waiting.
         let _ = notices.send(Event::Log(notice));
     })?;
     let damage_reports = sender.clone();
@@ -247,7 +248,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     })
 }
 
-/// What groups begin with that the log does not know: nothing, unless the node was restored and never ran since.
+/// Returns the initial state of groups that are not in the log: none, unless the node was restored and has not run
+/// since.
 fn seeds(start: &Start, groups: &[RecoveredGroup], most: u32) -> Result<Seeds, StartError> {
     let Some(restored) = &start.restored else {
         return Ok(Seeds::default());
@@ -289,7 +291,7 @@ fn leaderless_after(start: &Start) -> Duration {
     (3 * election_timeout).max(gossip::full_round_interval(start.tick) * 5 / 2)
 }
 
-/// A panic in the owner of all groups leaves nothing that could be trusted: the process ends.
+/// Spawns the shard thread. It owns all groups, so a panic leaves no trustworthy state and aborts the process.
 fn spawn(shard: Shard) -> Result<JoinHandle<()>, StartError> {
     let run = move || {
         let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| shard.run()));
@@ -304,7 +306,7 @@ fn spawn(shard: Shard) -> Result<JoinHandle<()>, StartError> {
 }
 
 impl Shard {
-    /// Rebuilds a group that the log knows.
+    /// Rebuilds a group that was found in the log.
     fn restore(
         &mut self,
         recovered: RecoveredGroup,
@@ -318,14 +320,14 @@ impl Shard {
         replica.status = self.statuses.entry(uid).or_default().clone();
         self.readiness.add_replica(&mut replica);
         self.replicas.insert(uid, replica);
-        // What it knows to be committed is applied before anything is begun from its catalog.
+        // Apply the entries known to be committed before any replica is created from the catalog.
         if uid == GroupUid::META {
             self.touch(uid);
         }
         Ok(())
     }
 
-    /// The metadata group begins if it is not here yet.
+    /// Sets the node's cluster identity, and creates the metadata replica if it does not exist yet.
     pub(super) fn belongs(&mut self, belong: Belong) {
         let replica = belong.replica;
         let founders = match &belong.meta {
@@ -345,8 +347,8 @@ impl Shard {
             self.begin_replica(GroupUid::META, &birth, founders);
             self.seeds = Seeds::default();
         }
-        // What the catalog says comes before anybody asks. It is not older than any destruction in the log; groups that
-        // it does not know were created after it.
+        // Apply the catalog before any request arrives. It is not older than any destruction record in the log; groups
+        // that it does not list were created after it.
         self.host_everything();
         self.publish_view();
         self.tell_whether_to_lead();
@@ -354,13 +356,13 @@ impl Shard {
     }
 }
 
-/// What the log showed beyond the checkpoint.
+/// The state replayed from the log after the checkpoint.
 #[derive(Default)]
 pub(super) struct Replay {
     pub(super) groups: BTreeMap<u64, Result<Replayed, WireError>>,
 }
 
-/// One group's state as of the last record shown.
+/// One group's state as of the last replayed record.
 pub(super) enum Replayed {
     Meta {
         stored: Box<Stored>,
@@ -373,7 +375,7 @@ pub(super) enum Replayed {
 impl Visitor for Replay {
     fn checkpointed(&mut self, group: &RecoveredGroup) {
         if let Some(state) = &group.state {
-            // A state that cannot be read is told when the group is rebuilt, with its name.
+            // An unreadable state is reported, with the group's name, when the group is rebuilt.
             let replayed = Replayed::decode(GroupUid(group.uid), state);
             self.groups.insert(group.uid, replayed);
         }
@@ -396,14 +398,14 @@ impl Visitor for Replay {
         let fresh = || Ok(Replayed::born(GroupUid(group)));
         match self.groups.entry(group).or_insert_with(fresh) {
             Ok(replayed) => replayed.entry(row, stored),
-            // Told when the group is rebuilt.
+            // Reported when the group is rebuilt.
             Err(_) => Ok(()),
         }
     }
 }
 
 impl Replayed {
-    /// A group whose voters are not known yet: its birth says them when everything is read.
+    /// A group whose voters are not known yet: they are taken from its creation record after the replay.
     fn born(group: GroupUid) -> Replayed {
         match group {
             GroupUid::META => Replayed::meta(Stored::new(Vec::new())),
@@ -533,7 +535,8 @@ impl Replayed {
     }
 }
 
-/// What the log keeps beside the entries comes last: it is as of the newest record.
+/// Rebuilds a replica. The state that the log stores beside the entries is applied last, because it is as of the newest
+/// record.
 pub(super) fn rebuild(
     recovered: &RecoveredGroup,
     replayed: Option<Result<Replayed, WireError>>,

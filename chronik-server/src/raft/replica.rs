@@ -1,4 +1,4 @@
-//! One replica of one group on this node: the catalog's or a partition's.
+//! The local replica of one Raft group: the metadata group or a partition.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,39 +21,39 @@ use super::meta::Meta;
 use super::records::{Records, Ticket};
 use crate::broker::view::GroupStatus;
 
-/// A group and the state that its log makes.
+/// A Raft group and the state built from its log.
 pub(super) struct Replica {
     pub(super) state: State,
     pub(super) status: Arc<GroupStatus>,
-    /// The nodes that should hold the group, whoever should lead first.
+    /// The nodes assigned to the group, preferred leader first.
     pub(super) preference: Vec<NodeId>,
-    /// Nodes that held the group and destroyed what they had, and how often.
+    /// Nodes that held the group and destroyed their replica, and how many times.
     pub(super) left: Vec<(NodeId, u32)>,
-    /// Its records are the state of something, like offsets of consumer groups.
+    /// Its records store internal state, such as consumer group offsets.
     is_internal: bool,
-    /// The version of the catalog in which the move began that is under way.
+    /// The catalog version in which the ongoing reassignment started.
     pub(super) moving: Option<u64>,
-    /// Nodes that hold it once that move has arrived, and did not before.
+    /// Nodes that this reassignment adds.
     pub(super) coming: Vec<NodeId>,
-    /// What those nodes get from here to catch up.
+    /// The rate of catch-up traffic from this node to those nodes.
     pub(super) flow: Flow,
-    /// In the line of groups that wait until the throttle is open.
+    /// Queued among the groups that wait for the throttle to open.
     pub(super) is_in_line: bool,
     /// Something changed since the last checkpoint.
     pub(super) dirty: bool,
-    /// In the shard's list of groups to look after in this cycle.
+    /// In the shard's list of groups to process in this cycle.
     pub(super) touched: bool,
-    /// It was known to serve when it was last looked at.
+    /// Whether it was serving at the last check.
     pub(super) served: bool,
-    /// Since when its present term and leader are known.
+    /// Since when its current term and leader have been known.
     pub(super) led_since: Instant,
-    /// How the newest leader came that is known since the process began.
+    /// The most recent election of a leader since the process started.
     pub(super) last_election: Option<history::Change>,
-    /// When a follower last asked this leader what is committed.
+    /// When a follower last sent this leader a ReadIndex request.
     pub(super) read_elsewhere: Option<Instant>,
-    /// How the log of a leader grew.
+    /// The growth of the leader's log over time.
     pub(super) trail: Trail,
-    /// The last entry of each proposal on its way, and when it was made.
+    /// The last index of each proposal in flight, and when it was proposed.
     proposed: VecDeque<(u64, Instant)>,
 }
 
@@ -85,7 +85,7 @@ impl Replica {
         }
     }
 
-    /// What the catalog says of its partition.
+    /// Updates the replica from its partition's catalog entry.
     pub(super) fn follow(&mut self, topic: &Topic, partition: &Partition) {
         self.is_internal = topic.internal;
         self.preference.clone_from(&partition.replicas);
@@ -94,14 +94,14 @@ impl Replica {
         self.coming = partition.adding();
     }
 
-    /// The number that this group knows a node by, as of now.
+    /// Returns a node's current replica id in this group.
     pub(super) fn number_of(&self, node: NodeId, catalog: &Catalog) -> ReplicaId {
         let left = self.left.iter().find(|(other, _)| *other == node);
         let times = left.map_or(0, |(_, times)| *times);
         catalog.replica_on(node).again(times)
     }
 
-    /// What it writes is what snapshots are about.
+    /// Whether its log holds state that is included in snapshots.
     pub(super) fn keeps_state(&self) -> bool {
         self.is_internal || matches!(self.state, State::Meta(_))
     }
@@ -136,7 +136,7 @@ impl Replica {
         }
     }
 
-    /// Whether it may answer for its group.
+    /// Whether it may serve requests for its group.
     pub(super) fn serves(&self) -> bool {
         self.group().serves()
     }
@@ -161,13 +161,13 @@ impl Replica {
         if last_index > before && self.group().is_leader() {
             self.proposed.push_back((last_index, Instant::now()));
         }
-        // A replica that only follows would keep its measurements for ever.
+        // Otherwise a follower would keep these timestamps forever.
         if !self.group().is_leader() {
             self.proposed.clear();
         }
     }
 
-    /// How long each proposal that is committed now took.
+    /// Returns the commit latency of each newly committed proposal.
     pub(super) fn commit_latencies(&mut self) -> impl Iterator<Item = Duration> {
         let committed = self.group().committed();
         let count = self
@@ -203,7 +203,7 @@ impl Replica {
         }
     }
 
-    /// Leads as the heir of a partition that is just born.
+    /// Assumes the initial leadership of a newly created partition.
     pub(super) fn inherit(&mut self) {
         if let State::Records(records) = &mut self.state {
             records.replica.inherit();
@@ -224,7 +224,7 @@ impl Replica {
         }
     }
 
-    /// Asks what is committed; the answer confirms this round or a later one.
+    /// Starts a ReadIndex request and returns its round; the response confirms this round or a later one.
     pub(super) fn read_index(&mut self) -> u64 {
         match &mut self.state {
             State::Meta(meta) => meta.group.read_index(),
@@ -316,7 +316,7 @@ impl Replica {
         }
     }
 
-    /// The state of the group for a checkpoint: exactly what the appended log says.
+    /// Encodes the group's state for a checkpoint, exactly as of the appended log.
     pub(super) fn encode(&self) -> Bytes {
         match &self.state {
             State::Meta(meta) => meta.encode(),

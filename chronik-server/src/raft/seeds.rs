@@ -1,4 +1,4 @@
-//! What a restored node begins with: the parts of a snapshot, each for the replica of its group.
+//! The initial state of a restored node: the parts of a snapshot, each for the replica of its group.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +17,13 @@ use super::replica::State;
 use super::shard::Shard;
 use crate::snapshots::Part;
 
-/// Parts that no replica began with yet.
+/// Parts from which no replica has been created yet.
 #[derive(Default)]
 pub(super) struct Seeds {
     parts: BTreeMap<GroupUid, Part>,
 }
 
-/// Why parts cannot be used here.
+/// Why the parts cannot be used on this node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SeedError {
     #[error("group {group} cannot be read")]
@@ -43,7 +43,7 @@ pub(crate) enum SeedError {
 }
 
 impl Seeds {
-    /// Whatever could not be used later is refused now.
+    /// Validates the parts up front, rejecting any that would fail later.
     pub(super) fn of(parts: Vec<Part>, most: u32) -> Result<Seeds, SeedError> {
         for part in &parts {
             let group = part.group;
@@ -77,8 +77,8 @@ impl Seeds {
 }
 
 impl Shard {
-    /// Partitions begin before the metadata group: where that one is found after a restart, nothing of the snapshot is
-    /// needed any more.
+    /// Creates the partitions before the metadata group, so that the snapshot is no longer needed if a restart finds
+    /// the metadata group.
     pub(super) fn begin_seeded(&mut self) {
         if let Some(catalog) = self.seeds.catalog() {
             tracing::info!(
@@ -97,7 +97,7 @@ impl Part {
     fn begin(self, settings: &GroupSettings) -> Begun {
         let install = &self.install;
         let group = self.group;
-        // Nobody was voted for by this replica, in whatever term.
+        // This replica has not voted in any term.
         let hard_state = HardState {
             term: self.term.max(install.trim.term),
             vote: 0,

@@ -1,7 +1,7 @@
-//! The thread that owns every group of this node: one inbox, one cycle, no lock.
+//! The thread that owns every Raft group of this node: one inbox, one cycle, no lock.
 //!
-//! A cycle takes what has arrived, lets each touched group settle, and hands all their entries to the log at once, so
-//! that one sync serves many groups.
+//! A cycle handles the events that have arrived, drains each touched group, and submits all their entries to the log at
+//! once, so that one fsync serves many groups.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,17 +44,17 @@ use crate::broker::view::{GroupStatus, View};
 use crate::metrics::{Metrics, Queue};
 use crate::peer::Peers;
 
-/// What a shard is told once.
+/// A shard's settings, fixed at startup.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     pub(super) node: NodeId,
-    /// Different in every life of the process.
+    /// Different for every start of the process.
     pub(super) boot: u64,
     pub(super) election_ticks: usize,
     pub(super) heartbeat_ticks: usize,
-    /// Whoever got no time for so long may have been replaced as a leader.
+    /// A process that stalled for this long may have been deposed as leader.
     pub(super) absence: Duration,
-    /// A replica that lags longer is not in sync, and has to keep up for so long to be so again.
+    /// A replica that lags longer leaves the ISR, and must keep up for the second period to rejoin it.
     pub(super) lag_ticks: u64,
     pub(super) lag_return_ticks: u64,
     pub(super) cache_bytes: usize,
@@ -62,7 +62,7 @@ pub(super) struct Settings {
     pub(super) producer_id_expiration: Duration,
     pub(super) min_insync_replicas: u32,
     pub(super) snapshot_log_entries: u64,
-    /// What fits into a segment whatever else is in its frame.
+    /// The largest batch that fits into a segment, whatever else is in its frame.
     pub(super) max_batch_bytes: u32,
     pub(super) planted: Planted,
 }
@@ -71,21 +71,21 @@ pub(super) struct Shard {
     pub(super) settings: Settings,
     pub(super) inbox: Inbox<Event>,
     pub(super) crowd: Crowd,
-    /// What this node is in its cluster, once it has one.
+    /// This node's identity in its cluster, once it has one.
     pub(super) belong: Option<Belong>,
-    /// What replicas begin with that are not here yet, on a node that was restored.
+    /// On a restored node, the initial state of the replicas that have not been created yet.
     pub(super) seeds: Seeds,
     pub(super) state_log: Arc<StateLog>,
     pub(super) replicas: FxHashMap<GroupUid, Replica>,
     pub(super) touched: Vec<GroupUid>,
     pub(super) orders: Vec<Order<Ticket>>,
-    /// What clients are told at the end of the cycle.
+    /// Responses sent to clients at the end of the cycle.
     pub(super) answers: Vec<Told>,
-    /// What the log is to write next.
+    /// Tasks not yet submitted to the log.
     pub(super) tasks: Vec<Task<Token>>,
     pub(super) writer: Writer<Token>,
     pub(super) index: Index,
-    /// Which group holds the oldest cached entry, its index and its size.
+    /// The group, index and size of each cached entry, oldest first.
     pub(super) cache_order: VecDeque<(GroupUid, u64, usize)>,
     pub(super) cached_bytes: usize,
     pub(super) proposals: Proposals,
@@ -98,19 +98,19 @@ pub(super) struct Shard {
     pub(super) compaction: Compaction,
     pub(super) catch_up: CatchUp,
     pub(super) commits: Commits,
-    /// Who leads each group, shared with the published views.
+    /// The leader of each group, shared with the published views.
     pub(super) statuses: OrdMap<GroupUid, Arc<GroupStatus>>,
     pub(super) view: watch::Sender<Arc<View>>,
-    /// Counts changes of leaders, for those who wait for one.
+    /// Counts leader changes, for tasks that wait for one.
     pub(super) leader_changes: watch::Sender<u64>,
     pub(super) health: watch::Sender<Health>,
     pub(super) leaderless_warning_due: Option<Instant>,
     pub(super) sync_watch: Arc<SyncWatch>,
-    /// Tasks that the log has and that are not durable yet.
+    /// Number of tasks submitted to the log that are not durable yet.
     pub(super) unsynced: usize,
     pub(super) gossip: Gossip,
     pub(super) history: History,
-    /// To whoever tells other nodes.
+    /// Channel to the task that sends updates to other nodes.
     pub(super) news: mpsc::Sender<News>,
     pub(super) readiness: Readiness,
     pub(super) dropped: DroppedMessages,
@@ -120,13 +120,13 @@ pub(super) struct Shard {
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// Events of one cycle: enough to fill a frame, few enough to keep the cycle short.
+/// Maximum events per cycle: enough to fill a frame, few enough to keep the cycle short.
 const MAX_CYCLE_EVENTS: usize = 4096;
-/// While the log's queue is full, how soon to offer again what it refused.
+/// Delay before rejected tasks are resubmitted while the log's queue is full.
 const RESUBMIT_AFTER: Duration = Duration::from_millis(1);
 
 impl Shard {
-    /// Runs until told to stop, or until nobody is left who could send anything.
+    /// Runs until it receives a stop event or all senders are dropped.
     pub(super) fn run(mut self) {
         self.settle();
         let stop = loop {
@@ -167,7 +167,8 @@ impl Shard {
         }
     }
 
-    /// Everything that has arrived, then what follows from it. Returns the one who wants the shard to stop.
+    /// Handles the queued events, then settles their effects. Returns the reply channel of a stop request, if there was
+    /// one.
     fn cycle(&mut self, first: Event) -> Option<oneshot::Sender<()>> {
         let begun = Instant::now();
         self.notice_absence(begun);
@@ -284,7 +285,8 @@ impl Shard {
         self.touch(group);
     }
 
-    /// The same tail after every cycle: groups propose and act, the log gets its tasks, the cache its bound.
+    /// Runs after every cycle: groups propose and their actions are executed, tasks are submitted to the log, and the
+    /// cache is trimmed to its limit.
     pub(super) fn settle(&mut self) {
         while let Some(group) = self.touched.pop() {
             let Some(replica) = self.replicas.get_mut(&group) else {
@@ -307,7 +309,7 @@ impl Shard {
         self.crowd.look();
     }
 
-    /// Gives the log everything at once. A full queue keeps it here, in order, for the next cycle.
+    /// Submits all tasks to the log at once. If its queue is full, they stay here, in order, for the next cycle.
     fn submit(&mut self) {
         if self.tasks.is_empty() {
             return;
@@ -326,8 +328,8 @@ impl Shard {
         }
     }
 
-    /// Whoever waits for several answers asks for the first one first, so that one is given last: it wakes them once, and
-    /// then all are there.
+    /// Completes acks in reverse order. A task waiting for several awaits the first one first, so it wakes once, when
+    /// all are ready.
     fn tell_clients(&mut self) {
         self.answers.drain(..).rev().for_each(Told::tell);
     }
@@ -363,15 +365,15 @@ impl Shard {
         }
     }
 
-    /// Writes what was taken in, leaves a checkpoint and answers everyone whose bytes are durable. A full disk takes no
-    /// more, and nothing was promised of what it does not take.
+    /// Writes the accepted tasks, takes a checkpoint and acknowledges every request whose bytes are durable. A full
+    /// disk accepts no more, and the rejected writes were never acknowledged.
     fn finish(mut self) {
         while !self.tasks.is_empty() && !self.writer.is_disk_full() {
             self.submit();
             std::thread::sleep(RESUBMIT_AFTER);
         }
         self.checkpoint_everything();
-        // Closing waits for the log's thread, which may wait for room in the inbox: keep taking.
+        // Closing waits for the log's thread, which may be blocked on a full inbox, so keep draining it.
         let writer = self.writer;
         let closing = std::thread::spawn(move || writer.close());
         let mut durable = Vec::new();

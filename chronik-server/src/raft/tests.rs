@@ -1,4 +1,4 @@
-//! What a replica leaves in a checkpoint is read back as it was, and no bytes harm the reader.
+//! A replica's checkpoint state round-trips, and the decoder survives arbitrary bytes.
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{Catalog, Command, Origin, Proposal};
@@ -163,7 +163,7 @@ fn a_replica_that_begins_again_has_nothing_of_the_one_before() {
     let old = recovered(&before);
     let mut replay = Replay::default();
     replay.checkpointed(&old);
-    // It moved away and back since the checkpoint.
+    // The replica was reassigned away and back since the checkpoint.
     replay.destroyed(GROUP.0);
     let birth = Birth {
         topic: TopicId([3; 16]),

@@ -1,9 +1,9 @@
-//! How long a thread that has something to do waits for a processor, as the kernel counts it.
+//! Reads a thread's run-queue delay, the time that it is runnable but waits for a CPU, from the kernel.
 
 use std::fs;
 use std::time::Duration;
 
-/// The turns that this thread had on processors, and how long it waited for all of them together.
+/// The number of timeslices that this thread ran, and its total run-queue delay.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Turns {
     waited: Duration,
@@ -11,12 +11,12 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// Nothing if the kernel does not count them.
+    /// Returns `None` if the kernel does not provide these statistics.
     pub(super) fn now() -> Option<Turns> {
         Turns::parse(&fs::read_to_string("/proc/thread-self/schedstat").ok()?)
     }
 
-    /// Nanoseconds on a processor and nanoseconds of waiting for one, then the number of turns.
+    /// The format is nanoseconds on a CPU, nanoseconds waiting for one, then the number of timeslices.
     fn parse(text: &str) -> Option<Turns> {
         let mut numbers = text.split_whitespace().skip(1).map(str::parse);
         let waited = numbers.next()?.ok()?;
@@ -27,7 +27,7 @@ impl Turns {
         })
     }
 
-    /// How long a turn was waited for since then.
+    /// Returns the mean run-queue delay per timeslice since `earlier`.
     pub(super) fn mean_wait_since(self, earlier: Turns) -> Duration {
         let waited = self.waited.saturating_sub(earlier.waited);
         let count = self.count.saturating_sub(earlier.count);

@@ -1,4 +1,4 @@
-//! What a shard does by the clock: checkpoints, retention, and the trims that they allow.
+//! A shard's periodic maintenance: checkpoints, retention, and the trims that they allow.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use super::shard::Shard;
 use crate::clock;
 use crate::metrics::{Queue, SegmentState};
 
-/// When things are due, and what the running checkpoint will allow.
+/// Maintenance deadlines, and what the running checkpoint will allow to be trimmed.
 pub(super) struct Upkeep {
     pub(super) due: Instant,
     tick: Duration,
@@ -29,7 +29,7 @@ pub(super) struct Upkeep {
     checkpoint_due: Instant,
     retention_checked: Instant,
     retention_interval: Duration,
-    /// How far the running checkpoint holds the catalog.
+    /// The applied index of the catalog in the running checkpoint.
     catalog_running: u64,
     members_due: Instant,
     balance_due: Instant,
@@ -39,9 +39,9 @@ const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
 const FULL_DISK_RETENTION_EVERY: Duration = Duration::from_secs(2);
 pub(super) const MEMBERS_EVERY: Duration = Duration::from_millis(500);
 const BALANCE_EVERY: Duration = Duration::from_secs(2);
-/// A group that rests gets one tick of so many.
+/// A quiescent group gets one in this many ticks.
 const RESTING_TICKS: u64 = 4;
-/// Groups that rest and get the same tick: few messages carry all of their heartbeats, and no turn takes long.
+/// Number of quiescent groups that tick together: a few messages carry all their heartbeats, and no tick takes long.
 const RESTING_TOGETHER: u64 = 512;
 
 impl Upkeep {
@@ -64,7 +64,7 @@ impl Upkeep {
 }
 
 impl Shard {
-    /// Whatever the clock asks for.
+    /// Runs the periodic work that is due.
     pub(super) fn look_after(&mut self) {
         let now = clock::now(self.settings.planted);
         if now < self.upkeep.due {
@@ -109,8 +109,8 @@ impl Shard {
         }
     }
 
-    /// One tick for every group that waits for somebody: a voter without peers has nobody to wait for. Groups that rest
-    /// take turns, because who is there is known of whole nodes.
+    /// Ticks every group except those whose only member is this voter. Quiescent groups tick in rotation, because
+    /// failures are detected per node.
     fn tick_groups(&mut self) {
         self.upkeep.ticks += 1;
         for (group, replica) in &mut self.replicas {
@@ -128,7 +128,7 @@ impl Shard {
         }
     }
 
-    /// A last checkpoint, so that the next start has nothing to replay.
+    /// Takes a final checkpoint, so that the next start has nothing to replay.
     pub(super) fn checkpoint_everything(&mut self) {
         let states = self.dirty_states();
         if let Err(refused) = self.writer.checkpoint(states) {
@@ -141,7 +141,8 @@ impl Shard {
         self.trim_catalog();
     }
 
-    /// A state that stands for old records goes through the log, so that every replica has it before they go.
+    /// Replicates a state that replaces old records through the log, so that every replica has it before they are
+    /// trimmed.
     pub(super) fn keep_state(&mut self, group: GroupUid, epoch: i32, offset: i64, state: Bytes) {
         if state.len() > self.settings.max_batch_bytes as usize {
             warn!(%group, bytes = state.len(), "a state is too large to be kept: its records stay");
@@ -155,7 +156,7 @@ impl Shard {
         }
     }
 
-    /// DeleteRecords: the answer comes when a majority knows the new start of the log.
+    /// DeleteRecords: responds once a majority knows the new log start offset.
     pub(super) fn trim_records(
         &mut self,
         group: GroupUid,
@@ -184,7 +185,7 @@ impl Shard {
         let Some(replica) = self.replicas.get_mut(&group) else {
             return;
         };
-        // A snapshot may have been installed meanwhile that begins later.
+        // A snapshot with a later start may have been installed meanwhile.
         if trim.index <= replica.group().trim().index {
             return;
         }
@@ -198,7 +199,8 @@ impl Shard {
         self.index.trim(group.0, place);
     }
 
-    /// Readers see nothing below `offset` any more: entries that hold nothing else go from this node's disk.
+    /// Records below `offset` are no longer visible: removes entries that contain only such records from this node's
+    /// disk.
     pub(super) fn trim_storage(&mut self, group: GroupUid, offset: i64) {
         let Some(replica) = self.replicas.get(&group) else {
             return;
@@ -209,7 +211,8 @@ impl Shard {
             limit_index: replica.group().trimmable(),
             ..Retention::default()
         };
-        // A batch goes when all of it is below: until then the log's start lies inside its first entry.
+        // A batch is removed only when all of it is below the offset: until then the log start offset lies inside the
+        // first entry.
         if let Some(trim) = self.index.offset_to_keep(group.0, retention) {
             let place = Trim {
                 index: trim.index,
@@ -224,7 +227,7 @@ impl Shard {
         let idle = !self.upkeep.checkpoint_soon
             && !self.writer.wants_checkpoint()
             && !self.replicas.values().any(|replica| replica.dirty);
-        // States are as of everything that was submitted: what waits here would be missing in the log.
+        // The states reflect all tasks so far, so a task not yet submitted would be missing from the log.
         if idle || self.upkeep.checkpoint_running || !self.tasks.is_empty() {
             return;
         }
@@ -321,7 +324,7 @@ impl Shard {
             leadership.leader != 0
                 && meta.group.term_of(meta.applied) == Some(leadership.term)
                 && meta.group.is_caught_up()
-                // Only committed entries are applied, so the commit index is there too.
+                // Only committed entries are applied, so the commit index is at the last index too.
                 && meta.applied == meta.group.last_index()
         })
     }
@@ -362,7 +365,7 @@ impl Shard {
         }
     }
 
-    /// The commands that the checkpointed catalog covers are no longer needed, once they are many.
+    /// Trims the metadata commands that the checkpointed catalog covers, once there are enough of them.
     fn trim_catalog(&mut self) {
         let index = self.upkeep.catalog_running;
         let Some(replica) = self.replicas.get(&GroupUid::META) else {
@@ -411,7 +414,8 @@ impl Shard {
         self.report(&stats);
     }
 
-    /// What is left on a full disk is for trimming, so nothing may be taken once it is known to be full.
+    /// Checks for a full disk. The remaining space is reserved for trimming, so no records may be accepted once the
+    /// disk is known to be full.
     pub(super) fn watch_disk(&mut self) {
         let room = self.writer.room_for_records();
         self.record_budget.renew(room, !self.tasks.is_empty());

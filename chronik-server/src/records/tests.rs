@@ -159,7 +159,7 @@ fn a_bomb_is_given_up() {
     assert!(
         first_at_or_after(&header(1, i32::MAX, &bomb), 0, i64::MAX, LARGE_BATCH_BYTES).is_err()
     );
-    // One record that claims all of it.
+    // One record whose length claims all the data.
     let mut long = Vec::new();
     zigzag(&mut long, 1 << 40);
     long.resize(190 << 20, 0);
@@ -251,7 +251,7 @@ fn zstd_may_have_large_windows_and_several_frames_but_no_wrong_checksum() {
 }
 
 proptest! {
-    /// What validation accepts, an independent decoder reads to the last record.
+    /// An independent decoder can read every record of a batch that validation accepts.
     #[test]
     fn accepted_records_can_be_decoded(at: prop::sample::Index, byte: u8) {
         let mut batch = batch(0, &[0, 1, 2], <[u8]>::to_vec);

@@ -22,7 +22,8 @@ pub struct RecordRules {
     pub now_ms: i64,
 }
 
-/// Why a batch is refused. The lists hold the positions of all offending records, so that a client can resend the others.
+/// Why a batch is rejected. The lists hold the positions of all offending records, so that a client can resend the
+/// others.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidBatch {
     #[error(transparent)]

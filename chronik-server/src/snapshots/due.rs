@@ -1,10 +1,10 @@
-//! When a snapshot is due by itself.
+//! Decides when an automatic snapshot is due.
 
 use std::time::Duration;
 
 use super::format::Cause;
 
-/// How much may happen before the next snapshot.
+/// The thresholds that trigger the next snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) log_bytes: u64,
@@ -12,7 +12,7 @@ pub(crate) struct Limits {
     pub(crate) interval: Duration,
 }
 
-/// What the groups that keep state wrote, and how long it took.
+/// What the stateful Raft groups wrote since the last snapshot, and the time elapsed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Since {
     pub(crate) log_bytes: u64,
@@ -20,11 +20,11 @@ pub(crate) struct Since {
     pub(crate) elapsed: Duration,
 }
 
-/// However much is written, a snapshot is not made before the last one is so old.
+/// Minimum age of the last snapshot before the write volume can trigger another.
 const PAUSE: Duration = Duration::from_secs(30);
 
 impl Limits {
-    /// Why a snapshot is due, if it is.
+    /// Returns why a snapshot is due, if it is.
     pub(crate) fn reached(&self, since: Since) -> Option<Cause> {
         match since {
             Since { elapsed, .. } if elapsed >= self.interval => Some(Cause::Time),

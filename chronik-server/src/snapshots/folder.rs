@@ -1,4 +1,4 @@
-//! The files: each is written beside its name, made durable, and only then gets it.
+//! Snapshot files: each is written under a temporary name, fsynced, and only then renamed.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom};
@@ -14,7 +14,7 @@ pub(crate) struct Folder {
     path: PathBuf,
 }
 
-/// A snapshot that is being written. Dropped before its end, it leaves nothing.
+/// A snapshot that is being written. If dropped before it is finished, it leaves no file.
 pub(crate) struct Unfinished {
     path: PathBuf,
     unfinished_path: PathBuf,
@@ -30,7 +30,7 @@ impl Folder {
         }
     }
 
-    /// The numbers of all snapshots, oldest first; what a stop left unfinished is removed.
+    /// Returns the ids of all snapshots, oldest first, and removes unfinished files left by a shutdown.
     pub(crate) fn list(&self) -> io::Result<Vec<u64>> {
         let entries = match fs::read_dir(&self.path) {
             Ok(entries) => entries,
@@ -66,7 +66,7 @@ impl Folder {
         Unfinished::begin(&self.file(id), codec, header)
     }
 
-    /// Says how many bytes are free now.
+    /// Returns the number of bytes freed.
     pub(crate) fn remove(&self, id: u64) -> io::Result<u64> {
         let file = self.file(id);
         let bytes = fs::metadata(&file)?.len();
@@ -75,7 +75,7 @@ impl Folder {
         Ok(bytes)
     }
 
-    /// So many bytes from an offset on, fewer at the end.
+    /// Reads `most` bytes from an offset, or fewer at the end of the file.
     pub(crate) fn chunk(&self, id: u64, offset: u64, most: usize) -> io::Result<Vec<u8>> {
         let mut file = File::open(self.file(id))?;
         file.seek(SeekFrom::Start(offset))?;
@@ -107,7 +107,7 @@ impl Unfinished {
         self.writer.as_mut().expect("it is taken at the end only")
     }
 
-    /// Makes it durable under its name, once it was read back. Returns its length and its SHA-256.
+    /// Reads the file back, then makes it durable under its final name. Returns its length and its SHA-256.
     pub(crate) fn end(mut self) -> Result<(u64, [u8; 32]), FormatError> {
         let writer = self.writer.take().expect("it is taken here only");
         let (file, bytes, sha256) = writer.end()?;
@@ -125,12 +125,12 @@ impl Unfinished {
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        // Nothing is there once it has its name; what cannot be removed now is removed by the next start.
+        // After the rename the temporary file no longer exists. If it cannot be removed now, the next start removes it.
         _ = fs::remove_file(&self.unfinished_path);
     }
 }
 
-/// Reads a snapshot that lies anywhere.
+/// Opens a snapshot at any path.
 pub(crate) fn open(path: &Path) -> Result<SnapshotReader<BufReader<File>>, FormatError> {
     let file = File::open(path).map_err(FormatError::Io)?;
     SnapshotReader::open(BufReader::new(file))

@@ -1,8 +1,8 @@
-//! The bytes of a snapshot: written in one pass, read in one pass, each block with a checksum of its own.
+//! The snapshot file format: written in one pass, read in one pass, with a checksum per block.
 //!
-//! Magic, version, then blocks: the header, sections with the parts of some groups each, and the end, which counts them
-//! and has the checksum of everything before it. A block is compressed by itself, so that neither side ever holds more
-//! than one.
+//! Magic and version are followed by blocks: the header, sections that each hold the parts of several groups, and the
+//! trailer, which holds their counts and the checksum of everything before it. Each block is compressed separately, so
+//! that neither the writer nor the reader ever holds more than one.
 
 use std::io::{self, Read, Write};
 
@@ -15,23 +15,23 @@ use super::part::{self, Part};
 use crate::config::SnapshotCompression;
 use crate::records;
 
-/// The format that is written. A version reads its own and every earlier one.
+/// The format version that is written. A release reads its own and every earlier one.
 pub const VERSION: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"CHRONSNP";
-/// A file around one section of these bytes, with checksums that are right: for a fuzzer, which could not guess them.
+/// Wraps these bytes as the one section of a file with valid checksums, which a fuzzer could not guess.
 #[doc(hidden)]
 pub fn fuzz_file(header: &Header, codec: u8, plain_len: u32, stored: &[u8]) -> Vec<u8> {
     let nowhere = SnapshotWriter::begin(Vec::new(), SnapshotCompression::None, header);
     let Ok(mut writer) = nowhere else {
         return Vec::new();
     };
-    // Memory takes every write.
+    // Writing to memory cannot fail.
     _ = writer.put_block([SECTION, codec % 3], plain_len, stored);
     writer.out
 }
 
-/// What a block may hold before it is compressed. A state that is kept in place of records is the largest thing there is.
+/// Maximum uncompressed size of a block. The largest item is a state that is kept in place of records.
 const BLOCK_BYTES_MAX: usize = 1 << 30;
 /// Kind, codec, both lengths, checksum.
 const HEAD_BYTES: usize = 14;
@@ -40,41 +40,41 @@ const HEADER: u8 = 1;
 const SECTION: u8 = 2;
 const END: u8 = 3;
 
-/// What a snapshot is, known before anything in it.
+/// A snapshot's description, stored before its contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub cluster_id: String,
-    /// Who made it, and in which of its lives.
+    /// The node that created it, and that node's incarnation.
     pub node: NodeId,
     pub incarnation: u64,
-    /// The program that made it.
+    /// The version of the program that created it.
     pub version: String,
     pub created_ms: u64,
     pub cause: Cause,
-    /// The one group that it is of; none if it is of the whole node.
+    /// The single Raft group that it covers; `None` if it covers the whole node.
     pub group: Option<(GroupUid, String)>,
 }
 
-/// Why a snapshot was made.
+/// Why a snapshot was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     Operator,
-    /// The groups that keep state wrote so many bytes, or so many entries.
+    /// The stateful Raft groups reached the byte threshold, or the entry threshold.
     Size,
     Count,
     Time,
-    /// It was made of another one, for the first node of a new cluster.
+    /// Derived from another snapshot, for the first node of a new cluster.
     Restore,
 }
 
-/// What was in a snapshot, known once all of it was read.
+/// The counts of a snapshot's contents, known once all of it has been read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     pub sections: u32,
     pub groups: u32,
 }
 
-/// Why bytes are no sound snapshot.
+/// Why the bytes are not a valid snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
     #[error("it is no snapshot of Chronik")]
@@ -91,7 +91,7 @@ pub enum FormatError {
     Io(#[source] io::Error),
 }
 
-/// Writes a snapshot, a section after the other.
+/// Writes a snapshot, one section at a time.
 pub struct SnapshotWriter<W> {
     out: W,
     codec: SnapshotCompression,
@@ -108,7 +108,7 @@ pub struct SnapshotReader<R> {
     has_ended: bool,
 }
 
-/// Everything so far, as far as checksums go.
+/// The length and running checksums of all bytes so far.
 #[derive(Default)]
 struct Written {
     bytes: u64,
@@ -130,7 +130,7 @@ impl<W: Write> SnapshotWriter<W> {
         };
         writer.put(&MAGIC)?;
         writer.put(&VERSION.to_le_bytes())?;
-        // Whoever wants to know what a file is need not decompress anything.
+        // The header is uncompressed, so that a file can be identified without decompressing anything.
         writer.block(HEADER, SnapshotCompression::None, &header.encode())?;
         Ok(writer)
     }
@@ -142,7 +142,7 @@ impl<W: Write> SnapshotWriter<W> {
         Ok(())
     }
 
-    /// Ends the snapshot; returns what it was written to, its length and the SHA-256 of all its bytes.
+    /// Finishes the snapshot. Returns the output, its length and the SHA-256 of all its bytes.
     pub fn end(mut self) -> Result<(W, u64, [u8; 32]), FormatError> {
         let mut end = wire::Writer::new();
         end.u32(self.summary.sections)
@@ -198,7 +198,7 @@ impl<W: Write> SnapshotWriter<W> {
 }
 
 impl<R: Read> SnapshotReader<R> {
-    /// Reads as far as the header.
+    /// Reads up to and including the header.
     pub fn open(mut input: R) -> Result<SnapshotReader<R>, FormatError> {
         let mut start = [0; MAGIC.len() + 4];
         let read = read_some(&mut input, &mut start)?;
@@ -235,7 +235,7 @@ impl<R: Read> SnapshotReader<R> {
         &self.header
     }
 
-    /// The parts of the next section; none once the end was read and found to be right.
+    /// Returns the parts of the next section; `None` once the trailer has been read and verified.
     pub fn section(&mut self) -> Result<Option<Vec<Part>>, FormatError> {
         if self.has_ended {
             return Ok(None);
@@ -273,7 +273,8 @@ impl<R: Read> SnapshotReader<R> {
         self.summary
     }
 
-    /// The length and the SHA-256 of what was read so far: of the whole, once there are no more sections.
+    /// Returns the length and the SHA-256 of the bytes read so far, which is the whole file once there are no more
+    /// sections.
     pub(crate) fn digest(&self) -> (u64, [u8; 32]) {
         (
             self.written.bytes,
@@ -334,7 +335,7 @@ impl Header {
 }
 
 impl Cause {
-    /// A word for operators.
+    /// Returns the name shown to operators.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Cause::Operator => "operator",
@@ -356,7 +357,7 @@ impl Cause {
     }
 }
 
-/// The next block: what it is, and what is in it.
+/// Reads the next block, and returns its kind and contents.
 fn block(input: &mut impl Read, written: &mut Written) -> Result<(u8, Vec<u8>), FormatError> {
     let at = written.bytes;
     let mut head = [0; HEAD_BYTES];
@@ -371,7 +372,7 @@ fn block(input: &mut impl Read, written: &mut Written) -> Result<(u8, Vec<u8>), 
     if stored_len > BLOCK_BYTES_MAX || plain_len > BLOCK_BYTES_MAX {
         return Err(damaged("a block is too large".to_owned()));
     }
-    // Memory is taken as bytes come, whatever the length says.
+    // Allocate as bytes arrive instead of trusting the length field.
     let mut stored = Vec::new();
     let mut bounded = input.take(stored_len as u64);
     bounded.read_to_end(&mut stored).map_err(FormatError::Io)?;
@@ -420,7 +421,7 @@ fn codec_number(codec: SnapshotCompression) -> u8 {
     }
 }
 
-/// As many bytes as there are, up to the length of `target`.
+/// Reads until `target` is full or the input ends.
 fn read_some(input: &mut impl Read, target: &mut [u8]) -> Result<usize, FormatError> {
     let mut read = 0;
     while read < target.len() {

@@ -1,4 +1,5 @@
-//! The one who makes snapshots: on demand, and when the groups wrote enough or the newest one is old enough.
+//! The task that creates snapshots: on demand, and when the Raft groups have written enough or the newest snapshot is
+//! old enough.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,16 +19,16 @@ use super::{Order, Settings, Snapshots, Sources, blocking, hex, verify};
 use crate::broker::coordinator::{self, LoadError, OFFSETS_TOPIC};
 use crate::clock;
 
-/// Makes and removes snapshots, one after the other.
+/// Creates and removes snapshots, one at a time.
 pub(crate) struct Maker {
     settings: Settings,
     sources: Sources,
     snapshots: Snapshots,
     orders: mpsc::Receiver<Order>,
-    /// What the groups had written when the newest snapshot began, and when that was.
+    /// The groups' write counters when the newest snapshot started, and its start time.
     written: (u64, u64),
     began: Instant,
-    /// When the newest snapshot of the node was made, by the wall clock.
+    /// Wall-clock creation time of the newest snapshot of the whole node.
     newest_ms: u64,
 }
 
@@ -49,26 +50,27 @@ enum MakeError {
     Write(#[from] FormatError),
 }
 
-/// A snapshot in the making.
+/// A snapshot being created.
 struct Making<'a> {
     maker: &'a Maker,
     id: u64,
     unfinished: Option<Unfinished>,
-    /// Groups that were asked for.
+    /// Groups already requested from the shard.
     tried: BTreeSet<GroupUid>,
-    /// Groups that are in it.
+    /// Number of groups written to the snapshot.
     done: usize,
     made: Made,
 }
 
-/// Between two looks whether a snapshot is due.
+/// Interval between checks of whether a snapshot is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A snapshot that was due and failed is tried again after so long.
+/// Delay before a failed automatic snapshot is retried.
 const TRY_AGAIN: Duration = Duration::from_secs(60);
-/// How long the shard may be too busy to answer.
+/// Retry delay and number of attempts while the shard is too busy to respond.
 const SHARD_PAUSE: Duration = Duration::from_millis(50);
 const SHARD_ATTEMPTS: usize = 20;
-/// How often the catalog may change while its groups are read; what came even later has no records yet.
+/// Maximum number of rounds if the catalog changes while its groups are read; groups created even later have no records
+/// yet.
 const ROUNDS: usize = 4;
 
 impl Maker {
@@ -89,7 +91,7 @@ impl Maker {
         }
     }
 
-    /// Runs until the node stops; what is half done then leaves nothing.
+    /// Runs until the node stops. A snapshot that is unfinished then leaves no file.
     pub(crate) async fn run(mut self, mut stopping: watch::Receiver<bool>) {
         tokio::select! {
             () = self.work() => {}
@@ -106,7 +108,7 @@ impl Maker {
                 order = self.orders.recv() => match order {
                     Some(Order::Make { id }) => self.make(id).await,
                     Some(Order::Remove { id, reply }) => {
-                        // Whoever asked may have given up.
+                        // The caller may have stopped waiting.
                         _ = reply.send(self.remove(id).await);
                     }
                     None => return,
@@ -116,7 +118,7 @@ impl Maker {
         }
     }
 
-    /// What the last life of the process left.
+    /// Loads the snapshots left by the previous process.
     async fn look_around(&mut self) {
         let folder = self.snapshots.folder.clone();
         let found = blocking(move || {
@@ -134,7 +136,7 @@ impl Maker {
             Err(error) => warn!(%error, "the folder of snapshots cannot be read"),
         }
         let newest = self.snapshots.shelf.borrow().newest_ms();
-        // A node that never made one waits its time, too.
+        // A node that has never created a snapshot also waits for the full interval.
         self.newest_ms = newest.unwrap_or(self.newest_ms);
         self.note_held();
     }
@@ -149,7 +151,7 @@ impl Maker {
             elapsed: age,
         };
         let is_early = self.began.elapsed() < TRY_AGAIN.min(self.settings.limits.interval);
-        // What is left on a full disk is for trimming.
+        // The remaining space on a full disk is reserved for trimming.
         let is_full = self.sources.metrics.wal.disk_full.get() != 0;
         if is_early || is_full || self.catalog_version() == 0 {
             return;
@@ -266,7 +268,7 @@ impl Maker {
         self.sources.broker.view().catalog.version
     }
 
-    /// The first few of these groups, and how many that are.
+    /// Captures the first few of these groups, and returns how many were processed.
     async fn capture(&self, groups: &[GroupUid]) -> Result<(usize, Vec<Part>), MakeError> {
         for _ in 0..SHARD_ATTEMPTS {
             if let Some(captured) = self.sources.shard.capture(groups).await {
@@ -279,7 +281,7 @@ impl Maker {
 }
 
 impl Making<'_> {
-    /// All groups of the node. The catalog comes last, and with everything in it that has to be here.
+    /// Adds all groups of the node. The catalog comes last, after every group that it assigns to this node.
     async fn add_everything(&mut self) -> Result<(), MakeError> {
         let inspection = self.maker.sources.shard.inspect().await;
         let groups = inspection.ok_or(MakeError::Busy)?.groups;
@@ -347,7 +349,7 @@ impl Making<'_> {
     async fn end(mut self) -> Result<Made, MakeError> {
         let unfinished = self.unfinished.take().expect("it is given back");
         if self.done == 0 {
-            // It goes with what was begun.
+            // Returning drops the unfinished file.
             return Err(MakeError::NotHere);
         }
         let (bytes, sha256) = blocking(move || unfinished.end()).await?;
@@ -362,13 +364,13 @@ impl Making<'_> {
     fn note_progress(&self, left: usize) {
         let state = State::Making {
             done: self.done,
-            // The catalog comes on top of them all.
+            // Plus one for the catalog.
             total: self.done + left + 1,
         };
         self.maker.snapshots.note(self.id, state);
     }
 
-    /// Where consumer groups are kept.
+    /// Returns the partitions that store consumer groups.
     fn offsets_partitions(&self) -> BTreeSet<GroupUid> {
         let topic = self.maker.sources.broker.topic(OFFSETS_TOPIC);
         let partitions = topic.iter().flat_map(|topic| &topic.partitions);
@@ -376,7 +378,7 @@ impl Making<'_> {
     }
 }
 
-/// The groups that a node should have.
+/// Returns the groups that a node should hold.
 fn held_by(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = GroupUid> {
     let partitions = catalog.topics.values().flat_map(|topic| &topic.partitions);
     let held = partitions.filter(move |partition| partition.holders().contains(&node));

@@ -1,9 +1,10 @@
-//! Snapshots of what a node keeps in memory: the catalog, where each log begins and ends, who wrote to it, and the
-//! offsets of consumer groups. The records themselves are not in them; they come from other nodes.
+//! Snapshots of a node's in-memory state: the catalog, the start and end of each log, its producers, and the offsets of
+//! consumer groups. They do not contain the records, which come from other nodes.
 //!
-//! A [`Maker`] alone writes and removes files, one after the other. It asks the shard for a few groups at a time and
-//! hands what it got to a thread that may block, so that neither the shard nor memory feels how much there is.
-//! [`Snapshots`] is how others ask for one and see what there is; [`restore`] makes a data directory of files.
+//! Only the [`Maker`] writes and removes files, one at a time. It asks the shard for a few groups at a time and passes
+//! the result to a blocking thread, so that neither the shard's latency nor memory use depends on the total size.
+//! [`Snapshots`] is the handle through which other components request and list snapshots; [`restore`] builds a data
+//! directory from snapshot files.
 
 mod due;
 mod folder;
@@ -37,7 +38,7 @@ pub(crate) use read::{Check, Content, GroupSummary, Verified, inspect, verify};
 pub(crate) use restore::{Restored, RestoredError};
 pub(crate) use shelf::{Row, Shelf, State};
 
-/// What the snapshots of a node are made with.
+/// The snapshot settings of a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) node: NodeId,
@@ -46,7 +47,7 @@ pub(crate) struct Settings {
     codec: SnapshotCompression,
 }
 
-/// What a maker needs of the node.
+/// The node's components that the snapshot task needs.
 pub(crate) struct Sources {
     pub(crate) broker: Broker,
     pub(crate) shard: ShardHandle,
@@ -54,7 +55,7 @@ pub(crate) struct Sources {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// The snapshots of this node, for whoever asks.
+/// A handle to request, list and read this node's snapshots.
 #[derive(Clone)]
 pub(crate) struct Snapshots {
     folder: Folder,
@@ -62,7 +63,7 @@ pub(crate) struct Snapshots {
     orders: mpsc::Sender<Order>,
 }
 
-/// What the maker is told.
+/// A request to the snapshot task.
 enum Order {
     Make {
         id: u64,
@@ -73,14 +74,14 @@ enum Order {
     },
 }
 
-/// The maker has as much to do as it may.
+/// The snapshot task's queue is full.
 #[derive(Debug)]
 pub(crate) struct Busy;
 
-/// Orders that wait for the maker.
+/// Capacity of the snapshot task's queue.
 const ORDERS: usize = 8;
 
-/// The asking and the making half. Nothing is made before [`Maker::run`] runs.
+/// Returns the handle and the snapshot task. No snapshot is created until [`Maker::run`] runs.
 pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, Maker) {
     let settings = Settings {
         node: NodeId(config.node.id.into()),
@@ -103,12 +104,12 @@ pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, Maker) {
 }
 
 impl Snapshots {
-    /// What there is, and what is on its way.
+    /// Returns the existing snapshots and those being created.
     pub(crate) fn shelf(&self) -> Shelf {
         self.shelf.borrow().clone()
     }
 
-    /// Begins a snapshot of the node, or of one of its groups; returns its number.
+    /// Starts a snapshot of the node, or of one of its groups, and returns its id.
     pub(crate) fn create(
         &self,
         group: Option<(GroupUid, String)>,
@@ -120,14 +121,14 @@ impl Snapshots {
         Ok(id)
     }
 
-    /// Removes one, for good; says how many bytes that frees. None if the node stops or has too much to do.
+    /// Deletes a snapshot permanently and returns the bytes freed; `None` if the node is stopping or overloaded.
     pub(crate) async fn remove(&self, id: u64) -> Option<std::io::Result<u64>> {
         let (reply, removed) = oneshot::channel();
         self.orders.try_send(Order::Remove { id, reply }).ok()?;
         removed.await.ok()
     }
 
-    /// What is in one, and whether it is sound.
+    /// Runs `read` on a snapshot's file, to inspect or verify it.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         id: u64,
@@ -137,7 +138,7 @@ impl Snapshots {
         blocking(move || read(&file)).await
     }
 
-    /// So many bytes of one, from an offset on; fewer at its end.
+    /// Reads `most` bytes of a snapshot from an offset, or fewer at its end.
     pub(crate) async fn chunk(
         &self,
         id: u64,
@@ -148,7 +149,7 @@ impl Snapshots {
         blocking(move || folder.chunk(id, offset, most)).await
     }
 
-    /// What somebody found out about one.
+    /// Updates the recorded state of a snapshot.
     pub(crate) fn note(&self, id: u64, state: State) {
         self.shelf.send_modify(|shelf| shelf.note(id, state));
     }
@@ -167,13 +168,13 @@ impl Snapshots {
     }
 }
 
-/// Files are read and written where waiting harms nobody.
+/// Runs file I/O on a thread that may block.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let done = tokio::task::spawn_blocking(work).await;
     done.expect("reading and writing files does not panic")
 }
 
-/// Bytes as `sha256sum` shows them.
+/// Formats bytes as `sha256sum` does.
 fn hex(bytes: &[u8]) -> String {
     use std::fmt::Write;
     bytes.iter().fold(String::new(), |mut text, byte| {

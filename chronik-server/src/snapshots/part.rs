@@ -1,4 +1,4 @@
-//! What a snapshot holds of one group: its boundaries, and what a replica can begin from.
+//! A snapshot's data for one Raft group: its boundaries, and the state from which a replica can start.
 
 use bytes::Bytes;
 use chronik_core::group::Install;
@@ -10,29 +10,29 @@ use chronik_core::wire::{Reader, WireError, Writer};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     pub group: GroupUid,
-    /// The newest term that the replica had heard of.
+    /// The highest term that the replica had seen.
     pub term: u64,
     /// Everything here is as of this entry, which is committed.
     pub committed: u64,
     pub committed_term: u64,
-    /// Where the records begin that the group has.
+    /// The group's log start offset.
     pub start_offset: i64,
-    /// Where those end that are committed.
+    /// The end offset of the committed records.
     pub high_watermark: i64,
-    /// Where leader epochs began.
+    /// The start offset of each leader epoch.
     pub epochs: Vec<EpochStart>,
-    /// What a leader would send to a replica that has nothing.
+    /// The snapshot that a leader would send to an empty replica.
     pub install: Install,
-    /// The consumer groups that this partition keeps, as of its last record.
+    /// The consumer groups stored in this partition, as of its last record.
     pub consumer_groups: Option<Bytes>,
 }
 
-/// What a part takes at the least.
+/// Minimum encoded size of a part.
 const LEAST_BYTES: usize = 8 * 6 + 4 + 4 + 1;
 const EPOCH_BYTES: usize = 12;
 
 impl Part {
-    /// About how much of a file it will be, before it is compressed.
+    /// Returns the approximate encoded size before compression.
     pub(crate) fn weight_bytes(&self) -> usize {
         let groups = self.consumer_groups.as_ref().map_or(0, Bytes::len);
         LEAST_BYTES + self.epochs.len() * EPOCH_BYTES + self.install.state.len() + groups
@@ -82,7 +82,7 @@ impl Part {
     }
 }
 
-/// The parts of one section.
+/// Encodes the parts of one section.
 pub(super) fn write_all(parts: &[Part]) -> Bytes {
     let mut out = Writer::new();
     out.count(parts.len());

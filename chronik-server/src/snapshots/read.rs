@@ -1,4 +1,4 @@
-//! What is in a snapshot, and whether it can be trusted: read in one pass, a section at a time.
+//! Inspects and verifies a snapshot in one pass, one section at a time.
 
 use std::io::Read;
 use std::path::Path;
@@ -14,12 +14,12 @@ use super::part::Part;
 use super::shelf::Made;
 use super::{folder, hex};
 
-/// Everything that there is to say of a snapshot that is sound.
+/// The full description of a valid snapshot.
 #[derive(Debug)]
 pub(crate) struct Content {
     pub(crate) header: Header,
     pub(crate) made: Made,
-    /// None if it is of one group that is not the metadata group.
+    /// `None` for a snapshot of a single group other than the metadata group.
     pub(crate) catalog: Option<Catalog>,
     pub(crate) groups: Vec<GroupSummary>,
 }
@@ -34,18 +34,18 @@ pub(crate) struct GroupSummary {
     pub(crate) end_offset: i64,
     pub(crate) producers: usize,
     pub(crate) consumer_groups: usize,
-    /// About what it takes, before it is compressed.
+    /// Approximate size before compression.
     pub(crate) bytes: usize,
 }
 
-/// A snapshot that was read to its end, or to where it cannot be trusted.
+/// The result of reading a snapshot to its end or to the first error.
 #[derive(Debug)]
 pub(crate) struct Verified {
     pub(crate) checks: Vec<Check>,
     outcome: Result<Content, FormatError>,
 }
 
-/// Something that must be so, and whether it is.
+/// One verification check and its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Check {
     pub(crate) name: &'static str,
@@ -53,7 +53,7 @@ pub(crate) struct Check {
     pub(crate) message: String,
 }
 
-/// Checksums are right, and yet it makes no sense: another version wrote it, or a program with a fault.
+/// The checksums match but the content is invalid: it was written by another version or by a buggy program.
 #[derive(Debug, thiserror::Error)]
 enum Senseless {
     #[error("{0}")]
@@ -64,22 +64,22 @@ enum Senseless {
     Empty { said: u32 },
 }
 
-/// Reads all of it; an error is the first thing that is wrong.
+/// Reads the whole snapshot; the error is the first problem found.
 pub(crate) fn inspect(path: &Path) -> Result<Content, FormatError> {
     verify(path).outcome
 }
 
-/// Reads all of it, and says what it looked at.
+/// Reads the whole snapshot and reports each check performed.
 pub(crate) fn verify(path: &Path) -> Verified {
     Verified::of(folder::open(path))
 }
 
-/// The same for bytes, wherever they come from.
+/// Verifies a snapshot given as bytes from any source.
 pub fn is_sound(bytes: &[u8]) -> bool {
     Verified::of(SnapshotReader::open(bytes)).is_sound()
 }
 
-/// The parts of a snapshot, as far as it can be trusted.
+/// Returns the parts of a snapshot, if it is valid.
 pub(crate) fn parts(path: &Path) -> Result<(Content, Vec<Part>), FormatError> {
     let content = inspect(path)?;
     let mut reader = folder::open(path)?;
@@ -109,7 +109,7 @@ impl Verified {
         self.outcome
     }
 
-    /// What is wrong with it, unless it is sound.
+    /// Returns the error, unless the snapshot is valid.
     pub(crate) fn fault(&self) -> Option<&FormatError> {
         self.outcome.as_ref().err()
     }
@@ -136,7 +136,7 @@ fn look<R: Read>(
     let read = loop {
         match reader.section() {
             Ok(Some(parts)) => {
-                // What is damaged is told before what makes no sense.
+                // Corruption is reported in preference to invalid content.
                 sense = sense.and_then(|()| parts.iter().try_for_each(|part| content.add(part)));
             }
             Ok(None) => break Ok(reader.summary()),
@@ -161,7 +161,7 @@ fn look<R: Read>(
     Ok(content)
 }
 
-/// Writes down what a step came to.
+/// Records the result of one check.
 fn note<T>(
     checks: &mut Vec<Check>,
     name: &'static str,
@@ -193,7 +193,7 @@ impl Content {
         };
         let image = part.consumer_groups.as_deref().map(Image::restore);
         let image = image.transpose()?;
-        // The metadata group comes last, and the one group of another snapshot is alone.
+        // The metadata group comes last in a node snapshot, and a group snapshot has only one part.
         (self.made.index, self.made.term) = (part.committed, part.committed_term);
         self.groups.push(GroupSummary {
             group: part.group,

@@ -1,4 +1,4 @@
-//! What is known of the snapshots of this node: those that are there, those on their way, and what came of others.
+//! The registry of this node's snapshots: existing ones, those being created, and failed attempts.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use chronik_core::ids::GroupUid;
 
 use super::format::{Cause, FormatError, Header};
 
-/// All snapshots by their numbers, which grow with time.
+/// All snapshots by id. Ids increase with time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shelf {
     pub(crate) rows: BTreeMap<u64, Row>,
@@ -15,7 +15,7 @@ pub(crate) struct Shelf {
 /// One snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Row {
-    /// The one group that it is of; none if it is of the whole node.
+    /// The single Raft group that it covers; `None` if it covers the whole node.
     pub(crate) group: Option<(GroupUid, String)>,
     pub(crate) cause: Cause,
     pub(crate) state: State,
@@ -23,35 +23,35 @@ pub(crate) struct Row {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// So many groups of so many are in it.
+    /// Being created: `done` of `total` groups are written.
     Making {
         done: usize,
         total: usize,
     },
     Complete(Made),
-    /// The file is there, and cannot be trusted.
+    /// The file exists but is invalid.
     Damaged(String),
-    /// There is no file.
+    /// Creation failed, and there is no file.
     Failed(String),
 }
 
-/// What a snapshot that is there amounts to.
+/// The summary of a completed snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Made {
     pub(crate) bytes: u64,
     pub(crate) sha256: String,
     pub(crate) groups: usize,
-    /// As of which entry it is: of its group, or of the metadata group.
+    /// The entry that the snapshot is as of, in its group or in the metadata group.
     pub(crate) index: u64,
     pub(crate) term: u64,
 }
 
-/// Attempts that came to nothing and are remembered.
+/// Number of failed attempts that are remembered.
 const FAILURES: usize = 4;
 
 impl Shelf {
-    /// A number for a snapshot that begins now: none was ever given twice, as long as the clock does not stand still
-    /// while the node is away.
+    /// Allocates the id of a new snapshot. Ids are never reused, provided that the clock advances while the node is
+    /// down.
     pub(crate) fn reserve(&mut self, now_ms: u64, row: Row) -> u64 {
         let newest = self.rows.last_key_value().map_or(0, |(id, _)| *id);
         let id = now_ms.max(newest + 1);
@@ -75,7 +75,7 @@ impl Shelf {
         }
     }
 
-    /// What was found in the folder at the start.
+    /// Registers a snapshot found in the folder at startup.
     pub(crate) fn found(&mut self, id: u64, found: Result<(Header, Made), FormatError>) {
         let row = match found {
             Ok((header, made)) => Row {
@@ -92,7 +92,7 @@ impl Shelf {
         self.rows.insert(id, row);
     }
 
-    /// The snapshots that are too many once the newest `keep` of each kind stay: of the node, and of each group.
+    /// Returns the snapshots beyond the newest `keep` of each kind: of the whole node, and of each group.
     pub(crate) fn surplus(&self, keep: usize) -> Vec<u64> {
         let mut kept: BTreeMap<Option<GroupUid>, usize> = BTreeMap::new();
         let complete = self.rows.iter().rev();
@@ -106,7 +106,7 @@ impl Shelf {
         complete.filter(is_surplus).map(|(id, _)| *id).collect()
     }
 
-    /// When the newest snapshot of the whole node was made.
+    /// Returns the creation time of the newest snapshot of the whole node.
     pub(crate) fn newest_ms(&self) -> Option<u64> {
         let mut newest = self.rows.iter().rev();
         let is_it = |(_, row): &(&u64, &Row)| {
@@ -115,7 +115,7 @@ impl Shelf {
         newest.find(is_it).map(|(id, _)| *id)
     }
 
-    /// What is there now: how many files, and of how many bytes.
+    /// Returns the number of complete snapshot files and their total bytes.
     pub(crate) fn held(&self) -> (usize, u64) {
         let made = self.rows.values().filter_map(|row| match &row.state {
             State::Complete(made) => Some(made.bytes),

@@ -1,4 +1,4 @@
-//! What was written is read as it was; whatever else is read is refused, and never harms the reader.
+//! Snapshots round-trip, and any other input is rejected without harming the reader.
 
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Command, NewTopic};

@@ -1,4 +1,4 @@
-//! `chronikctl api`: one call of the HTTP mirror, for what no command shows yet.
+//! `chronikctl api`: one call to the HTTP/JSON admin API, for data that no command shows yet.
 
 use bytes::Bytes;
 use chronik_admin::client::Client;
@@ -14,12 +14,12 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Whether to look or to change
+    /// HTTP method: get reads, post changes
     #[arg(value_enum)]
     verb: Verb,
     /// A path, as in raft/status or /openapi.json
     path: String,
-    /// Fields of the question
+    /// Request fields
     #[arg(value_name = "NAME=VALUE")]
     fields: Vec<String>,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     }
 }
 
-/// What changes something is asked for like every other change.
+/// Sends a mutating request, with the same confirmation as every other change.
 async fn change(
     session: &Session,
     args: &Args,
@@ -81,7 +81,8 @@ async fn change(
         body["request_id"] = plan.request_id.as_str().into();
     }
     let act = async {
-        // To one node and once: the next one might do it again. The connection may have grown too old while somebody read.
+        // Send once, to one node: a retry on another node might repeat the change. Reconnect, because the connection
+        // may have gone stale during the confirmation prompt.
         let client = Client::connect(client.address(), session.settings.bounds).await?;
         let verdict = show(path, client.http("POST", path, body.to_string()).await?);
         Ok(Answer {
@@ -96,7 +97,7 @@ async fn change(
     Ok(answer.verdict)
 }
 
-/// Prints what the API answers, as it is.
+/// Prints the API's response unchanged.
 async fn call(
     session: &Session,
     verb: &'static str,
@@ -109,7 +110,7 @@ async fn call(
 }
 
 fn show(target: &str, (status, answer): (u16, Bytes)) -> Verdict {
-    // Whoever reads no further has read enough.
+    // A closed pipe is not an error: the reader has read all it wants.
     _ = print_bytes(&answer);
     let path = target.split('?').next().unwrap_or_default();
     match status {
@@ -119,7 +120,7 @@ fn show(target: &str, (status, answer): (u16, Bytes)) -> Verdict {
     }
 }
 
-/// A query, with everything escaped that is not plain.
+/// Builds a query string, percent-encoding all but unreserved characters.
 fn query(fields: &[(&str, &str)]) -> String {
     let escaped = |text: &str| -> String {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
@@ -136,7 +137,8 @@ fn query(fields: &[(&str, &str)]) -> String {
     pairs.join("&")
 }
 
-/// A body: what reads as JSON is that, everything else is text; a dot in a name reaches inside.
+/// Builds a request body: values that parse as JSON are JSON, all others are strings; a dot in a name addresses a
+/// nested field.
 fn object(fields: &[(&str, &str)]) -> Value {
     let mut body = Value::Object(Map::new());
     for (name, text) in fields {

@@ -1,4 +1,4 @@
-//! Every command and every kind of answer, once: help for programs, schemas and tests come from here.
+//! The single table of all commands and output kinds, which drives machine-readable help, schemas and tests.
 
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
@@ -16,19 +16,19 @@ use crate::mutate::Plan;
 pub(crate) enum Impact {
     Read,
     Write,
-    /// It takes away what cannot be brought back.
+    /// It removes something irreversibly.
     Destructive,
 }
 
-/// What a command talks to.
+/// What a command connects to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Needs {
     /// The admin API.
     Admin,
-    /// Kafka's protocol: any Kafka cluster will do.
+    /// The Kafka protocol: works with any Kafka cluster.
     Kafka,
-    /// Nothing but this machine.
+    /// Only the local machine.
     Nothing,
 }
 
@@ -36,7 +36,7 @@ pub(crate) enum Needs {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
     pub(crate) path: &'static str,
-    /// What it answers; none if it prints something else than answers.
+    /// The kind of its output; `None` if it prints something other than a structured result.
     pub(crate) kind: Option<&'static str>,
     pub(crate) impact: Impact,
     pub(crate) needs: Needs,
@@ -140,10 +140,10 @@ pub(crate) const COMMANDS: &[Entry] = &[
     read("version", "Version", Needs::Nothing),
 ];
 
-/// How the schema of a kind is made.
+/// Generates the schema of an output kind.
 pub(crate) type MakeSchema = fn() -> Schema;
 
-/// All kinds of answers, with the schema of their data.
+/// All output kinds, with the schema of their data.
 pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("Bundle", schema::<bundle::Written>),
     ("Check", schema::<check::Check>),
@@ -205,7 +205,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("Version", schema::<version::Version>),
 ];
 
-/// A kind by its name, in whatever case.
+/// Looks up an output kind by name, ignoring case.
 pub(crate) fn kind(name: &str) -> Option<(&'static str, MakeSchema)> {
     let is_it = |(known, _): &&(&str, MakeSchema)| known.eq_ignore_ascii_case(name);
     KINDS.iter().find(is_it).copied()
@@ -241,7 +241,7 @@ const fn bare(path: &'static str, needs: Needs) -> Entry {
     }
 }
 
-/// A schema that stands alone, of what is written: every field is there that is not left out on purpose.
+/// Returns a self-contained schema of the serialized form: every field is present unless it is deliberately skipped.
 fn schema<T: JsonSchema>() -> Schema {
     let settings = SchemaSettings::draft2020_12().for_serialize();
     let settings = settings.with(|settings| {

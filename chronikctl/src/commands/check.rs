@@ -1,4 +1,4 @@
-//! `chronikctl check`: one line and one of four exit codes, as monitoring systems want them.
+//! `chronikctl check`: one line and one of four exit codes, as monitoring systems expect.
 
 use std::fmt;
 
@@ -19,15 +19,15 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// What is looked at
+    /// What to check
     what: What,
-    /// A warning from this figure on; by default any, for disk 80, groups 1000, clock 500
+    /// Warning threshold, inclusive; by default any non-zero value, for disk 80, groups 1000, clock 500
     #[arg(long, value_name = "FIGURE")]
     warn: Option<u64>,
-    /// Critical from this figure on; by default any, for disk 90, lag and groups 10000, clock 1000
+    /// Critical threshold, inclusive; by default any non-zero value, for disk 90, lag and groups 10000, clock 1000
     #[arg(long, value_name = "FIGURE")]
     crit: Option<u64>,
-    /// For which system
+    /// Monitoring system to format the output for
     #[arg(
         short,
         long,
@@ -42,30 +42,30 @@ pub(crate) struct Args {
 #[derive(Clone, Copy, Debug, Serialize, JsonSchema, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum What {
-    /// Groups with any problem
+    /// Raft groups with any problem
     Raft,
-    /// Partitions that nobody leads, or with a replica that does not keep up
+    /// Leaderless or under-replicated partitions
     Partitions,
-    /// Records that the consumer group has not read that lacks most
+    /// Lag in records of the consumer group that is furthest behind
     Groups,
-    /// Percent of the fullest disk
+    /// Usage of the fullest disk, in percent
     Disk,
-    /// Milliseconds between the two clocks that are farthest apart
+    /// Largest clock skew between two nodes, in milliseconds
     Clock,
-    /// Members that do not answer
+    /// Unreachable nodes
     Nodes,
-    /// Groups that nobody leads
+    /// Raft groups without a leader
     Leaderless,
-    /// Groups with a replica that does not keep up
+    /// Under-replicated Raft groups
     UnderReplicated,
-    /// Entries that the slowest replica lacks
+    /// Lag of the slowest replica, in entries
     Lag,
 }
 
-/// The word for this command.
+/// The name of this subcommand.
 pub(crate) const NAME: &str = "check";
 
-/// Who reads the answer.
+/// The monitoring system that consumes the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Monitor {
     Nagios,
@@ -73,7 +73,7 @@ enum Monitor {
     Json,
 }
 
-/// What was found, and what it means.
+/// The measured value and the resulting status.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Check {
     what: What,
@@ -93,12 +93,12 @@ enum Status {
     Unknown,
 }
 
-/// What a figure is made of: each is asked for only if it is needed.
+/// The data behind a measured value; each source is queried only if it is needed.
 struct Heard {
     cluster_id: String,
     figure: u64,
     message: String,
-    /// Who should have been heard and was not: without them nothing is known to be well.
+    /// Nodes that should have responded and did not: without them the status cannot be OK.
     silent: Vec<u64>,
 }
 
@@ -112,7 +112,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Said, Failure>
             Ok(answer.into())
         }
         Monitor::Json => {
-            // Whoever reads no further has read enough.
+            // A closed pipe is not an error: the reader has read all it wants.
             _ = print(&answer.json());
             Ok(Said::Printed(answer.verdict))
         }
@@ -120,7 +120,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Said, Failure>
 }
 
 impl Args {
-    /// The form that was asked for, where the answer is none of this command's own.
+    /// Returns a printer in the requested format, for output other than this command's own result.
     pub(crate) fn printer(&self, printer: &Printer) -> Printer {
         let mut printer = printer.clone();
         if self.format == Monitor::Json {
@@ -130,7 +130,7 @@ impl Args {
     }
 }
 
-/// Says why nothing was asked, and gives the exit code for it: a monitoring system reads 2 as critical.
+/// Reports why the check did not run, and returns its exit code: a monitoring system would read 2 as critical.
 pub(crate) fn unasked(printer: &Printer, failure: &Failure) -> u8 {
     let error = &failure.error;
     match printer.format {
@@ -140,7 +140,7 @@ pub(crate) fn unasked(printer: &Printer, failure: &Failure) -> u8 {
                 "" => String::new(),
                 hint => format!(" ({hint})"),
             };
-            // Nobody can be told that standard output is closed.
+            // There is nowhere to report that standard output is closed.
             _ = print(&format!(
                 "CHRONIK {} - {}{hint}\n",
                 Status::Unknown,
@@ -151,7 +151,7 @@ pub(crate) fn unasked(printer: &Printer, failure: &Failure) -> u8 {
     Status::Unknown.code()
 }
 
-/// Nobody to ask is an answer here: the fourth exit code.
+/// Runs the check. An unreachable cluster is a result here: UNKNOWN, the fourth exit code.
 async fn look(session: &Session, args: &Args) -> (String, Check) {
     let (warn, crit) = bounds(args);
     if warn > crit {
@@ -228,7 +228,7 @@ async fn ask(session: &Session, what: What) -> Result<Heard, Failure> {
     }
 }
 
-/// Lag is looked for in healthy groups, too.
+/// The lag check also covers healthy Raft groups.
 fn what_all(what: What) -> bool {
     matches!(what, What::Lag)
 }
@@ -271,7 +271,7 @@ async fn about_consumers(session: &Session) -> Result<Heard, Failure> {
     })
 }
 
-/// The two clocks that are farthest apart, as far as that is certain.
+/// Returns the largest skew between two clocks, less the measurement uncertainty.
 pub(crate) fn apart(clocks: &Clocks) -> (u64, String) {
     let known = clocks.nodes.iter().filter_map(|clock| {
         let doubt = i64::try_from(clock.uncertain_ms?).unwrap_or(i64::MAX);
@@ -367,7 +367,7 @@ fn worst_lag(status: &RaftStatus) -> (u64, String) {
     }
 }
 
-/// The same for Prometheus: the figure, and the status as its exit code.
+/// Formats the result for Prometheus: the value, and the status as its exit code.
 fn exposition(check: &Check) -> Vec<(Tone, String)> {
     let name = check.what.word();
     let figure = format!("chronik_check_{}", name.replace('-', "_"));
@@ -417,7 +417,7 @@ fn answer(cluster_id: &str, check: &Check) -> Answer {
 }
 
 impl What {
-    /// As it is typed.
+    /// Returns the name as typed on the command line.
     fn word(self) -> String {
         let value = self.to_possible_value().expect("none is hidden");
         value.get_name().to_owned()

@@ -1,4 +1,4 @@
-//! `chronikctl completions`: what a shell needs to complete words.
+//! `chronikctl completions`: prints a shell completion script.
 
 use clap_complete::Shell;
 
@@ -17,7 +17,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Said {
     let mut script = Vec::new();
     complete::write_script(&args.shell.to_string(), &mut script).expect("memory can be written to");
-    // Whoever reads no further has read enough.
+    // A closed pipe is not an error: the reader has read all it wants.
     _ = print_bytes(&script);
     Said::Printed(Verdict::Yes)
 }

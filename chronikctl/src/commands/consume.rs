@@ -1,4 +1,4 @@
-//! `chronikctl consume`: records as they come, up to the present end or on and on.
+//! `chronikctl consume`: prints records as they arrive, up to the current end or indefinitely.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,18 +25,18 @@ pub(crate) struct Args {
     /// Only these partitions
     #[arg(short, long, value_name = "NUMBER,..", value_delimiter = ',')]
     partitions: Vec<i32>,
-    /// Where to begin: start, end, an offset, or a time as 2026-11-21T18:55:40Z or @MS
+    /// Where to start: start, end, an offset, or a time as 2026-11-21T18:55:40Z or @MS
     #[arg(long, value_name = "PLACE", default_value = "start", value_parser = Place::parse)]
     from: Place,
-    /// Stop after so many records
+    /// Stop after this many records
     #[arg(short = 'n', long, value_name = "COUNT")]
     count: Option<u64>,
-    /// Wait for more at the end
+    /// Wait for new records at the end
     #[arg(short, long)]
     follow: bool,
 }
 
-/// One record in JSON; what is no text is in hexadecimal digits.
+/// One record in JSON; data that is not text is hex-encoded.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Record<'a> {
     topic: &'a str,
@@ -50,24 +50,24 @@ pub(crate) struct Record<'a> {
 
 const FETCH: i16 = 11;
 const FETCH_BYTES: i32 = 1 << 20;
-/// How long a broker may wait for records where it is the only one that is asked.
+/// Maximum fetch wait when only one broker is polled.
 const WAIT: Duration = Duration::from_millis(500);
-/// How long it may where others are asked after it.
+/// Maximum fetch wait when other brokers are polled after this one.
 const SHORT_WAIT: Duration = Duration::from_millis(50);
-/// While a partition looks for a leader.
+/// Retry interval while a partition has no leader.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Kafka's number for an offset that the log does not have.
+/// Kafka's OFFSET_OUT_OF_RANGE error code.
 const OUT_OF_RANGE: i16 = 1;
 
-/// How far the reading is.
+/// The progress of the consumer.
 struct Reading<'a> {
     session: &'a Session,
     args: &'a Args,
     next: Offsets,
-    /// Where to stop; empty if nowhere.
+    /// The offsets at which to stop; empty when following.
     ends: Offsets,
     left: u64,
-    /// Whether all that was wanted can be read.
+    /// Whether everything requested can be read.
     verdict: Verdict,
 }
 
@@ -163,7 +163,7 @@ async fn begin<'a>(
         Place::Time(ms) => {
             let at = every_offset(kafka, &args.topic, &wanted, ms).await?;
             let at = |partition| at.get(partition).copied().filter(|at| *at >= 0);
-            // Nothing is that young: the end.
+            // If no record is that recent, start at the end.
             let places = end.iter();
             let places = places.map(|(partition, end)| (*partition, at(partition).unwrap_or(*end)));
             places.collect()
@@ -220,11 +220,11 @@ impl Reading<'_> {
             .with_topics(vec![asked])
     }
 
-    /// Shows what a partition gave; none once nobody reads it any more, or all that was wanted is there.
+    /// Prints a partition's fetched records; `None` once the output is closed or the requested count is reached.
     fn take(&mut self, data: PartitionData) -> Result<Option<()>, Failure> {
         let (partition, number) = (data.partition_index, data.error_code);
         if is_retriable(number) && number != OUT_OF_RANGE {
-            // The next round asks whoever leads then.
+            // The next round fetches from the then current leader.
             return Ok(Some(()));
         }
         let what = format!("{}/{partition}", self.args.topic);
@@ -292,7 +292,7 @@ impl Reading<'_> {
     }
 }
 
-/// Text as it is, anything else as digits.
+/// Returns text unchanged, and anything else as hex.
 fn readable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),

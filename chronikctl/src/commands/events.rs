@@ -1,4 +1,4 @@
-//! `chronikctl events`: what happens, as it happens; another node is asked when the one that was asked goes away.
+//! `chronikctl events`: streams cluster events, failing over to another node when the current one goes away.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -19,27 +19,27 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Begin with what happened in this last while, as far as the node remembers
+    /// Start with the events of this past period, as far as the node has retained them
     #[arg(long, value_name = "TIME", value_parser = duration)]
     since: Option<Duration>,
     /// Only these kinds
     #[arg(long, value_name = "KIND,..", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(EVENT_KINDS), ignore_case = true)]
     kind: Vec<String>,
-    /// Only this group: meta, or TOPIC/PARTITION
+    /// Only this Raft group: meta, or TOPIC/PARTITION
     #[arg(short, long, value_name = "G")]
     group: Option<String>,
-    /// End after so many
+    /// Stop after this many events
     #[arg(short = 'n', long, value_name = "COUNT")]
     count: Option<usize>,
-    /// End after this while
+    /// Stop after this long
     #[arg(long = "for", value_name = "TIME", value_parser = duration)]
     span: Option<Duration>,
 }
 
-/// Between two attempts to find a node that answers.
+/// Delay between attempts to find a reachable node.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
-/// Without `--for`, nobody waits so long.
+/// The effectively unlimited duration used without `--for`.
 const FOR_EVER: Duration = Duration::from_secs(60 * 60 * 24 * 365);
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
@@ -68,7 +68,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             }
         };
         if is_first {
-            // Whoever listens for a while does not want to spend it on connecting.
+            // Time spent connecting does not count towards the requested duration.
             until = Instant::now() + span;
             if request.within_ms == 0 {
                 request.after_ms = clock::wall_ms();
@@ -77,7 +77,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         is_first = false;
         let mut stream = stream;
         while left > 0 {
-            // A stream that ends or breaks is followed by the next one.
+            // If the stream ends or breaks, open a new one.
             let Ok(Some(Ok(event))) = timeout_at(until, stream.next()).await else {
                 break;
             };
@@ -111,8 +111,8 @@ impl Args {
 
 type Stream = chronik_admin::client::Events;
 
-/// Events from a node that remembers what is asked for, or else from the one that remembers most of it: a node that
-/// restarts has forgotten what happened.
+/// Opens an event stream from a node that has retained the requested period, or else from the one that covers most of
+/// it: a node loses its event history when it restarts.
 pub(crate) async fn open(session: &Session, request: EventsRequest) -> Result<Stream, Failure> {
     let partial = &RefCell::new(Vec::new());
     let question = |client: Client| async move {
@@ -133,7 +133,7 @@ pub(crate) async fn open(session: &Session, request: EventsRequest) -> Result<St
     Ok(client.bounded(client.cluster().events(request)).await?)
 }
 
-/// How far back the events go that are asked for, by the node's own clock.
+/// Returns how far back the requested events go, by the node's own clock.
 fn wanted_ms(asked: &NodeStatus, request: EventsRequest) -> u64 {
     match request.after_ms {
         0 => request.within_ms,
@@ -155,7 +155,7 @@ fn line(printer: &Printer, event: &ClusterEvent) -> String {
     }
 }
 
-/// How serious an event is.
+/// Returns the severity of an event.
 pub(crate) fn tone(kind: &str) -> Tone {
     match kind {
         "LEADER_LOST" | "NODE_SILENT" => Tone::Bad,

@@ -1,4 +1,4 @@
-//! `chronikctl health`: yes, or no with reasons, and an exit code that says which.
+//! `chronikctl health`: reports healthy, or unhealthy with reasons, and sets the exit code accordingly.
 
 use std::time::Duration;
 
@@ -13,17 +13,17 @@ use crate::session::Session;
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Args {
-    /// Ask until it is healthy, for at most this long
+    /// Poll until the cluster is healthy, for at most this long
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true,
           default_missing_value = "5m", value_parser = duration)]
     wait: Option<Duration>,
-    /// Fewer nodes than this are a reason
+    /// Report unhealthy if there are fewer nodes than this
     #[arg(long, value_name = "COUNT")]
     expect_nodes: Option<u32>,
-    /// A replica that lacks more entries than this is a reason
+    /// Report unhealthy if a replica lags by more entries than this
     #[arg(long, value_name = "ENTRIES")]
     max_lag: Option<u64>,
-    /// Reasons that do not count
+    /// Reason codes to ignore
     #[arg(long, value_name = "CODE,..", value_delimiter = ',')]
     ignore: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! `chronikctl help-json`: every command with its flags, impact and kind of answer, for programs and for tests.
+//! `chronikctl help-json`: lists every command with its flags, impact and output kind, for programs and tests.
 
 use clap::CommandFactory;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use crate::output::print;
 pub(crate) struct Args {}
 
 pub(crate) fn run() -> Said {
-    // Whoever reads no further has read enough.
+    // A reader that closes the pipe early is not an error.
     _ = print(&format!("{:#}\n", document()));
     Said::Printed(Verdict::Yes)
 }
@@ -40,7 +40,7 @@ pub(crate) fn document() -> Value {
     })
 }
 
-/// Commands that do something; those that only hold others are passed through.
+/// Collects the leaf commands, recursing through those that only hold subcommands.
 fn collect(command: &clap::Command, above: &str, out: &mut Vec<Value>) {
     for sub in command
         .get_subcommands()

@@ -1,4 +1,4 @@
-//! `chronikctl journal`: what was done from here, newest last.
+//! `chronikctl journal`: lists the changes made from this machine, newest last.
 
 use std::fs;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many entries at most
+    /// Maximum number of entries
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20)]
     count: usize,
-    /// Only what was done in this last while
+    /// Only entries newer than this duration
     #[arg(long, value_name = "TIME", value_parser = duration)]
     since: Option<Duration>,
 }
@@ -50,7 +50,7 @@ const COLUMNS: [Column; 6] = [
 
 pub(crate) fn run(session: &Session, args: &Args) -> Answer {
     let file = &session.settings.paths.journal;
-    // No journal is one without entries.
+    // A missing journal counts as empty.
     let text = fs::read_to_string(file).unwrap_or_default();
     let since = args.since.map_or_else(String::new, |since| {
         let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
@@ -59,7 +59,7 @@ pub(crate) fn run(session: &Session, args: &Args) -> Answer {
     let entries = text
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok());
-    // Times of this form are in the order of their letters.
+    // RFC 3339 timestamps sort lexicographically.
     let mut entries: Vec<Entry> = entries.filter(|entry: &Entry| entry.ts >= since).collect();
     entries.drain(..entries.len().saturating_sub(args.count));
     if entries.is_empty() {

@@ -1,4 +1,4 @@
-//! `chronikctl man`: a page of the manual for each command.
+//! `chronikctl man`: writes a man page for each command.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::output::note;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The folder for the pages; it is made if missing
+    /// Output directory; created if missing
     directory: PathBuf,
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Failure> {
     };
     fs::create_dir_all(&args.directory).map_err(failed)?;
     let mut root = Cli::command();
-    // Global flags are known below only after this.
+    // This propagates global flags to subcommands.
     root.build();
     let pages = write(&root, "chronikctl", &args.directory).map_err(failed)?;
     note(&format!(
@@ -35,7 +35,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Failure> {
     Ok(Verdict::Yes)
 }
 
-/// The page of a command and those of all below it.
+/// Writes the man pages of a command and all its subcommands.
 fn write(command: &clap::Command, name: &str, directory: &Path) -> std::io::Result<usize> {
     let mut page = Vec::new();
     Man::new(command.clone()).render(&mut page)?;

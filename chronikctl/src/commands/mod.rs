@@ -1,4 +1,4 @@
-//! What each command does, a file for each verb, and the list of them all for programs.
+//! The commands, one file per verb, and a machine-readable list of them.
 
 pub(crate) mod api;
 pub(crate) mod bundle;
@@ -36,11 +36,11 @@ use crate::exit::{Failure, Verdict};
 use crate::output::Answer;
 use crate::session::Session;
 
-/// What came of a command.
+/// The result of a command.
 pub(crate) enum Said {
-    /// Something to print.
+    /// Output that is yet to be printed.
     Answer(Box<Answer>),
-    /// It printed what there was while it ran.
+    /// The command printed its output while it ran.
     Printed(Verdict),
 }
 
@@ -50,7 +50,7 @@ impl From<Answer> for Said {
     }
 }
 
-/// Does what the command line says.
+/// Runs the parsed command.
 pub(crate) async fn run(session: &Session, command: &Command) -> Result<Said, Failure> {
     match command {
         Command::Status(args) => status::run(session, args).await.map(Said::from),
@@ -91,7 +91,7 @@ pub(crate) async fn run(session: &Session, command: &Command) -> Result<Said, Fa
     }
 }
 
-/// Whether a command only looks, so that it may be repeated.
+/// Whether a command is read-only and can therefore be repeated.
 pub(crate) fn is_read(command: &Command) -> bool {
     match command {
         Command::Status(_) | Command::Health(_) | Command::Check(_) => true,

@@ -1,4 +1,4 @@
-//! Where in a partition: its edges, an offset, or a moment.
+//! A position in a partition: its start or end, an offset, or a timestamp.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ pub(crate) enum Place {
     Start,
     End,
     Offset(i64),
-    /// The first record that is not older, in milliseconds since 1970.
+    /// The first record at or after this timestamp, in milliseconds since 1970.
     Time(i64),
 }
 
-/// A partition's edges, and the offset that is meant.
+/// A partition's start and end offsets, and the resolved offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) start: i64,
@@ -48,7 +48,7 @@ impl Place {
         }
     }
 
-    /// The offset in each partition of a topic, or in one of them, within the edges of its log.
+    /// Resolves the offset in one or all partitions of a topic, clamped to the bounds of the log.
     pub(crate) async fn find(
         self,
         kafka: &mut Kafka,
@@ -85,7 +85,7 @@ impl Place {
             Place::Start => start,
             Place::End => end,
             Place::Offset(offset) => offset.clamp(start, end),
-            // Nothing is that young: the end.
+            // No record at or after that timestamp: use the end offset.
             Place::Time(_) => at.filter(|at| *at >= 0).unwrap_or(end),
         };
         Found { start, end, at }

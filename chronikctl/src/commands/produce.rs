@@ -1,4 +1,4 @@
-//! `chronikctl produce`: each line of the input is a record; every acknowledgement is waited for.
+//! `chronikctl produce`: produces each input line as a record and waits for every acknowledgement.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
@@ -28,24 +28,24 @@ pub(crate) struct Args {
     /// Key of every record
     #[arg(short, long)]
     key: Option<String>,
-    /// The partition; without it the key decides, or else the turn
+    /// The partition; by default chosen by key, or round-robin without a key
     #[arg(short, long, value_name = "NUMBER")]
     partition: Option<i32>,
     /// Read this file instead of standard input
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// A row for each batch
+    /// Print a row for each batch
     #[arg(short, long)]
     verbose: bool,
 }
 
-/// What was acknowledged.
+/// The acknowledged records.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Produced {
     topic: String,
     records: u64,
     batches: Vec<Batch>,
-    /// Records that nobody acknowledged, and why.
+    /// Number of unacknowledged records, and the error.
     failed: u64,
     error: Option<String>,
 }
@@ -60,14 +60,14 @@ struct Batch {
 type Record = (Option<Bytes>, Option<Bytes>);
 
 const PRODUCE: i16 = 8;
-/// Everything that is in sync has it.
+/// acks=all: wait for the whole ISR.
 const ALL_REPLICAS: i16 = -1;
-/// Kafka's numbers for a timeout, and for too few replicas after the leader had appended it.
+/// Kafka's error codes for a timeout, and for too few replicas after the leader appended the batch.
 const MAY_BE_THERE: [i16; 2] = [7, 20];
 const BATCH_RECORDS: usize = 1000;
 const BATCH_BYTES: usize = 512 << 10;
 const READ_BUFFER_BYTES: usize = 512 << 10;
-/// While a partition looks for a leader.
+/// Retry interval while a partition has no leader.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 const COLUMNS: [Column; 3] = [
@@ -90,7 +90,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Said, Failure>
             })?),
         };
     let mut input = BufReader::with_capacity(READ_BUFFER_BYTES, input);
-    // Who types sees the lines, and has no use for a count between them.
+    // Do not interleave a progress count with lines that the user is typing.
     let is_typed = args.file.is_none() && io::stdin().is_terminal();
     let begun = Instant::now();
     let mut progress = Progress::new(io::stderr().is_terminal());
@@ -125,8 +125,8 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Said, Failure>
     Ok(answer(&kafka.cluster_id, &produced, args.verbose).into())
 }
 
-/// Lines that are there, up to a bound; none at the end of the input. A line that is still to come is not waited for
-/// while others could be sent.
+/// Returns the lines available now, up to a limit, or none at the end of the input. Does not wait for another line
+/// while there are lines to send.
 fn next_batch(
     input: &mut BufReader<Box<dyn Read>>,
     key: Option<&str>,
@@ -154,7 +154,7 @@ fn next_batch(
     }
 }
 
-/// One batch to one partition, again only where nobody can have taken it.
+/// Sends one batch to one partition, retrying only if the batch cannot have been appended.
 async fn send(
     session: &Session,
     kafka: &mut Kafka,
@@ -185,7 +185,7 @@ async fn attempt(
 ) -> Result<(i32, i64), (Failure, bool)> {
     let topic = match find(kafka, &args.topic).await {
         Ok(topic) => topic,
-        // The cluster may make topics that producers name; whether it does is its own affair.
+        // The cluster may auto-create topics that producers name, depending on its configuration.
         Err(failure) if failure.error.code == Code::NotFound => {
             let made = kafka.make_by_naming(&args.topic).await;
             made.map_err(|failure| (failure, false))?;
@@ -238,7 +238,7 @@ async fn attempt(
         .map(|message| message.to_string());
     let what = format!("{}/{partition}", args.topic);
     check(answer.error_code, &what, message.as_deref()).map_err(|failure| {
-        // It may be there: sending it again could make two of it.
+        // The batch may have been appended: a retry could duplicate it.
         let may_be_there = MAY_BE_THERE.contains(&answer.error_code);
         let was_refused = is_retriable(answer.error_code) && !may_be_there;
         (failure, was_refused)

@@ -1,4 +1,4 @@
-//! `chronikctl schema`: what the JSON of a kind of answer looks like.
+//! `chronikctl schema`: prints the JSON schema of an output kind.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::output::print;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The kind; all kinds are listed if none is named
+    /// The output kind; all kinds are listed if none is given
     kind: Option<String>,
 }
 
@@ -17,7 +17,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Failure> {
         None => KINDS.iter().map(|(name, _)| format!("{name}\n")).collect(),
         Some(kind) => format!("{:#}\n", of(kind)?),
     };
-    // Whoever reads no further has read enough.
+    // A reader that closes the pipe early is not an error.
     _ = print(&text);
     Ok(Verdict::Yes)
 }

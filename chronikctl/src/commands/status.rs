@@ -1,4 +1,4 @@
-//! `chronikctl status`: every node, the silent ones included, and the verdict.
+//! `chronikctl status`: shows every node, including unreachable ones, and the overall health.
 
 use std::time::Duration;
 
@@ -16,22 +16,22 @@ use crate::session::Session;
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Args {
-    /// The machines, the processes and the clocks as well
+    /// Also show hosts, processes and clocks
     #[arg(long)]
     extra: bool,
 }
 
-/// Every node, and the verdict.
+/// Every node, and the overall health.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ClusterStatus<'a> {
     #[serde(flatten)]
     view: &'a ClusterView,
-    /// Only if it was asked for.
+    /// Present only if requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     extra: Option<Extra>,
 }
 
-/// What costs a question to each node.
+/// Details that cost an additional request to each node.
 #[derive(Serialize, JsonSchema)]
 struct Extra {
     systems: Vec<System>,
@@ -49,7 +49,7 @@ const EXTRA_COLUMNS: [Column; 8] = [
     Column::text("system"),
 ];
 
-/// A node that another one cannot reach gets so long to answer here.
+/// Timeout for directly probing a node that another node cannot reach.
 const LOOK_DIRECTLY: Duration = Duration::from_millis(500);
 
 const COLUMNS: [Column; 13] = [
@@ -89,7 +89,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(answer)
 }
 
-/// The machines and the clocks; a node that does not answer is left out.
+/// Fetches host and clock information; unreachable nodes are omitted.
 async fn ask_more(client: &Client, view: &ClusterView) -> Result<Extra, Failure> {
     let clocks = client.bounded(client.node().clock(ClockRequest {})).await?;
     let there = view.nodes.iter().filter(|row| row.reachable);
@@ -131,7 +131,7 @@ fn extra_table(extra: &Extra) -> Table {
     table
 }
 
-/// What there is to say of a cluster.
+/// Builds the output for the cluster status.
 pub(crate) fn told(view: &ClusterView) -> Answer {
     let status = ClusterStatus { view, extra: None };
     let mut answer = Answer::of("ClusterStatus", &view.cluster_id, &status);
@@ -141,7 +141,7 @@ pub(crate) fn told(view: &ClusterView) -> Answer {
     answer
 }
 
-/// A table of nodes, as other commands show it, too.
+/// Builds the table of nodes, which other commands also show.
 pub(crate) fn nodes(rows: &[NodeRow]) -> Table {
     let mut table = Table::new(&COLUMNS);
     for row in rows {
@@ -150,7 +150,8 @@ pub(crate) fn nodes(rows: &[NodeRow]) -> Table {
     table
 }
 
-/// Nodes that the one that was asked cannot reach: if they answer here, the network between them is cut.
+/// Directly probes the nodes that the queried node cannot reach: if they respond, the network between them is
+/// partitioned.
 pub(crate) async fn look_directly(
     session: &Session,
     asked: &Client,
@@ -233,7 +234,7 @@ fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
     ]
 }
 
-/// How leading is shared, and the replica that lacks most.
+/// Formats the leader distribution and the replica with the highest lag.
 fn balance(view: &ClusterView) -> String {
     let shares = view.nodes.iter();
     let shares = shares.map(|row| row.status.as_ref().map(|status| status.leaders));

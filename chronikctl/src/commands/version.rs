@@ -1,4 +1,4 @@
-//! `chronikctl version`: of this program and, if asked, of every node.
+//! `chronikctl version`: prints the version of this program and, on request, of every node.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Ask the nodes as well
+    /// Also query the nodes
     #[arg(long)]
     nodes: bool,
 }
 
-/// Versions, the nodes' by their numbers.
+/// Versions of this program and of the nodes, by node ID.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Version {
     chronikctl: String,

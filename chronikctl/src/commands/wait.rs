@@ -1,4 +1,4 @@
-//! `chronikctl wait`: for scripts that go on once something is so. Nodes that do not answer yet are waited for, too.
+//! `chronikctl wait`: blocks a script until a condition holds. It also waits for nodes that are not reachable yet.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -19,22 +19,22 @@ pub(crate) enum Wait {
     /// Until a partition, or `meta`, has a leader
     #[command(after_help = "Examples:\n  chronikctl wait leader orders/3 --within 30s")]
     Leader(OfGroup),
-    /// Until all replicas keep up, of one partition or of all
+    /// Until all replicas are in sync, for one partition or for all
     #[command(
         after_help = "Examples:\n  chronikctl wait caught-up --within 10m\n  chronikctl wait caught-up orders/3"
     )]
     CaughtUp(OfGroups),
-    /// Until everything is as it should be
+    /// Until the cluster is healthy
     #[command(after_help = "Examples:\n  chronikctl wait healthy --within 1m")]
     Healthy(Within),
-    /// Until what was ordered together has arrived
+    /// Until all reassignments of an operation are complete
     #[command(after_help = "Examples:\n  chronikctl wait operation 4711 --within 1h")]
     Operation(rebalance::wait::Args),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct OfGroup {
-    /// meta, TOPIC/PARTITION, or a group's number
+    /// meta, TOPIC/PARTITION, or a Raft group ID
     #[arg(value_name = "G")]
     group: String,
     #[command(flatten)]
@@ -43,7 +43,7 @@ pub(crate) struct OfGroup {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct OfGroups {
-    /// meta, TOPIC/PARTITION, or a group's number; all groups if none is named
+    /// meta, TOPIC/PARTITION, or a Raft group ID; all Raft groups if none is given
     #[arg(value_name = "G")]
     group: Option<String>,
     #[command(flatten)]
@@ -57,7 +57,7 @@ pub(crate) struct Within {
     within: Duration,
 }
 
-/// Between two questions.
+/// Interval between polls.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(session: &Session, wait: &Wait) -> Result<Answer, Failure> {
@@ -86,7 +86,7 @@ pub(crate) async fn run(session: &Session, wait: &Wait) -> Result<Answer, Failur
     }
 }
 
-/// Asks again and again until the answer is yes. What cannot be asked may be asked later.
+/// Polls until the condition holds. Retryable errors are retried.
 pub(super) async fn until<F>(within: Duration, look: impl Fn() -> F) -> Result<Answer, Failure>
 where
     F: Future<Output = Result<Answer, Failure>>,
@@ -102,7 +102,7 @@ where
     }
 }
 
-/// One group, or those that have a problem.
+/// Checks one Raft group, or all that have a problem.
 async fn look(
     session: &Session,
     group: &str,

@@ -1,4 +1,4 @@
-//! One connection to one broker: a request, then its answer.
+//! One connection to one broker, with one request in flight at a time.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(super) struct Connection {
     correlation_id: i32,
 }
 
-/// No answer that this program asks for is larger.
+/// Maximum response size; no response to this program's requests is larger.
 const MAX_ANSWER_BYTES: usize = 128 << 20;
 
 impl Connection {
@@ -34,7 +34,7 @@ impl Connection {
         let stream = dial
             .map_err(|_| unreachable(format!("no connection within {:?}", bounds.connect)))?
             .map_err(|error| unreachable(error.to_string()))?;
-        // A request is one small packet: it must not wait for a second one.
+        // A request is one small packet, so Nagle's algorithm must not delay it.
         stream
             .set_nodelay(true)
             .map_err(|error| unreachable(error.to_string()))?;
@@ -102,7 +102,7 @@ fn frame<R: Request>(
     Ok(frame)
 }
 
-/// The answer to this request, if it is one.
+/// Decodes the response, if it is valid and matches this request.
 fn read<R: Request>(mut answer: Bytes, version: i16, correlation_id: i32) -> Option<R::Response> {
     let header = ResponseHeader::decode(&mut answer, R::Response::header_version(version)).ok()?;
     if header.correlation_id != correlation_id {

@@ -1,4 +1,4 @@
-//! Kafka's error numbers as failures with a code and the next thing to try.
+//! Maps Kafka error codes to failures with a code and a hint.
 
 use chronik_admin::Code;
 use kafka_protocol::error::ResponseError;
@@ -6,7 +6,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use crate::exit::Failure;
 
-/// Fails for every number but 0.
+/// Fails for every error code but 0.
 pub(crate) fn check(number: i16, what: &str, message: Option<&str>) -> Result<(), Failure> {
     match number {
         0 => Ok(()),
@@ -14,7 +14,7 @@ pub(crate) fn check(number: i16, what: &str, message: Option<&str>) -> Result<()
     }
 }
 
-/// One result of a request for several things: a number, and the broker's own words.
+/// Checks one item of a batched response, given its error code and the broker's message.
 pub(crate) fn outcome(
     number: i16,
     noun: &str,
@@ -28,7 +28,7 @@ pub(crate) fn outcome(
     )
 }
 
-/// A number, what was wanted, and the broker's own words if it has any.
+/// Builds a failure from an error code, the subject of the request, and the broker's message if any.
 pub(crate) fn refusal(number: i16, what: &str, message: Option<&str>) -> Failure {
     let name = ResponseError::try_from_code(number).map_or_else(
         || format!("Kafka's error {number}"),
@@ -36,7 +36,7 @@ pub(crate) fn refusal(number: i16, what: &str, message: Option<&str>) -> Failure
     );
     let (code, hint) = meaning(number);
     let said = match message {
-        // Whoever names the thing needs no introduction.
+        // A message that already names the subject needs no prefix.
         Some(message) if message.contains(what) => format!("{message} ({name})"),
         Some(message) if !message.is_empty() => format!("{what}: {message} ({name})"),
         _ => format!("{what}: {name}"),
@@ -44,7 +44,7 @@ pub(crate) fn refusal(number: i16, what: &str, message: Option<&str>) -> Failure
     Failure::new(code, said).hint(hint)
 }
 
-/// Whether the same may work a moment later: leaders change, and topics are made.
+/// Whether a retry may succeed, for example after a leader change or topic creation.
 pub(crate) fn is_retriable(number: i16) -> bool {
     ResponseError::try_from_code(number).is_some_and(|error| error.is_retriable())
 }

@@ -1,5 +1,5 @@
-//! A small Kafka client: one connection to each broker, one request at a time, a bound on every answer, no retries in
-//! hiding.
+//! A small Kafka client: one connection per broker, one request at a time, a timeout on every response, and no hidden
+//! retries.
 
 mod connection;
 mod errors;
@@ -24,10 +24,10 @@ pub(crate) use errors::{check, is_retriable, outcome, refusal};
 pub(crate) use partition::for_key;
 pub(crate) use records::{Read, decode, encode};
 
-/// A cluster, by Kafka's protocol.
+/// A client for one cluster, using the Kafka protocol.
 pub(crate) struct Kafka {
     bounds: Bounds,
-    /// Whoever answered first.
+    /// Connection to the broker that responded first.
     any: Connection,
     connections: BTreeMap<i32, Connection>,
     addresses: BTreeMap<i32, String>,
@@ -40,9 +40,9 @@ mod versions {
     pub(super) const METADATA: i16 = 9;
 }
 
-/// The next address is tried when one has not answered for so long.
+/// Delay before the next address is tried while one has not responded.
 const STAGGER: Duration = Duration::from_millis(150);
-/// What an answer may take longer than its call is bound, where the broker itself waits.
+/// Time allowed beyond the call timeout, for requests in which the broker itself waits.
 const GRACE: Duration = Duration::from_secs(1);
 
 impl Kafka {
@@ -86,7 +86,7 @@ impl Kafka {
         Err(Failure::new(Code::Unreachable, message).hint("chronikctl context show"))
     }
 
-    /// What the cluster says of these topics, or of all.
+    /// Fetches metadata for these topics, or for all.
     pub(crate) async fn metadata(
         &mut self,
         topics: Option<&[String]>,
@@ -96,7 +96,7 @@ impl Kafka {
         Ok(metadata)
     }
 
-    /// What one broker says of them.
+    /// Fetches topic metadata from one specific broker.
     pub(crate) async fn metadata_of(
         &mut self,
         broker: i32,
@@ -105,7 +105,7 @@ impl Kafka {
         self.ask(broker, versions::METADATA, &about(topics)).await
     }
 
-    /// Names a topic in the way in which producers do, upon which a cluster may make it.
+    /// Requests a topic's metadata with auto-creation allowed, as producers do, so that the cluster may create it.
     pub(crate) async fn make_by_naming(&mut self, topic: &str) -> Result<(), Failure> {
         let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
         let request = MetadataRequest::default()
@@ -114,7 +114,7 @@ impl Kafka {
         self.any(versions::METADATA, &request).await.map(drop)
     }
 
-    /// Asks any broker.
+    /// Sends a request to any broker.
     pub(crate) async fn any<R: Request>(
         &mut self,
         version: i16,
@@ -123,7 +123,7 @@ impl Kafka {
         let bound = self.bounds.call + GRACE;
         let answer = self.any.ask(version, request, bound).await;
         if answer.is_err() {
-            // The next question goes to a broker that is there, if any is.
+            // Send the next request to a reachable broker, if there is one.
             for address in self.addresses.values() {
                 if let Ok(connection) = Connection::open(address, self.bounds).await {
                     self.any = connection;
@@ -134,7 +134,7 @@ impl Kafka {
         answer
     }
 
-    /// Asks one broker, which knows more or leads.
+    /// Sends a request to a specific broker, such as a leader.
     pub(crate) async fn ask<R: Request>(
         &mut self,
         node: i32,
@@ -146,13 +146,13 @@ impl Kafka {
         let connection = self.connections.get_mut(&node).expect("it was just made");
         let answer = connection.ask(version, request, bound).await;
         if answer.is_err() {
-            // What else comes over it would answer an older question.
+            // Anything else on this connection would be the response to an earlier request.
             self.connections.remove(&node);
         }
         answer
     }
 
-    /// Gives an order to the controller, or to another broker, which passes it on, if that one cannot be reached.
+    /// Sends a request to the controller or, if it is unreachable, to another broker, which forwards it.
     pub(crate) async fn steer<R: Request>(
         &mut self,
         version: i16,
@@ -169,7 +169,7 @@ impl Kafka {
         self.ask(controller, version, request).await
     }
 
-    /// Connects to a broker, unless that was done before.
+    /// Connects to a broker, unless already connected.
     async fn reach(&mut self, node: i32) -> Result<(), Failure> {
         if self.connections.contains_key(&node) {
             return Ok(());
@@ -183,17 +183,17 @@ impl Kafka {
         Ok(())
     }
 
-    /// The bound that the broker is told, in milliseconds.
+    /// The timeout sent to the broker, in milliseconds.
     pub(crate) fn timeout_ms(&self) -> i32 {
         i32::try_from(self.bounds.call.as_millis()).unwrap_or(i32::MAX)
     }
 
-    /// How long an answer may take.
+    /// The request timeout.
     pub(crate) fn bound(&self) -> Duration {
         self.bounds.call
     }
 
-    /// All brokers that are there.
+    /// Returns the IDs of all brokers in the metadata.
     pub(crate) fn nodes(&self) -> Vec<i32> {
         self.addresses.keys().copied().collect()
     }
@@ -209,7 +209,7 @@ impl Kafka {
     }
 }
 
-/// A question that makes no topic by naming it.
+/// Builds a Metadata request that does not auto-create topics.
 fn about(topics: Option<&[String]>) -> MetadataRequest {
     let wanted = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
     MetadataRequest::default()

@@ -1,6 +1,6 @@
-//! Which partition a key belongs to: the same as with the clients that everybody uses, so that order by key is kept.
+//! Maps keys to partitions as the common Kafka clients do, so that per-key ordering is preserved.
 
-/// The partition of a key among so many.
+/// Returns the partition of a key, given the partition count.
 pub(crate) fn for_key(key: &[u8], partitions: i32) -> i32 {
     let positive = murmur2(key) & 0x7fff_ffff;
     i32::try_from(positive).expect("31 bits") % partitions.max(1)

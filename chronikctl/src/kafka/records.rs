@@ -1,4 +1,4 @@
-//! Records in and out of batches, whatever they were folded with, in bounded memory.
+//! Encodes and decodes record batches, with any compression, in bounded memory.
 
 use std::io::{self, Cursor, Read as _};
 
@@ -19,15 +19,15 @@ pub(crate) struct Read {
     pub(crate) headers: Vec<(String, Option<Bytes>)>,
 }
 
-/// What one batch may unfold to.
+/// Maximum decompressed size of one batch.
 const MAX_UNFOLDED_BYTES: u64 = 256 << 20;
-/// In front of a batch: its base offset and its length.
+/// Size of a batch's prefix: its base offset and its length.
 const PREFIX_BYTES: usize = 12;
-/// In front of snappy blocks with lengths.
+/// Magic prefix of xerial framing, which holds length-prefixed snappy blocks.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const XERIAL_HEADER_BYTES: usize = 16;
 
-/// One batch of records with these keys and values.
+/// Encodes one batch of records with these keys and values.
 pub(crate) fn encode(
     records: &[(Option<Bytes>, Option<Bytes>)],
     timestamp_ms: i64,
@@ -41,7 +41,7 @@ pub(crate) fn encode(
         producer_epoch: NO_PRODUCER_EPOCH,
         timestamp_type: TimestampType::Creation,
         offset: offset as i64,
-        // One batch wants consecutive sequences, also where there are none.
+        // Records of one batch need consecutive sequence numbers, even when sequences are unused.
         sequence: NO_SEQUENCE.wrapping_add(offset as i32),
         timestamp: timestamp_ms,
         key: key.clone(),
@@ -59,8 +59,8 @@ pub(crate) fn encode(
     Ok(batch.freeze())
 }
 
-/// The records of whole batches from `from` on; an incomplete last batch is left out, as brokers may send one. Also
-/// returns the offset behind the last batch.
+/// Decodes the records of complete batches, starting at `from`; an incomplete last batch, which brokers may send, is
+/// skipped. Also returns the offset after the last batch.
 pub(crate) fn decode(mut batches: Bytes, from: i64) -> Result<(Vec<Read>, i64), String> {
     let mut records = Vec::new();
     let mut next = from;
@@ -80,12 +80,12 @@ pub(crate) fn decode(mut batches: Bytes, from: i64) -> Result<(Vec<Read>, i64), 
     Ok((records, next))
 }
 
-/// The length of the batch at the beginning, if all of it is there and it is one.
+/// Returns the length of the first batch, if it is complete and the length is valid.
 fn batch_len(batches: &[u8]) -> Option<usize> {
     let len = batches.get(8..PREFIX_BYTES)?;
     let len = i32::from_be_bytes(len.try_into().expect("four bytes"));
     let len = usize::try_from(len).ok()? + PREFIX_BYTES;
-    // The header alone has so many bytes.
+    // The batch header alone is this long.
     (len >= 61 && batches.len() >= len).then_some(len)
 }
 
@@ -125,7 +125,7 @@ fn unfold(folded: &mut Bytes, compression: Compression) -> io::Result<Bytes> {
     Ok(unfolded.into())
 }
 
-/// One block, or blocks with lengths behind a magic word.
+/// Decompresses one raw block, or length-prefixed blocks after the xerial magic.
 fn snappy(folded: &[u8]) -> io::Result<Bytes> {
     let block = |folded: &[u8]| {
         let len = snap::raw::decompress_len(folded).map_err(io::Error::other)?;
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(records[1].value.as_deref(), Some(&b"two"[..]));
         assert_eq!((records[1].offset, records[1].timestamp_ms), (1, 7));
         assert_eq!(decode(batch.clone(), 1).unwrap().0.len(), 1);
-        // A batch that is cut off is not there yet.
+        // A truncated batch is skipped.
         assert_eq!(
             decode(batch.slice(..batch.len() - 1), 0).unwrap(),
             (Vec::new(), 0)

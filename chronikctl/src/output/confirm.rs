@@ -1,8 +1,8 @@
-//! Asks a person, and only a person: nothing in the environment ever answers for one.
+//! Prompts the user interactively; nothing in the environment can answer on the user's behalf.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
-/// Asks on the terminal; none if there is nobody to ask.
+/// Prompts on the terminal; returns none if there is no terminal.
 pub(crate) fn ask(question: &str) -> Option<String> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return None;

@@ -1,4 +1,5 @@
-//! The only place that prints: one answer in any of six forms, on standard output; everything else on standard error.
+//! The only module that prints: one result in any of six formats on standard output, and everything else on standard
+//! error.
 
 mod confirm;
 mod progress;
@@ -24,21 +25,21 @@ pub(crate) use table::{Cell, Column, Table};
 pub(crate) use tally::{STALLED_AFTER, Tally, stalled};
 pub(crate) use words::{bytes, duration_ms, plural};
 
-/// How an answer is written.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// Aligned columns for people
+    /// Aligned columns, human-readable
     #[default]
     Table,
     /// The same with all columns
     Wide,
     /// One object
     Json,
-    /// One object per row and line
+    /// One object per row, one per line
     Jsonl,
     /// One object
     Yaml,
-    /// Rows with tabulators between the columns
+    /// Tab-separated rows
     Tsv,
 }
 
@@ -52,17 +53,17 @@ pub(crate) enum Colour {
     Never,
 }
 
-/// What a command has to say: data for programs, lines and tables for people.
+/// A command's result: machine-readable data, and human-readable lines and tables.
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
     pub(crate) kind: &'static str,
     pub(crate) cluster_id: String,
     pub(crate) data: Value,
     pub(crate) rows: Rows,
-    /// For people, above the tables.
+    /// Human-readable lines above the tables.
     pub(crate) headlines: Vec<(Tone, String)>,
     pub(crate) tables: Vec<Table>,
-    /// For people, below the tables.
+    /// Human-readable lines below the tables.
     pub(crate) footers: Vec<(Tone, String)>,
     pub(crate) warnings: Vec<Warning>,
     pub(crate) verdict: Verdict,
@@ -71,16 +72,16 @@ pub(crate) struct Answer {
 /// The lines of `jsonl`.
 #[derive(Debug, Default)]
 pub(crate) enum Rows {
-    /// The answer is no list: one line.
+    /// The result is not a list: one line.
     #[default]
     Whole,
-    /// The items of this list in its data.
+    /// The items of the list under this key in the data.
     Of(&'static str),
-    /// What was made of its data for this.
+    /// Rows built from the data specifically for this format.
     Made(Vec<Value>),
 }
 
-/// What every answer has around its data for programs.
+/// The wrapper around the data of every machine-readable result.
 #[derive(Serialize)]
 pub(crate) struct Envelope<'a> {
     cluster_id: &'a str,
@@ -91,25 +92,25 @@ pub(crate) struct Envelope<'a> {
     warnings: &'a [Warning],
 }
 
-/// Something that the reader must know besides the answer.
+/// A warning that accompanies a result.
 #[derive(Clone, Debug, Serialize, schemars::JsonSchema)]
 pub(crate) struct Warning {
     pub(crate) code: String,
     pub(crate) message: String,
 }
 
-/// How answers are written, decided once.
+/// Output settings, determined once.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Printer {
     pub(crate) format: Format,
     pub(crate) columns: Vec<String>,
     pub(crate) headers: bool,
     pub(crate) paint: Paint,
-    /// Lines are cut here; none cuts nothing.
+    /// Width at which lines are truncated; none disables truncation.
     pub(crate) width: Option<usize>,
 }
 
-/// The reader has gone: nothing more is to be written.
+/// The reader closed the pipe: nothing more should be written.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ReaderGone;
 
@@ -135,7 +136,7 @@ impl Answer {
         }
     }
 
-    /// One object on several lines.
+    /// Returns one pretty-printed JSON object.
     pub(crate) fn json(&self) -> String {
         let text = serde_json::to_string_pretty(&self.envelope());
         text.expect("an answer has a JSON form") + "\n"
@@ -167,7 +168,7 @@ impl Printer {
                 );
             }
         }
-        // Whoever reads no further has read enough.
+        // A reader that closes the pipe early is not an error.
         _ = print(&text);
         Ok(())
     }
@@ -189,7 +190,7 @@ impl Printer {
         })
     }
 
-    /// Says why there is no answer, where the reader of answers looks for it.
+    /// Prints an error to the stream on which the reader of this format expects it.
     pub(crate) fn failure(&self, failure: &Failure) {
         let envelope = json!({ "kind": "Error", "v": 1, "error": failure.body() });
         match self.format {
@@ -219,13 +220,13 @@ impl Printer {
         matches!(self.format, Format::Table | Format::Wide)
     }
 
-    /// Whether a column is among those that somebody wants to see.
+    /// Whether a column is selected for output.
     pub(crate) fn shows(&self, column: &str) -> bool {
         let mut columns = self.columns.iter();
         self.columns.is_empty() || columns.any(|shown| shown.eq_ignore_ascii_case(column))
     }
 
-    /// Whether the reader of an answer finds its warnings in it.
+    /// Whether the output itself includes the warnings.
     fn has_envelope(&self, answer: &Answer) -> bool {
         match self.format {
             Format::Json | Format::Yaml => true,
@@ -245,7 +246,7 @@ impl Printer {
         let mut text = String::new();
         let line = |(tone, line): &(Tone, String)| format!("{}\n", self.paint.paint(*tone, line));
         text.extend(answer.headlines.iter().map(line));
-        // The heads of columns alone say nothing.
+        // Skip empty tables: column headers alone say nothing.
         for table in answer.tables.iter().filter(|table| !table.is_empty()) {
             if !text.is_empty() {
                 text.push('\n');
@@ -275,18 +276,18 @@ impl Printer {
     }
 }
 
-/// Whether the terminal belongs to a view that a line would tear.
+/// Whether a full-screen view owns the terminal, which a printed line would corrupt.
 static IS_HUSHED: AtomicBool = AtomicBool::new(false);
 
 /// One line on standard error.
 pub(crate) fn note(line: &str) {
     if !IS_HUSHED.load(Ordering::Relaxed) {
-        // Nobody can be told that standard error is closed.
+        // A closed standard error cannot be reported anywhere.
         _ = writeln!(io::stderr(), "{line}");
     }
 }
 
-/// Notes go nowhere while a view has the terminal.
+/// Suppresses notes while a full-screen view owns the terminal.
 pub(crate) fn hush(is_hushed: bool) {
     IS_HUSHED.store(is_hushed, Ordering::Relaxed);
 }
@@ -303,7 +304,7 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), ReaderGone> {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(ReaderGone),
         Err(error) => {
-            // Half an answer must not pass for a whole one, whatever else is to be said.
+            // Truncated output must not pass for complete output, whatever the command's outcome.
             note(&format!("the answer cannot be written: {error}"));
             std::process::exit(1);
         }

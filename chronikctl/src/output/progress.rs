@@ -1,4 +1,4 @@
-//! How far something is, on standard error: one line that changes on a terminal, a line now and then elsewhere.
+//! Shows progress on standard error: one updating line on a terminal, and an occasional line otherwise.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -15,19 +15,19 @@ pub(crate) struct Progress {
     shown: Option<(Instant, String)>,
 }
 
-/// The steps of something that has many: how many are done, and which are awaited.
+/// Tracks a multi-step task: how many steps are done, and which are pending.
 #[derive(Debug, Default)]
 pub(crate) struct Steps {
     done: RefCell<u64>,
     awaited: RefCell<BTreeSet<String>>,
 }
 
-/// Progress is shown of what takes longer.
+/// Progress is shown only for work that takes longer than this.
 pub(crate) const QUIET: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Where lines stay, they come so often at most.
+/// Minimum interval between lines when not on a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(5);
-/// The cursor goes back, and what was written goes away.
+/// Moves the cursor to the start of the line and erases the line.
 const AGAIN: &str = "\r\x1b[K";
 
 impl Progress {
@@ -44,7 +44,7 @@ impl Progress {
             return;
         }
         if self.is_terminal {
-            // Nobody can be told that standard error is closed.
+            // A closed standard error cannot be reported anywhere.
             _ = write!(io::stderr(), "{AGAIN}{line}");
         } else if let Some((at, _)) = &self.shown
             && at.elapsed() < LINE_EVERY
@@ -56,7 +56,7 @@ impl Progress {
         self.shown = Some((Instant::now(), line.to_owned()));
     }
 
-    /// What follows begins on a line of its own.
+    /// Clears the progress line so that further output starts on its own line.
     pub(crate) fn end(&mut self) {
         if self.is_terminal && self.shown.take().is_some() {
             _ = write!(io::stderr(), "{AGAIN}");
@@ -65,7 +65,7 @@ impl Progress {
 }
 
 impl Steps {
-    /// One of them.
+    /// Runs one step.
     pub(crate) async fn step<T>(&self, name: &str, work: impl Future<Output = T>) -> T {
         self.awaited.borrow_mut().insert(name.to_owned());
         let outcome = work.await;
@@ -74,7 +74,7 @@ impl Steps {
         outcome
     }
 
-    /// Does all of them, and shows how far it is if that takes a while.
+    /// Runs all steps, and shows progress if they take a while.
     pub(crate) async fn watched<T>(
         &self,
         noun: &'static str,
@@ -106,7 +106,7 @@ impl Steps {
     }
 }
 
-/// Also where an interruption ends it.
+/// Also clears the line on an interruption.
 impl Drop for Progress {
     fn drop(&mut self) {
         self.end();

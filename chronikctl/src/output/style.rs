@@ -1,6 +1,6 @@
-//! Colours, which only ever repeat what a word says.
+//! Colours, which only reinforce what the text already says.
 
-/// How a piece of text is meant.
+/// The semantic style of a piece of text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Tone {
     #[default]

@@ -1,4 +1,4 @@
-//! Rows and columns: aligned for people, with tabulators for scripts.
+//! Tables: aligned for reading, or tab-separated for scripts.
 
 use super::{Paint, Tone};
 use crate::exit::Failure;
@@ -7,9 +7,9 @@ use crate::exit::Failure;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Column {
     pub(crate) name: &'static str,
-    /// Shown only where there is room for everything.
+    /// Shown only in wide output.
     pub(crate) is_wide: bool,
-    /// A figure: its digits stand under each other.
+    /// Numeric, and therefore right-aligned.
     pub(crate) is_number: bool,
 }
 
@@ -25,7 +25,7 @@ pub(crate) struct Table {
     rows: Vec<Vec<Cell>>,
 }
 
-/// The end of a line that is longer than the screen.
+/// Marks a line that was truncated to the screen width.
 const CUT: char = '>';
 /// Between two columns.
 const GAP: &str = "  ";
@@ -62,7 +62,7 @@ impl Cell {
         }
     }
 
-    /// What is not known, or does not exist.
+    /// A cell for an unknown or absent value.
     pub(crate) fn none() -> Cell {
         Cell::toned(Tone::Dim, "-")
     }
@@ -96,7 +96,7 @@ impl Table {
         self.rows.is_empty()
     }
 
-    /// The same with these columns, in this order.
+    /// Returns the table with only these columns, in this order.
     pub(crate) fn select(&self, names: &[String]) -> Result<Table, Failure> {
         let place = |name: &String| {
             let is_it = |column: &Column| column.name.eq_ignore_ascii_case(name);
@@ -114,7 +114,7 @@ impl Table {
         })
     }
 
-    /// Columns under each other, cut to the width of the screen.
+    /// Renders aligned columns, truncated to the screen width.
     pub(crate) fn aligned(
         &self,
         is_wide: bool,
@@ -166,7 +166,7 @@ impl Table {
         text
     }
 
-    /// All columns with tabulators between them; what would break a line is a blank.
+    /// Renders all columns tab-separated; tabs and line breaks in cells become spaces.
     pub(crate) fn tsv(&self, headers: bool) -> String {
         let heads: Vec<String> = self
             .columns

@@ -1,5 +1,4 @@
-//! How far something is that is counted: rate, time that is left, and whether it stands still. Nothing here looks at a
-//! clock.
+//! Tracks the rate, remaining time and stalls of counted work. This module does not read the clock.
 
 use std::time::Duration;
 
@@ -7,7 +6,7 @@ use super::{duration_ms, plural};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
-    /// One of what is counted.
+    /// Singular name of the counted item.
     noun: &'static str,
     done: u64,
     total: u64,
@@ -15,7 +14,7 @@ pub(crate) struct Tally {
     moved_on: Duration,
 }
 
-/// Without any progress for so long, something stands still.
+/// Time without progress after which work counts as stalled.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 impl Tally {
@@ -29,7 +28,7 @@ impl Tally {
         }
     }
 
-    /// Takes in how much is done so long after the beginning.
+    /// Records the progress at the given time since the start.
     pub(crate) fn note(&mut self, now: Duration, done: u64, total: u64) {
         if done != self.done {
             self.moved_on = now;
@@ -37,7 +36,7 @@ impl Tally {
         (self.now, self.done, self.total) = (now, done, total);
     }
 
-    /// One line: how far, how fast, how long, and what is in the way if it stands still.
+    /// Returns one line with progress, rate and remaining time, or the cause of a stall.
     pub(crate) fn line(&self, cause: impl FnOnce() -> Option<String>) -> String {
         let mut line = format!("{} of {}", self.done, plural(self.total, self.noun));
         let silence = self.now.saturating_sub(self.moved_on);
@@ -53,7 +52,7 @@ impl Tally {
     }
 }
 
-/// Behind how far something is that stands still.
+/// Returns the suffix for the progress line of stalled work.
 pub(crate) fn stalled(silence: Duration, cause: Option<String>) -> String {
     let ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
     let cause = cause.unwrap_or_else(|| "no cause is known".to_owned());

@@ -1,4 +1,4 @@
-//! The same answer in every form, letter by letter.
+//! Checks the exact output of the same result in every format.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Figures as people read them. Programs get the plain numbers.
+//! Human-readable formatting of numbers. Machine-readable output keeps the plain numbers.
 
 /// `1.4 GiB`, `12 KiB`, `7 B`.
 pub(crate) fn bytes(bytes: u64) -> String {

@@ -28,7 +28,7 @@ fn write(value: &Value, depth: usize, out: &mut String) {
     }
 }
 
-/// What stands behind a colon or a dash.
+/// Writes the value that follows a colon or a dash.
 fn field(value: &Value, depth: usize, out: &mut String) {
     let is_nested = match value {
         Value::Object(fields) => !fields.is_empty(),
@@ -51,7 +51,7 @@ fn scalar(value: &Value) -> String {
     }
 }
 
-/// A word that no reader takes for a number, a truth or nothing.
+/// Whether a string is a plain word that no YAML parser reads as a number, a boolean or null.
 fn is_plain(text: &str) -> bool {
     let has_plain_characters = text
         .chars()

@@ -1,4 +1,5 @@
-//! What can be changed from the view: offered, planned, confirmed. Each action is a command, and takes its path.
+//! Actions available in the view: offered, planned, then confirmed. Each action runs the same code as its equivalent
+//! command.
 
 use chronik_admin::v1::Operation;
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
@@ -11,7 +12,7 @@ use crate::cli::{Rate, rate};
 use crate::commands::raft;
 use crate::output::Tone;
 
-/// Something that can be done.
+/// A change that the user can request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     StepDown {
@@ -27,7 +28,7 @@ pub(crate) enum Action {
     Undrain {
         node: u64,
     },
-    /// Of one group by its leader, or of one node.
+    /// A snapshot of one Raft group on its leader, or of one node.
     SnapshotGroup {
         group: String,
     },
@@ -53,7 +54,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// The line that does the same.
+    /// Returns the equivalent command line.
     pub(crate) fn command(&self) -> String {
         match self {
             Action::StepDown { group } => format!("chronikctl raft step-down --group {group}"),
@@ -112,7 +113,7 @@ impl Action {
     }
 }
 
-/// What can be done with any node.
+/// Returns the actions available for any node.
 fn of_node(node: u64) -> [Action; 3] {
     [
         Action::Drain { node },
@@ -122,7 +123,7 @@ fn of_node(node: u64) -> [Action; 3] {
 }
 
 impl State {
-    /// Why nothing can be changed here, if that is so.
+    /// Returns the reason why changes are disabled, if they are.
     pub(super) fn refusal(&self) -> Option<&'static str> {
         match (self.about.is_replay, self.about.is_read_only) {
             (true, _) => Some("a recording cannot be changed"),
@@ -131,7 +132,7 @@ impl State {
         }
     }
 
-    /// What the page and its selected row offer.
+    /// Returns the actions for the current page and its selected row.
     pub(super) fn offered(&self) -> Vec<Action> {
         let mut offered = Vec::new();
         if self.refusal().is_some() {
@@ -165,7 +166,7 @@ impl State {
         offered
     }
 
-    /// What can be done with the selected Raft group, and with every node.
+    /// Returns the actions for the selected Raft group and for every node.
     pub(super) fn all_actions(&self) -> Vec<Action> {
         let mut actions = self.offered();
         actions.retain(|action| !action.is_of_node());
@@ -198,7 +199,7 @@ impl State {
         operations.find(|known| self.page().screen == Screen::Moves && has_it(known))
     }
 
-    /// What a key of the screen of moves is for, or why it is of no use.
+    /// Handles a key of the Moves screen, or reports why it does not apply.
     pub(super) fn steer_moves(&mut self, wish: Wish) -> Vec<Effect> {
         let action = match (self.refusal(), self.page().screen, wish) {
             (Some(why), ..) => Err(why),
@@ -280,7 +281,7 @@ impl State {
         Vec::new()
     }
 
-    /// The plan of an action, before anybody decides.
+    /// Requests an action's plan, to be shown before confirmation.
     pub(super) fn ask_for(&mut self, action: Action) -> Vec<Effect> {
         self.overlay = Some(Overlay::Waiting(action.clone()));
         vec![Effect::Plan(action)]

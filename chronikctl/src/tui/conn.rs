@@ -1,4 +1,4 @@
-//! The way to the cluster: tasks that ask again and again, and hand on what they hear. The view never waits for them.
+//! Background tasks that poll the cluster and forward the results. The view never blocks on them.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -27,27 +27,27 @@ use crate::mutate::CHANGE;
 use crate::output::Tone;
 use crate::session::Session;
 
-/// What the view tells its tasks.
+/// Settings that the view shares with its tasks.
 #[derive(Debug)]
 pub(super) struct Wants {
     pub(super) interval: Cell<Duration>,
-    /// Consumer groups cost many questions: they are asked for while somebody looks.
+    /// Consumer groups take many requests, so they are polled only while displayed.
     pub(super) groups: Cell<bool>,
 }
 
-/// After a failure the pause grows up to this.
+/// Maximum backoff after a failure.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
 const GROUPS_EVERY: Duration = Duration::from_secs(2);
-/// Groups that are described; more would be asked for too long.
+/// Maximum number of consumer groups described; more would take too long.
 const MOST_GROUPS: usize = 100;
-/// What happened before the view began.
+/// How far back events from before the view started are loaded.
 pub(super) const EVENTS_WITHIN: Duration = Duration::from_secs(3600);
-/// Events that come together are shown together.
+/// Window within which events are batched into one update.
 const GATHER: Duration = Duration::from_millis(50);
 const MOST_AT_ONCE: usize = 500;
 
-/// Polls until the view has gone. There is never more than one poll under way.
+/// Polls until the view is closed, with at most one poll in flight.
 pub(super) async fn poll_all(session: Rc<Session>, wants: Rc<Wants>, out: Sender<Event>) {
     let mut link = None;
     let mut pause = SHORTEST_PAUSE;
@@ -70,7 +70,7 @@ pub(super) async fn poll_all(session: Rc<Session>, wants: Rc<Wants>, out: Sender
     }
 }
 
-/// One look at everything; a connection that has served is used again.
+/// Polls everything once, reusing the previous connection if it worked.
 pub(super) async fn poll(session: &Session, link: &mut Option<Client>) -> News {
     if let Some(client) = link.take()
         && let Ok(data) = ask(&client).await
@@ -78,7 +78,7 @@ pub(super) async fn poll(session: &Session, link: &mut Option<Client>) -> News {
         *link = Some(client);
         return News::Polled(Box::new(data));
     }
-    // The node may have closed it for its age: that is no news.
+    // The node may have closed the connection because of its age; that is not worth reporting.
     match connect(session).await {
         Ok((client, data)) => {
             *link = Some(client);
@@ -88,7 +88,7 @@ pub(super) async fn poll(session: &Session, link: &mut Option<Client>) -> News {
     }
 }
 
-/// The first look, or why there is none.
+/// Connects and runs the first poll.
 pub(super) async fn connect(session: &Session) -> Result<(Client, Data), Failure> {
     let (client, data) = session
         .ask(|client| async move { ask(&client).await })
@@ -118,7 +118,7 @@ async fn ask(client: &Client) -> Result<Data, AdminError> {
     })
 }
 
-/// Consumer groups by Kafka's protocol, while somebody looks at them.
+/// Polls consumer groups over the Kafka protocol while they are displayed.
 pub(super) async fn poll_groups(session: Rc<Session>, wants: Rc<Wants>, out: Sender<Event>) {
     loop {
         if wants.groups.get()
@@ -136,7 +136,7 @@ pub(super) async fn groups(session: &Session) -> Result<Vec<GroupRow>, Failure> 
     let (known, _) = list::read(&mut kafka).await;
     let mut rows = Vec::new();
     for summary in known.iter().take(MOST_GROUPS) {
-        // One that has gone meanwhile is missing, as it should be.
+        // A group that was deleted in the meantime is correctly omitted.
         let Ok(group) = describe::read(&mut kafka, &summary.group).await else {
             continue;
         };
@@ -160,7 +160,7 @@ pub(super) async fn groups(session: &Session) -> Result<Vec<GroupRow>, Failure> 
     Ok(rows)
 }
 
-/// Events, from a while ago on; another node goes on where one ends.
+/// Follows events, starting in the recent past; when one node's stream ends, resumes on another.
 pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
     let within_ms = u64::try_from(EVENTS_WITHIN.as_millis()).unwrap_or(u64::MAX);
     let mut request = EventsRequest {
@@ -194,7 +194,7 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
     }
 }
 
-/// What an action would do, by the path of the command that does the same.
+/// Plans an action by running the equivalent command as a dry run.
 pub(super) async fn plan(session: Rc<Session>, action: Action, out: Sender<Event>) {
     let lines = planned(&session, &action).await;
     let plan = lines.map_err(|failure| told(&failure));
@@ -211,7 +211,7 @@ async fn planned(session: &Session, action: &Action) -> Result<Vec<(Tone, String
     Ok([answer.headlines, answer.footers].concat())
 }
 
-/// The cluster may have changed while somebody read: then the command would do something else than what was confirmed.
+/// Checks that the plan is still the confirmed one; the cluster may have changed while the user was reading it.
 async fn check(
     session: &Session,
     action: &Action,
@@ -232,14 +232,14 @@ async fn check(
     }
 }
 
-/// Does what was confirmed.
+/// Executes a confirmed action.
 pub(super) async fn act(
     session: Rc<Session>,
     action: Action,
     confirmed: Vec<(Tone, String)>,
     out: Sender<Event>,
 ) {
-    // The person has seen the plan, and typed the name where the context wants it.
+    // The user has seen the plan, and has typed the context's name if required.
     let consent = Consent {
         dry_run: false,
         yes: true,

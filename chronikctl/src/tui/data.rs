@@ -1,4 +1,4 @@
-//! What is known of a cluster at one moment: plain values, which can be written down and read again.
+//! The state of a cluster at one moment, as plain serializable values.
 
 use chronik_admin::v1::{
     ClusterEvent, ClusterView, NodeRow, OperationList, RaftGroup, RaftStatus, TopicList,
@@ -16,7 +16,7 @@ pub(crate) struct Data {
     pub(crate) operations: OperationList,
 }
 
-/// A consumer group as it was seen last.
+/// The last observed state of a consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct GroupRow {
@@ -26,7 +26,7 @@ pub(crate) struct GroupRow {
     pub(crate) coordinator: i32,
     pub(crate) lag: i64,
     pub(crate) committed: i64,
-    /// Partitions with a position, and what each of them lacks.
+    /// Partitions with a committed offset, and the lag of each.
     pub(crate) partitions: Vec<PositionRow>,
 }
 
@@ -40,12 +40,12 @@ pub(crate) struct PositionRow {
     pub(crate) below_start: bool,
 }
 
-/// What comes from outside, apart from keys.
+/// External input other than key presses.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum News {
     Polled(Box<Data>),
-    /// A poll found nobody who answers: what was known stays.
+    /// No node responded to a poll; the previous data is kept.
     Failed(String),
     Groups(Vec<GroupRow>),
     Happened(Vec<ClusterEvent>),
@@ -62,7 +62,7 @@ impl Data {
         self.raft.groups.iter().find(|group| group.name == name)
     }
 
-    /// How many groups each node leads, in the order of the nodes; none if it does not answer.
+    /// Number of Raft groups that each node leads, in node order; none for an unreachable node.
     pub(crate) fn leaders(&self) -> impl Iterator<Item = Option<u64>> {
         self.raft.nodes.iter().map(|node| node.leaders)
     }

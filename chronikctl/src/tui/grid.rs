@@ -1,4 +1,4 @@
-//! Rows and columns of a screen, with the filter and the order that a person chose. Nothing here draws.
+//! Rows and columns of a screen, with the user's filter and sort order. This module does not draw.
 
 use compact_str::{CompactString, ToCompactString};
 
@@ -18,22 +18,22 @@ pub(crate) struct Column {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Row {
-    /// What the row is about: a selection follows it, wherever it goes.
+    /// The row's identity, which the selection follows when rows move.
     pub(crate) id: CompactString,
     pub(crate) cells: Vec<Cell>,
     pub(crate) is_problem: bool,
-    /// It is not there any more, and shown as it was last.
+    /// The row no longer exists and is shown as last seen.
     pub(crate) is_gone: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cell {
-    /// Short texts lie in the cell itself: all cells are made anew with every look, and searched with every key.
+    /// Short texts are stored inline, because all cells are rebuilt on every poll and searched on every key press.
     pub(crate) text: CompactString,
     pub(crate) tone: Tone,
-    /// What the cell is compared by, where that is no word.
+    /// The numeric sort key, if the cell is not compared as text.
     pub(crate) number: Option<f64>,
-    /// Values over time, drawn as wide as there is room for.
+    /// Values over time, drawn across the available width.
     pub(crate) series: Box<[f64]>,
 }
 
@@ -58,7 +58,7 @@ enum What {
 }
 
 impl Grid {
-    /// Columns by name; those that end with `#` hold figures.
+    /// Creates columns by name; those that end with `#` are numeric.
     pub(crate) fn new(columns: &[&str]) -> Grid {
         let column = |name: &&str| Column {
             name: name.trim_end_matches('#').to_owned(),
@@ -70,7 +70,7 @@ impl Grid {
         }
     }
 
-    /// The places of the rows that a filter lets through, in the order of a column.
+    /// Returns the indices of the rows that pass a filter, sorted by a column.
     pub(crate) fn arranged(
         &self,
         filter: &Filter,
@@ -125,7 +125,7 @@ impl Cell {
         Cell::measured(number as f64, number)
     }
 
-    /// Shown in one way, compared in another.
+    /// A cell that displays a text but is compared by a number.
     pub(crate) fn measured(number: f64, text: impl ToCompactString) -> Cell {
         Cell {
             number: Some(number),
@@ -179,7 +179,7 @@ impl Term {
                     (b'>', Some(figure)) => What::Above(named(name), figure),
                     (b'<', Some(figure)) => What::Below(named(name), figure),
                     (b'=', _) => What::Equal(named(name), value.to_lowercase()),
-                    // Not yet typed to its end: nothing is compared.
+                    // The term is still being typed, so it matches everything.
                     _ => What::Text(String::new()),
                 }
             }
@@ -209,8 +209,8 @@ impl Term {
     }
 }
 
-/// Whether a text holds a word that is in small letters. Names are mostly ASCII: they are compared as they are, because
-/// this is done for every cell with every key.
+/// Case-insensitive search for a lowercase word. ASCII text, which most names are, is compared without conversion,
+/// because this runs for every cell on every key press.
 fn contains(text: &str, word: &str) -> bool {
     if !text.is_ascii() || !word.is_ascii() {
         return text.to_lowercase().contains(word);

@@ -1,10 +1,10 @@
-//! Keys and what they mean: one table, which also is the help.
+//! Key bindings, in one table that also serves as the help.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::replay::Steer;
 
-/// What a person wants.
+/// The command bound to a key.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Wish {
     Screen(usize),
@@ -29,19 +29,19 @@ pub(crate) enum Wish {
     Actions,
     Faster,
     Slower,
-    /// A recording or an operation stands still, or goes on.
+    /// Pauses or resumes a replay or an operation.
     Pause,
-    /// Moves may go as fast as is typed.
+    /// Prompts for the reassignment throttle.
     Throttle,
     Cancel,
-    /// Another place of a recording.
+    /// Seeks within a recording.
     Steer(Steer),
     Help,
     Suspend,
     Quit,
 }
 
-/// Keys, what they do, and the word for it.
+/// Keys and their descriptions.
 pub(crate) const KEYS: &[(&str, &str)] = &[
     ("1 .. 8", "the screens of the line at the top"),
     (
@@ -79,7 +79,7 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
 
 const MINUTE_MS: i64 = 60_000;
 
-/// What a key means where nothing is typed.
+/// Maps a key to its command when no text is being entered.
 pub(crate) fn wish(key: KeyEvent) -> Option<Wish> {
     let is_control = key.modifiers.contains(KeyModifiers::CONTROL);
     Some(match key.code {

@@ -1,11 +1,11 @@
-//! The screen of figures over time.
+//! The screen of metrics over time.
 
 use super::grid::{Cell, Grid, Row};
 use super::series::Figure;
 use super::state::State;
 use crate::output::{Tone, bytes, duration_ms};
 
-/// A line of signs for each figure, of the cluster first.
+/// Builds a sparkline for each metric, cluster-wide ones first.
 pub(super) fn grid(state: &State) -> Grid {
     let mut grid = Grid::new(&["figure", "of", "now#", "most#", "newest at the right"]);
     let is_known = |value: &f64| !value.is_nan();

@@ -1,5 +1,5 @@
-//! A live view of a cluster. News and keys become events, events change a plain state, and the state is drawn; what
-//! has to be done outside comes back as effects.
+//! A live view of a cluster. Updates and key presses become events, events change a plain state, and the state is
+//! drawn; required I/O is returned as effects.
 
 mod action;
 mod conn;
@@ -45,43 +45,43 @@ use view::Palette;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The screen to begin with
+    /// The initial screen
     #[arg(long, value_name = "VIEW", default_value = "overview")]
     view: Screen,
-    /// How often the cluster is asked; not more often than 250ms
+    /// Poll interval; at least 250ms
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration)]
     interval: Duration,
-    /// Offer nothing that changes anything
+    /// Disable all actions that change anything
     #[arg(long)]
     read_only: bool,
-    /// Print one frame as text and end
+    /// Print one frame as text and exit
     #[arg(long)]
     snapshot: bool,
-    /// How large the frame is
+    /// Size of the frame
     #[arg(long, value_name = "COLUMNSxROWS", default_value = "120x40", value_parser = size, requires = "snapshot")]
     size: (u16, u16),
-    /// A filter to begin with
+    /// The initial filter
     #[arg(long, value_name = "FILTER", default_value = "")]
     filter: String,
-    /// Write down what is seen
+    /// Record the session to a file
     #[arg(long, value_name = "FILE", conflicts_with = "replay")]
     record: Option<PathBuf>,
-    /// Show what was written down
+    /// Replay a recording
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
-    /// So many times as fast as it was
+    /// Replay speed factor
     #[arg(long, value_name = "TIMES", default_value_t = 1.0, requires = "replay")]
     speed: f64,
 }
 
-/// Events that wait to be taken in.
+/// Capacity of the event queue.
 const QUEUE: usize = 256;
-/// Keys that wait for a recording.
+/// Capacity of the queue of replay controls.
 const STEERS: usize = 16;
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(250);
-/// Frames that only news asks for come no faster.
+/// Minimum interval between frames triggered only by updates.
 const FRAME: Duration = Duration::from_millis(100);
-/// Time goes on at the head of the screen.
+/// Refresh interval of the time in the header.
 const TICK: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
@@ -102,7 +102,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         Some(file) => {
             let player = Player::open(file)?;
             let (speed, sender) = (args.speed, sender.clone());
-            // It reads a file, however large, while the view answers keys.
+            // Read the file, however large, on its own thread so that the view stays responsive.
             std::thread::spawn(move || replay::play(player, speed, &steered, &sender));
         }
         None => {
@@ -141,7 +141,7 @@ fn begin(session: &Session, args: &Args) -> State {
     state
 }
 
-/// What is around the state: the screen, the tasks, and the file of a recording.
+/// The I/O around the state: the screen, the tasks, and the recording file.
 struct Shell {
     session: Rc<Session>,
     wants: Rc<Wants>,
@@ -161,7 +161,7 @@ impl Shell {
         loop {
             tokio::select! {
                 Some(event) = events.recv() => {
-                    // A person's key is answered at once, news may wait for the next frame.
+                    // Redraw immediately after a key press; updates can wait for the next frame.
                     if matches!(event, Event::Key(_)) {
                         due = Instant::now();
                     }
@@ -184,7 +184,7 @@ impl Shell {
         }
     }
 
-    /// Takes one event in; whether that was the end.
+    /// Handles one event; returns whether to quit.
     fn take(
         &mut self,
         state: &mut State,
@@ -206,7 +206,7 @@ impl Shell {
                 Effect::Plan(action) => {
                     tokio::task::spawn_local(conn::plan(session, action, sender));
                 }
-                // Keys that come faster than a recording can be read are not all needed.
+                // Keys that arrive faster than the recording can be read may be dropped.
                 Effect::Steer(steer) => _ = self.steer.try_send(steer),
                 Effect::Act(action, confirmed) => {
                     tokio::task::spawn_local(conn::act(session, action, confirmed, sender));

@@ -1,4 +1,4 @@
-//! What lies above a page: help, a filter that is typed, explanations, the row as JSON. Keys go to whatever is on top.
+//! Overlays on a page: help, filter input, explanations, and the row as JSON. Keys go to the topmost one.
 
 use chronik_admin::v1::RaftGroup;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -14,20 +14,20 @@ use crate::output::Tone;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Overlay {
     Help,
-    /// The filter is typed; it works with every letter.
+    /// Filter input, applied on every keystroke.
     Filter,
-    /// Lines to read, and how far they were scrolled.
+    /// Text lines and their scroll position.
     Text {
         title: String,
         lines: Vec<(Tone, String)>,
         from: usize,
     },
-    /// The palette: what was typed, and the line that is chosen.
+    /// The command palette: the typed text and the selected line.
     Prompt {
         typed: String,
         at: usize,
     },
-    /// A limit for moves is typed.
+    /// Input for the reassignment throttle.
     Rate {
         typed: String,
     },
@@ -40,14 +40,14 @@ pub(crate) enum Overlay {
     Confirm {
         action: Action,
         lines: Vec<(Tone, String)>,
-        /// A protected context wants its name.
+        /// The name that must be typed to confirm in a protected context.
         name: Option<String>,
         typed: String,
     },
 }
 
 impl Overlay {
-    /// A plan to be confirmed, or the refusal.
+    /// Shows a plan for confirmation, or the reason why it was rejected.
     pub(super) fn planned(
         state: &State,
         action: Action,
@@ -73,12 +73,12 @@ impl Overlay {
 }
 
 impl State {
-    /// A key, for whatever lies on top.
+    /// Dispatches a key to the topmost overlay, or to the page.
     pub(super) fn press(&mut self, key: KeyEvent) -> Vec<Effect> {
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
             return vec![Effect::Quit];
         }
-        // What was told was read, unless it is not over.
+        // A key press dismisses the status message, unless an action is still running.
         if !self.is_acting {
             self.told = None;
         }
@@ -97,7 +97,7 @@ impl State {
             Some(Overlay::Rate { typed }) => self.type_rate(typed, key),
             Some(Overlay::Actions { actions, at }) => self.choose(actions, at, key),
             Some(Overlay::Waiting(action)) => {
-                // It goes on in the background if somebody does not want to wait.
+                // If the user stops waiting, planning continues in the background.
                 self.overlay = (key.code != KeyCode::Esc).then_some(Overlay::Waiting(action));
                 Vec::new()
             }
@@ -110,7 +110,7 @@ impl State {
         }
     }
 
-    /// Does what a person wants of the page.
+    /// Applies a user command to the page.
     pub(super) fn grant(&mut self, wish: Wish) -> Vec<Effect> {
         const SCREENFUL: usize = 15;
         match wish {
@@ -155,7 +155,7 @@ impl State {
         Vec::new()
     }
 
-    /// The page behind the selected row.
+    /// Opens the detail page of the selected row.
     fn enter(&mut self) {
         let Some(id) = self.selected_id() else { return };
         let node = |id: &str| id.strip_prefix("node ")?.parse().ok();
@@ -235,7 +235,7 @@ impl State {
         self.data().group(&name)
     }
 
-    /// The selected row, as the cluster told it.
+    /// Shows the selected row as JSON, as the cluster reported it.
     fn json(&self) -> Option<Overlay> {
         let id = self.selected_id()?;
         let value = self.value_of(&id)?;
@@ -286,7 +286,7 @@ impl State {
         value.ok()
     }
 
-    /// Why something is red, with what is known of it.
+    /// Explains why something is red, with the available evidence.
     fn explanation(&self) -> Option<Overlay> {
         let (title, lines) = match self.subject() {
             Some(group) => (group.name.clone(), evidence(group)),

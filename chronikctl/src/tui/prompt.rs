@@ -1,4 +1,4 @@
-//! The palette: every place and every deed by its name, found by typing a part of it.
+//! The command palette: finds any page or action by part of its name.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
@@ -20,11 +20,11 @@ enum Does {
     Open(Screen, Option<Scope>),
     Wish(Wish),
     Act(Action),
-    /// Goes to a problem by its place among all of them.
+    /// Jumps to a problem by its index.
     Visit(usize),
 }
 
-/// Lines that are made: nobody scrolls further instead of typing a letter more.
+/// Maximum number of entries; beyond that, users type another letter rather than scroll.
 const MOST: usize = 200;
 
 const DEEDS: [(&str, Wish); 10] = [
@@ -41,7 +41,7 @@ const DEEDS: [(&str, Wish); 10] = [
 ];
 
 impl State {
-    /// What every typed word is found in, screens first.
+    /// Returns the entries that contain every typed word, screens first.
     pub(crate) fn entries(&self, typed: &str) -> Vec<Entry> {
         let typed = typed.to_lowercase();
         let words: Vec<&str> = typed.split_whitespace().collect();

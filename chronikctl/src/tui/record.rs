@@ -1,5 +1,5 @@
-//! What was seen, written down: one line of JSON for each piece of news, with everything in it once a minute and only
-//! what changed in between. `replay` shows it again.
+//! Records a session as one JSON line per update, with the full state once a minute and only deltas in between.
+//! `replay` plays it back.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -12,18 +12,17 @@ use serde::{Deserialize, Serialize};
 use super::data::{Data, News};
 use crate::exit::Failure;
 
-/// A piece of news with its time. The order of the fields is part of the format: `replay` knows lines by their
-/// beginnings.
+/// An update with its timestamp. The field order is part of the format: `replay` classifies lines by their prefix.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Line {
     pub(super) at_ms: u64,
-    /// Groups that are missing are as they were.
+    /// Whether this is a delta, in which omitted Raft groups are unchanged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_difference: bool,
     pub(super) news: News,
 }
 
-/// Writes news down.
+/// Writes updates to a recording.
 pub(super) struct Recorder {
     file: BufWriter<File>,
     last: Option<Data>,
@@ -31,7 +30,7 @@ pub(super) struct Recorder {
     at_ms: u64,
 }
 
-/// Everything is written once in so long, differences in between.
+/// Interval between full states; deltas are written in between.
 const WHOLE_EVERY_MS: u64 = 60_000;
 
 impl Recorder {
@@ -46,7 +45,7 @@ impl Recorder {
     }
 
     pub(super) fn write(&mut self, at_ms: u64, news: &News) -> io::Result<()> {
-        // A clock that was set back does not turn the recording around.
+        // Keep timestamps monotonic even if the clock is set back.
         let at_ms = at_ms.max(self.at_ms);
         self.at_ms = at_ms;
         let mut line = Line {
@@ -81,14 +80,14 @@ fn by_id(data: &Data) -> HashMap<u64, &RaftGroup> {
     groups.map(|group| (group.group_id, group)).collect()
 }
 
-/// Whether every group is still there: a difference cannot say which ones are gone.
+/// Whether every Raft group still exists; a delta cannot express removals.
 fn keeps_all(last: &Data, data: &Data) -> bool {
     let present = by_id(data);
     let mut before = last.raft.groups.iter();
     before.all(|group| present.contains_key(&group.group_id))
 }
 
-/// A group that grows older has not changed by that.
+/// Whether a Raft group has changed, ignoring its age.
 fn is_new(known: &HashMap<u64, &RaftGroup>, group: &RaftGroup) -> bool {
     let ageless = |group: &RaftGroup| {
         let mut group = group.clone();
@@ -99,7 +98,7 @@ fn is_new(known: &HashMap<u64, &RaftGroup>, group: &RaftGroup) -> bool {
     known.is_none_or(|known| ageless(known) != ageless(group))
 }
 
-/// Fills in what a difference left out.
+/// Fills in the Raft groups that a delta omitted.
 pub(super) fn complete(data: &mut Data, last: Data) {
     let passed = data.at_ms.saturating_sub(last.at_ms);
     let changed = data.raft.groups.iter().map(|group| group.group_id);

@@ -1,6 +1,5 @@
-//! A recording that is shown again. Lines are read when their time comes; what lies elsewhere is found by an index of
-//! the places where everything was written down, one for each minute. In memory are one line, the last look at the
-//! cluster and the index, however long the recording is.
+//! Replays a recording. Lines are read when they are due; seeking uses an index of the full-state lines, one per
+//! minute. Memory holds only one line, the last poll and the index, however long the recording is.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -15,7 +14,7 @@ use super::record::{Line, complete, wrong};
 use super::state::Event;
 use crate::exit::Failure;
 
-/// Reads news, one piece at a time, from anywhere.
+/// Reads updates one at a time, from any position.
 pub(super) struct Player {
     file: BufReader<File>,
     position: u64,
@@ -24,36 +23,36 @@ pub(super) struct Player {
     line: Vec<u8>,
 }
 
-/// Where what begins, by time.
+/// File offsets by timestamp.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    /// Lines with everything in them: where reading can begin.
+    /// Full-state lines, where reading can start.
     wholes: Vec<(u64, u64)>,
     /// Lines with events, which are shown long after they happened.
     happened: Vec<(u64, u64)>,
-    /// How far the file was looked through, and the time there.
+    /// The file offset up to which lines are indexed, and the timestamp there.
     reached: u64,
     reached_ms: u64,
 }
 
-/// How a recording is to be shown.
+/// A replay control.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Steer {
     Pace {
         speed: f64,
         is_paused: bool,
     },
-    /// The next look at the cluster.
+    /// Steps to the next poll.
     Step,
-    /// The look before.
+    /// Steps to the previous poll.
     Back,
-    /// So many milliseconds on, or back.
+    /// Seeks forward or back by this many milliseconds.
     By(i64),
-    /// The end.
+    /// Seeks to the end.
     End,
 }
 
-/// The beginning of a line, as far as it says what the line is.
+/// The kind of a line, determined from its prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Head {
     Whole,
@@ -61,11 +60,11 @@ enum Head {
     Other,
 }
 
-/// A head is shorter than this.
+/// Upper bound on the length of that prefix.
 const HEAD: u64 = 80;
-/// Lines with events that are remembered; of those after them, only what is passed is shown.
+/// Maximum number of indexed event lines; later ones are shown only when playback passes them.
 const MOST_HAPPENED: usize = 100_000;
-/// Lines with events from before the place where reading begins.
+/// Number of event lines loaded from before the position where reading starts.
 const EARLIER: usize = 200;
 
 impl Player {
@@ -80,7 +79,7 @@ impl Player {
         })
     }
 
-    /// The next piece with its time; none at the end. The last line of a recording that was cut off is no news.
+    /// Returns the next update with its timestamp, or none at the end. A truncated last line is ignored.
     pub(super) fn next(&mut self) -> Option<(u64, News)> {
         let mut line = self.read().ok().flatten()?;
         if let News::Polled(data) = &mut line.news {
@@ -92,7 +91,8 @@ impl Player {
         Some((line.at_ms, line.news))
     }
 
-    /// Tells what makes up the view at a time, from at least the minute before on, and goes on from there.
+    /// Emits the updates that make up the view at a given time, starting at least a minute earlier, and continues from
+    /// there.
     pub(super) fn seek(&mut self, to_ms: u64, mut tell: impl FnMut(u64, News)) -> io::Result<()> {
         self.look_ahead(to_ms)?;
         let index = &self.index;
@@ -112,7 +112,7 @@ impl Player {
         }
         self.go_to(from)?;
         self.last = None;
-        // A time before the recording is its beginning.
+        // A time before the recording is clamped to its start.
         let to_ms = to_ms.max(from_ms);
         loop {
             let place = self.position;
@@ -145,7 +145,7 @@ impl Player {
         Ok(serde_json::from_slice(&self.line).ok())
     }
 
-    /// The time of the next line, which stays the next one.
+    /// Returns the timestamp of the next line without consuming it.
     fn peek_ms(&mut self) -> io::Result<Option<u64>> {
         let mut head = Vec::new();
         let length = (&mut self.file).take(HEAD).read_until(b'\n', &mut head)?;
@@ -153,7 +153,7 @@ impl Player {
         Ok(head_of(&head).map(|(at_ms, _)| at_ms))
     }
 
-    /// Looks through the beginnings of lines that were not reached yet, up to the first whole one behind a time.
+    /// Indexes the prefixes of lines not reached yet, up to the first line after the given time.
     fn look_ahead(&mut self, to_ms: u64) -> io::Result<()> {
         self.go_to(self.index.reached)?;
         while self.index.reached_ms <= to_ms {
@@ -195,7 +195,7 @@ impl Index {
     }
 }
 
-/// What a line is, without reading it: `Recorder` writes the fields in this order.
+/// Classifies a line without parsing it: `Recorder` writes the fields in this order.
 fn head_of(line: &[u8]) -> Option<(u64, Head)> {
     let rest = line.strip_prefix(br#"{"at_ms":"#)?;
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -211,7 +211,7 @@ fn head_of(line: &[u8]) -> Option<(u64, Head)> {
     Some((at_ms, head))
 }
 
-/// Hands news on as fast as it is wanted, until nobody steers any more.
+/// Sends updates at the requested speed until the control channel closes.
 pub(super) fn play(mut player: Player, speed: f64, steer: &Receiver<Steer>, out: &Sender<Event>) {
     let (mut speed, mut is_paused) = (speed, false);
     let mut next = player.next();
@@ -284,7 +284,7 @@ pub(super) fn play(mut player: Player, speed: f64, steer: &Receiver<Steer>, out:
     }
 }
 
-/// The view may have gone: the next look at the steering tells.
+/// The view may have been closed; the next read of the control channel detects that.
 fn hand_on(out: &Sender<Event>, at_ms: u64, news: News) {
     _ = out.blocking_send(Event::Tick(at_ms));
     _ = out.blocking_send(Event::News(news));
@@ -302,10 +302,10 @@ mod tests {
     use super::*;
 
     const MINUTES: u64 = 24 * 60;
-    /// A whole minute is much larger than the differences in it, as in a large cluster.
+    /// A full state is much larger than the deltas of its minute, as in a large cluster.
     const PADDING: usize = 6_000;
 
-    /// A day: everything each minute, a difference every ten seconds, and an event each hour.
+    /// Writes one day: a full state each minute, a delta every ten seconds, and an event each hour.
     fn a_day(path: &Path) -> u64 {
         let mut file = io::BufWriter::new(File::create(path).unwrap());
         let padding = "x".repeat(PADDING);
@@ -358,7 +358,7 @@ mod tests {
         let path = dir.path().join("day.jsonl");
         let length = a_day(&path);
         let mut player = Player::open(&path).unwrap();
-        // Nothing was read yet but what is shown.
+        // Only what is shown has been read so far.
         assert_eq!(player.next().unwrap().0, 0);
         assert!(player.index.reached < length / 1_000);
         let noon = 12 * 3_600;
@@ -366,9 +366,9 @@ mod tests {
         let expected =
             [-60, -50, -40, -30, -20, -10, 0, 10, 20].map(|by| noon.wrapping_add_signed(by));
         assert_eq!(looks(&told), expected);
-        // Events of all hours before are there.
+        // The events of all earlier hours are included.
         assert_eq!(told.len() - expected.len(), 12);
-        // What lies behind was not looked at.
+        // The rest of the file was not scanned.
         assert!(player.index.reached < length * 51 / 100);
         assert_eq!(player.next().unwrap().0, (noon + 30) * 1_000);
         let told = seek(&mut player, (noon + 29) * 1_000);
@@ -380,7 +380,7 @@ mod tests {
         assert_eq!(player.next(), None);
         assert_eq!(looks(&seek(&mut player, 0)), [0]);
 
-        // The argument for bounded memory: a place for each minute and each hour, and a line that is used again.
+        // Memory is bounded: one index entry per minute and per hour, and a reused line buffer.
         let index = &player.index;
         assert_eq!(index.wholes.len() as u64, MINUTES);
         assert_eq!(index.happened.len() as u64, MINUTES / 60);

@@ -1,4 +1,4 @@
-//! The terminal: taken over at the beginning, and given back whatever happens.
+//! The terminal: taken over at startup, and always restored.
 
 use std::io::{IsTerminal, stdin, stdout};
 use std::time::Duration;
@@ -17,11 +17,11 @@ pub(super) struct Terminal {
     inner: DefaultTerminal,
 }
 
-/// How long a reader of keys sleeps before it looks whether the view is still there.
+/// Interval at which the key reader checks whether the view is still open.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 impl Terminal {
-    /// Takes the terminal over; a panic gives it back first.
+    /// Takes over the terminal; a panic restores it first.
     pub(super) fn open() -> Result<Terminal, Failure> {
         if !stdout().is_terminal() || !stdin().is_terminal() {
             return Err(Failure::declined("there is no terminal to draw on")
@@ -37,7 +37,7 @@ impl Terminal {
         Ok(())
     }
 
-    /// Gives the terminal back until somebody brings the program to the front again.
+    /// Restores the terminal and suspends until the program is brought to the foreground again.
     pub(super) fn suspend(&mut self) -> Result<(), Failure> {
         ratatui::restore();
         kill_process(getpid(), Signal::TSTP).map_err(|error| broken(&error.into()))?;
@@ -64,7 +64,7 @@ pub(super) fn read_keys(out: Sender<Event>) {
             };
             let event = match event {
                 Ok(event::Event::Key(key)) if key.kind != KeyEventKind::Release => Event::Key(key),
-                // Another size is drawn with the next frame.
+                // The next frame is drawn at the new size.
                 Ok(event::Event::Resize(..)) => Event::Tick(clock::wall_ms()),
                 Ok(_) => continue,
                 Err(_) => return,

@@ -1,4 +1,4 @@
-//! What each screen shows: from what is known to rows.
+//! Builds the rows of each screen from the cluster state.
 
 use std::collections::BTreeMap;
 
@@ -31,13 +31,13 @@ pub(crate) enum Screen {
     /// One Raft group with its replicas; reached from a row.
     #[value(skip)]
     Group,
-    /// One consumer group with its positions; reached from a row.
+    /// One consumer group with its committed offsets; reached from a row.
     #[value(skip)]
     Consumer,
 }
 
 impl Screen {
-    /// The screens that a number leads to.
+    /// The screens bound to number keys.
     pub(crate) const NUMBERED: [Screen; 8] = [
         Screen::Overview,
         Screen::Raft,
@@ -161,7 +161,7 @@ fn node_row(state: &State, row: &NodeRow) -> Row {
     }
 }
 
-/// Groups by nodes: a letter for what the node is in the group, and what it lacks.
+/// A matrix of Raft groups by nodes: a letter for each node's role, and its lag.
 fn raft(data: &Data) -> Grid {
     let mut columns = vec!["group".to_owned(), "term#".to_owned()];
     let ids: Vec<u64> = data.raft.nodes.iter().map(|node| node.node_id).collect();
@@ -182,7 +182,7 @@ fn raft(data: &Data) -> Grid {
     grid
 }
 
-/// What a node is in a group: `L`eader, `f`ollower with what it lacks, `l`earner, `c`andidate, `x` for no answer.
+/// A node's role in a Raft group: `L`eader, `f`ollower with its lag, `l`earner, `c`andidate, `x` for unreachable.
 fn place(group: &RaftGroup, node: u64) -> Cell {
     let Some(view) = group.views.iter().find(|view| view.node_id == node) else {
         return Cell::text(".").toned(Tone::Dim);
@@ -235,7 +235,7 @@ fn partitions(data: &Data, scope: Option<&Scope>) -> Grid {
 
 fn partition_cells(group: &RaftGroup) -> Vec<Cell> {
     let view = leader(group);
-    // Without a leader, any replica knows who votes.
+    // Without a leader, any replica knows the voters.
     let knows = |view: &&RaftView| view.reachable && !view.voters.is_empty();
     let voters = view.or_else(|| group.views.iter().find(knows));
     let (replicas, count) = match voters {
@@ -269,7 +269,7 @@ fn partition_cells(group: &RaftGroup) -> Vec<Cell> {
     ]
 }
 
-/// Topics, with what is wrong with their partitions in the eyes of all nodes.
+/// Topics, with their partitions' problems according to all nodes' views.
 fn topics(data: &Data) -> Grid {
     let mut wrong: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for group in &data.raft.groups {
@@ -432,7 +432,7 @@ fn happened(state: &State, scope: Option<&Scope>) -> Grid {
         Some(Scope::Node(node)) => event.node_id == Some(*node),
         _ => true,
     };
-    // The newest is what somebody looks for.
+    // Newest first, since that is what the user looks for.
     let newest = state.events().enumerate();
     let newest = newest.filter(|(_, event)| is_wanted(event));
     for (number, event) in newest.collect::<Vec<_>>().into_iter().rev() {

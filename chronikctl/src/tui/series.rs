@@ -1,4 +1,4 @@
-//! Figures over time: what one poll after the other said, kept for as long as a screen can show it.
+//! Metrics over time from successive polls, kept for as long as a screen can show them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,12 +24,12 @@ pub(crate) enum Figure {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     series: BTreeMap<(Figure, Option<u64>), VecDeque<f64>>,
-    /// Counters at the poll before.
+    /// Counter values at the previous poll.
     counted: BTreeMap<(Figure, Option<u64>), u64>,
     at_ms: u64,
 }
 
-/// Looks that are kept: as many as the widest screen has columns.
+/// Number of samples kept: as many as the widest screen has columns.
 pub(crate) const MOST_LOOKS: usize = 240;
 
 impl Figure {
@@ -50,7 +50,7 @@ impl Figure {
 }
 
 impl History {
-    /// Takes one poll in. A node that does not answer has a gap.
+    /// Records one poll. An unreachable node leaves a gap.
     pub(crate) fn note(&mut self, data: &Data) {
         let passed_ms = data.at_ms.saturating_sub(self.at_ms);
         let seconds = (self.at_ms > 0 && passed_ms > 0).then(|| passed_ms as f64 / 1000.0);
@@ -128,7 +128,7 @@ impl History {
         self.push(Figure::LeaderlessGroups, None, Some(headless));
     }
 
-    /// How fast a counter goes. One that went back began again: what it says now came since then, at least.
+    /// Returns a counter's rate. A counter that decreased was reset, so it has grown by at least its current value.
     fn rate(
         &mut self,
         figure: Figure,
@@ -138,7 +138,7 @@ impl History {
     ) -> Option<f64> {
         let before = self.counted.insert((figure, node), count)?;
         let grown = match figure {
-            // A topic that is gone takes its entries along.
+            // A deleted topic's entries drop out of the total.
             Figure::Committed => count.saturating_sub(before),
             _ => count.checked_sub(before).unwrap_or(count),
         };
@@ -159,8 +159,8 @@ impl History {
     }
 }
 
-/// A line of signs, the newest at the right edge; the largest value that is shown fills a cell, and what is unknown is
-/// blank.
+/// Renders a sparkline with the newest value at the right edge; the largest value shown fills a cell, and unknown
+/// values are blank.
 pub(crate) fn sparkline(values: &[f64], width: usize) -> String {
     const SIGNS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let shown = &values[values.len().saturating_sub(width)..];
@@ -222,7 +222,7 @@ mod tests {
         let rates = of(&history, Figure::Produced);
         assert_eq!(rates[1..3], [50.0, 100.0]);
         assert!(rates[0].is_nan() && rates[3].is_nan());
-        // It was started again, and has produced 30 since then.
+        // The node restarted and has produced 30 since then.
         assert_eq!(rates[4], 30.0);
         for second in 0..2 * MOST_LOOKS as u64 {
             history.note(&poll(7_000 + second * 1_000, Some(30)));

@@ -18,7 +18,7 @@ use crate::exit::{Failure, Verdict};
 use crate::output;
 use crate::session::Session;
 
-/// Remembered events come at once, or there are none.
+/// Past events arrive immediately, or there are none.
 const EVENTS_WITHIN: Duration = Duration::from_millis(200);
 
 pub(super) async fn print(
@@ -27,7 +27,7 @@ pub(super) async fn print(
     state: &mut State,
 ) -> Result<Verdict, Failure> {
     match &args.replay {
-        // The last thing that was written down.
+        // Show the final state of the recording.
         Some(file) => {
             let mut player = Player::open(file)?;
             let told = player.seek(u64::MAX, |at_ms, news| {
@@ -38,7 +38,7 @@ pub(super) async fn print(
         }
         None => look(session, state).await?,
     }
-    // Whoever reads no further has read enough.
+    // A reader that closes the pipe early is not an error.
     _ = print_frame(state, args.size);
     Ok(Verdict::Yes)
 }
@@ -50,7 +50,7 @@ fn print_frame(state: &State, size: (u16, u16)) -> Result<(), output::ReaderGone
     output::print(&text(&buffer))
 }
 
-/// The signs of a frame, without their colours.
+/// Returns the characters of a frame, without colours.
 pub(super) fn text(buffer: &Buffer) -> String {
     let area = buffer.area;
     let line = |y: u16| {
@@ -76,7 +76,7 @@ async fn look(session: &Session, state: &mut State) -> Result<(), Failure> {
     }
     state.update(Event::News(News::Happened(happened)));
     if state.page().screen == Screen::Metrics {
-        // A rate takes two looks.
+        // A rate needs two polls.
         sleep(state.interval).await;
         let news = conn::poll(session, &mut None).await;
         state.update(Event::Tick(clock::wall_ms()));

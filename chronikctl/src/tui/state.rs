@@ -1,4 +1,4 @@
-//! All that the view shows, as plain data, and the one function that changes it.
+//! The view's state as plain data, and the single function that updates it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -21,13 +21,13 @@ use crate::commands::rebalance::pace::Pace;
 use crate::commands::rebalance::status;
 use crate::output::Tone;
 
-/// What does not change while the view runs.
+/// Settings that are fixed while the view runs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct About {
     pub(crate) context: String,
     pub(crate) is_protected: bool,
     pub(crate) is_read_only: bool,
-    /// What is shown comes from a file.
+    /// The data comes from a recording.
     pub(crate) is_replay: bool,
 }
 
@@ -42,34 +42,34 @@ pub(crate) struct State {
     groups: Vec<GroupRow>,
     trends: BTreeMap<String, Trend>,
     history: History,
-    /// How fast each operation goes.
+    /// Progress rate of each operation.
     paces: BTreeMap<u64, Pace>,
-    /// When each node answered last.
+    /// When each node last responded.
     pub(crate) seen: BTreeMap<u64, u64>,
     /// Why the newest poll failed.
     pub(crate) failure: Option<String>,
     pages: Vec<Page>,
     pub(crate) overlay: Option<Overlay>,
-    /// What came of the last action.
+    /// The outcome of the last action.
     pub(crate) told: Option<(Tone, String)>,
-    /// Whether an action is under way, whose end the journal waits for.
+    /// Whether an action is running; it is journaled only when it ends.
     pub(super) is_acting: bool,
-    /// Which problem of the strip was visited last.
+    /// Index of the last visited problem in the problem strip.
     problem: Option<usize>,
-    /// How a recording is shown.
+    /// Replay settings.
     pub(crate) play: Play,
-    /// The rows of a page, until something is learnt: keys come faster than news.
+    /// A page's rows, cached until the next update: key presses are more frequent than updates.
     kept: RefCell<Option<Kept>>,
 }
 
-/// How fast a recording goes, in times of what it was.
+/// Replay speed, as a multiple of real time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Play {
     pub(crate) speed: f64,
     pub(crate) is_paused: bool,
 }
 
-/// Rows that were made, and what for.
+/// Cached rows, and the screen and scope that they were built for.
 #[derive(Debug)]
 struct Kept {
     screen: Screen,
@@ -86,7 +86,7 @@ impl Default for Play {
     }
 }
 
-/// What is shown while newer things are collected.
+/// The frozen data that is shown while collection continues.
 #[derive(Debug)]
 struct Frozen {
     data: Data,
@@ -96,7 +96,7 @@ struct Frozen {
     since_ms: u64,
 }
 
-/// One screen with what a person chose on it.
+/// One screen with the user's filter, sort order and selection.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Page {
     pub(crate) screen: Screen,
@@ -104,7 +104,7 @@ pub(crate) struct Page {
     pub(crate) filter: String,
     pub(crate) only_problems: bool,
     pub(crate) order: Option<(usize, bool)>,
-    /// The row's identity, and the place where it was.
+    /// The selected row's identity and its last position.
     pub(crate) selected: Option<(String, usize)>,
 }
 
@@ -122,31 +122,31 @@ pub(crate) enum Scope {
 pub(crate) enum Event {
     News(News),
     Key(KeyEvent),
-    /// The time goes on, or the screen has another size.
+    /// Time has advanced, or the screen was resized.
     Tick(u64),
-    /// What an action would do.
+    /// An action's plan.
     Planned(Action, Result<Vec<(Tone, String)>, String>),
-    /// What came of one.
+    /// An action's outcome.
     Done(Result<String, String>),
-    /// A recording goes on from another place: what follows comes from there.
+    /// The replay has seeked: the following updates come from the new position.
     Rewound,
 }
 
-/// What shall be done outside.
+/// I/O that the caller must perform.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Effect {
     Quit,
     Suspend,
     Interval(Duration),
-    /// Say what an action would do.
+    /// Compute an action's plan.
     Plan(Action),
-    /// Do what was confirmed, with the plan as it was shown.
+    /// Execute a confirmed action, with the plan as it was shown.
     Act(Action, Vec<(Tone, String)>),
     Steer(Steer),
 }
 
 const MAX_EVENTS: usize = 10_000;
-/// How fast and how slowly a recording is shown.
+/// Maximum and minimum replay speed.
 const FASTEST: f64 = 1024.0;
 const SLOWEST: f64 = 0.125;
 const INTERVALS_MS: [u64; 8] = [250, 500, 1000, 2000, 5000, 10_000, 20_000, 30_000];
@@ -161,19 +161,19 @@ impl State {
         }
     }
 
-    /// The one way to another state.
+    /// Applies an event; the only way in which the state changes.
     pub(crate) fn update(&mut self, event: Event) -> Vec<Effect> {
         match event {
             Event::Tick(now_ms) => {
                 self.now_ms = now_ms;
-                // Only nodes that are away grow older between two polls.
+                // Between polls, only the ages of unreachable nodes change.
                 let has_ages = |kept: &Kept| kept.screen == Screen::Overview;
                 self.kept.get_mut().take_if(|kept| has_ages(kept));
             }
             Event::News(news) => self.learn(news),
             Event::Rewound => self.forget(),
             Event::Key(key) => return self.press(key),
-            // Whoever went on to something else does not want the plan any more.
+            // Ignore the plan if the user has moved on to something else.
             Event::Planned(action, plan) if self.awaits(&action) => {
                 self.overlay = Some(Overlay::planned(self, action, plan))
             }
@@ -227,13 +227,13 @@ impl State {
             }
         }
         if !self.about.is_replay {
-            // Now, so that the next key need not wait for it.
+            // Build the rows now, so that the next key press need not wait for them.
             self.grid();
         }
         self.follow_selection();
     }
 
-    /// All that was learnt goes; pages and what was chosen on them stay.
+    /// Discards all collected data, but keeps the pages and their settings.
     fn forget(&mut self) {
         *self.kept.get_mut() = None;
         self.frozen = None;
@@ -257,7 +257,7 @@ impl State {
         }
     }
 
-    /// A line for each operation: how far, how fast, how long, and what is in the way; and how fast they may go.
+    /// Returns a line per operation with progress, rate, remaining time and any blocker, followed by the throttle.
     pub(crate) fn operations(&self) -> Vec<(Tone, String)> {
         let list = &self.data().operations;
         let lines = list.operations.iter().filter_map(|operation| {
@@ -271,14 +271,14 @@ impl State {
         lines.chain(status::speed(list)).collect()
     }
 
-    /// What is shown: the newest, or what was there when it froze.
+    /// Returns the displayed data: the newest, or the frozen copy.
     pub(crate) fn data(&self) -> &Data {
         self.frozen
             .as_ref()
             .map_or(&self.live, |frozen| &frozen.data)
     }
 
-    /// The time of what is shown.
+    /// The timestamp of the displayed data.
     pub(crate) fn shown_ms(&self) -> u64 {
         self.frozen
             .as_ref()
@@ -381,7 +381,7 @@ impl State {
         self.page_mut().selected = Some((id.to_string(), next));
     }
 
-    /// A row that went away leaves its place to the next one.
+    /// If the selected row disappears, the next row takes the selection.
     fn follow_selection(&mut self) {
         if self.page().selected.is_some() {
             self.select(|at, _| at);
@@ -421,7 +421,7 @@ impl State {
         };
     }
 
-    /// The end, unless an action is under way: then it takes a second key.
+    /// Quits; while an action is running, this takes a second key press.
     pub(super) fn quit(&mut self) -> Vec<Effect> {
         if !self.is_acting {
             return vec![Effect::Quit];
@@ -432,7 +432,7 @@ impl State {
         Vec::new()
     }
 
-    /// One of the steps next to the present interval.
+    /// Steps to the next shorter or longer poll interval.
     pub(super) fn pace_up(&mut self, is_faster: bool) -> Vec<Effect> {
         if self.about.is_replay {
             let wish = if is_faster {
@@ -452,7 +452,7 @@ impl State {
         vec![Effect::Interval(self.interval)]
     }
 
-    /// Every item of every reason in the strip, in its order.
+    /// Returns every item of every health reason in the problem strip, in order.
     pub(super) fn problems(&self) -> Vec<(String, String)> {
         let health = self.data().cluster.health.as_ref();
         let reasons = health.map_or(&[][..], |health| &health.reasons).iter();
@@ -463,7 +463,7 @@ impl State {
         items.collect()
     }
 
-    /// From one problem of the strip to another.
+    /// Goes to the next or previous problem in the strip.
     pub(super) fn visit_next(&mut self, is_forwards: bool) {
         let count = self.problems().len();
         if count == 0 {
@@ -479,7 +479,7 @@ impl State {
         self.visit(at);
     }
 
-    /// Goes where a problem is to be seen.
+    /// Opens the screen that shows a problem.
     pub(super) fn visit(&mut self, at: usize) {
         let problems = self.problems();
         let Some((code, item)) = problems.get(at) else {
@@ -497,7 +497,7 @@ impl State {
         self.page_mut().selected = Some((id, 0));
     }
 
-    /// What a key means for a recording.
+    /// Handles a replay control key.
     pub(super) fn steer(&mut self, wish: Wish) -> Vec<Effect> {
         if !self.about.is_replay {
             let line = "this is no recording: nothing but now can be shown";
@@ -512,7 +512,7 @@ impl State {
             Wish::Faster => self.play.speed = (was.speed * 2.0).min(FASTEST),
             Wish::Slower => self.play.speed = (was.speed / 2.0).max(SLOWEST),
             Wish::Steer(steer) => {
-                // Whoever goes by single looks wants to see them.
+                // Stepping by single polls pauses the replay, so that each stays visible.
                 self.play.is_paused |= matches!(steer, Steer::Step | Steer::Back);
                 effects.push(Effect::Steer(steer));
             }
@@ -538,7 +538,7 @@ impl Page {
         }
     }
 
-    /// What the page is about, in words.
+    /// The page's title.
     pub(crate) fn title(&self) -> String {
         match &self.scope {
             None => self.screen.title().to_owned(),

@@ -1,18 +1,18 @@
-//! How a consumer group does: what it consumes, and whether what it lacks grows.
+//! Tracks a consumer group's consumption rate and whether its lag is growing.
 
 use std::collections::VecDeque;
 
-/// The last while of one group.
+/// Recent samples of one consumer group.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trend {
-    /// When, how much was consumed in all, and what was missing.
+    /// Timestamp, total consumed, and lag.
     marks: VecDeque<(u64, i64, i64)>,
     pub(crate) consumed_per_s: f64,
     pub(crate) growth_per_s: f64,
 }
 
 const WINDOW_MS: u64 = 30_000;
-/// Without anything consumed for so long, a group that lacks something stands still.
+/// Time without consumption after which a group with lag counts as stalled.
 const STALLED_AFTER_MS: u64 = 15_000;
 
 impl Trend {
@@ -29,7 +29,7 @@ impl Trend {
         }
     }
 
-    /// It was watched for long enough, and consumed nothing.
+    /// Whether the group was observed for long enough and consumed nothing.
     pub(crate) fn is_stalled(&self) -> bool {
         let (Some(first), Some(last)) = (self.marks.front(), self.marks.back()) else {
             return false;

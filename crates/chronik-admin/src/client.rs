@@ -1,5 +1,5 @@
-//! The way to operators' doors: from node to node until one answers, to the leader if it is an order, and never for longer
-//! than the caller wants to wait.
+//! The admin API client: tries nodes until one responds, follows the leader for changes, and never exceeds the caller's
+//! timeout.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -27,15 +27,15 @@ use crate::v1::raft_client::RaftClient;
 use crate::v1::snapshots_client::SnapshotsClient;
 use crate::v1::topics_client::TopicsClient;
 
-/// How long things may take.
+/// Timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub connect: Duration,
-    /// Each call, from its first byte to the last of its answer.
+    /// Timeout of each call, from the first byte of the request to the last byte of the response.
     pub call: Duration,
 }
 
-/// One node, connected.
+/// A connection to one node.
 #[derive(Clone, Debug)]
 pub struct Client {
     address: String,
@@ -44,21 +44,21 @@ pub struct Client {
     channel: Channel,
 }
 
-/// The HTTP/2 connection in the form that generated clients want.
+/// The HTTP/2 connection in the form that the generated clients need.
 #[derive(Clone, Debug)]
 pub struct Channel {
     sender: SendRequest<Body>,
 }
 
-/// What happens, as it comes.
+/// A stream of cluster events.
 pub type Events = tonic::Streaming<crate::v1::ClusterEvent>;
 
-/// The next node is asked as well when one has not answered for so long.
+/// Delay after which the next node is also tried while one has not responded.
 const STAGGER: Duration = Duration::from_millis(150);
-/// Who leads may change while an order is on its way to it, but not for ever.
+/// Maximum number of redirects; leadership may change while a request is in flight.
 const MAX_HOPS: usize = 2;
 
-/// Answers may name every group of a large cluster.
+/// Maximum response size; a response may list every Raft group of a large cluster.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
 /// A method for each service, over the same connection.
@@ -84,8 +84,9 @@ services! {
     snapshots: SnapshotsClient,
 }
 
-/// Asks one node after the other until one answers; a silent one costs little while others are there. Only for questions:
-/// several nodes may get it. What a node knows to be wrong is wrong everywhere, and ends it; else every refusal is told.
+/// Tries one node after another until one responds; an unresponsive node adds little delay if others are up. Only for
+/// reads, since several nodes may receive the request. An error that every node would return ends the attempt;
+/// otherwise all errors are returned.
 pub async fn first_answer<T, F>(
     addresses: &[String],
     bounds: Bounds,
@@ -113,7 +114,7 @@ where
             Ok(Some(Err(error))) if !error.retryable => return Err(vec![error]),
             Ok(Some(Err(error))) => refusals.push(error),
             Ok(None) => return Err(refusals),
-            // It may answer still, while the next one is asked.
+            // The node may still respond while the next one is tried.
             Err(_) => {}
         }
     }
@@ -132,7 +133,7 @@ impl Client {
             let stream = TcpStream::connect(address)
                 .await
                 .map_err(|error| unreachable(error.to_string()))?;
-            // A call is one small packet: it must not wait for a second one.
+            // A call is one small packet, so Nagle's algorithm must not delay it.
             stream
                 .set_nodelay(true)
                 .map_err(|error| unreachable(error.to_string()))?;
@@ -143,7 +144,7 @@ impl Client {
         let (sender, connection) = timeout(bounds.connect, dial)
             .await
             .map_err(|_| unreachable(format!("no connection within {:?}", bounds.connect)))??;
-        // It ends when the last sender is dropped; its error reaches whoever waits for an answer.
+        // The task ends when the last sender is dropped; its error reaches the callers that await a response.
         tokio::spawn(connection);
         let origin = format!("http://{address}").parse().map_err(|_| {
             AdminError::new(Code::InvalidArgument, format!("{address} is no HOST:PORT"))
@@ -160,7 +161,7 @@ impl Client {
         &self.address
     }
 
-    /// A request of the HTTP mirror, over the same connection: the status and the body of the answer.
+    /// Sends an HTTP/JSON API request over the same connection, and returns the response's status and body.
     pub async fn http(
         &self,
         verb: &str,
@@ -189,7 +190,7 @@ impl Client {
         }
     }
 
-    /// Waits for an answer, but not for ever.
+    /// Awaits a response, subject to the call timeout.
     pub async fn bounded<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
@@ -200,15 +201,15 @@ impl Client {
         }
     }
 
-    /// Gives an order, which finds the leader by itself: a node passes it on, and one that cannot says who leads. It is
-    /// given again only after a refusal, because one without an answer may have been obeyed.
+    /// Sends a mutating request to the leader: a node forwards it or, if it cannot, names the leader. The request is
+    /// resent only after a rejection, because one without a response may have been executed.
     pub async fn order<T>(
         &self,
         order: impl AsyncFn(&Client) -> Result<T, AdminError>,
     ) -> Result<T, AdminError> {
-        // It has room for a call to each leader: too much for whoever waits for it.
+        // Boxed: the future holds a call to each leader, which is too large for the caller's future.
         let follow = Box::pin(async {
-            // Nodes hang up on connections for their age, and somebody may have read a plan for long.
+            // Reconnect: nodes close old connections, and the operator may have spent a long time reading the plan.
             let mut leader = Client::connect(&self.address, self.bounds).await?;
             for _ in 0..MAX_HOPS {
                 let refusal = match order(&leader).await {

@@ -1,9 +1,9 @@
-//! Every way in which a question or an order can fail: one table for gRPC, HTTP and exit codes.
+//! Every way in which an admin request can fail: one table for gRPC, HTTP and exit codes.
 
 use serde::{Deserialize, Serialize};
 use tonic::{Code as Grpc, Status};
 
-/// Why something was not answered or not done.
+/// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Code {
@@ -12,26 +12,26 @@ pub enum Code {
     AlreadyExists,
     Unauthenticated,
     PermissionDenied,
-    /// Somebody else leads.
+    /// Another node is the leader.
     NotLeader,
-    /// Nobody leads.
+    /// There is no leader.
     NoLeader,
-    /// The node does not answer.
+    /// The node does not respond.
     Unreachable,
-    /// The node starts and has nothing to say yet.
+    /// The node is starting and cannot serve requests yet.
     NotReady,
     Deadline,
-    /// A check forbids it; the message begins with the check's name.
+    /// A check rejected the request; the message begins with the check's name.
     Blocked,
-    /// The answer comes from another cluster than the one that was meant.
+    /// The response comes from a different cluster than the intended one.
     WrongCluster,
-    /// The state is not the one that was expected any more.
+    /// The state is no longer the expected one.
     Stale,
     Overloaded,
     Internal,
 }
 
-/// A failure as it travels: the same four things by gRPC, by HTTP and on the terminal.
+/// An admin API error, with the same four fields over gRPC, over HTTP and on the terminal.
 #[derive(
     Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema, thiserror::Error,
 )]
@@ -41,14 +41,14 @@ pub struct AdminError {
     pub message: String,
     /// The next thing to try.
     pub hint: String,
-    /// Whether the same may work later without anything being changed.
+    /// Whether the same request may succeed later without any change.
     pub retryable: bool,
-    /// The admin address of the node that leads, if that is what was missing and it is known.
+    /// The leader's admin address, if the request needed the leader and it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
 }
 
-/// What a code is for each who asks: gRPC, HTTP, the exit of a command, and whether a retry may help.
+/// A code's gRPC status, HTTP status and exit code, and whether a retry may help.
 struct Meaning {
     grpc: Grpc,
     http: u16,
@@ -57,7 +57,7 @@ struct Meaning {
 }
 
 impl Code {
-    /// Every code there is.
+    /// All codes.
     pub const ALL: [Code; 15] = [
         Code::InvalidArgument,
         Code::NotFound,
@@ -76,7 +76,7 @@ impl Code {
         Code::Internal,
     ];
 
-    /// The status of an HTTP answer.
+    /// The HTTP response status.
     pub fn http(self) -> u16 {
         self.meaning().http
     }
@@ -122,7 +122,7 @@ impl AdminError {
         }
     }
 
-    /// Somebody else leads, and is found there if that is known.
+    /// Creates an error saying that another node is the leader, with its address if known.
     pub fn not_leader(message: impl Into<String>, leader: Option<String>) -> AdminError {
         AdminError {
             leader,
@@ -137,7 +137,7 @@ impl AdminError {
         self
     }
 
-    /// As JSON, which never fails for these types.
+    /// Serializes to JSON, which never fails for these types.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("text and words have a JSON form")
     }
@@ -151,14 +151,14 @@ impl From<AdminError> for Status {
 }
 
 impl From<Status> for AdminError {
-    /// A status of a node carries the whole error; one that was made on the way has a code and a sentence.
+    /// A status from a node carries the whole error; one generated in transit has only a code and a message.
     fn from(status: Status) -> AdminError {
         if let Ok(error) = serde_json::from_slice(status.details()) {
             return error;
         }
         let code = match status.code() {
             Grpc::DeadlineExceeded | Grpc::Cancelled => Code::Deadline,
-            // Unknown is a connection that broke in the middle of an answer.
+            // Unknown means that the connection broke in the middle of a response.
             Grpc::Unavailable | Grpc::Unknown => Code::Unreachable,
             Grpc::InvalidArgument | Grpc::Unimplemented => Code::InvalidArgument,
             Grpc::ResourceExhausted => Code::Overloaded,

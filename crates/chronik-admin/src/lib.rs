@@ -1,6 +1,6 @@
-//! The contract of the operators' door: messages, methods, errors, and the document that describes them for HTTP.
+//! The admin API contract: messages, methods, errors, and the OpenAPI document that describes them for HTTP.
 //!
-//! The messages come from `proto/`; the same types are the bodies of the HTTP mirror and the `data` of `chronikctl`.
+//! The messages come from `proto/`; the same types are the bodies of the HTTP/JSON API and the `data` of `chronikctl`.
 
 #[cfg(feature = "client")]
 pub mod client;
@@ -14,7 +14,7 @@ pub use error::{AdminError, Code};
 pub use methods::{Form, Impact, METHODS, Method, Role, Verb};
 pub use openapi::document as openapi;
 
-/// What `proto/chronik/admin/v1/admin.proto` says, as Rust.
+/// The Rust types generated from `proto/chronik/admin/v1/admin.proto`.
 #[allow(
     unreachable_pub,
     clippy::allow_attributes_without_reason,
@@ -49,5 +49,5 @@ pub const EVENT_KINDS: [&str; 20] = [
     "CONFIG_CHANGED",
 ];
 
-/// The contract itself, for tools that read it at run time.
+/// The encoded protobuf descriptor set, for tools that read it at run time.
 pub const DESCRIPTOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/admin.bin"));

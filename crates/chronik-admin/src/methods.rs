@@ -1,4 +1,4 @@
-//! Every method, once: where it is, what it may change, and who may call it.
+//! The table of all methods, with each one's path, impact and required role.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::v1;
 
-/// How a method is called by HTTP.
+/// The HTTP verb of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
@@ -22,11 +22,11 @@ pub enum Verb {
 pub enum Impact {
     Read,
     Write,
-    /// It takes away what cannot be brought back.
+    /// Removes something irreversibly.
     Destructive,
 }
 
-/// Who may call a method, once callers have names; each may do what those before it may.
+/// The role required to call a method, once callers are authenticated; each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -35,14 +35,14 @@ pub enum Role {
     Admin,
 }
 
-/// What an answer looks like by HTTP.
+/// The form of an HTTP response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// One object.
     Object,
-    /// One object after the other, a line each.
+    /// A stream of objects, one per line.
     Lines,
-    /// A file as it is.
+    /// Raw file contents.
     Bytes,
 }
 
@@ -61,7 +61,7 @@ pub struct Method {
     pub response: fn() -> Schema,
 }
 
-/// The contract as a table; a test holds it against the protobuf file.
+/// The contract as a table; a test checks it against the protobuf file.
 pub const METHODS: &[Method] = &[
     read::<v1::NodeStatusRequest, v1::NodeStatus>(
         "Node",
@@ -199,7 +199,7 @@ pub const METHODS: &[Method] = &[
         "Brings back everything to where it was before the operation, by a new one.",
     ),
     Method {
-        // A plan is longer than a path may be.
+        // POST, because a plan is too long for a URL.
         verb: Verb::Post,
         ..read::<v1::VerifyRequest, v1::Verification>(
             "Placement",
@@ -361,16 +361,16 @@ impl fmt::Display for Role {
     }
 }
 
-/// What the paths of all methods begin with in gRPC.
+/// Common prefix of all gRPC method paths.
 const PACKAGE: &str = "/chronik.admin.v1.";
 
 impl Method {
-    /// The method with this path of the HTTP mirror.
+    /// Returns the method with this HTTP path.
     pub fn at(path: &str) -> Option<&'static Method> {
         METHODS.iter().find(|method| method.path == path)
     }
 
-    /// The method with this path of gRPC, as in `/chronik.admin.v1.Raft/StepDown`.
+    /// Returns the method with this gRPC path, as in `/chronik.admin.v1.Raft/StepDown`.
     pub fn at_grpc(path: &str) -> Option<&'static Method> {
         let (service, rpc) = path.strip_prefix(PACKAGE)?.split_once('/')?;
         let mut methods = METHODS.iter();
@@ -425,7 +425,7 @@ const fn destructive<Q: JsonSchema, A: JsonSchema>(
     }
 }
 
-/// A schema that stands alone: everything it needs is inside.
+/// Returns a self-contained schema, with all subschemas inlined.
 fn schema<T: JsonSchema>() -> Schema {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.inline_subschemas = true;

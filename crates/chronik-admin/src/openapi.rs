@@ -1,4 +1,4 @@
-//! The document that describes the HTTP mirror, made of the table of methods.
+//! The OpenAPI document of the HTTP/JSON API, generated from the table of methods.
 
 use serde_json::{Map, Value, json};
 
@@ -49,7 +49,7 @@ fn operation(method: &Method) -> Value {
     operation
 }
 
-/// The fields of a question, which are all plain and all optional.
+/// Returns a request's fields as query parameters; all are simple and optional.
 fn parameters(request: &Value) -> Value {
     let none = Map::new();
     let fields = request["properties"].as_object().unwrap_or(&none);

@@ -1,4 +1,4 @@
-//! The table of methods against the contract, and errors on their way.
+//! Checks the table of methods against the contract, and the conversion of errors in transit.
 
 use std::collections::BTreeSet;
 

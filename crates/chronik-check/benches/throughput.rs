@@ -1,4 +1,4 @@
-//! How fast the checker is and what it costs: events a second on one core, and a day of soak in bounded memory.
+//! Measures the checker's throughput in events per second on one core, and its memory over a day-long soak.
 //!
 //! `cargo bench -p chronik-check`, with `-- --hours 24 --batch 1` for other soaks.
 #![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
@@ -16,11 +16,11 @@ const SECONDS_PER_HOUR: u64 = 3_600;
 /// Batches between two polls of one partition.
 const BATCHES_PER_POLL: u64 = 20;
 
-/// One in so many batches is never answered, though it is in the log.
+/// One in this many batches gets no response, although it is in the log.
 const UNANSWERED_EVERY: u64 = 1_000;
 
 fn main() {
-    // `cargo test --all-targets` runs this too, and asks for no measurement.
+    // `cargo test --all-targets` also runs this, and needs no measurement.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
@@ -32,7 +32,7 @@ fn main() {
         })
     };
     let (hours, batch) = (option("--hours", 24), option("--batch", 10));
-    // First, while the heap is small, because what is freed stays resident.
+    // Run first, while the heap is small, because freed memory stays resident.
     measure_soak(hours, batch);
     measure_rates(batch);
     measure_rates(1);
@@ -185,7 +185,7 @@ fn resident_kib(field: &str) -> u64 {
     number.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// A day of a healthy cluster, made as it is read: batch `k` of a partition is a function of `k`.
+/// A day's history of a healthy cluster, generated lazily: batch `k` of a partition is a function of `k`.
 struct Day {
     batch: u64,
     batches: u64,
@@ -196,7 +196,7 @@ struct Day {
     op: u64,
     time_ns: u64,
     queue: std::collections::VecDeque<Event>,
-    /// How many batches the tail auditor and the rereading one have read of each partition.
+    /// Number of batches per partition read by the tail auditor and by the rereading auditor.
     tail: Vec<u64>,
     again: Vec<u64>,
 }
@@ -211,7 +211,7 @@ impl Day {
             batch,
             batches: seconds * per_second,
             ns_per_batch: 1_000_000_000 / per_second,
-            // Producers crash and come back each hour.
+            // Producers crash and restart each hour.
             per_hour: per_second * SECONDS_PER_HOUR / PARTITIONS,
             names: (0..PARTITIONS)
                 .map(|n| Name::from(format!("soak/{n}").as_str()))
@@ -303,7 +303,7 @@ impl Day {
         }
         if (k + 1).is_multiple_of(BATCHES_PER_POLL) {
             self.tail[partition] = self.poll(TAIL_AUDITOR, partition, self.tail[partition], k + 1);
-            // The second auditor begins anew whenever it meets the tail; it reads three times as fast.
+            // The second auditor starts over whenever it reaches the tail; it reads three times as fast.
             let again = self.again[partition];
             let to = (again + 3 * BATCHES_PER_POLL).min(k + 1);
             self.again[partition] = self.poll(REREADING_AUDITOR, partition, again, to);
@@ -315,7 +315,7 @@ impl Day {
         }
     }
 
-    /// A send that times out and never lands.
+    /// A send that times out and is never appended.
     fn send_into_the_void(&mut self, partition: usize, k: u64) {
         self.op += 1;
         let op = self.op;

@@ -1,9 +1,9 @@
-//! What the end of a send says about the fate of its records.
+//! Classifies the result of a send by whether its records were written.
 
 use crate::contract::Contract;
 use crate::history::{Attempt, AttemptResult, KafkaError, Outcome, SendEnd};
 
-/// The verdict over a whole send, recomputed from its attempts so that today's rules apply to an old history.
+/// Returns the outcome of a whole send, recomputed from its attempts so that the current rules apply to an old history.
 pub fn classify(end: &SendEnd, contract: Contract) -> Outcome {
     if end.attempts.is_empty() {
         return end.outcome;
@@ -16,14 +16,14 @@ pub fn classify(end: &SendEnd, contract: Contract) -> Outcome {
     if classes().any(|class| class == Outcome::Ok) {
         Outcome::Ok
     } else if classes().any(|class| class == Outcome::Info) {
-        // A definite refusal of a retry says nothing about the attempt before it.
+        // A definite rejection of a retry says nothing about the previous attempt.
         Outcome::Info
     } else {
         Outcome::Fail
     }
 }
 
-/// What one attempt says about the batch.
+/// Returns the outcome that one attempt implies for the batch.
 pub fn classify_result(result: AttemptResult, contract: Contract) -> Outcome {
     use KafkaError as Kafka;
     match result {
@@ -59,7 +59,7 @@ pub fn classify_result(result: AttemptResult, contract: Contract) -> Outcome {
     }
 }
 
-/// How often a batch may have been appended: once for each attempt that could have reached a log.
+/// Returns how many times a batch may have been appended: once for each attempt that could have reached a log.
 pub fn possible_copies(attempts: &[Attempt], contract: Contract) -> u32 {
     let written = attempts
         .iter()
@@ -129,7 +129,7 @@ mod tests {
             (&["SOMETHING_NEW"], Info, Info),
             (&["NOT_LEADER_OR_FOLLOWER"], Info, Fail),
             (&["NOT_LEADER", "OK"], Ok, Ok),
-            // The second answer is definite, the first attempt is still open.
+            // The second response is definite, but the first attempt is still indeterminate.
             (&["TIMEOUT", "OUT_OF_ORDER_SEQUENCE_NUMBER"], Info, Info),
         ];
         for (words, kafka, chronik) in rows {

@@ -1,8 +1,8 @@
-//! What the system under test promises: the rules differ a little between Chronik and Apache Kafka.
+//! The guarantees of the system under test, which differ slightly between Chronik and Apache Kafka.
 
 use serde::{Deserialize, Serialize};
 
-/// The promises that a history is held against.
+/// The guarantees that a history is checked against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Contract {
@@ -13,7 +13,7 @@ pub enum Contract {
 }
 
 impl Contract {
-    /// NOT_LEADER_OR_FOLLOWER proves that the batch is nowhere.
+    /// Whether NOT_LEADER_OR_FOLLOWER proves that the batch was never written.
     pub fn not_leader_means_never_written(self) -> bool {
         self == Contract::Chronik
     }
@@ -23,7 +23,7 @@ impl Contract {
         self == Contract::Chronik
     }
 
-    /// A log end once told is never taken back.
+    /// Whether a reported log end offset never decreases.
     pub fn log_end_is_linearizable(self) -> bool {
         self == Contract::Chronik
     }

@@ -1,4 +1,4 @@
-//! What the checker found: classes, how bad they are, and the history lines that show it.
+//! The checker's findings: anomaly classes, severities, and the history lines that are the evidence.
 
 use crate::history::{Name, Value};
 use rustc_hash::FxHashSet;
@@ -9,7 +9,8 @@ use std::fmt;
 /// Findings kept in full for each class; more are counted.
 const MAX_FINDINGS_PER_ANOMALY: u64 = 200;
 
-/// Sequences that a stronger finding has already accused; beyond it a value may be accused twice.
+/// Maximum number of sequences remembered as already reported by a stronger finding; beyond it a value may be reported
+/// twice.
 const MAX_ACCUSED: usize = 1 << 20;
 
 macro_rules! anomalies {
@@ -78,17 +79,17 @@ impl Serialize for Anomaly {
     }
 }
 
-/// How much a finding weighs.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Worth a look, not a broken promise of this system.
+    /// Worth investigating, but not a violation of this system's guarantees.
     Warning,
-    /// A promise is broken.
+    /// A guarantee is violated.
     Error,
 }
 
-/// One broken promise with its evidence.
+/// One violation with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub anomaly: Anomaly,
@@ -135,7 +136,7 @@ impl Finding {
         self
     }
 
-    /// Lines as evidence; 0 stands for a line that is not known.
+    /// Adds history lines as evidence; 0 means an unknown line.
     pub(crate) fn lines(mut self, lines: impl IntoIterator<Item = u64>) -> Finding {
         self.lines
             .extend(lines.into_iter().filter(|line| *line != 0));
@@ -145,7 +146,7 @@ impl Finding {
     }
 }
 
-/// Collects findings, and remembers what is already accused so that one fault is not reported under two names.
+/// Collects findings, and remembers the records already reported so that one fault is not reported under two names.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     list: Vec<Finding>,
@@ -163,7 +164,7 @@ impl Findings {
         }
     }
 
-    /// Reports a finding about one record of a writer, unless that record stands accused already.
+    /// Reports a finding about one record of a writer, unless that record was already reported.
     pub(crate) fn accuse(&mut self, writer: u32, seq: u64, finding: impl FnOnce() -> Finding) {
         if self.accused.len() < MAX_ACCUSED && !self.accused.insert((writer, seq)) {
             return;
@@ -182,7 +183,7 @@ impl Findings {
         }
     }
 
-    /// Counts what is allowed, but should be known.
+    /// Counts an anomaly that is permitted but worth reporting.
     pub(crate) fn count(&mut self, anomaly: Anomaly, times: u64) {
         *self.counted.entry(anomaly).or_default() += times;
     }

@@ -27,7 +27,7 @@ const MAGIC: [u8; 4] = *b"CHK\x01";
 
 const CHECKED_LEN: usize = 40;
 
-/// What a payload says about itself.
+/// The decoded header of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     pub run: u64,
@@ -36,7 +36,7 @@ pub struct Header {
     pub intended_ns: u64,
 }
 
-/// Why a payload is not one of this run's records at this place.
+/// Why a payload is not a record of this run and partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderFault {
     #[error("{len} bytes are too short for a header of {HEADER_LEN}")]
@@ -58,7 +58,7 @@ pub fn partition_hash(topic: &str, partition: u32) -> u32 {
     hasher.update(&[0]);
     hasher.update(&partition.to_le_bytes());
     let low = hasher.digest() as u32;
-    // The reserved value moves to its neighbour: one collision in four billion is as good as any other.
+    // The reserved value maps to the one below it: a harmless collision of one in four billion.
     if low == ANY_PARTITION { low - 1 } else { low }
 }
 
@@ -124,7 +124,7 @@ impl Header {
 }
 
 impl Content {
-    /// What a recording client writes down for a payload that it read.
+    /// Returns the content that a recording client logs for a payload that it read.
     pub fn of_payload(payload: &[u8], run: u64, partition_hash: u32) -> Content {
         match Header::verify(payload, run, partition_hash) {
             Ok(header) => Content::Value(header.value),

@@ -1,10 +1,10 @@
-//! A map whose keys mostly rise: entries come at the end, are looked at in turn, and go at the front.
+//! A map for mostly increasing keys: entries are appended at the back, looked up in order, and removed from the front.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Sorted by key. A look begins where the last one ended, because it mostly is for the entry beside it.
+/// Sorted by key. A lookup starts where the last one ended, because it is usually for an adjacent entry.
 #[derive(Debug)]
 pub(crate) struct Rising<V> {
     entries: VecDeque<(u64, V)>,
@@ -36,7 +36,7 @@ impl<V> Rising<V> {
         (*found == key).then_some(value)
     }
 
-    /// The last entry that is not behind the key.
+    /// Returns the last entry whose key is at most the given key.
     pub(crate) fn until(&self, key: u64) -> Option<(u64, &V)> {
         let place = self.place(key.saturating_add(1)).checked_sub(1)?;
         let (found, value) = &self.entries[place];
@@ -61,7 +61,7 @@ impl<V> Rising<V> {
         entries.map(|(key, value)| (*key, value))
     }
 
-    /// Adds an entry, in the place of one with the same key.
+    /// Adds an entry, replacing one with the same key.
     pub(crate) fn insert(&mut self, key: u64, value: V) {
         if self.entries.back().is_none_or(|(last, _)| *last < key) {
             return self.entries.push_back((key, value));
@@ -84,7 +84,7 @@ impl<V> Rising<V> {
         self.entries.front().map(|(_, value)| value)
     }
 
-    /// Takes the first entry if its key is below.
+    /// Removes and returns the first entry if its key is below the bound.
     pub(crate) fn pop_below(&mut self, bound: u64) -> Option<(u64, V)> {
         self.entries.pop_front_if(|(key, _)| *key < bound)
     }

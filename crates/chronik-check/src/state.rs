@@ -1,4 +1,4 @@
-//! What the checker remembers: writers with their sends, partitions with what was seen in them, readers.
+//! The checker's state: writers with their sends, partitions with the records observed in them, and consumers.
 
 use crate::history::{Name, Outcome, PollMode, Value, Wire};
 use crate::online::{BlockDigests, BlockReader, IntervalSet};
@@ -7,15 +7,15 @@ use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-/// A writer that stands for records whose payload is nobody's; their sequence is their offset.
+/// Placeholder writer for records whose payload cannot be attributed; their sequence is their offset.
 pub(crate) const NOBODY: u32 = 0;
 
-/// One incarnation of one producer in one partition, or in all of them where it cannot choose.
+/// One incarnation of one producer in one partition, or in all partitions if it cannot choose the partition.
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
     pub(crate) producer: u32,
     pub(crate) incarnation: u32,
-    /// `None` for a writer whose partitioner is foreign.
+    /// `None` for a writer that uses a third-party partitioner.
     pub(crate) home: Option<u32>,
     pub(crate) idempotent: bool,
     pub(crate) transactional: bool,
@@ -24,17 +24,17 @@ pub(crate) struct Writer {
     pub(crate) acked: IntervalSet,
     /// Must never be seen.
     pub(crate) failed: IntervalSet,
-    /// Evidence for the failed ones, by first sequence: where they were sent and refused.
+    /// Evidence for failed sends, by first sequence: the lines where they were sent and rejected.
     pub(crate) refusals: BTreeMap<u64, [u64; 2]>,
-    /// Seen by anybody.
+    /// Seen by any consumer.
     pub(crate) read: IntervalSet,
     /// Seen by the final read.
     pub(crate) final_read: IntervalSet,
-    /// By first sequence; online without what is settled.
+    /// Keyed by first sequence; online mode drops settled sends.
     pub(crate) sends: Rising<Box<Send>>,
 }
 
-/// One batch on its way.
+/// The state of one sent batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Send {
     pub(crate) count: u32,
@@ -44,7 +44,7 @@ pub(crate) struct Send {
     pub(crate) outcome: Option<Outcome>,
     pub(crate) acks: i16,
     pub(crate) wire: Option<Wire>,
-    /// Attempts went out under different identities, so which one landed is not known.
+    /// Attempts were sent under different identities, so it is unknown which one was appended.
     pub(crate) wire_ambiguous: bool,
     pub(crate) retried: bool,
     pub(crate) transaction: Option<u64>,
@@ -54,14 +54,14 @@ pub(crate) struct Send {
     pub(crate) end_line: u64,
     pub(crate) read_line: u64,
     pub(crate) partition: u32,
-    /// The base offset the broker told.
+    /// The base offset that the broker returned.
     pub(crate) claim: Option<u64>,
     /// The base offset that reads show.
     pub(crate) place: Option<u64>,
     pub(crate) settled: bool,
 }
 
-/// The highest acknowledged offset of a partition and whose it is.
+/// The highest acknowledged offset of a partition, and its writer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AckHigh {
     pub(crate) offset: u64,
@@ -76,7 +76,7 @@ pub(crate) struct Run {
     pub(crate) count: u64,
     pub(crate) writer: u32,
     pub(crate) seq: u64,
-    /// -1 if the reader did not say.
+    /// -1 if the consumer did not report it.
     pub(crate) epoch: i32,
     pub(crate) line: u64,
 }
@@ -113,7 +113,7 @@ pub(crate) struct Settled {
     pub(crate) count: u32,
     pub(crate) offset: u64,
     pub(crate) wire: Option<Wire>,
-    /// Tried more than once, or never answered for certain.
+    /// Attempted more than once, or without a definite response.
     pub(crate) unsure: bool,
     pub(crate) acked: bool,
     pub(crate) invoke_line: u64,
@@ -139,14 +139,14 @@ pub(crate) struct ReplicaDigest {
     pub(crate) line: u64,
 }
 
-/// An offset with the line that told it.
+/// An offset and the history line that reported it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Told {
     pub(crate) offset: u64,
     pub(crate) line: u64,
 }
 
-/// The rising ends that were told, the last ones of them.
+/// The most recent increases of a reported end offset.
 #[derive(Debug, Default)]
 pub(crate) struct Ends {
     maxima: VecDeque<Told>,
@@ -155,14 +155,14 @@ pub(crate) struct Ends {
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub(crate) name: Name,
-    /// By offset; online only the window that is not settled.
+    /// Keyed by offset; online mode keeps only the unsettled window.
     pub(crate) observed: Rising<Run>,
     pub(crate) claims: Rising<Claim>,
     pub(crate) observed_offsets: IntervalSet,
     pub(crate) claimed_offsets: IntervalSet,
     /// Delivered to or passed by some reader.
     pub(crate) covered: IntervalSet,
-    /// The same for readers that see only what is committed.
+    /// The same for read_committed consumers.
     pub(crate) covered_committed: IntervalSet,
     pub(crate) final_offsets: IntervalSet,
     pub(crate) reported_holes: IntervalSet,
@@ -183,7 +183,7 @@ pub(crate) struct Partition {
     pub(crate) transactional: bool,
 }
 
-/// One consumer's way through one partition.
+/// One consumer's position in one partition.
 #[derive(Debug, Default)]
 pub(crate) struct ReadPosition {
     pub(crate) next: Option<u64>,
@@ -191,11 +191,11 @@ pub(crate) struct ReadPosition {
     pub(crate) blocks: BlockReader,
 }
 
-/// How many rises an end remembers: more than any operation spans.
+/// Number of increases of an end offset that are remembered: more than any operation spans.
 const MAX_ENDS: usize = 256;
 
 impl Ends {
-    /// The highest end that was told before a line.
+    /// Returns the highest end offset reported before a line.
     pub(crate) fn before(&self, line: u64) -> Option<Told> {
         self.maxima
             .iter()
@@ -226,7 +226,7 @@ impl Writer {
         (seq < first + u64::from(send.count)).then_some((first, send))
     }
 
-    /// The lines that tell of the refusal of a sequence.
+    /// Returns the history lines that show the rejection of a sequence.
     pub(crate) fn refusal_of(&self, seq: u64) -> [u64; 2] {
         let refusal = self.refusals.range(..=seq).next_back();
         refusal.map_or([0; 2], |(_, lines)| *lines)
@@ -247,7 +247,7 @@ impl Writer {
 }
 
 impl Send {
-    /// Lines that tell its story.
+    /// Returns the history lines of its invocation, response and read.
     pub(crate) fn lines(&self) -> [u64; 3] {
         [self.invoke_line, self.end_line, self.read_line]
     }
@@ -258,7 +258,7 @@ impl Send {
 }
 
 impl Settled {
-    /// Lines that tell its story.
+    /// Returns the history lines of its invocation, response and read.
     pub(crate) fn lines(&self) -> [u64; 3] {
         [self.invoke_line, self.end_line, self.read_line]
     }

@@ -1,4 +1,4 @@
-//! Golden histories: for each class one that breaks the promise and one that only looks like it.
+//! Golden histories: for each class, one that violates the guarantee and one that only appears to.
 
 use chronik_check::history::{Action, Reader};
 use chronik_check::{Anomaly, Checker, Contract, Report};

@@ -1,4 +1,4 @@
-//! Whatever bytes come in, the reader and the checker neither panic nor take memory that the input did not pay for.
+//! For arbitrary input, the reader and the checker neither panic nor use memory out of proportion to the input.
 
 use crate::generate::World;
 use chronik_check::history::{MAX_LINE_BYTES, ReadError, Reader, write_line};
@@ -44,7 +44,7 @@ proptest! {
         read_all(&bytes);
     }
 
-    /// Digits are what damage histories most: they stay valid JSON.
+    /// Changed digits damage a history most, because it stays valid JSON.
     #[test]
     fn numbers_out_of_place(seed: u64, damage in proptest::collection::vec((any::<prop::sample::Index>(), "[0-9]{1,20}"), 1..6)) {
         let mut bytes = Vec::new();
@@ -59,7 +59,7 @@ proptest! {
         let lines: Vec<&[u8]> = bytes.split(|byte| *byte == b'\n').collect();
         let mut checker = Checker::offline(Contract::Chronik);
         for line in lines {
-            // A refused line is left out, so that the damage behind it is met as well.
+            // Skip a rejected line, so that the damage after it is exercised too.
             if let Some(Ok((number, event))) = Reader::new(line).next() {
                 let _ = checker.feed(number, &event);
             }

@@ -1,4 +1,5 @@
-//! What only the online checker does: it speaks while the history grows, and it compares what it has forgotten.
+//! Behavior specific to the online checker: it reports while the history grows, and it compares forgotten records by
+//! digest.
 
 use crate::generate::{end, invoke, poll, record, value};
 use chronik_check::history::*;
@@ -116,7 +117,7 @@ fn an_old_record_altered_by_a_restart_is_found() {
             feed.read_batch(9, batch);
             continue;
         }
-        // Two records of one batch have changed places: both are known, so only the digest can tell.
+        // Two records of one batch are swapped: both are known, so only the digest can detect it.
         let first = batch * u64::from(RECORDS_PER_BATCH);
         let changed = vec![
             run(first, first + 1, 1),

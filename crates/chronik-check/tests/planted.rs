@@ -13,7 +13,8 @@ use std::collections::BTreeSet;
 /// Long enough that every kind of event occurs.
 const STEPS: usize = 600;
 
-/// Changes a world before its final read, or its events after it; false where the history offers no place for it.
+/// Changes a world before its final read, or its events after it; false if the history has no suitable place for the
+/// change.
 type Plant = fn(&mut World) -> bool;
 type Edit = fn(&mut Vec<Event>, &mut Dice) -> bool;
 
@@ -197,7 +198,7 @@ fn unedited(_: &mut Vec<Event>, _: &mut Dice) -> bool {
     true
 }
 
-/// Where a transaction wrote what.
+/// The partition, value and offset of a transaction's write.
 type Write = (Name, Value, u64);
 
 /// A plain acknowledged send.
@@ -262,7 +263,7 @@ fn log_end(events: &[Event], partition: &Name) -> u64 {
     ends.max().expect("every partition is read at the end")
 }
 
-/// Removes the records at these offsets from polls of these modes; how many there were.
+/// Removes the records at these offsets from polls of these modes; returns how many were removed.
 fn remove(
     events: &mut [Event],
     partition: &Name,
@@ -379,7 +380,7 @@ fn skip_one(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
     let Action::Poll(poll) = &mut events[at].action else {
         return false;
     };
-    // Without a later record nobody can tell that the consumer went on.
+    // Without a later record the checker cannot tell that the consumer moved on.
     if place + 1 == poll.records[0].1.len() {
         return false;
     }
@@ -544,7 +545,7 @@ fn leave_hole(world: &mut World) {
     world.send_whole(91, 0, 0);
 }
 
-/// The place of a transaction's end, of its first write's acknowledgement, and its writes.
+/// Returns the position of a transaction's end event, and its writes.
 fn committed_transaction(
     events: &[Event],
     rng: &mut Dice,
@@ -627,7 +628,7 @@ fn tear(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
     };
     let (name, _, offset) = &writes[1];
     let modes = [PollMode::Assign, PollMode::Final];
-    // Readers must have gone on, or nobody knows that they passed it.
+    // Consumers must have read further, or the checker cannot tell that they passed it.
     log_end(events, name) > offset + 3
         && later_read(events, name, *offset)
         && remove(events, name, *offset..offset + 2, &modes) > 0

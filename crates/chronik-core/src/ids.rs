@@ -1,8 +1,8 @@
-//! The words for things that have a name in a cluster.
+//! The identifier types of a cluster.
 
 use std::fmt;
 
-/// A node of the cluster; unique for ever.
+/// A node of the cluster; its id is unique forever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -10,7 +10,7 @@ pub struct NodeId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupUid(pub u64);
 
-/// A node in one incarnation: what takes part in Raft groups, so that a wiped node is never taken for what it was.
+/// One incarnation of a node as a member of Raft groups, so that a wiped node is never mistaken for its former self.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId(pub u64);
 
@@ -23,19 +23,20 @@ pub struct TopicId(pub [u8; 16]);
 pub struct Tick(pub u64);
 
 impl GroupUid {
-    /// The metadata group: the one group that every node knows before it knows anything else.
+    /// The metadata group: the one Raft group whose uid every node knows from the start.
     pub const META: GroupUid = GroupUid(1);
-    /// Where the uids of partitions begin.
+    /// The first uid used for partitions.
     pub const FIRST_PARTITION: GroupUid = GroupUid(1024);
 }
 
-/// From the lowest bit of a replica's number: the node, its incarnation, how often it came back to the group.
+/// Layout of a replica id, from the lowest bit: the node, its incarnation, the number of times that it rejoined the
+/// group.
 const INCARNATION_BITS: u32 = 20;
 const TIMES_BITS: u32 = 11;
 const _: () = assert!(32 + INCARNATION_BITS + TIMES_BITS < 64);
 
 impl ReplicaId {
-    /// Incarnations begin with 1, so no replica is 0, which Raft takes for nobody.
+    /// Incarnations start at 1, so no replica id is 0, which Raft uses for "none".
     pub fn new(node: NodeId, incarnation: u64) -> ReplicaId {
         assert!(
             incarnation > 0 && incarnation < 1 << INCARNATION_BITS && node.0 < 1 << 32,
@@ -44,8 +45,8 @@ impl ReplicaId {
         ReplicaId(incarnation << 32 | node.0)
     }
 
-    /// The number after the node's replica of this group was destroyed so many times: one that comes back has nothing
-    /// of what the last one promised.
+    /// Returns the replica id after the node's replica of this group was destroyed the given number of times: a
+    /// recreated replica has none of the state that the previous one acknowledged.
     #[must_use]
     pub fn again(self, times: u32) -> ReplicaId {
         assert!(

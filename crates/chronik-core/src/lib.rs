@@ -1,16 +1,16 @@
-//! The pure heart of Chronik: Raft groups, partition logs, the catalog and consumer groups as state machines.
+//! The I/O-free core of Chronik: Raft groups, partition logs, the catalog and consumer groups as state machines.
 //!
-//! Nothing here knows a clock, a socket, a file or a thread. Events and the time come in as values, orders go out
-//! as actions, and whoever owns the I/O obeys them in order. That is what makes every distributed bug a script.
+//! Nothing here uses a clock, a socket, a file or a thread. Events and the time come in as values, actions go out, and
+//! the owner of the I/O executes them in order. This makes every distributed bug reproducible as a script.
 //!
-//! - [`ids`]: the words for nodes, groups, topics and partitions.
+//! - [`ids`]: identifiers of nodes, Raft groups, topics and partitions.
 //! - [`group`]: one Raft group: `step(event) -> actions`.
-//! - [`partition`]: what a Kafka partition adds to a group: offsets, epochs, idempotent producers.
+//! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, idempotent producers.
 //! - [`catalog`]: the replicated state of the metadata group: topics, placement, configs, producer ids.
 //! - [`compaction`]: which records a log keeps of each key.
 //! - [`consumer_group`]: the classic group coordinator.
-//! - [`plan`]: where replicas go, and how a group gets from the members it has to those it should have.
-//! - [`throttle`]: so many bytes in a second, for replicas on the move.
+//! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
+//! - [`throttle`]: the byte rate limit for reassignments.
 //! - [`wire`]: the small bounded reader and writer that the disk formats above share.
 
 pub mod catalog;

@@ -1,7 +1,8 @@
-//! So many bytes in a second: whether somebody may send now, and if not, when. Time comes in as milliseconds.
+//! A bytes-per-second rate limiter: whether the caller may send now, and if not, when. Time is passed in as
+//! milliseconds.
 
-/// A budget that fills with time. Whoever sends while there is any may overdraw it, and the next one waits for longer:
-/// so messages of any size pass, and no more bytes than the rate over any longer while.
+/// A token bucket. A sender may overdraw it while any credit is left, and the next sender then waits longer: messages
+/// of any size pass, and the long-term throughput does not exceed the rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Throttle {
     bytes_per_second: Option<u64>,
@@ -10,7 +11,7 @@ pub struct Throttle {
     credit: i64,
 }
 
-/// What was not sent for a while is not made up for by a burst that is longer than this.
+/// Maximum burst after an idle period, in milliseconds' worth of the rate.
 const BURST_MS: i64 = 100;
 
 impl Throttle {
@@ -18,7 +19,7 @@ impl Throttle {
         self.bytes_per_second
     }
 
-    /// Another rate from now on; none is no limit. What was overdrawn is paid back at the new rate.
+    /// Changes the rate from now on; `None` means unlimited. Overdrawn credit is paid back at the new rate.
     pub fn limit(&mut self, now_ms: u64, bytes_per_second: Option<u64>) {
         if self.bytes_per_second == bytes_per_second {
             return;
@@ -30,19 +31,19 @@ impl Throttle {
         self.bytes_per_second = bytes_per_second;
     }
 
-    /// Whether the next message may leave.
+    /// Whether the next message may be sent.
     pub fn is_open(&mut self, now_ms: u64) -> bool {
         self.fill(now_ms);
         self.bytes_per_second.is_none() || self.credit > 0
     }
 
-    /// So many bytes left.
+    /// Records that this many bytes were sent.
     pub fn spend(&mut self, bytes: u64) {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.credit = self.credit.saturating_sub(bytes.saturating_mul(1000));
     }
 
-    /// For how long it stays shut; none if it never opens again by itself.
+    /// Returns the time until sending is allowed again; `None` if the throttle never opens by itself.
     pub fn opens_in_ms(&self) -> Option<u64> {
         let missing = self.credit.saturating_neg();
         match self.bytes_per_second {
@@ -81,7 +82,7 @@ mod tests {
         throttle.spend(u64::MAX);
         assert!(throttle.is_open(0));
         assert_eq!(throttle.opens_in_ms(), Some(0));
-        // What left without a limit is no debt under one.
+        // Bytes sent while unlimited do not count against a later limit.
         throttle.limit(5, Some(1000));
         assert!(throttle.is_open(6));
     }
@@ -97,7 +98,7 @@ mod tests {
         assert!(!throttle.is_open(2000));
         assert_eq!(throttle.opens_in_ms(), Some(2));
         assert!(throttle.is_open(2002));
-        // A long silence is no reason for a burst.
+        // A long idle period does not allow a large burst.
         assert!(throttle.is_open(1_000_000));
         throttle.spend(101);
         assert!(!throttle.is_open(1_000_000));
@@ -121,7 +122,7 @@ mod tests {
                     passed += bytes;
                     last = bytes;
                 } else {
-                    // It says to the millisecond when it opens.
+                    // The predicted opening time is exact to the millisecond.
                     let opens = now_ms + throttle.opens_in_ms().unwrap();
                     prop_assert!(!throttle.clone().is_open(opens - 1));
                     prop_assert!(throttle.clone().is_open(opens));

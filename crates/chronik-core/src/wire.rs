@@ -1,11 +1,11 @@
-//! The small bounded reader and writer under every format that the core itself puts on disk.
+//! The small bounded reader and writer behind every format that the core itself writes to disk.
 //!
-//! Numbers are little-endian, lengths come before what they count. A reader never allocates for a length that the
-//! remaining bytes cannot justify.
+//! Numbers are little-endian and variable-size values are length-prefixed. A reader never allocates for a length that
+//! the remaining bytes cannot justify.
 
 use bytes::Bytes;
 
-/// Why bytes from disk or from a peer were refused.
+/// Why bytes from disk or from a peer were rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     #[error("{needed} bytes were needed at position {position}, {left} are left")]
@@ -96,7 +96,7 @@ impl<'a> Reader<'a> {
         Ok(text.to_owned())
     }
 
-    /// A count of elements that take at least `least_bytes` each, so that it bounds what a caller may reserve.
+    /// Reads a count of elements that take at least `least_bytes` each, which bounds what the caller may allocate.
     pub fn count(&mut self, least_bytes: usize) -> Result<usize, WireError> {
         let count = self.u32()? as usize;
         let needed = count.saturating_mul(least_bytes.max(1));
@@ -110,7 +110,7 @@ impl<'a> Reader<'a> {
         Ok(count)
     }
 
-    /// Everything must have been read: trailing bytes are a sign of another format.
+    /// Checks that all input was consumed: trailing bytes indicate a different format.
     pub fn end(self) -> Result<(), WireError> {
         match self.remaining() {
             0 => Ok(()),

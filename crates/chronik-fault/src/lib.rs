@@ -1,9 +1,9 @@
-//! Mistakes that tests plant to prove that they would notice them. Without the feature `plant` nobody can plant any:
-//! the question whether one is planted is then answered at compile time, and nothing of it is in the program.
+//! Bugs that tests inject to prove that they would detect them. Without the feature `plant` none can be injected: every
+//! check is then resolved at compile time, and none of this code is in the binary.
 
 macro_rules! faults {
     ($($variant:ident $name:literal $says:literal),+ $(,)?) => {
-        /// A mistake that a replicated log must never make.
+        /// A bug that a replicated log must never have.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Fault {
             $(#[doc = $says] $variant),+
@@ -12,14 +12,14 @@ macro_rules! faults {
         impl Fault {
             pub const ALL: &'static [Fault] = &[$(Fault::$variant),+];
 
-            /// What it is called on command lines and in results.
+            /// Returns its name on command lines and in results.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Fault::$variant => $name),+
                 }
             }
 
-            /// What a server with it does, in half a sentence.
+            /// Returns a short phrase that describes what a server with this fault does.
             pub fn says(self) -> &'static str {
                 match self {
                     $(Fault::$variant => $says),+
@@ -57,7 +57,7 @@ faults! {
     DedupWindowLost "dedup-window-lost" "who wrote what is forgotten when a snapshot is installed",
 }
 
-/// Which fault is planted here: none, unless a test says otherwise.
+/// The injected fault: none, unless a test sets one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
     #[cfg(feature = "plant")]
@@ -65,7 +65,7 @@ pub struct Planted {
 }
 
 impl Planted {
-    /// For where nothing is planted, in constants too.
+    /// No injected fault; usable in constants.
     pub const NOTHING: Planted = Planted {
         #[cfg(feature = "plant")]
         fault: None,

@@ -1,7 +1,7 @@
-//! A bounded queue from many threads to one. Whoever wakes the taker has let go of the queue before, so that the taker
-//! never wakes up only to wait for the one who woke it; and the taker empties the queue in one step.
+//! A bounded multi-producer, single-consumer queue. A sender releases the lock before it wakes the receiver, so the
+//! receiver never wakes only to block on that sender; and the receiver drains the queue in one step.
 //!
-//! Errors and names are those of `std::sync::mpsc`, whose bounded channel this replaces where every wake-up counts.
+//! Errors and names follow `std::sync::mpsc`, whose bounded channel this replaces where every wake-up counts.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 #[cfg(test)]
 mod tests;
 
-/// Makes a queue for `capacity` items that wait. What the taker has taken out at once, at most as many, is not counted.
+/// Creates a queue for `capacity` waiting items. Items that the receiver has already drained, at most as many again, do
+/// not count.
 pub fn inbox<T>(capacity: usize) -> (Sender<T>, Inbox<T>) {
     assert!(capacity > 0, "a queue without room takes nothing");
     let queue = Queue {
@@ -35,12 +36,12 @@ pub fn inbox<T>(capacity: usize) -> (Sender<T>, Inbox<T>) {
     (Sender { shared }, inbox)
 }
 
-/// Puts items in; clone it freely.
+/// The sending half; clone it freely.
 pub struct Sender<T> {
     shared: Arc<Shared<T>>,
 }
 
-/// Takes items out, in the order in which they were put in.
+/// The receiving half; yields items in the order in which they were sent.
 pub struct Inbox<T> {
     shared: Arc<Shared<T>>,
     taken: Items<T>,
@@ -48,34 +49,35 @@ pub struct Inbox<T> {
 
 struct Items<T> {
     all: VecDeque<T>,
-    /// One of them, or of those that were here with them, does not wait for company.
+    /// One of these items, or of those queued with them, is urgent: the receiver must not linger.
     presses: bool,
 }
 
 struct Shared<T> {
     queue: Mutex<Queue<T>>,
     capacity: usize,
-    /// Senders that wait for room.
+    /// Senders wait on this for free capacity.
     room: Condvar,
 }
 
 struct Queue<T> {
     waiting: Items<T>,
-    /// The taker sleeps until so many wait here, or something presses.
+    /// The receiver sleeps until this many items are queued, or one is urgent.
     wanted: usize,
-    /// The taker, if it found too little and went to sleep.
+    /// The receiver's thread, if it found too few items and parked.
     sleeper: Option<Thread>,
     senders: usize,
     is_closed: bool,
 }
 
 impl<T> Sender<T> {
-    /// Puts an item in if there is room; never waits.
+    /// Enqueues an item if there is capacity; never blocks.
     pub fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
         self.offer(item, true)
     }
 
-    /// The same for an item that a taker who [lingers](Inbox::linger) lets wait for others.
+    /// The same for a non-urgent item, which a receiver that [lingers](Inbox::linger) may leave queued until others
+    /// arrive.
     pub fn try_send_gently(&self, item: T) -> Result<(), TrySendError<T>> {
         self.offer(item, false)
     }
@@ -92,7 +94,7 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Puts an item in, and waits for room if there is none.
+    /// Enqueues an item, blocking while the queue is full.
     pub fn send(&self, item: T) -> Result<(), SendError<T>> {
         let mut queue = self.shared.lock();
         while !queue.is_closed && queue.waiting.all.len() >= self.shared.capacity {
@@ -106,7 +108,7 @@ impl<T> Sender<T> {
     }
 }
 
-/// Lets go of the queue before it wakes the taker.
+/// Releases the lock before waking the receiver.
 fn push<T>(mut queue: MutexGuard<'_, Queue<T>>, item: T, presses: bool) {
     queue.waiting.all.push_back(item);
     queue.waiting.presses |= presses;
@@ -151,14 +153,14 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T> Inbox<T> {
-    /// The next item, if there is one now.
+    /// Returns the next item without blocking.
     pub fn try_recv(&mut self) -> Result<T, TryRecvError> {
         if let Some(item) = self.taken.all.pop_front() {
             return Ok(item);
         }
         let queue = self.shared.lock();
         if queue.waiting.all.is_empty() {
-            // Whatever pressed has been seen to.
+            // All urgent items have been received.
             self.taken.presses = false;
             return Err(match queue.senders {
                 0 => TryRecvError::Disconnected,
@@ -169,8 +171,8 @@ impl<T> Inbox<T> {
         Ok(self.taken.all.pop_front().expect("something was waiting"))
     }
 
-    /// Sleeps until `wanted` more items can be taken, but no longer than `patience`, and not while anything presses;
-    /// returns how many did not come in all that time, which is nobody if something pressed.
+    /// Sleeps until `wanted` more items are available, but no longer than `patience`, and not while any item is urgent;
+    /// returns how many were still missing at the timeout, or 0 if an item was urgent.
     pub fn linger(&mut self, wanted: usize, patience: Duration) -> usize {
         let begun = Instant::now();
         loop {
@@ -190,7 +192,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// The next item; sleeps until there is one, or until nobody is left who could send one.
+    /// Returns the next item; blocks until there is one or all senders are dropped.
     pub fn recv(&mut self) -> Result<T, RecvError> {
         loop {
             match self.look()? {
@@ -200,7 +202,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// The next item; sleeps no longer than `patience` for it.
+    /// Returns the next item; blocks for at most `patience`.
     pub fn recv_timeout(&mut self, patience: Duration) -> Result<T, RecvTimeoutError> {
         let begun = Instant::now();
         loop {
@@ -216,7 +218,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// The next item, or nothing: then this thread may sleep, and the next item wakes it.
+    /// Returns the next item, or `None`: this thread may then park, and the next item wakes it.
     fn look(&mut self) -> Result<Option<T>, RecvError> {
         if let Some(item) = self.taken.all.pop_front() {
             return Ok(Some(item));
@@ -234,7 +236,7 @@ impl<T> Inbox<T> {
     }
 }
 
-/// Takes everything that waits; the memory of both queues is used again.
+/// Takes all queued items; the allocations of both queues are reused.
 fn take_all<T>(shared: &Shared<T>, mut queue: MutexGuard<'_, Queue<T>>, taken: &mut Items<T>) {
     let was_full = queue.waiting.all.len() >= shared.capacity;
     std::mem::swap(&mut queue.waiting, taken);
@@ -255,7 +257,7 @@ impl<T> Drop for Inbox<T> {
     fn drop(&mut self) {
         let mut queue = self.shared.lock();
         queue.is_closed = true;
-        // What nobody will take may hold senders of its own: it is dropped without the lock.
+        // Unreceived items may hold senders themselves, so they are dropped outside the lock.
         let abandoned = std::mem::take(&mut queue.waiting);
         drop(queue);
         self.shared.room.notify_all();

@@ -1,4 +1,4 @@
-//! Nothing is lost or reordered, nobody sleeps through an item, and ends are noticed on both sides.
+//! Tests that no item is lost or reordered, no wake-up is missed, and both sides notice a disconnect.
 
 use std::collections::VecDeque;
 use std::thread;
@@ -34,7 +34,7 @@ fn every_senders_items_arrive_in_its_order() {
     }
 }
 
-/// Each item is sent only when the one before was taken, so the taker sleeps again and again.
+/// Each item is sent only after the previous one was received, so the receiver parks repeatedly.
 #[test]
 fn a_sleeper_is_woken_by_every_item() {
     let (there, mut here) = inbox(1);
@@ -80,7 +80,7 @@ fn whoever_waits_for_room_is_told_of_the_end() {
     drop(inbox);
     let (second, third) = waiting.join().expect("it is told");
     assert_eq!(second, Ok(()));
-    // The third may have found room before the end.
+    // The third item may have been enqueued before the queue closed.
     assert!(third.is_ok() || third == Err(SendError(3)));
     assert_eq!(sender.try_send(4), Err(TrySendError::Disconnected(4)));
 }
@@ -97,7 +97,7 @@ fn patience_ends() {
     assert_eq!(inbox.recv_timeout(Duration::from_secs(30)), disconnected);
 }
 
-/// Each round, whoever sends last must wake the taker, however the threads meet.
+/// In each round the last sender must wake the receiver, however the threads interleave.
 #[test]
 fn a_taker_lingers_until_everybody_has_come() {
     const SENDERS: usize = 3;
@@ -161,7 +161,7 @@ fn nobody_lingers_while_something_presses() {
     assert_eq!(inbox.linger(1, patience), 0);
 }
 
-/// What is left behind may hold the queue's own sender.
+/// An unreceived item may hold the queue's own sender.
 #[test]
 fn items_may_hold_a_sender() {
     struct Holder(#[expect(dead_code, reason = "it is only dropped")] Sender<Holder>);
@@ -172,7 +172,7 @@ fn items_may_hold_a_sender() {
 }
 
 proptest! {
-    /// One thread, any order of steps: the queue behaves like a list that is taken in batches.
+    /// One thread, any order of steps: the queue behaves like a list that is drained in batches.
     #[test]
     fn it_is_a_bounded_queue(steps in prop::collection::vec(any::<bool>(), 1..200), capacity in 1_usize..8) {
         let (sender, mut inbox) = inbox(capacity);

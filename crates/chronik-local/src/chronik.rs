@@ -12,10 +12,10 @@ use crate::node::Node;
 use crate::ports::free_port;
 use crate::process::Launch;
 
-/// Recovery of a full disk on a busy machine is the longest thing a start may wait for.
+/// The slowest startup to allow for is recovery of a full disk on a busy machine.
 const READY_BOUND: Duration = Duration::from_secs(60);
 
-/// Where a node listens.
+/// A node's listener addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Doors {
     pub kafka: SocketAddr,
@@ -29,12 +29,12 @@ pub struct ChronikOptions {
     program: PathBuf,
     dir: PathBuf,
     settings: Vec<(String, String)>,
-    /// Keys that differ between the nodes of a cluster, and what stands before the number of the node.
+    /// Keys that differ between the nodes of a cluster, each with the prefix that precedes the node id.
     numbered: Vec<(String, String)>,
 }
 
 impl Doors {
-    /// Loopback ports that nobody listens on now.
+    /// Picks loopback ports that are currently free.
     pub fn free() -> Result<Self, LocalError> {
         Ok(Self {
             kafka: loopback(free_port()?),
@@ -67,7 +67,7 @@ impl ChronikOptions {
         self
     }
 
-    /// Sets a key on each node of a cluster to this text and the number of the node.
+    /// Sets a key on each node of a cluster to this prefix followed by the node id.
     #[must_use]
     pub fn with_numbered(mut self, key: &str, prefix: &str) -> Self {
         self.numbered.push((key.to_owned(), prefix.to_owned()));
@@ -85,13 +85,14 @@ impl ChronikOptions {
         Ok(node)
     }
 
-    /// So many nodes on free loopback ports, with folders `node-1`, `node-2` and so on. None of them runs yet.
+    /// Creates this many nodes on free loopback ports, with folders `node-1`, `node-2` and so on. None of them is
+    /// started.
     pub fn cluster(&self, nodes: usize) -> Result<Cluster, LocalError> {
         let doors: Result<Vec<Doors>, LocalError> = (0..nodes).map(|_| Doors::free()).collect();
         self.cluster_at(&doors?)
     }
 
-    /// A node for each set of doors, with folders `node-1`, `node-2` and so on. None of them runs yet.
+    /// Creates a node for each set of listeners, with folders `node-1`, `node-2` and so on. None of them is started.
     pub fn cluster_at(&self, doors: &[Doors]) -> Result<Cluster, LocalError> {
         self.cluster_of(doors, doors.len())
     }
@@ -110,14 +111,16 @@ impl ChronikOptions {
         Ok(cluster(self.launches_of(doors, founders)?, doors))
     }
 
-    /// A cluster that so many nodes found, and nodes that may join it later: the founders do not name them.
+    /// Creates a cluster bootstrapped by `founders` nodes, plus nodes that may join later and are not in the initial
+    /// nodes' peer list.
     pub fn cluster_with_later(&self, founders: usize, later: usize) -> Result<Cluster, LocalError> {
         let doors: Result<Vec<Doors>, LocalError> =
             (0..founders + later).map(|_| Doors::free()).collect();
         self.cluster_of(&doors?, founders)
     }
 
-    /// The command lines of a cluster, for nodes that outlive the program that starts them. Makes their folders.
+    /// Returns the command lines of a cluster, for nodes that outlive the program that starts them. Creates their
+    /// folders.
     pub fn launches(&self, doors: &[Doors]) -> Result<Vec<Launch>, LocalError> {
         self.launches_of(doors, doors.len())
     }

@@ -1,4 +1,4 @@
-//! Nodes that belong together, each a process with a data directory of its own.
+//! The nodes of a cluster, each a process with its own data directory.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use crate::node::Node;
 use crate::probe::{self, Metadata};
 use crate::wait;
 
-/// A cold cluster of JVMs on a busy two-core machine; Chronik needs seconds.
+/// Allows for a cold start of JVMs on a busy two-core machine; Chronik needs seconds.
 const READY_BOUND: Duration = Duration::from_secs(120);
 
-/// A cluster of either kind. Its nodes are numbered from 1; dropping it kills them all and leaves their data.
+/// A Chronik or Kafka cluster. Its nodes are numbered from 1; dropping it kills them all and keeps their data.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: Vec<Node>,
 }
 
-/// A node that runs already, as a cluster of one.
+/// Wraps a running node as a single-node cluster.
 impl From<Node> for Cluster {
     fn from(node: Node) -> Self {
         Self { nodes: vec![node] }
@@ -24,12 +24,12 @@ impl From<Node> for Cluster {
 }
 
 impl Cluster {
-    /// The node with the number 1 comes first. None of them runs yet.
+    /// Node 1 comes first. None of the nodes is running yet.
     pub(crate) fn new(nodes: Vec<Node>) -> Self {
         Self { nodes }
     }
 
-    /// The numbers of all nodes.
+    /// Returns the ids of all nodes.
     pub fn ids(&self) -> Vec<usize> {
         (1..=self.nodes.len()).collect()
     }
@@ -42,13 +42,13 @@ impl Cluster {
         &mut self.nodes[id - 1]
     }
 
-    /// What clients call `bootstrap.servers`: every node, running or not.
+    /// Returns the `bootstrap.servers` value: every node, running or not.
     pub fn bootstrap(&self) -> String {
         let addresses: Vec<String> = self.nodes.iter().map(Node::bootstrap).collect();
         addresses.join(",")
     }
 
-    /// Starts nodes in this order, as fast as processes can be started, and waits for nothing.
+    /// Starts nodes in this order, as fast as processes can be spawned, without waiting for them.
     pub fn spawn(&mut self, ids: &[usize]) -> Result<(), LocalError> {
         ids.iter().try_for_each(|id| self.node_mut(*id).spawn())
     }
@@ -59,7 +59,7 @@ impl Cluster {
             .try_for_each(|id| self.node_mut(*id).await_listening())
     }
 
-    /// Waits until every one of these nodes says that it is ready.
+    /// Waits until all of these nodes report ready.
     pub fn await_ready(&mut self, ids: &[usize]) -> Result<(), LocalError> {
         ids.iter()
             .try_for_each(|id| self.node_mut(*id).await_ready())
@@ -77,7 +77,7 @@ impl Cluster {
         probe::metadata(self.node(id).kafka_address(), topics).ok()
     }
 
-    /// Waits until the metadata that a node tells satisfies a condition, and returns it.
+    /// Waits until a node's metadata satisfies a condition, and returns it.
     pub fn await_metadata(
         &self,
         id: usize,
@@ -90,7 +90,7 @@ impl Cluster {
         Ok(found?)
     }
 
-    /// Waits until a node tells the leader of a partition, and it is one of `candidates`.
+    /// Waits until a node reports one of `candidates` as the leader of a partition.
     pub fn await_leader(
         &self,
         asked: usize,
@@ -109,7 +109,8 @@ impl Cluster {
         Ok(found?)
     }
 
-    /// Waits until nodes tell that the first replica of every partition leads it, so that nobody hands it over later.
+    /// Waits until the nodes report the preferred leader for every partition, so that no leadership transfer follows
+    /// later.
     pub fn await_first_leaders(&self, asked: &[usize], topic: &str) -> Result<(), LocalError> {
         let is_settled = |metadata: Metadata| {
             let partitions = metadata.partitions(topic);
@@ -125,7 +126,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGTERM to all running nodes at once, and an orderly end of each.
+    /// Sends SIGTERM to all running nodes at once and waits for each to shut down gracefully.
     pub fn stop(&mut self) -> Result<(), LocalError> {
         self.nodes.iter().try_for_each(Node::ask_to_stop)?;
         self.nodes
@@ -133,7 +134,7 @@ impl Cluster {
             .try_for_each(|node| node.await_stopped().map(drop))
     }
 
-    /// Error and panic lines of all nodes that `announced` does not excuse.
+    /// Returns the error and panic lines of all nodes that do not match `announced`.
     pub fn unannounced_errors(&self, announced: &[&str]) -> Result<Vec<String>, LocalError> {
         let mut offences = Vec::new();
         for (position, node) in self.nodes.iter().enumerate() {

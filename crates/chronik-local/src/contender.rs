@@ -1,4 +1,4 @@
-//! Who is compared: a kind of broker with so many nodes, all of them with its defaults.
+//! A subject of a comparison: a kind of broker and a node count, with default settings.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use crate::error::LocalError;
 use crate::kafka::KafkaOptions;
 use crate::process::Sample;
 
-/// Replicas of a topic, if there are as many nodes.
+/// Replication factor of a topic, if there are enough nodes.
 const REPLICAS_MAX: usize = 3;
 
 /// The software of a broker. On a command line it is `kafka` or `chronik`.
@@ -25,14 +25,14 @@ pub enum Kind {
     Chronik,
 }
 
-/// A kind of broker with so many nodes.
+/// A kind of broker and a node count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contender {
     pub kind: Kind,
     pub nodes: usize,
 }
 
-/// What the running nodes of a contender have cost so far, summed.
+/// Total resource usage of a contender's running nodes so far.
 #[derive(Clone, Copy, Debug)]
 pub struct Cost {
     pub cpu_seconds: f64,
@@ -77,7 +77,7 @@ impl Contender {
         format!("{} x{}", self.kind.name(), self.nodes)
     }
 
-    /// For names of files.
+    /// Returns a label for use in file names.
     pub fn word(self) -> String {
         format!("{}-{}", self.kind, self.nodes)
     }
@@ -86,8 +86,8 @@ impl Contender {
         self.nodes.min(REPLICAS_MAX)
     }
 
-    /// Starts all nodes, with these settings beside the defaults; they end with the returned handle. Also tells how long
-    /// the slowest took to serve.
+    /// Starts all nodes with these settings on top of the defaults; they are killed when the returned handle is
+    /// dropped. Also returns how long the slowest took to serve.
     pub fn start(
         self,
         server: &Path,
@@ -102,7 +102,7 @@ impl Contender {
         Ok((cluster, slowest))
     }
 
-    /// As [`Self::start`], but waits for nothing.
+    /// Like [`Self::start`], but does not wait.
     pub fn spawn(
         self,
         server: &Path,

@@ -1,4 +1,4 @@
-//! What can go wrong between this machine and the processes started on it.
+//! Errors from starting and controlling processes on this machine.
 
 use std::io;
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ pub enum LocalError {
     NotReady {
         condition: &'static str,
         bound: Duration,
-        /// Why the node is not ready, in its own words; nothing if it does not answer.
+        /// The node's own reason for not being ready; empty if it does not respond.
         said: String,
         log: PathBuf,
         tail: String,

@@ -1,4 +1,4 @@
-//! Hosts of their own for nodes: network namespaces that somebody else made.
+//! Separate hosts for nodes: network namespaces that were created elsewhere.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -12,12 +12,12 @@ use crate::chronik::Doors;
 use crate::error::LocalError;
 use crate::process::Launch;
 
-/// The doors of a node that shares its host with no other.
+/// Listener ports of a node that has its host to itself.
 const KAFKA_PORT: u16 = 9092;
 const PEER_PORT: u16 = 9192;
 const ADMIN_PORT: u16 = 9292;
 
-/// An address, and the namespace in which it is one's own.
+/// An address, and the network namespace that owns it.
 #[derive(Clone, Debug)]
 pub struct Host {
     pub address: Ipv4Addr,
@@ -25,7 +25,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// Moves the calling thread into this host, for good; processes that it starts begin there.
+    /// Moves the calling thread into this host's namespace permanently; processes that it starts inherit it.
     pub fn enter(&self) -> Result<(), LocalError> {
         let namespace =
             File::open(&self.namespace).map_err(LocalError::file("open", &self.namespace))?;
@@ -42,7 +42,7 @@ impl Host {
         }
     }
 
-    /// The same command line on this host; `nsenter` becomes the program, so the process stays the same.
+    /// Wraps the command line to run on this host; `nsenter` execs the program, so the pid stays the same.
     pub(crate) fn settle(&self, launch: &mut Launch) {
         let program = std::mem::replace(&mut launch.program, "nsenter".into());
         let mut before: Vec<OsString> = vec![

@@ -18,7 +18,7 @@ use crate::process::Launch;
 /// The current release, from Maven Central.
 pub const VERSION: &str = "4.3.0";
 
-/// A JVM on a busy two-core machine.
+/// Allows for JVM startup on a busy two-core machine.
 const READY_BOUND: Duration = Duration::from_secs(120);
 /// `KAFKA_HEAP_OPTS` of the shipped `kafka-server-start.sh`.
 const SERVER_HEAP: [&str; 2] = ["-Xmx1G", "-Xms1G"];
@@ -35,7 +35,7 @@ const PERFORMANCE: [&str; 7] = [
     "-Djava.awt.headless=true",
 ];
 
-/// Where a node listens.
+/// A node's listener addresses.
 #[derive(Clone, Copy, Debug)]
 struct Doors {
     kafka: SocketAddr,
@@ -90,8 +90,8 @@ impl KafkaOptions {
         Ok(node)
     }
 
-    /// So many nodes, each broker and controller, formatted, on free loopback ports, with folders `node-1` and so on.
-    /// Internal topics have as many replicas as there are nodes, up to three. None of them runs yet.
+    /// Creates this many formatted nodes, each broker and controller, on free loopback ports, with folders `node-1` and
+    /// so on. Internal topics have as many replicas as there are nodes, up to three. None of them is started.
     pub fn cluster(&self, nodes: usize) -> Result<Cluster, LocalError> {
         let doors: Result<Vec<Doors>, LocalError> = (0..nodes).map(|_| Doors::free()).collect();
         self.cluster_of(&doors?, &[])
@@ -103,7 +103,7 @@ impl KafkaOptions {
         self.cluster_of(&doors, hosts)
     }
 
-    /// Nodes beyond the last host are where this process is.
+    /// Nodes beyond the last host run in this process's network namespace.
     fn cluster_of(&self, doors: &[Doors], hosts: &[Host]) -> Result<Cluster, LocalError> {
         let node = |id: usize| {
             let mut options = self.clone();
@@ -115,7 +115,7 @@ impl KafkaOptions {
         Ok(Cluster::new(nodes?))
     }
 
-    /// A node that is formatted and does not run yet; `doors` are those of all nodes, this one's at `id - 1`.
+    /// Creates a formatted node without starting it; `doors` are the listeners of all nodes, this one's at `id - 1`.
     fn node(&self, id: usize, doors: &[Doors], host: Option<&Host>) -> Result<Node, LocalError> {
         let class_path = class_path()?;
         let data_dir = self.dir.join("data");
@@ -211,7 +211,7 @@ pub fn tool(dir: &Path, class: &str) -> Result<Command, LocalError> {
     Ok(command)
 }
 
-/// What Kafka and its tools log: warnings, to stderr.
+/// Logging configuration for Kafka and its tools: warnings, to stderr.
 pub const LOGGING: &str = "\
 Configuration:
   Appenders:
@@ -231,7 +231,8 @@ fn logging_flag(file: &Path) -> String {
     format!("-Dlog4j2.configurationFile={}", file.display())
 }
 
-/// Who votes on the cluster's metadata. One node may be formatted as a quorum of its own; several are listed.
+/// Returns the controller quorum setting. A single node can be formatted as a standalone quorum; several are listed as
+/// voters.
 fn quorum(doors: &[Doors]) -> String {
     match doors {
         [one] => format!("controller.quorum.bootstrap.servers={}", one.controller),

@@ -1,11 +1,11 @@
-//! Fails a test whose node logged an error or a panic that nobody announced.
+//! Fails a test whose node logged an unexpected error or panic.
 
 use std::fs;
 use std::path::Path;
 
 use crate::error::LocalError;
 
-/// Lines that must not be there, unless one of the `announced` substrings occurs in them.
+/// Returns the error and panic lines that contain none of the `announced` substrings.
 pub fn unannounced(log: &Path, announced: &[&str]) -> Result<Vec<String>, LocalError> {
     let bytes = fs::read(log).map_err(LocalError::file("read", log))?;
     Ok(offences(&String::from_utf8_lossy(&bytes), announced))

@@ -12,10 +12,10 @@ use crate::probe;
 use crate::process::{Launch, Process, Sample};
 use crate::wait;
 
-/// Draining, a last sync and, for Kafka, an orderly shutdown of all its threads.
+/// Allows for draining, a final fsync and, for Kafka, a graceful shutdown of all its threads.
 const STOP_BOUND: Duration = Duration::from_secs(60);
 
-/// A node of either kind; dropping it kills the process but leaves its data.
+/// A Chronik or Kafka node; dropping it kills the process but keeps its data.
 #[derive(Debug)]
 pub struct Node {
     launch: Launch,
@@ -28,7 +28,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node that does not run yet.
+    /// Creates a node without starting it.
     pub(crate) fn new(
         launch: Launch,
         kafka: SocketAddr,
@@ -47,7 +47,7 @@ impl Node {
         }
     }
 
-    /// What clients call `bootstrap.servers`.
+    /// Returns the `bootstrap.servers` value.
     pub fn bootstrap(&self) -> String {
         self.kafka.to_string()
     }
@@ -73,12 +73,12 @@ impl Node {
         self.process.as_ref().map(Process::pid)
     }
 
-    /// From `exec` to the first answered Kafka request, of the latest start.
+    /// Time from `exec` to the first answered Kafka request, for the latest start.
     pub fn time_to_serve(&self) -> Duration {
         self.time_to_serve
     }
 
-    /// Waits for a condition of this node; if its process ends meanwhile, says so at once.
+    /// Waits for a condition on this node; fails immediately if its process exits meanwhile.
     pub fn await_condition(
         &mut self,
         condition: &'static str,
@@ -121,7 +121,7 @@ impl Node {
         self.running().sample()
     }
 
-    /// SIGTERM, without waiting for the end; nothing if the node does not run.
+    /// Sends SIGTERM without waiting for the exit; does nothing if the node is not running.
     pub fn ask_to_stop(&self) -> Result<(), LocalError> {
         match &self.process {
             Some(process) => process.ask_to_stop(),
@@ -129,20 +129,20 @@ impl Node {
         }
     }
 
-    /// SIGTERM and an orderly end; a non-zero exit status is an error.
+    /// Sends SIGTERM and waits for a graceful shutdown; a non-zero exit status is an error.
     pub fn stop(&mut self) -> Result<Duration, LocalError> {
         self.ask_to_stop()?;
         self.await_stopped()
     }
 
-    /// Waits for the orderly end of a node that was asked to stop, if it runs.
+    /// Waits for the graceful shutdown of a node that was asked to stop, if it is running.
     pub fn await_stopped(&mut self) -> Result<Duration, LocalError> {
         let Some(mut process) = self.process.take() else {
             return Ok(Duration::ZERO);
         };
         let begin = Instant::now();
         let status = process.await_end(STOP_BOUND)?;
-        // The Java launcher reports an orderly end after SIGTERM as 143.
+        // The Java launcher exits with 143 after a graceful shutdown on SIGTERM.
         if status.success() || status.code() == Some(143) {
             return Ok(begin.elapsed());
         }
@@ -153,7 +153,7 @@ impl Node {
         })
     }
 
-    /// SIGKILL: what is not on the disk by now is lost.
+    /// Sends SIGKILL: data not yet written to disk is lost.
     pub fn kill(&mut self) -> Result<(), LocalError> {
         if let Some(mut process) = self.process.take() {
             process.kill()?;
@@ -178,13 +178,13 @@ impl Node {
         }
     }
 
-    /// Starts a node that does not run: same ports, same data. Returns once it serves and says that it is ready.
+    /// Starts a stopped node with the same ports and data. Returns once it serves and reports ready.
     pub fn begin(&mut self) -> Result<(), LocalError> {
         self.spawn()?;
         self.await_ready()
     }
 
-    /// Starts a node that does not run, and waits for nothing.
+    /// Starts a stopped node without waiting for it.
     pub fn spawn(&mut self) -> Result<(), LocalError> {
         assert!(self.process.is_none(), "{} runs already", self.launch.name);
         self.process = Some(self.launch.spawn()?);
@@ -199,7 +199,7 @@ impl Node {
         })
     }
 
-    /// Waits until the node serves Kafka requests and, if it has one, its admin port says ready.
+    /// Waits until the node serves Kafka requests and its admin port, if it has one, reports ready.
     pub fn await_ready(&mut self) -> Result<(), LocalError> {
         let kafka = self.kafka;
         self.await_condition("the first answered request", move || {
@@ -214,13 +214,14 @@ impl Node {
         Ok(())
     }
 
-    /// What `/readyz` says: whether the node is ready, and the text with its reasons. None without an answer.
+    /// Returns the `/readyz` result: whether the node is ready, and the text with its reasons. `None` if it does not
+    /// respond.
     pub fn readiness(&self) -> Option<(bool, String)> {
         let (status, body) = probe::http(self.admin?, "/readyz").ok()?;
         Some((status == 200, body))
     }
 
-    /// Error and panic lines of this node that `announced` does not excuse.
+    /// Returns this node's error and panic lines that do not match `announced`.
     pub fn unannounced_errors(&self, announced: &[&str]) -> Result<Vec<String>, LocalError> {
         log_police::unannounced(&self.launch.log, announced)
     }

@@ -1,4 +1,4 @@
-//! Where this checkout and its build results are.
+//! Paths of this checkout and its build output.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ pub fn workspace_dir() -> PathBuf {
         .to_path_buf()
 }
 
-/// The build directory the running program lies in; cargo marks it with `CACHEDIR.TAG`.
+/// The build directory that contains the running program; cargo marks it with `CACHEDIR.TAG`.
 pub fn target_dir() -> PathBuf {
     env::current_exe()
         .ok()

@@ -14,11 +14,11 @@ const LAST: u16 = 31_999;
 const RANGE_LEN: u32 = (LAST - FIRST) as u32 + 1;
 
 static ISSUED: AtomicU32 = AtomicU32::new(0);
-/// Processes that run side by side begin at different places of the range. Their numbers would not do: in a namespace of
-/// its own each is the first.
+/// Concurrent processes start at different points of the range. The pid would not do: each process is pid 1 in its own
+/// namespace.
 static START: LazyLock<u32> = LazyLock::new(|| RandomState::new().hash_one(()) as u32 % RANGE_LEN);
 
-/// A loopback port that nobody listens on now and that this process has not handed out before.
+/// Returns a loopback port that has no listener now and that this process has not handed out before.
 pub fn free_port() -> Result<u16, LocalError> {
     for _ in 0..RANGE_LEN {
         let step = ISSUED.fetch_add(1, Ordering::Relaxed);
@@ -34,8 +34,8 @@ pub fn free_port() -> Result<u16, LocalError> {
     })
 }
 
-/// Whether somebody listens there, by the kernel's own table. To try it would keep the port busy: a child that is
-/// started in this moment has the socket, too, until it becomes another program.
+/// Whether the kernel's socket table shows a listener on the port. A trial bind would keep the port busy: a child
+/// forked at that moment also holds the socket until it execs.
 fn does_listen(port: u16) -> bool {
     const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"];
     const LISTENING: &str = "0A";

@@ -1,4 +1,4 @@
-//! Questions to a running node, asked over plain sockets with a bound on every step.
+//! Requests to a running node over plain sockets, with a timeout on every step.
 
 mod create;
 mod metadata;
@@ -11,7 +11,7 @@ pub use create::create_topic;
 pub use metadata::{Broker, Metadata, Partition, Topic, metadata};
 
 const ANSWER_BOUND: Duration = Duration::from_secs(2);
-/// More than the metadata of thousands of partitions; a longer answer is not one.
+/// More than the metadata of thousands of partitions; a longer response is invalid.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// Whether a Kafka broker answers an ApiVersions request now.
@@ -37,10 +37,10 @@ pub fn http_post(address: SocketAddr, path: &str, json: &str) -> io::Result<(u16
     http_answer(address, &head, json)
 }
 
-/// `head` lacks only what every request says.
+/// `head` lacks only the headers common to all requests.
 fn http_answer(address: SocketAddr, head: &str, body: &str) -> io::Result<(u16, String)> {
     let mut stream = connect(address)?;
-    // In one piece: a server may answer and close as soon as it has seen the first line.
+    // Use a single write: a server may respond and close as soon as it has seen the first line.
     let request = format!("{head}Host: {address}\r\nConnection: close\r\n\r\n{body}");
     stream.write_all(request.as_bytes())?;
     let mut answer = String::new();
@@ -64,7 +64,7 @@ fn ask_api_versions(address: SocketAddr) -> io::Result<()> {
     }
 }
 
-/// Sends one request to a Kafka broker and returns the body of its answer.
+/// Sends one request to a Kafka broker and returns the body of its response.
 fn ask(address: SocketAddr, api: u16, version: u16, body: &[u8]) -> io::Result<Vec<u8>> {
     ask_within(ANSWER_BOUND, address, api, version, body)
 }

@@ -1,4 +1,4 @@
-//! One child process: its command line, its life and what `/proc` says about it.
+//! One child process: its command line, its lifecycle and its `/proc` statistics.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -15,7 +15,7 @@ use crate::wait;
 
 /// After SIGKILL the kernel still has to tear down a gigabyte of pages.
 const KILL_BOUND: Duration = Duration::from_secs(20);
-/// A thread may wait for a slow disk before it stands still.
+/// A thread may be waiting for a slow disk before it stops.
 const PAUSE_BOUND: Duration = Duration::from_secs(20);
 
 /// A command line that can be started again and again.
@@ -30,7 +30,7 @@ pub struct Launch {
     pub log: PathBuf,
 }
 
-/// What a process has cost so far.
+/// A process's resource usage so far.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Sample {
     pub cpu_seconds: f64,
@@ -120,13 +120,13 @@ impl Process {
         self.signal(Signal::TERM)
     }
 
-    /// SIGTERM, then a bounded wait for the end.
+    /// Sends SIGTERM, then waits for the exit with a timeout.
     pub fn stop(&mut self, bound: Duration) -> Result<ExitStatus, LocalError> {
         self.ask_to_stop()?;
         self.await_end(bound)
     }
 
-    /// Waits for the end after [`Self::ask_to_stop`].
+    /// Waits for the exit after [`Self::ask_to_stop`].
     pub fn await_end(&mut self, bound: Duration) -> Result<ExitStatus, LocalError> {
         let ended = wait::until("the end after SIGTERM", bound, || self.exit_status());
         Ok(ended?)
@@ -147,7 +147,7 @@ impl Process {
         pause(self.pid())
     }
 
-    /// SIGCONT: the end of [`Self::pause`].
+    /// SIGCONT: undoes [`Self::pause`].
     pub fn resume(&self) -> Result<(), LocalError> {
         self.signal(Signal::CONT)
     }
@@ -163,7 +163,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // A handle may be dropped while a test unwinds: there is nobody left to tell.
+        // A handle may be dropped while a test unwinds, so an error cannot be reported.
         let _ = self.kill();
     }
 }
@@ -187,7 +187,7 @@ impl Sample {
     }
 }
 
-/// Whether a process of this id exists; a zombie nobody waited for does not count.
+/// Whether a process with this id exists; an unreaped zombie does not count.
 pub fn process_exists(pid: u32) -> bool {
     let is_zombie = proc_file(pid, "stat").is_ok_and(|stat| {
         stat.rsplit_once(')')
@@ -196,7 +196,7 @@ pub fn process_exists(pid: u32) -> bool {
     !is_zombie && raw_pid(pid).is_some_and(|pid| test_kill_process(pid).is_ok())
 }
 
-/// SIGTERM to a process that is no child of ours (`xtask down`), then a bounded wait for its end.
+/// Sends SIGTERM to a process that is not our child (`xtask down`), then waits for its exit with a timeout.
 pub fn terminate(pid: u32, bound: Duration) -> Result<(), LocalError> {
     send(pid, Signal::TERM)?;
     wait::until("the end after SIGTERM", bound, || {
@@ -205,8 +205,8 @@ pub fn terminate(pid: u32, bound: Duration) -> Result<(), LocalError> {
     Ok(())
 }
 
-/// SIGSTOP, and a wait until all threads stand still: on a busy machine they answer for some milliseconds more, and one in
-/// the middle of a system call ends it first.
+/// Sends SIGSTOP and waits until all threads have stopped: on a busy machine they keep responding for a few
+/// milliseconds, and a thread in a system call completes it first.
 pub fn pause(pid: u32) -> Result<(), LocalError> {
     send(pid, Signal::STOP)?;
     wait::until("the end of all that it does", PAUSE_BOUND, || {
@@ -219,7 +219,7 @@ pub fn pause(pid: u32) -> Result<(), LocalError> {
     Ok(())
 }
 
-/// The state letter follows the name; T stands for stopped, and a thread that is gone stands still, too.
+/// The state letter follows the name; T means stopped, and a thread that has exited also counts as stopped.
 fn stands_still(thread: &Path) -> bool {
     let Ok(stat) = fs::read_to_string(thread.join("stat")) else {
         return true;

@@ -1,11 +1,11 @@
-//! Who had this machine's processors: a hypervisor gives some of their time to other guests, and a program looks slow.
+//! CPU steal time: a hypervisor gives some CPU time to other guests, which makes a program look slow.
 
 use std::fs;
 
-/// What is measured while others have more of the processors than this says little about a program.
+/// A measurement taken while the share of steal time exceeds this says little about a program.
 pub const TAKEN_MAX: f64 = 0.03;
 
-/// Time of all processors since the machine started, in ticks of its kernel.
+/// Total time of all CPUs since boot, in kernel ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Processors {
     taken: u64,
@@ -18,7 +18,8 @@ impl Processors {
         Self::parse(&fs::read_to_string("/proc/stat").ok()?)
     }
 
-    /// The first line is the sum: user, nice, system, idle, iowait, irq, softirq, steal, and two that are in the first.
+    /// The first line is the total: user, nice, system, idle, iowait, irq, softirq, steal, and two guest columns that
+    /// are already included.
     fn parse(table: &str) -> Option<Self> {
         let line = table.lines().next()?.strip_prefix("cpu ")?;
         let ticks = line.split_whitespace().take(8);
@@ -29,7 +30,7 @@ impl Processors {
         })
     }
 
-    /// The share that others had since an earlier look; none if no tick has passed.
+    /// Returns the share of steal time since an earlier sample; `None` if no tick has passed.
     pub fn taken_since(self, earlier: Self) -> Option<f64> {
         let all = self.all.saturating_sub(earlier.all);
         let taken = self.taken.saturating_sub(earlier.taken);

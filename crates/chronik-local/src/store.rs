@@ -1,4 +1,4 @@
-//! Where results are kept, each in a file of its own, so that a measurement that was cut short can go on.
+//! Stores each result in its own file, so that an interrupted measurement can be resumed.
 
 use std::fs;
 use std::io;
@@ -17,7 +17,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Empties the folder, unless what was begun earlier is to be resumed.
+    /// Empties the folder, unless an earlier run is being resumed.
     pub fn open(
         parent: &Path,
         name: &str,
@@ -36,7 +36,7 @@ impl Store {
         Ok(Self { dir, commit })
     }
 
-    /// What was measured, with a mark if the checkout had changes.
+    /// Returns the measured commit, marked if the checkout had changes.
     pub fn commit(&self) -> &str {
         &self.commit
     }
@@ -58,7 +58,7 @@ impl Store {
         }
     }
 
-    /// All of it or nothing: a file is renamed into its place.
+    /// Writes atomically, by renaming a file into place.
     pub fn write<T: Serialize>(&self, name: &str, result: &T) -> Result<(), LocalError> {
         let text = serde_json::to_string_pretty(result).expect("results are plain data");
         let path = self.path(name);

@@ -1,15 +1,15 @@
-//! Waits for conditions of other processes: every wait has a name and a bound.
+//! Waits for conditions of other processes: every wait has a name and a timeout.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often a condition of another process is looked at; it costs a syscall or two, so a millisecond is cheap.
+/// Polling interval for a condition of another process; a poll costs a syscall or two, so a millisecond is cheap.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// Whoever needs longer for a look pauses for as long, so that waiting leaves the machine to what is awaited; but no
+/// After a slow poll, the caller sleeps for as long as the poll took, to leave CPU time to the awaited process, but no
 /// longer than this.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
-/// The condition did not come true within its bound.
+/// The condition was not met before its timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("waited {bound:?} for {condition}")]
 pub struct TimedOut {
@@ -17,7 +17,7 @@ pub struct TimedOut {
     pub bound: Duration,
 }
 
-/// Looks until `look` finds something; the last look happens after the bound has passed.
+/// Polls until `look` returns a value; the last poll happens after the timeout has passed.
 pub fn until<T>(
     condition: &'static str,
     bound: Duration,

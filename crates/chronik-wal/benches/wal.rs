@@ -1,5 +1,5 @@
-//! What the log costs next to plain files on the same disk: CPU seconds per GB, throughput
-//! and sync latency, in interleaved rounds. It fails if the log costs more than it may.
+//! Compares the WAL with plain files on the same disk: CPU seconds per GB, throughput and sync latency, in interleaved
+//! rounds. Fails if the WAL exceeds its budget.
 //!
 //! `cargo bench -p chronik-wal -- [--dir DIR] [--rounds N] [--mib N]`
 
@@ -18,14 +18,14 @@ use chronik_wal::{
     Writer,
 };
 
-/// What one GB through the log may cost, in CPU seconds.
+/// Maximum CPU seconds per GB written through the log.
 const CPU_S_PER_GB_MAX: f64 = 0.4;
-/// What the log may cost of what an append without any sync costs.
+/// Maximum CPU cost of the log, as a fraction of the cost of an append that is never synced.
 const UNSYNCED_SHARE_MAX: f64 = 0.5;
 
 const COMMIT_BYTES: usize = 1 << 20;
 const ENTRIES_PER_COMMIT: usize = 16;
-/// What retention keeps, so that segments are used again as they are in a running node.
+/// Retention size, so that segments are reused as in a running node.
 const KEPT_BYTES: u64 = 192 << 20;
 
 type Failure = Box<dyn std::error::Error>;
@@ -83,7 +83,7 @@ fn main() -> Result<ExitCode, Failure> {
 
 fn verdict(medians: &[Sample]) -> ExitCode {
     let cost = medians[0].cpu_s_per_gb;
-    // Whoever does not sync leaves the write to the kernel's threads: they count as well.
+    // An unsynced append leaves the write to kernel threads, so their CPU time counts too.
     let share = medians[0].with_kernel_s_per_gb / medians[Mode::UNSYNCED].with_kernel_s_per_gb;
     let cheap = cost <= CPU_S_PER_GB_MAX;
     let cheaper = share <= UNSYNCED_SHARE_MAX;
@@ -129,7 +129,7 @@ impl Settings {
                 "--dir" => settings.dir = value()?.into(),
                 "--rounds" => settings.rounds = value()?.parse()?,
                 "--mib" => settings.mib = value()?.parse()?,
-                // Cargo says this to every bench.
+                // Cargo passes this to every bench.
                 "--bench" => {}
                 other => return Err(format!("unknown argument {other}").into()),
             }
@@ -154,7 +154,7 @@ impl Mode {
     ];
     const UNSYNCED: usize = 2;
 
-    /// For people and for the name of the file.
+    /// Used for display and in the file name.
     fn name(self) -> String {
         match self {
             Mode::Log => "log, group commits of 1024 KiB".to_owned(),
@@ -317,7 +317,7 @@ impl BenchLog {
         let recovered = chronik_wal::open(options, &mut Nothing)?;
         let (sink, notices) = sync_channel(4096);
         let (writer, _reader, mut index) = recovered.start(move |notice| {
-            // After the bench nobody listens.
+            // The receiver is gone once the bench has finished.
             let _ = sink.send(notice);
         })?;
         index.reset(GROUP, Trim::default());
@@ -371,7 +371,7 @@ impl BenchLog {
         }
     }
 
-    /// Hands one task over and waits until it is durable.
+    /// Submits one task and waits until it is durable.
     fn commit(&mut self, records: Vec<Record>) -> Result<(), Failure> {
         let token = self.submit(records)?;
         loop {
@@ -402,7 +402,7 @@ impl BenchLog {
         Ok(token)
     }
 
-    /// At every roll old entries are trimmed, and a checkpoint lets their segments go.
+    /// At every roll old entries are trimmed, and a checkpoint releases their segments.
     fn follow(&mut self, change: SegmentChange) -> Result<(), Failure> {
         let rolled = matches!(change, SegmentChange::Opened(_));
         self.index.apply(change);

@@ -18,9 +18,9 @@ use crate::segment::{FORMAT_VERSION, LSN_MAX, check_format};
 const MAGIC: [u8; 8] = *b"CHRONCKP";
 const CHECKED_FROM: usize = 16;
 const GROUPS_FROM: usize = 32;
-/// A group without the content of its blobs: nine numbers and five length prefixes.
+/// Size of a group without its blob contents: nine numbers and five length prefixes.
 const GROUP_BYTES: usize = 9 * 8 + 5 * 4;
-/// Length prefix of a blob that is not there.
+/// Length prefix of an absent blob.
 const ABSENT: u32 = u32::MAX;
 
 /// Every group as of `lsn`.
@@ -36,7 +36,7 @@ impl Checkpoint {
         replace_file(path, &self.encode())
     }
 
-    /// Reads the file; a log without one starts from nothing.
+    /// Reads the file; a log without one starts empty.
     pub(crate) fn load(path: &Path) -> Result<Self, OpenError> {
         match std::fs::read(path) {
             Ok(bytes) => Self::decode(&Bytes::from(bytes), path),

@@ -1,6 +1,6 @@
-//! Keeps the groups that one client reads close together in the log. Their entries lie side by side there, but the client
-//! takes equally many bytes of each. So groups with fewer bytes in a stretch of the log get ahead, at last by more than
-//! the windows hold, and then every window is loaded once for each group.
+//! Keeps one client's read positions in its Raft groups close together in the log. The groups' entries are interleaved
+//! there, but the client fetches the same number of bytes from each. Groups with fewer bytes in a range of the log
+//! therefore run ahead, eventually by more than the block cache holds, and then every window is loaded once per group.
 
 use std::collections::HashMap;
 
@@ -8,12 +8,13 @@ use crate::limits::SORTED_BIT;
 use crate::record::{GroupUid, Row};
 use crate::window::{Pace, ReadAhead};
 
-/// Where one client is in the log with each group that it reads. It begins empty and is kept between the client's requests.
+/// A read session: one client's position in the log for each group that it reads. It starts empty and is kept between
+/// the client's requests.
 #[derive(Debug, Default)]
 pub struct Convoy {
     turn: u64,
     members: HashMap<GroupUid, Member>,
-    /// The members' places when this turn began, the last one in the log first.
+    /// The members' positions at the start of this request, furthest behind first.
     places: Vec<(u64, GroupUid)>,
     pub(crate) pace: Pace,
     pub(crate) ahead: Option<ReadAhead>,
@@ -21,9 +22,9 @@ pub struct Convoy {
 
 #[derive(Debug)]
 struct Member {
-    /// Of the newest entry it got, in bytes since the log began.
+    /// Position of the newest entry returned, in bytes since the start of the log.
     place: u64,
-    /// Of the same entry, in its group.
+    /// Index of the same entry in its group.
     index: u64,
     turn: u64,
 }
@@ -32,12 +33,13 @@ struct Member {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reach {
     pub(crate) segment_bytes: u64,
-    /// What all windows hold together.
+    /// Total size of all cache windows.
     pub(crate) window_bytes: u64,
 }
 
 impl Reach {
-    /// Nothing for sorted copies: they have a group's entries in a row, which need no company.
+    /// `None` for sorted segments: a group's entries are contiguous there, so they need not be read together with other
+    /// groups.
     fn place(self, row: &Row) -> Option<u64> {
         let is_sorted = row.segment & u64::from(SORTED_BIT) != 0;
         (!is_sorted).then(|| row.segment * self.segment_bytes + u64::from(row.position))
@@ -45,12 +47,12 @@ impl Reach {
 }
 
 impl Convoy {
-    /// What is worth reading before the client's next request.
+    /// Takes the range that is worth prefetching before the client's next request.
     pub fn take_ahead(&mut self) -> Option<ReadAhead> {
         self.ahead.take()
     }
 
-    /// Begins with each request. Who was left out for two rounds is not waited for any more.
+    /// Called at the start of each request. A member that has not been read for two rounds is no longer waited for.
     pub(crate) fn next_turn(&mut self) {
         self.turn += 1;
         let oldest = self.turn.saturating_sub(2 * self.members.len() as u64);
@@ -62,13 +64,13 @@ impl Convoy {
         self.places.sort_unstable();
     }
 
-    /// The newest entry that the client got of this group, if it got one lately.
+    /// Returns the index of the newest entry that the client recently received from this group, if any.
     pub(crate) fn index_of(&self, group: GroupUid) -> Option<u64> {
         self.members.get(&group).map(|member| member.index)
     }
 
-    /// How many of a group's rows may be read now: those that still lie within the windows' reach of the last member.
-    /// Members that are further behind than twice that have windows of their own, and nobody waits for them.
+    /// Returns how many of a group's rows may be read now: those still within cache reach of the member furthest
+    /// behind. Members more than twice that distance behind use their own windows and are not waited for.
     pub(crate) fn count_near(&self, group: GroupUid, rows: &[Row], reach: Reach) -> usize {
         let Some(start) = rows.first().and_then(|row| reach.place(row)) else {
             return rows.len();
@@ -83,7 +85,7 @@ impl Convoy {
         rows.partition_point(|row| reach.place(row).is_none_or(|place| place <= horizon))
     }
 
-    /// Notes how far a group got, for the turns to come.
+    /// Records how far a group has been read, for later requests.
     pub(crate) fn note(&mut self, group: GroupUid, newest: &Row, reach: Reach) {
         if let Some(place) = reach.place(newest) {
             let (index, turn) = (newest.index, self.turn);

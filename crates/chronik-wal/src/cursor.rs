@@ -1,4 +1,4 @@
-//! Walks over the rows of a part of a plan in chunks, without having all of them in memory.
+//! Iterates over the rows of one part of a read plan in chunks, without holding all of them in memory.
 
 use crate::error::ReadError;
 use crate::index::From;
@@ -6,17 +6,17 @@ use crate::io::usize_of;
 use crate::plan::Part;
 use crate::record::Row;
 
-/// Rows that are read at once from an index file. Fewer than the least cost as much.
+/// Number of rows read at once from an index file. Reading fewer than the minimum costs just as much.
 const CHUNK_ROWS_MIN: u64 = 16;
 const CHUNK_ROWS_MAX: u64 = 1024;
 
-/// Gives chunks of rows, none of them empty.
+/// Yields non-empty chunks of rows.
 pub(crate) struct RowCursor<'a> {
     part: &'a Part,
     chunk_rows: u64,
     /// How many rows of the part were read or skipped.
     done: u64,
-    /// The last of those, which the search brought along.
+    /// The last of those rows, already read by the search and not yet returned.
     ahead: Vec<Row>,
 }
 
@@ -30,7 +30,7 @@ impl<'a> RowCursor<'a> {
         }
     }
 
-    /// The first chunk has a few more rows than entries of so many bytes usually have.
+    /// Sizes the first chunk to a few more rows than `wanted_bytes` of entries usually take.
     pub(crate) fn for_bytes(part: &'a Part, wanted_bytes: u64) -> Self {
         let mut cursor = Self::for_all(part);
         if let Part::Sealed { bytes, .. } = part {
@@ -40,7 +40,7 @@ impl<'a> RowCursor<'a> {
         cursor
     }
 
-    /// Skips the rows before `from`, without a search if the others begin soon after `likely_index`.
+    /// Skips the rows before `from`, without a search if the wanted rows begin soon after `likely_index`.
     pub(crate) fn seek(&mut self, from: From, likely_index: Option<u64>) -> Result<(), ReadError> {
         let Part::Sealed { first_index, .. } = *self.part else {
             return Ok(());
@@ -62,7 +62,7 @@ impl<'a> RowCursor<'a> {
                 return Ok(());
             }
         }
-        // One row at a time, until what is left is read at once.
+        // Binary search, one row at a time, until the remainder fits in one read.
         let (mut before, mut after) = (0, self.len());
         while after - before > self.chunk_rows {
             let middle = before + (after - before) / 2;
@@ -110,7 +110,7 @@ impl<'a> RowCursor<'a> {
         Ok(())
     }
 
-    /// Reads the chunk after so many rows, and keeps what ends after `offset`.
+    /// Reads the chunk after the first `skipped` rows, and keeps the rows that end after `offset`.
     fn read_ahead(&mut self, skipped: u64, offset: u64) -> Result<(), ReadError> {
         self.done = skipped;
         self.ahead = self.read_on()?;
@@ -128,7 +128,7 @@ impl<'a> RowCursor<'a> {
         }
         let rows = self.rows(self.done, usize_of(count))?;
         self.done += rows.len() as u64;
-        // Who asks for more has met entries that are smaller than usual.
+        // If the caller asks for more, the entries are smaller than usual.
         self.chunk_rows = (2 * self.chunk_rows).min(CHUNK_ROWS_MAX);
         Ok(rows)
     }
@@ -144,7 +144,7 @@ impl<'a> RowCursor<'a> {
         }
     }
 
-    /// So many rows, or those before the first damaged one; an error if there are none.
+    /// Returns `count` rows, or those before the first damaged one; an error if there are none.
     fn rows(&self, skipped: u64, count: usize) -> Result<Vec<Row>, ReadError> {
         match self.part {
             Part::Rows { rows, .. } => Ok(rows[usize_of(skipped)..][..count].to_vec()),

@@ -1,6 +1,6 @@
-//! Copies what is alive in sparse segments into one sorted segment, so that the sources can
-//! be used again. A sorted segment has records by group and index and an index file, no
-//! frames: it is never replayed, and its records keep the lsn of their origin.
+//! Copies the live entries of sparse segments into one sorted segment, so that the sources can be reused. A sorted
+//! segment has records ordered by group and index, and an index file, but no frames: it is never replayed, and its
+//! records keep their original lsn.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -37,25 +37,25 @@ pub(crate) struct DefragOrder {
     pub(crate) live: Vec<(GroupUid, Span)>,
     pub(crate) files: Arc<OpenFiles>,
     pub(crate) helper: Jobs,
-    /// What becomes of each entry; without it, all are copied as they are.
+    /// Transformation applied to each entry; without it, all are copied unchanged.
     pub(crate) rewrite: Option<Arc<dyn Rewrite>>,
 }
 
-/// Why there is no copy.
+/// Why a copy failed.
 #[derive(Debug)]
 pub(crate) enum CopyError {
     Source(GroupUid, ReadError),
     Target(WalError),
 }
 
-/// A sorted segment in the making.
+/// A sorted segment that is being written.
 #[derive(Debug)]
 pub(crate) struct Defrag {
     order: DefragOrder,
     salt: u32,
     path: PathBuf,
     file: File,
-    /// Of the sources that were read so far, by segment number.
+    /// Directories of the sources read so far, by segment number.
     directories: BTreeMap<u32, Directory>,
     buffer: AlignedBuffer,
     /// Bytes of `buffer` in use, and where they go in the file.
@@ -76,7 +76,7 @@ impl Defrag {
             create_reserved(&path, order.capacity).and_then(|()| open_write(&path, direct));
         let opened = opened.and_then(|file| Ok((file, random_salt()?)));
         let (file, salt) = opened.map_err(|error| {
-            // A file system that is full may have kept a part of it.
+            // A full file system may have kept part of the file.
             let _ = remove_if_there(&path);
             CopyError::Target(failed("create", &path, error))
         })?;
@@ -107,7 +107,7 @@ impl Defrag {
         })
     }
 
-    /// Copies about `bytes`; returns how much it was, 0 at the end.
+    /// Copies about `bytes`; returns the number of bytes copied, 0 at the end.
     pub(crate) fn step(&mut self, bytes: usize) -> Result<u64, CopyError> {
         let before = self.copied;
         while self.copied - before < bytes as u64 && self.span < self.order.live.len() {
@@ -206,7 +206,7 @@ impl Defrag {
         Ok((*place, Arc::clone(source)))
     }
 
-    /// Makes room for a record, by writing the whole blocks that are full.
+    /// Makes room in the buffer for a record by writing out the full blocks.
     fn make_room(&mut self, bytes: usize) -> Result<(), CopyError> {
         if self.filled + bytes <= self.buffer.len() {
             return Ok(());
@@ -223,14 +223,14 @@ impl Defrag {
         let written = self
             .file
             .write_all_at(&self.buffer.bytes()[..bytes], self.position)
-            // As with spare segments: the log's own syncs must not wait for all of it.
+            // Sync in steps, as with spare segments, so that the log's own fsyncs do not wait for the whole copy.
             .and_then(|()| self.file.sync_data());
         written.map_err(|error| CopyError::Target(failed("write", &self.path, error)))?;
         self.position += bytes as u64;
         Ok(())
     }
 
-    /// Makes the copy durable and gives it its name.
+    /// Makes the copy durable and renames it to its final name.
     pub(crate) fn finish(mut self) -> Result<Report, CopyError> {
         let named = self.name();
         if named.is_err() {
@@ -239,7 +239,7 @@ impl Defrag {
         named
     }
 
-    /// The index file gets its name first.
+    /// The index file is renamed into place first.
     fn name(&mut self) -> Result<Report, CopyError> {
         let bytes = blocks_up(self.filled);
         self.buffer.bytes_mut()[self.filled..bytes].fill(0);
@@ -283,7 +283,7 @@ impl Defrag {
         })
     }
 
-    /// Gives the space back.
+    /// Deletes the partial copy to free its space.
     pub(crate) fn abandon(self) {
         // The next start removes it too.
         let _ = remove_if_there(&self.path);

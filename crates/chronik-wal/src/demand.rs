@@ -1,4 +1,5 @@
-//! What the way the log is written asks of pre-writing: how fast it has to be, in which steps, and whether it pays at all.
+//! Derives segment preallocation from the log's write pattern: how fast it must be, in what steps, and whether it pays
+//! off at all.
 
 use std::time::{Duration, Instant};
 
@@ -8,17 +9,17 @@ use crate::limits::{HELPER_STEP_BYTES, PREWRITE_BYTES_PER_S};
 /// The growth of the log is measured over at least this long.
 const RATE_WINDOW: Duration = Duration::from_millis(100);
 
-/// The size of frames is the mean of at least so many.
+/// The frame size is averaged over at least this many frames.
 const SIZE_WINDOW_FRAMES: u64 = 64;
 
-/// Pre-writing saves each frame the file system's bookkeeping, and costs it its own bytes a second time. From here on
-/// those keep the disk busy for longer.
+/// Preallocation saves each frame the file system's metadata updates, at the cost of writing its bytes twice. From this
+/// frame size on, the extra bytes keep the disk busy for longer than the updates would.
 const LARGE_FRAME_BYTES: u64 = 256 << 10;
 
 /// Shorter steps cost more processor time, and make no sync faster.
 const LEAST_STEP_BYTES: usize = 512 << 10;
 
-/// So many steps a second keep up with the log, also on a disk that takes its time for each.
+/// This many steps per second keep up with the log, even on a disk with high latency per step.
 const STEPS_PER_S: u64 = 32;
 
 /// What this process has written to the log.
@@ -28,7 +29,7 @@ pub(crate) struct Written {
     pub(crate) bytes: u64,
 }
 
-/// See the module.
+/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Demand {
     bytes_per_s: u64,
@@ -61,13 +62,13 @@ impl Demand {
         }
     }
 
-    /// Who pre-writes slower than the log grows never fills the pool.
+    /// Preallocation must outpace the log's growth, or the pool never fills.
     pub(crate) fn prewrite_bytes_per_s(&self) -> u64 {
         PREWRITE_BYTES_PER_S.max(self.bytes_per_s.saturating_mul(5) / 4)
     }
 
-    /// A sync of the log waits for the step before it, so steps are no longer than they have to be. While the log rests
-    /// nobody waits.
+    /// An fsync of the log waits for the preceding step, so steps are no larger than necessary. While the log is idle,
+    /// no fsync is waiting.
     pub(crate) fn step_bytes(&self) -> usize {
         match self.bytes_per_s {
             0 => HELPER_STEP_BYTES,
@@ -77,7 +78,7 @@ impl Demand {
         }
     }
 
-    /// Frames grow when the disk is what limits the log, which then gets all of it.
+    /// Frames grow when the disk is the bottleneck; the log then gets all of its bandwidth.
     pub(crate) fn prewriting_pays(&self) -> bool {
         self.frame_bytes < LARGE_FRAME_BYTES
     }

@@ -1,4 +1,4 @@
-//! Everything that can go wrong, with the file and the position where it did.
+//! Error types, each with the file and position where the error occurred.
 
 use std::fmt;
 use std::io;
@@ -104,7 +104,7 @@ pub struct Damage {
     pub reason: String,
 }
 
-/// Why tasks were not taken; they come back untouched.
+/// Why tasks were rejected; they are returned unchanged.
 #[derive(thiserror::Error)]
 #[error("the log did not take the tasks: {reason}")]
 pub struct Refused<V> {
@@ -113,7 +113,7 @@ pub struct Refused<V> {
 }
 
 impl<V> fmt::Debug for Refused<V> {
-    /// Without what comes back: that may be megabytes of somebody's data.
+    /// Omits the returned value, which may be megabytes of user data.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Refused")
             .field("reason", &self.reason)

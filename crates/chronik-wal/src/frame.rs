@@ -30,7 +30,7 @@ pub(crate) struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Reads a header if the bytes are one of this use of the segment.
+    /// Parses a header if the bytes are a valid one from the current use of the segment.
     pub(crate) fn parse(bytes: &[u8], salt: u32) -> Option<Self> {
         let header = bytes.first_chunk::<FRAME_HEADER_BYTES>()?;
         if u32_at(header, 0) != FRAME_MAGIC || u32_at(header, 4) != salt {
@@ -205,7 +205,7 @@ pub(crate) fn read_frame<'a>(
     let body = frame
         .get(..end)
         .ok_or("a frame is longer than its segment")?;
-    // The count is not trusted with memory: every record takes a header at least.
+    // Do not trust the count for allocation: every record takes at least a header.
     let possible = header.body_bytes as usize / RECORD_HEADER_BYTES;
     let mut records = Vec::with_capacity(possible.min(header.records as usize));
     let mut position = FRAME_HEADER_BYTES;

@@ -1,5 +1,5 @@
-//! The low-priority thread: it pre-writes spare segments, seals, writes checkpoints, recycles
-//! and defragments, so that the WAL thread only appends.
+//! The low-priority maintenance thread: it preallocates spare segments, seals, writes checkpoints, recycles and
+//! defragments, so that the WAL thread only appends.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,17 +22,17 @@ use crate::segment::{Layout, Segment, rows_path};
 use crate::stats::Counters;
 use crate::window::Windows;
 
-/// How long a full disk is left alone.
+/// Retry interval while the disk is full.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Every roll leads to a checkpoint, and a checkpoint often lets a segment go: that one is
-/// worth waiting for before another is pre-written.
+/// Every roll leads to a checkpoint, which often frees a segment, so wait this long for a recycled segment before
+/// preallocating another.
 const RECYCLING_GRACE: Duration = Duration::from_secs(2);
 
-/// How often pre-writing that does not pay is thought over.
+/// How often to re-evaluate preallocation while it does not pay off.
 const RECONSIDER: Duration = Duration::from_millis(500);
 
-/// What the helper is asked to do.
+/// A job for the helper thread.
 #[derive(Debug)]
 pub(crate) enum Job {
     Seal(SealOrder),
@@ -41,7 +41,7 @@ pub(crate) enum Job {
         checkpoint: Checkpoint,
         dead: Vec<u32>,
     },
-    /// Nobody holds some segments any more.
+    /// The last reference to some segments was dropped.
     Recycle,
     /// The WAL thread took a spare segment.
     SpareTaken,
@@ -49,7 +49,7 @@ pub(crate) enum Job {
     Stop,
 }
 
-/// A full segment and what happened in it.
+/// A full segment and the events recorded in it.
 #[derive(Debug)]
 pub(crate) struct SealOrder {
     pub(crate) segment: Arc<Segment>,
@@ -58,7 +58,7 @@ pub(crate) struct SealOrder {
     pub(crate) events: Vec<(GroupUid, SealEvent)>,
 }
 
-/// What the helper did.
+/// The result of the helper's work.
 #[derive(Debug)]
 pub(crate) enum Report {
     Sealed {
@@ -78,12 +78,12 @@ pub(crate) enum Report {
         sources: Vec<u32>,
         last_lsn: u64,
         bytes: u64,
-        /// It was ordered by the owner of the log.
+        /// The copy was requested by the owner of the log.
         is_rewrite: bool,
         places: Arc<[Place]>,
     },
     DefragAbandoned {
-        /// The entry that cannot be read, if that is why.
+        /// The unreadable entry, if that was the cause.
         damaged: Option<(GroupUid, Damage)>,
     },
     Failed(WalError),
@@ -98,14 +98,14 @@ pub(crate) struct Helper<W> {
     counters: Arc<Counters>,
     jobs: TakenJobs,
     reports: SyncSender<Report>,
-    /// Tells the WAL thread to look at the reports.
+    /// Wakes the WAL thread to process the reports.
     wake: W,
     prewriting: Option<Prewriting>,
     defrag: Option<Defrag>,
-    /// Seals, and the newest checkpoint, that found the disk full.
+    /// Seals, and the newest checkpoint, that failed on a full disk and await a retry.
     seals: VecDeque<SealOrder>,
     checkpoint: Option<(Checkpoint, Vec<u32>)>,
-    /// Memory for readers of old records, to be made once there are some.
+    /// The block cache for reads of old records, allocated once there are any.
     windows: Arc<Windows>,
     has_sealed: bool,
     due: Option<Instant>,
@@ -141,14 +141,14 @@ impl<W: Fn()> Helper<W> {
         }
     }
 
-    /// Makes these windows' memory when the first segment is full.
+    /// Allocates these windows' memory once the first segment is full.
     pub(crate) fn warming(mut self, windows: Arc<Windows>) -> Self {
         self.windows = windows;
         self
     }
 
-    /// Works until it is told to stop. An error that is not a full disk is reported, and
-    /// the WAL thread stops the process.
+    /// Runs until it is told to stop. Any error other than a full disk is reported, and the WAL thread then stops the
+    /// process.
     pub(crate) fn run(mut self) {
         lower_priority();
         loop {
@@ -168,7 +168,7 @@ impl<W: Fn()> Helper<W> {
     }
 
     fn report(&self, report: Report) {
-        // Without a WAL thread nobody wants to know.
+        // If the WAL thread has exited, the report can be dropped.
         if self.reports.send(report).is_ok() {
             (self.wake)();
         }
@@ -185,7 +185,7 @@ impl<W: Fn()> Helper<W> {
                 self.save_checkpoint()?;
             }
             Job::Recycle => {
-                // Whoever waits for room in the queue has some now.
+                // The WAL thread may be waiting for space in the job queue, which is available now.
                 (self.wake)();
                 self.recycle_one()?;
                 if self.jobs.has_freed() {
@@ -220,7 +220,7 @@ impl<W: Fn()> Helper<W> {
             || self.wants_warm_windows()
     }
 
-    /// Whether it pays or not, one spare is needed as the reserve.
+    /// One spare is needed as the reserve, whether or not preallocation pays off.
     fn should_prewrite(&self) -> bool {
         (self.prewriting.is_some() || self.pool.wants_more())
             && (self.pool.is_empty() || self.demand.prewriting_pays())
@@ -234,7 +234,7 @@ impl<W: Fn()> Helper<W> {
         !self.seals.is_empty() || self.checkpoint.is_some()
     }
 
-    /// A small piece of what is not urgent, then a pause that keeps the rate.
+    /// Does one small step of background work, then pauses to keep to the rate limit.
     fn step(&mut self) -> Result<(), WalError> {
         self.demand.update(Instant::now(), self.counters.written());
         let pause = if self.has_waiting_writes() {
@@ -340,10 +340,10 @@ impl<W: Fn()> Helper<W> {
     fn recycle(&mut self, path: &Path) -> Result<(), WalError> {
         let from_log = path.parent() == Some(self.layout.log.as_path());
         let spare = if from_log {
-            // The index file goes first: a segment without one is read again.
+            // Remove the index file first: a segment without one is rescanned.
             remove_if_there(&rows_path(path)).and_then(|()| self.pool.take_in(path))
         } else {
-            // A sorted segment cannot be read again, so its index file outlives it.
+            // A sorted segment cannot be rescanned, so its index file is removed last.
             remove_if_there(path)
                 .and_then(|()| remove_if_there(&rows_path(path)))
                 .map(|()| None)
@@ -391,7 +391,7 @@ impl<W: Fn()> Helper<W> {
         Ok(pace(step_bytes as u64, self.demand.prewrite_bytes_per_s()))
     }
 
-    /// There are no blocks for a spare segment. A copy that has its space already may free some.
+    /// Handles a lack of disk space for a spare segment. A copy that has already reserved its space may free some.
     fn go_on_without_space(&mut self) -> Result<Duration, WalError> {
         if !self.pool.has_reserve() {
             self.counters.set_disk_full(true);
@@ -403,7 +403,8 @@ impl<W: Fn()> Helper<W> {
     }
 
     fn start_defrag(&mut self, order: DefragOrder) -> Result<(), WalError> {
-        // Twice its length is enough for a copy and its index file. A rewrite may free nothing, so it gets no help.
+        // Twice its length is enough for a copy and its index file. A rewrite may free nothing, so the ballast is not
+        // dropped for it.
         let lacks_space = free_bytes(&self.layout.log) < 2 * order.capacity;
         if lacks_space && order.rewrite.is_none() {
             self.counters.set_disk_full(true);
@@ -439,8 +440,8 @@ impl<W: Fn()> Helper<W> {
         Ok(Duration::ZERO)
     }
 
-    /// A full disk ends a copy, and so does a source that is damaged: whoever reads it will be told. A target that cannot
-    /// be written ends the log.
+    /// A full disk aborts a copy, and so does a damaged source, whose readers will get an error. A target that cannot
+    /// be written fails the log.
     fn defrag_failed(&self, error: CopyError) -> Result<(), WalError> {
         let damaged = match error {
             CopyError::Source(group, ReadError::Damaged(damage)) => Some((group, damage)),

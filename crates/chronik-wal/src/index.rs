@@ -1,5 +1,5 @@
-//! Where every live entry is: rows in memory for young segments, one span per group and
-//! segment for sealed ones. It is owned by one thread and has no lock.
+//! The location of every live entry: in-memory rows for unsealed (young) segments, one span per group and segment for
+//! sealed ones. It is owned by one thread and has no lock.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::record::{GroupUid, Row, Trim};
 use crate::sealed::Place;
 use crate::segment::Segment;
 
-/// See the module.
+/// See the module documentation.
 #[derive(Debug, Default)]
 pub struct Index {
     groups: FxHashMap<GroupUid, GroupIndex>,
@@ -39,7 +39,7 @@ pub struct Extent {
     pub next_offset: u64,
 }
 
-/// Entries of a group that are next to each other in one sealed segment.
+/// Contiguous entries of a group in one sealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SealedPiece {
     pub first_index: u64,
@@ -47,7 +47,7 @@ pub struct SealedPiece {
     pub next_offset: u64,
     pub bytes: u64,
     pub max_ts: i64,
-    /// A [`crate::Rewrite`] went over it.
+    /// A [`crate::Rewrite`] has processed it.
     pub is_rewritten: bool,
 }
 
@@ -56,15 +56,15 @@ pub struct SealedPiece {
 pub struct Retention {
     /// Keep at least this many stored bytes.
     pub bytes: Option<u64>,
-    /// Entries whose newest record is older than this may go.
+    /// Entries whose newest record is older than this may be deleted.
     pub oldest_ts: Option<i64>,
-    /// Entries that end at or below this offset may go.
+    /// Entries that end at or below this offset may be deleted.
     pub below_offset: Option<u64>,
     /// Never trim above this index (the commit index).
     pub limit_index: u64,
 }
 
-/// What a plan covers at least if older entries are among it.
+/// Minimum number of bytes that a plan covers if it includes sealed entries.
 const LEAST_PLANNED_BYTES: u64 = 1 << 20;
 
 impl Index {
@@ -87,7 +87,7 @@ impl Index {
         group.push(row);
     }
 
-    /// Follows a change of the set of segments.
+    /// Applies a change to the set of segments.
     pub fn apply(&mut self, change: SegmentChange) {
         match change {
             SegmentChange::Opened(segment) => {
@@ -136,14 +136,14 @@ impl Index {
         self.groups.get(&group).map(|group| group.trim)
     }
 
-    /// The row of an entry that is in a young segment.
+    /// Returns the row of an entry in an unsealed segment.
     pub fn row(&self, group: GroupUid, index: u64) -> Option<Row> {
         let group = self.groups.get(&group)?;
         let number = usize::try_from(index.checked_sub(group.rows_first)?).ok()?;
         Some(group.rows.get(number)?.at(index))
     }
 
-    /// Entries from `from` on, about `max_bytes` of them but at least one if there is one.
+    /// Plans a read of about `max_bytes` of entries from `from` on; at least one entry if there is any.
     pub fn plan(&self, group: GroupUid, from: From, max_bytes: usize) -> Plan {
         let Some(entries) = self.groups.get(&group) else {
             return Plan::default();
@@ -157,7 +157,7 @@ impl Index {
             From::Offset(offset) => span.next_offset <= offset,
             From::Index(index) => span.last_index < index,
         });
-        // Pieces may turn out to hold next to nothing: the reader stops where it has enough.
+        // Spans may turn out to hold almost nothing; the reader stops once it has enough.
         let mut budget = match skipped < entries.spans.len() {
             true => (max_bytes as u64).max(LEAST_PLANNED_BYTES),
             false => max_bytes as u64,
@@ -167,7 +167,7 @@ impl Index {
                 return plan;
             }
             plan.parts.extend(self.sealed_part(span));
-            // The first one may be entered near its end, so it promises nothing.
+            // The read may start near the end of the first span, so that one does not count toward the budget.
             if number > skipped {
                 budget = budget.saturating_sub(span.bytes);
             }
@@ -221,8 +221,8 @@ impl Index {
         })
     }
 
-    /// The first entry that ends after `offset` and has a record at or after `ts`. Read it to
-    /// know: the plan may turn out to be empty.
+    /// Plans a read of the first entry that ends after `offset` and has a record at or after `ts`. Only the read shows
+    /// whether there is one: the plan may turn out to be empty.
     pub fn first_at_or_after_timestamp(
         &self,
         group: GroupUid,
@@ -269,7 +269,7 @@ impl Index {
             let spans = entries.spans.iter();
             spans.filter(|span| span.next_offset > offset)
         };
-        // The newest record of one that begins before the offset may lie before it, too.
+        // In a span that begins before the offset, the newest record may also lie before the offset.
         let is_whole = |(number, span): &(usize, &Span)| *number > 0 && !span.was_cut;
         let newest_whole = spans()
             .enumerate()
@@ -294,8 +294,8 @@ impl Index {
         self.groups.get(&group).map_or(0, |group| group.bytes)
     }
 
-    /// The trim point that satisfies `retention`, if it is above the present one. Young
-    /// segments are cut at any entry, sealed ones where a segment ends.
+    /// Returns the trim point that satisfies `retention`, if it is above the current one. Unsealed segments are cut at
+    /// any entry, sealed ones only at the end of a segment.
     pub fn offset_to_keep(&self, group: GroupUid, retention: Retention) -> Option<Trim> {
         let entries = self.groups.get(&group)?;
         let mut left = entries.bytes;
@@ -362,7 +362,7 @@ impl Index {
         self.segments.insert(segment.short_number(), segment);
     }
 
-    /// Applies in recovery what the checkpoint says of both ends of a log.
+    /// During recovery, applies the start and end of a log as recorded in the checkpoint.
     pub(crate) fn settle(
         &mut self,
         group: GroupUid,
@@ -377,7 +377,7 @@ impl Index {
         }
     }
 
-    /// Adds a sealed segment's entries in recovery, in the order of writing.
+    /// During recovery, adds a sealed segment's entries, in write order.
     pub(crate) fn insert_place(&mut self, segment: u32, place: &Place) {
         if let Some(group) = self.groups.get_mut(&place.group) {
             group.cut_from(place.first_index, place.first_offset);
@@ -401,8 +401,8 @@ impl Index {
                     span.segment = target;
                     span.place_row = place.first_row;
                     span.place_index = place.first_index;
-                    // Entries that are missing in the place are trimmed or superseded on
-                    // disk already; the owner of the index just has not said so yet.
+                    // Entries that are missing from the place are already trimmed or superseded on disk; the owner has
+                    // not yet applied that to the index.
                     span.first_index = span.first_index.max(place.first_index);
                     span.last_index = span.last_index.min(place.last_index());
                     if place.rewritten.is_some() {
@@ -418,7 +418,7 @@ impl Index {
     }
 }
 
-/// The 48 bytes that an entry of a young segment costs; its index follows from its place.
+/// The 48-byte in-memory row of an entry in an unsealed segment; its index follows from its position.
 #[derive(Debug, Clone, Copy)]
 struct YoungRow {
     base_offset: u64,
@@ -482,7 +482,7 @@ impl YoungRow {
     }
 }
 
-/// Live entries of a sealed segment, next to each other in its index file.
+/// Live entries of a sealed segment that are contiguous in its index file.
 #[derive(Debug, Clone, Copy)]
 struct Span {
     segment: u32,
@@ -497,9 +497,9 @@ struct Span {
     last_term: u64,
     bytes: u64,
     was_cut: bool,
-    /// A [`crate::Rewrite`] went over it.
+    /// A [`crate::Rewrite`] has processed it.
     is_rewritten: bool,
-    /// A span that lost its end does not know the term of its new last entry.
+    /// A span whose tail was truncated does not know the term of its new last entry.
     term_known: bool,
 }
 
@@ -525,7 +525,7 @@ impl Span {
         self.last_index - self.first_index + 1
     }
 
-    /// Makes the span shorter and returns the bytes that went away.
+    /// Shortens the span and returns the number of bytes removed.
     fn cut_to(&mut self, first_index: u64, last_index: u64) -> u64 {
         let (bytes, entries) = (self.bytes, self.entries());
         self.first_index = first_index;
@@ -549,7 +549,7 @@ impl Span {
     }
 }
 
-/// What retention can drop at once.
+/// The smallest unit that retention can delete.
 struct Unit {
     bytes: u64,
     max_ts: i64,

@@ -1,5 +1,4 @@
-//! Files as the log needs them: aligned memory, direct or buffered writes, syncs of
-//! files and of the directories that name them.
+//! File I/O for the log: aligned memory, direct or buffered writes, and fsyncs of files and their directories.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -13,7 +12,7 @@ use rustix::fs::{Advice, FallocateFlags, OFlags};
 
 use crate::limits::BLOCK_BYTES;
 
-/// For so long a log waits until somebody closes a file.
+/// How long `open` is retried on EMFILE or ENFILE.
 const FILES_PATIENCE: Duration = Duration::from_secs(30);
 const FILES_RETRY: Duration = Duration::from_millis(20);
 
@@ -26,8 +25,8 @@ pub(crate) fn usize_of(number: u64) -> usize {
     usize::try_from(number).expect("positions in memory have 64 bits")
 }
 
-/// Zeroed memory that starts on a block boundary, as direct I/O demands, and that the kernel may back with huge pages:
-/// then it is pinned and copied at a fraction of the price.
+/// Zeroed memory that starts on a block boundary, as direct I/O requires, and that the kernel may back with huge pages,
+/// which makes pinning and copying it much cheaper.
 #[derive(Debug)]
 pub(crate) struct AlignedBuffer {
     memory: MmapMut,
@@ -40,7 +39,7 @@ impl AlignedBuffer {
             memory.as_ptr().addr().is_multiple_of(BLOCK_BYTES),
             "a mapping starts on a page"
         );
-        // It is advice: without huge pages all is as before, but slower.
+        // Only a hint: without huge pages everything still works, but slower.
         let _ = memory.advise(memmap2::Advice::HugePage);
         Self { memory }
     }
@@ -49,7 +48,7 @@ impl AlignedBuffer {
         self.memory.len()
     }
 
-    /// Makes the kernel give all of it now. It is advice: without it the first use is as slow as ever.
+    /// Prefaults all pages now. Only a hint: if it fails, the first use pays for the page faults.
     pub(crate) fn touch(&mut self) {
         let _ = self.memory.advise(memmap2::Advice::PopulateWrite);
     }
@@ -73,7 +72,7 @@ impl AlignedBuffer {
     }
 }
 
-/// Opens a file for reading and writing, past the page cache if `direct`.
+/// Opens a file for reading and writing, bypassing the page cache if `direct`.
 pub(crate) fn open_write(path: &Path, direct: bool) -> io::Result<File> {
     let flags = if direct { OFlags::DIRECT.bits() } else { 0 };
     let mut options = OpenOptions::new();
@@ -82,8 +81,8 @@ pub(crate) fn open_write(path: &Path, direct: bool) -> io::Result<File> {
     patiently(|| options.open(path))
 }
 
-/// Opens a file that is there to be written. That none may be opened for now says nothing of the disk: a log that ended
-/// at that would take the node with it, only because many clients came at once.
+/// Opens a file needed for writing, retrying on EMFILE or ENFILE. Running out of descriptors says nothing about the
+/// disk: failing the log for it would take the node down only because many clients connected at once.
 fn patiently(open: impl Fn() -> io::Result<File>) -> io::Result<File> {
     let begun = Instant::now();
     loop {
@@ -96,7 +95,7 @@ fn patiently(open: impl Fn() -> io::Result<File>) -> io::Result<File> {
     }
 }
 
-/// Opens a file for reading, past the page cache if `direct`.
+/// Opens a file for reading, bypassing the page cache if `direct`.
 pub(crate) fn open_read(path: &Path, direct: bool) -> io::Result<File> {
     let flags = if direct { OFlags::DIRECT.bits() } else { 0 };
     OpenOptions::new()
@@ -121,28 +120,28 @@ pub(crate) fn create_reserved(path: &Path, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Whether the directory's file system takes an aligned direct write.
+/// Whether the directory's file system accepts an aligned direct write.
 pub(crate) fn probe_direct(directory: &Path) -> bool {
     let path = directory.join("probe");
     let written = create_reserved(&path, BLOCK_BYTES as u64)
         .and_then(|()| open_write(&path, true))
         .and_then(|file| file.write_all_at(AlignedBuffer::new(BLOCK_BYTES).bytes(), 0));
     let is_direct = match written {
-        // A full disk takes no write of any kind: that the file can be opened has to do.
+        // A full disk accepts no write of any kind, so being able to open the file has to suffice.
         Err(error) if is_disk_full(&error) => open_write(&path, true).is_ok(),
         written => written.is_ok(),
     };
-    // A probe that stays behind is truncated by the next one.
+    // A leftover probe file is truncated by the next probe.
     let _ = std::fs::remove_file(&path);
     is_direct
 }
 
-/// Makes the names in a directory durable.
+/// Fsyncs a directory, making its entries durable.
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     patiently(|| File::open(directory))?.sync_all()
 }
 
-/// Writes a whole file under a temporary name, and gives it its own when it is durable.
+/// Writes a whole file under a temporary name, and renames it into place once it is durable.
 pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let file = create(&temporary)?;
@@ -155,7 +154,7 @@ pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_directory(path.parent().expect("files of the log are in a directory"))
 }
 
-/// Forgets the cached pages of a file, so that a read asks the disk.
+/// Drops a file's pages from the page cache, so that the next read goes to the disk.
 pub(crate) fn drop_cache(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, Advice::DontNeed)?)
 }
@@ -165,7 +164,7 @@ pub(crate) fn no_readahead(file: &File) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, Advice::Random)?)
 }
 
-/// Free space on the file system of `directory`; unlimited if the file system does not tell.
+/// Free space on the file system of `directory`; unlimited if the file system does not report it.
 pub(crate) fn free_bytes(directory: &Path) -> u64 {
     match rustix::fs::statvfs(directory) {
         Ok(space) if space.f_blocks > 0 => space.f_bavail.saturating_mul(space.f_frsize),
@@ -190,7 +189,7 @@ pub(crate) fn has_no_files_left(error: &io::Error) -> bool {
     )
 }
 
-/// A number that nobody outside can guess, to tell this use of a segment from earlier ones.
+/// Returns an unguessable number that distinguishes this use of a segment from earlier ones.
 pub(crate) fn random_salt() -> io::Result<u32> {
     let mut salt = [0; 4];
     let mut filled = 0;

@@ -1,4 +1,4 @@
-//! The way to the helper: a bounded queue of jobs, and segments that nobody uses any more.
+//! The channel to the helper thread: a bounded queue of jobs, and a list of segments that are no longer in use.
 
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
@@ -8,14 +8,14 @@ use std::time::Instant;
 use crate::helper::Job;
 use crate::limits::QUEUE_JOBS;
 
-/// The end that everybody else holds.
+/// The sending end, held by all other threads.
 #[derive(Debug, Clone)]
 pub(crate) struct Jobs {
     queue: SyncSender<Job>,
     freed: Arc<Mutex<Vec<PathBuf>>>,
 }
 
-/// The helper's end.
+/// The helper's receiving end.
 #[derive(Debug)]
 pub(crate) struct TakenJobs {
     queue: Receiver<Job>,
@@ -34,7 +34,7 @@ impl Jobs {
         (jobs, TakenJobs { queue, freed })
     }
 
-    /// The job comes back if there is no room for it. A helper that is gone takes everything.
+    /// Returns the job if the queue is full. If the helper has exited, the job is dropped.
     pub(crate) fn hand_over(&self, job: Job) -> Option<Job> {
         match self.queue.try_send(job) {
             Err(TrySendError::Full(job)) => Some(job),
@@ -42,10 +42,11 @@ impl Jobs {
         }
     }
 
-    /// Whoever lets go of a segment last can neither wait for room in the queue nor come back later.
+    /// Lists a segment for recycling. The thread that drops the last reference can neither block on the queue nor retry
+    /// later.
     pub(crate) fn free(&self, segment: PathBuf) {
         lock(&self.freed).push(segment);
-        // What fills the queue makes the helper look, too.
+        // If the queue is full, the jobs in it also make the helper check the list.
         self.hand_over(Job::Recycle);
     }
 }

@@ -1,6 +1,5 @@
-//! What the log knows of every group and of every segment: the part of the state that a
-//! checkpoint keeps, and which segments still hold something alive. The WAL thread feeds it
-//! with every record it writes, and recovery with every record it finds.
+//! The log's manifest of every group and every segment: the state that a checkpoint stores, and which segments still
+//! hold live entries. The WAL thread feeds it every record it writes, and recovery every record it finds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -44,7 +43,7 @@ pub(crate) struct Span {
     pub(crate) segment: u32,
     pub(crate) first_index: u64,
     pub(crate) last_index: u64,
-    /// What they take in the file; exact until the span is cut, then its share.
+    /// Their size in the file; exact until the span is cut, then a proportional estimate.
     pub(crate) bytes: u64,
 }
 
@@ -87,7 +86,7 @@ pub(crate) struct SegmentUse {
 }
 
 impl SegmentUse {
-    /// What a copy of its live entries takes, together with their part of the index file.
+    /// Size of a copy of its live entries, including their part of the index file.
     fn copy_bytes(&self) -> u64 {
         let index = self.live_spans * PLACE_BYTES as u64 + self.live_entries * ROW_BYTES as u64;
         self.live_bytes + index
@@ -115,7 +114,7 @@ pub(crate) enum Misfit {
 /// Indexes and offsets stay below this, so that sums of them cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// See the module.
+/// See the module documentation.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     groups: FxHashMap<GroupUid, Group>,
@@ -184,7 +183,7 @@ impl Ledger {
         }
     }
 
-    /// Takes over one record. `stored` is copied where the ledger keeps it.
+    /// Applies one record. `stored` is copied only if the ledger keeps it.
     pub(crate) fn apply(
         &mut self,
         header: &RecordHeader,
@@ -203,7 +202,7 @@ impl Ledger {
             if !self.contains(header.group) {
                 let mut state = GroupState {
                     create: stored(),
-                    // A replica that comes back has the same group: what it held before is dead.
+                    // A recreated replica has the same group uid, so its earlier entries are dead.
                     install_lsn: header.lsn,
                     ..GroupState::default()
                 };
@@ -295,8 +294,8 @@ impl Ledger {
         }
     }
 
-    /// The same for entries that are next to each other in an index file. Their span stays
-    /// their own, because neighbours may come from another place of the file.
+    /// The same for entries that are contiguous in an index file. Their span is not merged, because adjacent spans may
+    /// come from another part of the file.
     pub(crate) fn place(&mut self, uid: GroupUid, span: Span) {
         self.kill_from(uid, span.first_index);
         let Some(group) = self.groups.get_mut(&uid) else {
@@ -311,7 +310,7 @@ impl Ledger {
         group.spans.push_back(span);
     }
 
-    /// All entries of `index` and above are dead.
+    /// Marks all entries from `index` on as dead.
     pub(crate) fn kill_from(&mut self, uid: GroupUid, index: u64) {
         let Some(group) = self.groups.get_mut(&uid) else {
             return;
@@ -331,7 +330,7 @@ impl Ledger {
         }
     }
 
-    /// All entries up to `index` are dead.
+    /// Marks all entries up to `index` as dead.
     pub(crate) fn kill_through(&mut self, uid: GroupUid, index: u64) {
         let Some(group) = self.groups.get_mut(&uid) else {
             return;
@@ -368,8 +367,7 @@ impl Ledger {
         None
     }
 
-    /// Sealed segments without anything alive, whose last frame is covered by a checkpoint
-    /// of `lsn`.
+    /// Sealed segments without live entries whose last frame is covered by a checkpoint of `lsn`.
     pub(crate) fn dead_segments(&self, lsn: u64) -> Vec<u32> {
         let dead = |used: &&SegmentUse| used.sealed && used.live_spans == 0 && used.last_lsn <= lsn;
         self.segments
@@ -379,8 +377,8 @@ impl Ledger {
             .collect()
     }
 
-    /// Sealed segments whose live share is below `live_percent`, oldest first, while what is
-    /// alive in them stays within `limit`.
+    /// Sealed segments whose live share is below `live_percent`, oldest first, as long as their live entries stay
+    /// within `limit`.
     pub(crate) fn sparse_segments(
         &self,
         live_percent: u64,
@@ -405,7 +403,7 @@ impl Ledger {
         sparse
     }
 
-    /// The group's live spans from `first_index` to `last_index` that are whole in this range, in sealed segments that a
+    /// The group's live spans that lie entirely within `first_index` to `last_index`, are in sealed segments that a
     /// checkpoint of `lsn` covers, and fit into `capacity` bytes.
     pub(crate) fn settled_spans(
         &self,
@@ -445,7 +443,7 @@ impl Ledger {
         live
     }
 
-    /// The entries of `places` are in `target` now; what was killed since stays dead.
+    /// Records that the entries of `places` are now in `target`; entries that died during the copy stay dead.
     pub(crate) fn move_places(&mut self, target: u32, sources: &[u32], places: &[Place]) {
         for place in places {
             let Some(group) = self.groups.get_mut(&place.group) else {

@@ -1,4 +1,4 @@
-//! Every bound of the log, with its unit in the name.
+//! All limits of the log, each with its unit in the name.
 
 /// Frames, headers and segments start and end on multiples of this, because a sector that
 /// was acknowledged must never be written again.
@@ -10,26 +10,25 @@ pub(crate) const SORTED_BIT: u32 = 1 << 31;
 /// How many submits and checkpoints may wait for the WAL thread.
 pub(crate) const QUEUE_COMMANDS: usize = 1024;
 
-/// How many jobs may wait for the helper before the WAL thread keeps them itself.
+/// How many jobs may be queued for the helper before the WAL thread keeps them in its own backlog.
 pub(crate) const QUEUE_JOBS: usize = 256;
 
 /// How many reports of the helper may wait for the WAL thread.
 pub(crate) const QUEUE_REPORTS: usize = 256;
 
-/// Tasks the WAL thread takes from its queue before it writes.
+/// Maximum bytes of tasks that the WAL thread takes from its queue before it writes.
 pub(crate) const PENDING_BYTES: usize = 16 << 20;
 
-/// Frames below this are tiny: waiting a little for company is worth it.
+/// Frames below this size are tiny: it pays to wait briefly for more tasks to share the fsync.
 pub(crate) const TINY_FRAME_BYTES: usize = 16 << 10;
 
-/// After a wait that brought nothing, this many frames are written without waiting.
+/// After a wait that gained no tasks, this many frames are written without waiting.
 pub(crate) const LINGER_PAUSE_FRAMES: u32 = 15;
 
-/// How long a full disk is left alone before the next attempt.
+/// Retry interval while the disk is full.
 pub(crate) const DISK_FULL_RETRY_MS: u64 = 200;
 
-/// The most that the helper writes at once, and how much per second it may. Pre-writing is faster
-/// while the log itself grows faster.
+/// The helper's maximum write size, and its rate limits. Preallocation runs faster while the log itself grows faster.
 pub(crate) const HELPER_STEP_BYTES: usize = 2 << 20;
 pub(crate) const PREWRITE_BYTES_PER_S: u64 = 64 << 20;
 pub(crate) const DEFRAG_BYTES_PER_S: u64 = 20 << 20;
@@ -37,14 +36,14 @@ pub(crate) const DEFRAG_BYTES_PER_S: u64 = 20 << 20;
 /// Entries that are this close in one segment are read together.
 pub(crate) const READ_GAP_BYTES: u64 = 32 << 10;
 
-/// One read is never longer than this, unless a single record is. What clients ask of a partition by default, 1 MiB,
-/// is one read.
+/// Maximum length of one read, unless a single record is longer. The clients' default fetch size per partition, 1 MiB,
+/// takes one read.
 pub(crate) const READ_MAX_BYTES: u64 = (WINDOW_BYTES - 2 * BLOCK_BYTES) as u64;
 
 /// A sorted segment replaces at most this many sources.
 pub(crate) const DEFRAG_SOURCES: usize = 16;
 
-/// A segment is defragmented when less than this share of it is alive.
+/// A segment is defragmented when less than this share of it is live.
 pub(crate) const SPARSE_PERCENT: u64 = 50;
 
 /// The same on a full disk, where a smaller gain is worth a copy. A copy that may need the space of the ballast is no
@@ -60,7 +59,7 @@ pub(crate) const SEGMENT_MIN_BYTES: u64 = 16 * BLOCK_BYTES as u64;
 /// Positions in a segment are 32 bits wide.
 pub(crate) const SEGMENT_MAX_BYTES: u64 = 1 << 31;
 
-/// What is read together with its neighbours: one huge page of memory.
+/// Size of a block cache window, within which adjacent entries are read together: one huge page.
 pub(crate) const WINDOW_BYTES: usize = 2 << 20;
 
 const _: () = assert!(READ_MAX_BYTES > READ_GAP_BYTES);

@@ -1,4 +1,4 @@
-//! What the log tells its owner; every notice comes from the WAL thread, in order.
+//! Events that the log reports to its owner; all come from the WAL thread, in order.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use crate::record::{Durable, GroupUid};
 use crate::sealed::Place;
 use crate::segment::Segment;
 
-/// Something happened. The sink is called on the WAL thread and must not block.
+/// An event of the log. The sink is called on the WAL thread and must not block.
 #[derive(Debug)]
 pub enum Notice<T> {
     /// These tasks are on disk, in the order in which they were submitted.
@@ -16,8 +16,8 @@ pub enum Notice<T> {
     Segment(SegmentChange),
     /// A checkpoint that covers everything up to `lsn` is on disk.
     Checkpointed { lsn: u64 },
-    /// The oldest [`crate::RewriteOrder`] that was given is carried out up to here; `None` if there was nothing to do,
-    /// or no room to do it.
+    /// The oldest pending [`crate::RewriteOrder`] has been executed up to this index; `None` if there was nothing to
+    /// do, or no space to do it.
     Rewritten {
         group: GroupUid,
         last_index: Option<u64>,
@@ -42,6 +42,6 @@ pub enum SegmentChange {
         sources: Vec<u64>,
         places: Arc<[Place]>,
     },
-    /// The segment holds nothing alive and is about to be used again.
+    /// The segment holds no live entries and is about to be reused.
     Recycled { segment: u64 },
 }

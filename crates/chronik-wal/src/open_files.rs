@@ -1,5 +1,5 @@
-//! The files that are open for reads, least recently used first out. The cache is bounded so that readers cannot take
-//! the file descriptors that the writer needs for its next segment.
+//! An LRU cache of the files that are open for reads. It is bounded so that readers cannot take the file descriptors
+//! that the writer needs for its next segment.
 
 use std::fs::File;
 use std::io;

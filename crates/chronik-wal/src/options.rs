@@ -1,4 +1,4 @@
-//! What a caller may choose when it opens a log.
+//! Options for opening a log.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,35 +11,35 @@ pub enum IoMode {
     /// Direct where an aligned probe write succeeds, buffered elsewhere.
     #[default]
     Auto,
-    /// `O_DIRECT`, or refuse to open.
+    /// `O_DIRECT`; opening fails if it is not supported.
     Direct,
     /// Through the page cache.
     Buffered,
 }
 
-/// Where a log lives and how large its pieces are.
+/// The log's location and sizes.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The node's data directory; everything of the log is in `dir/wal`.
     pub dir: PathBuf,
-    /// Stamped into every segment, so that a directory of another node is refused.
+    /// Stamped into every segment, so that another node's directory is rejected.
     pub node_uuid: [u8; 16],
     /// Length of new segment files, a multiple of 4 KiB. Existing segments keep theirs, and a
     /// record that is longer gets a segment of its own.
     pub segment_bytes: u64,
-    /// How many pre-written segments the helper keeps ready.
+    /// Number of preallocated segments that the helper keeps ready.
     pub pool_segments: usize,
     /// How segments are written.
     pub io: IoMode,
     /// Longest frame that is made of more than one record, a multiple of 4 KiB.
     pub frame_max: usize,
-    /// Memory for reading what lies side by side with one read of the disk.
+    /// Size of the block cache, which serves adjacent entries from one disk read.
     pub read_bytes: usize,
     /// Maximum number of files that stay open for reads.
     pub open_files: usize,
-    /// Longest wait for more tasks while recent frames were tiny.
+    /// Maximum time to wait for more tasks while recent frames were tiny.
     pub linger_max: Duration,
-    /// A mistake to make on purpose, where a test wants to see it noticed.
+    /// A bug to inject, so that a test can check that it is detected.
     pub planted: Planted,
 }
 

@@ -1,5 +1,5 @@
-//! A plan names where wanted entries may be: durable ones only, in segments that it keeps from being used again. Which of
-//! them are read is chosen where index files may be read.
+//! A read plan lists where the wanted entries may be: durable ones only, in segments that it pins against reuse. The
+//! exact entries are chosen later, on a thread that may read index files.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use crate::index::From;
 use crate::record::{GroupUid, Row};
 use crate::segment::Segment;
 
-/// What an erased entry takes of a limit.
+/// How much an erased entry counts toward a byte limit.
 const ERASED_COST_BYTES: u64 = 64;
 
-/// What to read, and a hold on the segments that contain it.
+/// What to read; pins the segments that contain it.
 #[derive(Debug, Clone, Default)]
 pub struct Plan {
     pub(crate) group: GroupUid,
@@ -33,7 +33,7 @@ pub(crate) enum Part {
         first_row: u64,
         first_index: u64,
         last_index: u64,
-        /// What the entries take together, roughly.
+        /// Approximate total size of the entries.
         bytes: u64,
     },
 }
@@ -50,7 +50,7 @@ pub(crate) enum Pick {
         offset: u64,
         ts: i64,
     },
-    /// The same.
+    /// Also among the entries that end after `offset`.
     Newest {
         offset: u64,
     },
@@ -73,7 +73,7 @@ pub(crate) struct Chosen<'a> {
 }
 
 impl Plan {
-    /// There is nothing to read.
+    /// Whether there is nothing to read.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
@@ -87,8 +87,9 @@ impl Plan {
         rows.next()?.ok()?.first().copied()
     }
 
-    /// The rows to read. They begin near `likely_index` if a client goes on where it was, and `count_near` says how many of
-    /// some rows it may have now. They end before the first row that cannot be read, whose error is added to `errors`.
+    /// Chooses the rows to read. They begin near `likely_index` if a client continues where it left off, and
+    /// `count_near` returns how many of the given rows it may read now. They end before the first unreadable row, whose
+    /// error is added to `errors`.
     pub(crate) fn choose(
         &self,
         likely_index: Option<u64>,
@@ -149,11 +150,11 @@ impl Plan {
                     is_full = true;
                     break;
                 };
-                // Who looks for records passes over what was erased; who copies the log needs to know that it was.
+                // A read by offset skips erased entries; a read by index copies the log and must see them.
                 if matches!(from, From::Offset(_)) {
                     chunk.retain(|row| !row.is_erased());
                 }
-                // Progress is worth more than the limit: the first entry always fits.
+                // Progress takes precedence over the limit: the first entry always fits.
                 let least = usize::from(chosen.is_empty() && rows.is_empty());
                 let fits = count_within(&chunk, left_bytes)
                     .min(count_near(&chunk))
@@ -227,7 +228,7 @@ pub(crate) fn count_within(rows: &[Row], max_bytes: u64) -> usize {
     rows.iter().take_while(fits).count()
 }
 
-/// What an entry takes of a limit: those without bytes take memory, too.
+/// How much an entry counts toward a byte limit; erased entries take memory too.
 fn cost_of(row: &Row) -> u64 {
     match row.is_erased() {
         true => ERASED_COST_BYTES,

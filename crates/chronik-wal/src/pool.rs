@@ -1,5 +1,5 @@
-//! Spare segments: recycled ones first, else pre-written in small steps, because blocks that
-//! were written before cost a sync no journal work.
+//! Spare segments: recycled ones first, otherwise preallocated by writing zeros in small steps, because an fsync of
+//! previously written blocks needs no file system journal work.
 
 use std::fs::File;
 use std::io;
@@ -10,7 +10,7 @@ use crate::helper::remove_if_there;
 use crate::io::{AlignedBuffer, create_reserved, open_write, sync_directory};
 use crate::limits::HELPER_STEP_BYTES;
 
-/// Recycled segments that are kept beyond the wanted number.
+/// Number of recycled segments that are kept beyond the wanted number.
 const SURPLUS: usize = 2;
 
 /// A file as long as a segment that is deleted when the disk is full. It makes room for what
@@ -25,12 +25,13 @@ pub(crate) struct Pool {
     wanted: usize,
     ready: usize,
     next_name: u64,
-    /// What new segments are filled with, made when the first is.
+    /// The zeros that fill new segments, allocated on first use.
     zeros: Option<AlignedBuffer>,
 }
 
 impl Pool {
-    /// Lists the spare segments of a stopped process and removes what is half written or of another size.
+    /// Lists the spare segments left by the previous process and removes those that are half written or of another
+    /// size.
     pub(crate) fn open(
         directory: &Path,
         segment_bytes: u64,
@@ -86,7 +87,7 @@ impl Pool {
         self.ballast().exists()
     }
 
-    /// Takes the ballast on board; nothing is lost if there is no space for it.
+    /// Creates the ballast file; leaves nothing behind if there is no space for it.
     pub(crate) fn load_ballast(&self) -> io::Result<()> {
         let loaded = create_reserved(&self.ballast(), self.segment_bytes);
         if loaded.is_err() {
@@ -95,7 +96,7 @@ impl Pool {
         loaded
     }
 
-    /// Gives the ballast's space back; `false` if it was gone already.
+    /// Deletes the ballast file; returns `false` if it was already gone.
     pub(crate) fn drop_ballast(&self) -> bool {
         std::fs::remove_file(self.ballast()).is_ok()
     }
@@ -113,7 +114,7 @@ impl Pool {
         self.ready == 0
     }
 
-    /// Whether there is one besides the reserve.
+    /// Whether there is a spare besides the reserve.
     pub(crate) fn has_spare(&self) -> bool {
         self.ready > 1
     }
@@ -161,7 +162,7 @@ impl Pool {
         }
     }
 
-    /// Writes a little; `true` when everything is written.
+    /// Writes one step; returns `true` when the segment is fully written.
     pub(crate) fn prewrite(
         &mut self,
         prewriting: &mut Prewriting,
@@ -169,14 +170,14 @@ impl Pool {
     ) -> io::Result<bool> {
         let zeros = self.zeros.get_or_insert_with(|| {
             let mut zeros = AlignedBuffer::new(HELPER_STEP_BYTES);
-            // Memory that was never touched is many small pages of nothing, each of which is pinned for each write.
+            // Untouched memory maps to many small zero pages, each of which is pinned for each write.
             zeros.touch();
             zeros
         });
         prewriting.write(&zeros.bytes()[..step_bytes])
     }
 
-    /// Makes a pre-written segment a spare.
+    /// Turns a preallocated segment into a spare.
     pub(crate) fn finish(&mut self, prewriting: Prewriting) -> io::Result<PathBuf> {
         let spare = prewriting.path.with_extension("spare");
         prewriting.file.sync_all()?;
@@ -187,7 +188,7 @@ impl Pool {
     }
 }
 
-/// A spare segment in the making.
+/// A spare segment that is being preallocated.
 #[derive(Debug)]
 pub(crate) struct Prewriting {
     path: PathBuf,
@@ -202,13 +203,13 @@ impl Prewriting {
         let now = left.min(zeros.len() as u64);
         let zeros = &zeros[..usize::try_from(now).expect("a step fits into memory")];
         self.file.write_all_at(zeros, self.position)?;
-        // Else the next sync of the log writes out all that the disk's cache still holds of this.
+        // Otherwise the log's next fsync flushes all of this that is still in the disk's write cache.
         self.file.sync_data()?;
         self.position += now;
         Ok(self.position == self.segment_bytes)
     }
 
-    /// Gives the space back.
+    /// Deletes the partial file to free its space.
     pub(crate) fn abandon(self) {
         // The next start removes it too.
         let _ = std::fs::remove_file(&self.path);

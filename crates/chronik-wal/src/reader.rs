@@ -1,5 +1,5 @@
-//! Executes plans with blocking reads on the caller's thread: all rows first, then the windows that they lie in, then the
-//! records. Every record is verified against its checksum and its row.
+//! Executes plans with blocking reads on the caller's thread: all rows first, then the cache windows that contain them,
+//! then the records. Every record is verified against its checksum and its row.
 
 use std::fmt;
 use std::io;
@@ -21,7 +21,7 @@ use crate::record::{GroupUid, Row};
 use crate::segment::Segment;
 use crate::window::{self, Visit, Windows};
 
-/// Entries of a plan that are handed on together.
+/// Maximum bytes of a plan's entries that are read and passed on in one batch.
 const EACH_BYTES: u64 = 4 << 20;
 
 /// An entry as it was stored.
@@ -77,7 +77,7 @@ impl Reader {
         self.read_chosen(&mut self.windows.visit(), plan, choice)
     }
 
-    /// Reads what one request of a client is answered with. Groups that are ahead of the client's others may get less than
+    /// Reads the entries for one client request. Groups that are ahead of the client's other groups may get less than
     /// their plans allow, but never nothing. Call it where blocking is allowed.
     pub fn read_together(
         &self,
@@ -106,7 +106,7 @@ impl Reader {
             .collect()
     }
 
-    /// Shows every entry of a plan, however much that is. Call it where blocking is allowed.
+    /// Passes every entry of a plan to `show`, without a size limit. Call it where blocking is allowed.
     pub fn each(
         &self,
         plan: &Plan,
@@ -141,10 +141,11 @@ impl Reader {
         Ok(())
     }
 
-    /// Who is new stands where its plan begins: a first request would take as much of each group as it may otherwise.
+    /// Adds new groups to the session at the position where their plans begin; otherwise a first request would read the
+    /// maximum from each group.
     fn admit(&self, plans: &[Plan], convoy: &mut Convoy) {
         for plan in plans {
-            // What cannot be read is told when it is.
+            // A read error is reported later, by the actual read.
             if convoy.index_of(plan.group).is_none()
                 && let Some(first) = plan.first_row()
             {
@@ -195,7 +196,7 @@ impl Reader {
     }
 }
 
-/// The rows of a plan that are to be read, and the errors that the search for them met.
+/// The rows of a plan that are to be read, and the errors encountered while finding them.
 struct Choice<'a> {
     chosen: Vec<Chosen<'a>>,
     errors: Vec<ReadError>,
@@ -228,7 +229,7 @@ fn read_entries(
     read
 }
 
-/// Neighbours that are read as one piece.
+/// Splits rows into runs of nearby entries that are read as one piece.
 fn runs(rows: &[Row]) -> impl Iterator<Item = &[Row]> {
     let are_near = |left: &Row, right: &Row| {
         let gap = start_of(right).checked_sub(end_of(left));
@@ -245,7 +246,7 @@ fn runs(rows: &[Row]) -> impl Iterator<Item = &[Row]> {
         .flat_map(move |neighbours| split(neighbours, count))
 }
 
-/// Takes from the front what `count` says, but at least one, until nothing is left.
+/// Splits rows into consecutive slices of the length that `count` returns, but at least one row each.
 fn split(mut rows: &[Row], count: impl Fn(&[Row]) -> usize) -> impl Iterator<Item = &[Row]> {
     std::iter::from_fn(move || {
         let taken = if rows.len() > 1 { count(rows) } else { 1 };
@@ -283,7 +284,7 @@ fn read_run(
     Ok(())
 }
 
-/// Reads through the page cache, which others may have filled.
+/// Reads through the page cache, which other reads may have filled.
 fn read_alone(segment: &Segment, start: u64, end: u64) -> io::Result<Bytes> {
     let file = segment.file()?;
     read_exact(&file, start, usize_of(end - start))

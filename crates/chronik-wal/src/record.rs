@@ -1,8 +1,8 @@
-//! What callers hand over and what they get back, free of any layout on disk.
+//! The types that callers submit and get back, independent of the on-disk layout.
 
 use bytes::Bytes;
 
-/// One incarnation of a group; never used twice in the life of a node.
+/// One incarnation of a group; never used twice in the lifetime of a node.
 pub type GroupUid = u64;
 
 /// What a record means to the log.
@@ -15,15 +15,13 @@ pub enum Kind {
     HardState = 2,
     /// The group's membership: a blob, `index` is the applied index it belongs to.
     ConfState = 3,
-    /// A snapshot from a peer: kills every earlier entry, the log continues after
-    /// `index`, `term`, `base_offset`.
+    /// A snapshot from a peer: discards every earlier entry; the log continues after `index`, `term`, `base_offset`.
     SnapshotInstall = 4,
-    /// Entries up to `index` are gone; `term` is that entry's term and `base_offset` the
-    /// first offset that is kept.
+    /// Entries up to `index` are deleted; `term` is that entry's term and `base_offset` the first offset that is kept.
     TrimPrefix = 5,
     /// The group exists from here on, as if trimmed at `index`, `term`, `base_offset`.
     GroupCreate = 6,
-    /// The group and all its records are gone for ever.
+    /// The group and all its records are permanently deleted.
     GroupDestroy = 7,
 }
 
@@ -44,17 +42,17 @@ impl Kind {
 
 /// Bits of [`Record::flags`] that the log understands; the others are the caller's.
 pub mod flags {
-    /// Nothing is stored for the entry any more: a [`crate::Rewrite`] dropped what it held. Its row remains, so that
-    /// the log has no gap.
+    /// The entry has no stored bytes any more: a [`crate::Rewrite`] dropped them. Its row remains, so that the log has
+    /// no gap.
     pub const ERASED: u8 = 0x40;
 }
 
-/// One record as its owner hands it over; what is stored is `head ++ body`.
+/// One record as submitted by its owner; the stored bytes are `head ++ body`.
 #[derive(Debug, Clone)]
 pub struct Record {
     pub kind: Kind,
     pub flags: u8,
-    /// Version of the stored bytes, the caller's business.
+    /// Version of the stored bytes, defined by the caller.
     pub version: u8,
     pub group: GroupUid,
     pub term: u64,
@@ -99,7 +97,7 @@ pub struct Task<T> {
     pub token: T,
 }
 
-/// Where an entry landed.
+/// Where an entry was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row {
     pub index: u64,
@@ -126,7 +124,7 @@ impl Row {
         self.flags & flags::ERASED != 0
     }
 
-    /// The same place in the log with nothing stored.
+    /// Returns the same row with no stored bytes.
     pub(crate) fn erased(self) -> Self {
         Self {
             max_ts: i64::MIN,
@@ -146,7 +144,7 @@ pub struct Durable<T> {
     pub rows: Vec<(GroupUid, Row)>,
 }
 
-/// The last entry that is gone: its index and term, and the first offset that is kept.
+/// The last deleted entry: its index and term, and the first offset that is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Trim {
     pub index: u64,

@@ -1,7 +1,7 @@
-//! Dropping what a group's sealed entries hold, entry by entry: what key compaction needs of the log.
+//! Filters the contents of a group's sealed entries one by one: the log's support for key compaction.
 //!
-//! Entries keep their index, term and offsets. What an owner makes of their bytes goes to a sorted segment; the log
-//! itself knows of it only that it was done.
+//! Entries keep their index, term and offsets. The bytes that the owner returns go to a sorted segment; the log itself
+//! records only that the rewrite was done.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use bytes::Bytes;
 
 use crate::record::{GroupUid, Row};
 
-/// Decides what becomes of entries. It runs on the low-priority thread.
+/// Decides how each entry is rewritten. It runs on the low-priority thread.
 pub trait Rewrite: Debug + Send + Sync {
     fn rewrite(&self, row: &Row, stored: &[u8]) -> Rewritten;
 }
 
-/// What becomes of an entry.
+/// The result of rewriting an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rewritten {
     AsItIs,
     /// Nothing is left; reading it gives no bytes.
     Erased,
-    /// These bytes are left, and their newest record is of `max_ts`.
+    /// These bytes remain, and their newest record has the timestamp `max_ts`.
     As {
         bytes: Bytes,
         max_ts: i64,
@@ -33,7 +33,7 @@ pub enum Rewritten {
 pub struct RewriteOrder {
     pub group: GroupUid,
     /// From the piece that begins here or later, to the last one that ends at or below `last_index`. What does not fit
-    /// into one segment is left for another order.
+    /// into one segment is left for another request.
     pub first_index: u64,
     pub last_index: u64,
     pub rewrite: Arc<dyn Rewrite>,

@@ -1,4 +1,4 @@
-//! Walks over the frames of one segment and decides where they end.
+//! Scans the frames of one segment and determines where they end.
 
 use std::io;
 
@@ -16,7 +16,7 @@ pub(crate) type ReadBlocks<'a> = dyn FnMut(u64, &mut [u8]) -> io::Result<()> + '
 #[derive(Debug)]
 pub(crate) enum ScanError {
     Io(io::Error),
-    /// Something valid follows an invalid frame, or the owner refused an entry.
+    /// Something valid follows an invalid frame, or the owner rejected an entry.
     Corrupt {
         position: u64,
         reason: String,
@@ -30,11 +30,11 @@ pub(crate) struct ScanEnd {
     pub(crate) position: u64,
     /// The lsn the next frame would have.
     pub(crate) next_lsn: u64,
-    /// Length of an invalid frame at that position, as far as its header tells.
+    /// Length of an invalid frame at that position, according to its header.
     pub(crate) torn_bytes: u64,
 }
 
-/// A segment under examination.
+/// A segment that is being scanned.
 pub(crate) struct Scan<'a> {
     read: &'a mut ReadBlocks<'a>,
     salt: u32,
@@ -57,7 +57,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Shows every valid frame, from the first on, to `each`, with its position.
+    /// Passes every valid frame, from the first on, to `each`, with its position.
     pub(crate) fn frames(
         &mut self,
         first_lsn: u64,
@@ -98,8 +98,8 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Whether a frame of this use of the segment, not older than `lsn`, starts after
-    /// `position`: then what is invalid there is not the torn end.
+    /// Whether a frame of this use of the segment, not older than `lsn`, starts after `position`; if so, the invalid
+    /// data there is not a torn tail.
     pub(crate) fn valid_header_after(
         &mut self,
         position: u64,
@@ -128,7 +128,7 @@ impl<'a> Scan<'a> {
         Ok(header.filter(|header| header.records > 0))
     }
 
-    /// Bytes of the file that are inside it; callers check the end.
+    /// Returns a range of the file; the caller checks that it lies within the file.
     fn blocks(&mut self, position: u64, bytes: usize) -> Result<&[u8], ScanError> {
         let inside = position >= self.window_start
             && position + bytes as u64 <= self.window_start + self.window_filled as u64;

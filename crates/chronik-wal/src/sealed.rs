@@ -21,7 +21,7 @@ pub(crate) const PLACE_BYTES: usize = 80;
 const ROW_COLUMNS_BYTES: usize = 40;
 pub(crate) const ROW_BYTES: usize = ROW_COLUMNS_BYTES + 4;
 
-/// Where a group's rows are in an index file, and what they add up to.
+/// Where a group's rows are in an index file, and their totals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
     pub(crate) group: GroupUid,
@@ -35,9 +35,9 @@ pub struct Place {
     pub(crate) max_ts: i64,
     pub(crate) last_term: u64,
     pub(crate) bytes: u64,
-    /// The last frame of the source: an installed snapshot after it kills the place.
+    /// The last frame of the source: a snapshot installed after it invalidates the place.
     pub(crate) last_lsn: u64,
-    /// How many of its rows still have a record, if a [`crate::Rewrite`] went over it.
+    /// How many of its rows still have a record, if a [`crate::Rewrite`] has processed it.
     pub(crate) rewritten: Option<u32>,
 }
 
@@ -46,18 +46,18 @@ impl Place {
         self.first_index + u64::from(self.rows) - 1
     }
 
-    /// What its records take in a file at most: they are padded to eight bytes.
+    /// Upper bound of its records' size in a file: they are padded to eight bytes.
     pub(crate) fn file_bytes(&self) -> u64 {
         let records = self.rewritten.unwrap_or(self.rows);
         self.bytes + u64::from(records) * (RECORD_HEADER_BYTES as u64 + 7)
     }
 }
 
-/// What happened in a segment that its index file must know.
+/// An event in a segment that its index file must reflect.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum SealEvent {
     Entry(Row),
-    /// Kills the group's entries before it.
+    /// Discards the group's earlier entries.
     Install,
 }
 
@@ -69,8 +69,8 @@ pub(crate) struct SealedRows {
 }
 
 impl SealedRows {
-    /// Keeps what survives inside the segment: the last write of an index wins, and takes
-    /// everything above it along.
+    /// Keeps the entries that survive within the segment: the last write of an index wins, and truncates everything
+    /// above it.
     pub(crate) fn from_events(
         segment: u32,
         last_lsn: u64,
@@ -133,7 +133,7 @@ impl SealedRows {
         });
     }
 
-    /// The whole file.
+    /// Encodes the whole file.
     pub(crate) fn encode(&self, number: u32, salt: u32, first_lsn: u64, last_lsn: u64) -> Vec<u8> {
         let directory_end = HEADER_BYTES + self.places.len() * PLACE_BYTES;
         let mut out = vec![0; HEADER_BYTES];
@@ -220,7 +220,7 @@ fn encode_place(place: &Place, out: &mut Vec<u8>) {
     out.extend_from_slice(&place.source.to_le_bytes());
     out.extend_from_slice(&place.first_row.to_le_bytes());
     out.extend_from_slice(&place.rows.to_le_bytes());
-    // Zero says that nothing was rewritten.
+    // Zero means that nothing was rewritten.
     let rewritten = place.rewritten.map_or(0, |stored| stored + 1);
     out.extend_from_slice(&rewritten.to_le_bytes());
     out.extend_from_slice(&place.first_index.to_le_bytes());

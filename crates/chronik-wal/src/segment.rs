@@ -1,4 +1,4 @@
-//! A segment file while it is in the log: its name, its first page, and who still reads it.
+//! A segment file while it is in the log: its name, its header page, and the references that keep it readable.
 
 use std::fs::File;
 use std::io;
@@ -16,8 +16,8 @@ use crate::open_files::{FileKind, OpenFiles};
 use crate::record::{GroupUid, Kind, Row};
 use crate::sealed::{Directory, ROW_BYTES, decode_row, read_rows_start};
 
-/// A segment file that rows may point into. Plans and the index hold it, and it is used
-/// again only after the last of them let go.
+/// A segment file that rows may point into. Plans and the index hold references to it, and it is reused only after the
+/// last one is dropped.
 #[derive(Debug)]
 pub struct Segment {
     number: u32,
@@ -80,7 +80,7 @@ impl Segment {
             .get_or_open(self.number, FileKind::Buffered, open)
     }
 
-    /// The file for reads of whole blocks, past the page cache if `direct`.
+    /// The file for reads of whole blocks, bypassing the page cache if `direct`.
     pub(crate) fn window_file(&self, direct: bool) -> io::Result<Arc<File>> {
         if !direct {
             return self.file();
@@ -136,7 +136,7 @@ impl Segment {
         }))
     }
 
-    /// Checks that `record` is intact and is the entry that `row` stands for.
+    /// Checks that `record` is intact and is the entry that `row` describes.
     pub(crate) fn verify_entry(
         &self,
         group: GroupUid,
@@ -187,7 +187,7 @@ impl Segment {
         })
     }
 
-    /// Up to here nothing will change.
+    /// Returns the position up to which the bytes are final.
     pub(crate) fn written(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
@@ -197,7 +197,7 @@ impl Segment {
         self.written.store(position, Ordering::Release);
     }
 
-    /// Nothing in it is alive: whoever lets go last sends it to the pool.
+    /// Marks the segment as dead: dropping the last reference sends it to the pool.
     pub(crate) fn retire(&self) {
         self.retired.store(true, Ordering::Release);
     }
@@ -221,7 +221,7 @@ fn open_cached(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Length of the smallest segment that holds a record of so many stored bytes.
+/// Length of the smallest segment that holds a record with this many stored bytes.
 pub(crate) fn bytes_to_hold(stored_len: usize) -> u64 {
     (BLOCK_BYTES + blocks_up(FRAME_HEADER_BYTES + record_bytes(stored_len))) as u64
 }
@@ -266,7 +266,7 @@ pub(crate) fn rows_path(segment: &Path) -> PathBuf {
 /// The version of frames, segment headers and index files.
 pub(crate) const FORMAT_VERSION: u32 = 2;
 
-/// Refuses a file of another format version.
+/// Rejects a file of another format version.
 pub(crate) fn check_format(found: u32, path: &Path) -> Result<(), OpenError> {
     let (path, known) = (path.to_owned(), FORMAT_VERSION);
     match found.cmp(&known) {
@@ -276,7 +276,7 @@ pub(crate) fn check_format(found: u32, path: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Far beyond any life of a node, and far from an overflow.
+/// Far beyond what a node reaches in its lifetime, and far from an overflow.
 pub(crate) const LSN_MAX: u64 = 1 << 62;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"CHRONSEG";

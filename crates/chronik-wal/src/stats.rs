@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::demand::Written;
 
-/// A moment's view of the counters.
+/// A snapshot of the counters.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Stats {
@@ -33,8 +33,7 @@ pub struct Stats {
     pub checkpoints: u64,
     pub recycled: u64,
     pub defragmented_bytes: u64,
-    /// No further segment can be had: refuse writes that users can repeat. What is left is
-    /// for trimming.
+    /// No further segment is available: reject writes that users can retry. The remaining space is for trimming.
     pub disk_full: bool,
     pub durable_lsn: u64,
     pub checkpoint_lsn: u64,
@@ -60,14 +59,14 @@ pub(crate) struct Counters {
     pub(crate) defragmented_bytes: AtomicU64,
     pub(crate) durable_lsn: AtomicU64,
     pub(crate) checkpoint_lsn: AtomicU64,
-    /// What the log can still write without touching its reserve.
+    /// Bytes that the log can still write without touching its reserve.
     pub(crate) room_bytes: AtomicU64,
-    /// What is submitted and not yet written.
+    /// Bytes submitted and not yet written.
     queued_bytes: AtomicU64,
     /// Only the helper changes it.
     disk_full: AtomicBool,
     wants_checkpoint: AtomicBool,
-    /// Set before the WAL thread is told: a full queue must not keep it from ending.
+    /// Set before the close command is sent, so that a full queue cannot keep the WAL thread from exiting.
     closing: AtomicBool,
     sync_max_us: AtomicU64,
     sync_total_us: AtomicU64,
@@ -94,7 +93,7 @@ impl Default for Counters {
             room_bytes: AtomicU64::default(),
             queued_bytes: AtomicU64::default(),
             disk_full: AtomicBool::default(),
-            // The last process may have stopped before it had freed everything.
+            // The previous process may have stopped before it had freed everything.
             wants_checkpoint: AtomicBool::new(true),
             closing: AtomicBool::default(),
             sync_max_us: AtomicU64::default(),

@@ -1,6 +1,6 @@
-//! Windows: stretches of segments in memory that is used again. Entries of several groups lie side by side and are
-//! mostly read together, so what the neighbours of a piece need comes with it, from the disk in one read past the
-//! page cache, and whoever reads gets a share of that memory instead of a copy.
+//! The block cache: windows are ranges of segments held in reusable memory. Entries of several groups are interleaved
+//! and mostly read together, so a piece is loaded along with its neighbours, in one disk read that bypasses the page
+//! cache, and readers get a reference to that memory instead of a copy.
 
 use std::cmp::Reverse;
 use std::fs::File;
@@ -26,24 +26,27 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 
 const WINDOW: u64 = WINDOW_BYTES as u64;
 
-/// A piece this long is read alone: most of what comes with it would be of its own group.
+/// A piece this long is read on its own: most of its window would belong to its own group.
 const LONG_PIECE_BYTES: u64 = WINDOW / 4;
 
-/// Windows that one read fills. Sleeping and waking for it cost more than its length does, but a sync may wait behind it.
+/// Number of windows that one read fills. Sleeping and waking for a read cost more than its length does, but an fsync
+/// may wait behind it.
 const WINDOWS_PER_READ: usize = 4;
 
-/// A window pays if at least one in so many of its bytes was given out when it goes. A third is usual with three replicas,
-/// because each node leads a third of what it holds; and small pieces cost forty times as much for each byte if they are
-/// read alone.
+/// A window pays off if at least one in this many of its bytes was served by the time it is evicted. A third is usual
+/// with three replicas, because each node leads a third of what it holds; and small pieces cost forty times as much per
+/// byte when read on their own.
 const PAYING_SHARE: usize = 8;
 
-/// How many windows in a row must not have paid before pieces are read without, and how many that paid make up for it.
+/// Number of consecutive windows that must fail to pay off before reads bypass the cache, and of paying windows that
+/// restore the full credit.
 const MOST_CREDIT: u32 = 16;
 
-/// While windows do not pay, one piece in so many tries again; a prime number does not fall into step with windows.
+/// While windows do not pay off, one in this many pieces tries the cache again; a prime, so that it does not fall into
+/// step with window boundaries.
 const PIECES_PER_PROBE: usize = 61;
 
-/// The windows of one log. All their memory together is bounded, also what readers still hold.
+/// The block cache of one log. Its total memory is bounded, including what readers still hold.
 #[derive(Debug, Default)]
 pub(crate) struct Windows {
     direct: bool,
@@ -55,7 +58,7 @@ pub(crate) struct Windows {
     visits: AtomicU64,
 }
 
-/// What can be given out, and in which order it was last used.
+/// The cached windows, and the order in which they were last used.
 #[derive(Debug, Default)]
 struct Held {
     windows: Vec<Window>,
@@ -69,7 +72,7 @@ struct Window {
     used_at: u64,
 }
 
-/// Which bytes a window has: those of a segment, in one of its lives, from here on.
+/// Identifies a window's bytes: the segment, its incarnation, and the start position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     segment: u32,
@@ -77,7 +80,7 @@ struct Place {
     start: u64,
 }
 
-/// A window that pieces lie in, up to `end`.
+/// A window that contains wanted pieces, up to `end`.
 struct Need<'a> {
     segment: &'a Segment,
     place: Place,
@@ -91,7 +94,7 @@ struct Pool {
     made: AtomicUsize,
 }
 
-/// Memory of a window, on its way back to the pool when the last reader lets go.
+/// A window's buffer, which returns to the pool when the last reader drops it.
 #[derive(Debug)]
 struct Lent {
     buffer: Option<AlignedBuffer>,
@@ -100,17 +103,18 @@ struct Lent {
     pool: Arc<Pool>,
 }
 
-/// A reader's hold on a window.
+/// A reader's reference to a window.
 struct Share(Arc<Lent>);
 
-/// Gives out pieces. Most lie in the window of the one before, which needs no search and no hold of its own then.
+/// A cursor that serves pieces from the cache. Most lie in the same window as the previous one, and then need no lookup
+/// and no reference of their own.
 #[derive(Debug)]
 pub(crate) struct Visit<'a> {
     windows: &'a Windows,
     number: u64,
-    /// Where the pieces lie that were known in advance, in the order of the log.
+    /// The windows of the pieces that were known in advance, in log order.
     places: Vec<Place>,
-    /// Windows that must not make room before their pieces are given out.
+    /// Windows that must not be evicted before their pieces are served.
     _awaited: Vec<Arc<Lent>>,
     last: Option<Stay>,
 }
@@ -123,7 +127,7 @@ struct Stay {
 }
 
 impl Windows {
-    /// Windows of at most `budget_bytes` together, read past the page cache if `direct`.
+    /// Creates a cache of at most `budget_bytes`, whose reads bypass the page cache if `direct`.
     pub(crate) fn new(direct: bool, budget_bytes: usize) -> Self {
         Self {
             direct,
@@ -136,12 +140,12 @@ impl Windows {
         }
     }
 
-    /// Whether there may be more windows than there are.
+    /// Whether the budget allows allocating more windows.
     pub(crate) fn has_unmade(&self) -> bool {
         self.pool.made.load(Ordering::Relaxed) < self.most_windows
     }
 
-    /// Makes memory for one more, so that no reader has to wait until the kernel has found and cleared it.
+    /// Allocates and prefaults one more window, so that no reader has to wait for the kernel to allocate and zero it.
     pub(crate) fn make_one(&self) {
         if let Some(mut buffer) = self.pool.make(self.most_windows) {
             buffer.touch();
@@ -149,13 +153,13 @@ impl Windows {
         }
     }
 
-    /// For somebody who reads several pieces.
+    /// Returns a cursor for reading several pieces.
     pub(crate) fn visit(&self) -> Visit<'_> {
         self.visit_for(std::iter::empty())
     }
 
-    /// For somebody who knows the pieces: none of their windows makes room for another one, and those that are missing
-    /// come in few reads.
+    /// Returns a cursor for pieces that are known in advance: their windows are pinned against eviction, and missing
+    /// ones are loaded in few reads.
     pub(crate) fn visit_for<'a>(
         &self,
         pieces: impl Iterator<Item = (&'a Segment, Range<u64>)>,
@@ -170,7 +174,7 @@ impl Windows {
         }
     }
 
-    /// Holds the windows that are there, and then loads as many of the others as there is memory for.
+    /// Pins the cached windows, then loads as many of the missing ones as there is memory for.
     fn gather<'a>(&self, needs: impl Iterator<Item = Need<'a>>) -> Vec<Arc<Lent>> {
         let (mut gathered, mut missing) = (Vec::new(), Vec::new());
         for need in needs {
@@ -183,7 +187,7 @@ impl Windows {
             .chunk_by(|left, right| left.place.next() == right.place)
             .flat_map(|neighbours| neighbours.chunks(WINDOWS_PER_READ));
         for read in reads.take_while(|_| self.has_credit()) {
-            // What cannot be read is told to whoever asks for its piece.
+            // A read error is reported later, when the piece is requested.
             match self.open(read[0].segment, read[0].place, read.len()) {
                 Ok(opened) if !opened.is_empty() => gathered.extend(opened),
                 _ => break,
@@ -205,7 +209,7 @@ impl Windows {
         Some(Arc::clone(&window.memory))
     }
 
-    /// Loads and keeps so many windows from `place` on, or as many as there is memory for.
+    /// Loads and caches `count` windows from `place` on, or as many as there is memory for.
     fn open(
         &self,
         segment: &Segment,
@@ -221,7 +225,7 @@ impl Windows {
         Ok(loaded)
     }
 
-    /// Reads blocks into memory of the pool, as far as there is some.
+    /// Reads blocks into buffers from the pool, as far as any are available.
     fn load(&self, segment: &Segment, from: u64, to: u64) -> io::Result<Vec<Arc<Lent>>> {
         let starts = (from..to).step_by(WINDOW_BYTES);
         let mut lent: Vec<Lent> = starts
@@ -245,7 +249,7 @@ impl Windows {
         held.windows.push(window);
     }
 
-    /// Memory for one more window: unused, new, or of the window that was left alone for longest.
+    /// Returns a buffer for one more window: a free one, a new one, or that of the least recently used window.
     fn lend(&self, len: usize) -> Option<Lent> {
         let buffer = self.pool.take(self.most_windows).or_else(|| {
             let evicted = self.evict()?;
@@ -261,7 +265,7 @@ impl Windows {
         })
     }
 
-    /// Windows that readers hold a share of would give no memory back.
+    /// Evicts the least recently used window that no reader holds; evicting a held one would free no memory.
     fn evict(&self) -> Option<Window> {
         let mut held = lock(&self.held);
         let windows = held.windows.iter().enumerate();
@@ -273,7 +277,7 @@ impl Windows {
 
     fn note(&self, evicted: &Window) {
         let given_bytes = evicted.memory.given_bytes.load(Ordering::Relaxed);
-        // It was read ahead in vain, which says nothing about how pieces lie.
+        // It was prefetched and never used, which says nothing about the layout of pieces.
         if given_bytes == 0 {
             return;
         }
@@ -284,7 +288,7 @@ impl Windows {
         } else {
             credit.saturating_sub(1)
         };
-        // Two readers at once may lose one of two notes: it is an estimate.
+        // Concurrent readers may lose an update; this is only an estimate.
         self.credit.store(changed, Ordering::Relaxed);
     }
 
@@ -302,7 +306,7 @@ impl Windows {
 }
 
 impl Visit<'_> {
-    /// The bytes `start..end` of a segment, or nothing if they are better read alone.
+    /// Returns the bytes `start..end` of a segment, or `None` if they are better read without the cache.
     pub(crate) fn piece(
         &mut self,
         segment: &Segment,
@@ -332,7 +336,7 @@ impl Visit<'_> {
         })
     }
 
-    /// Bytes of one window, which is loaded if it is not there and worth it.
+    /// Returns bytes of one window, which is loaded if it is not cached and is worth loading.
     fn within(&mut self, segment: &Segment, start: u64, end: u64) -> io::Result<Option<Bytes>> {
         if start == end {
             return Ok(Some(Bytes::new()));
@@ -341,7 +345,7 @@ impl Visit<'_> {
         let from = place.start;
         let stays = |stay: &Stay| stay.place == place && end - from <= stay.bytes.len() as u64;
         if !self.last.as_ref().is_some_and(stays) {
-            // Or its memory could not be used again for the next one.
+            // Drop the previous window first, or its memory could not be reused for the next one.
             self.last = None;
             self.last = self.enter(segment, place, end)?;
         }
@@ -369,7 +373,7 @@ impl Visit<'_> {
 }
 
 impl Place {
-    /// Of the window that has this byte.
+    /// Returns the place of the window that contains this byte.
     fn of(segment: &Segment, position: u64) -> Self {
         Self {
             segment: segment.short_number(),
@@ -423,7 +427,7 @@ impl Drop for Lent {
     }
 }
 
-/// How far a piece can be given out as it lies in memory: a short one that goes on in the next window is copied.
+/// Returns how far a piece can be served without copying: a short one that continues into the next window is copied.
 pub(crate) fn uncopied_end(Range { start, end }: Range<u64>) -> u64 {
     match end - start >= LONG_PIECE_BYTES {
         true => end,
@@ -431,7 +435,7 @@ pub(crate) fn uncopied_end(Range { start, end }: Range<u64>) -> u64 {
     }
 }
 
-/// The windows of these pieces, each once and in the order of the log.
+/// Returns the windows of these pieces, deduplicated and in log order.
 fn needs<'a>(pieces: impl Iterator<Item = (&'a Segment, Range<u64>)>) -> Vec<Need<'a>> {
     let mut needs: Vec<Need<'a>> = Vec::new();
     for (segment, Range { start, end }) in pieces {
@@ -455,7 +459,7 @@ fn needs<'a>(pieces: impl Iterator<Item = (&'a Segment, Range<u64>)>) -> Vec<Nee
     needs
 }
 
-/// Fills one memory after the other from the file, and shortens those that it does not reach the end of.
+/// Fills the buffers in order from the file, and shortens those that the file does not fill.
 fn fill(lent: &mut [Lent], file: &File, from: u64) -> io::Result<()> {
     let mut targets: Vec<IoSliceMut<'_>> = lent.iter_mut().map(Lent::target).collect();
     let mut unfilled = &mut targets[..];
@@ -476,7 +480,7 @@ fn fill(lent: &mut [Lent], file: &File, from: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Nothing if the file ended before.
+/// Returns `None` if the file ended before `to`.
 fn part(bytes: &Bytes, from: u64, to: u64) -> Option<Bytes> {
     let (from, to) = (usize_of(from), usize_of(to));
     (to <= bytes.len()).then(|| bytes.slice(from..to))

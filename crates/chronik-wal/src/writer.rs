@@ -17,18 +17,18 @@ use crate::rewrite::RewriteOrder;
 use crate::segment::bytes_to_hold;
 use crate::stats::{Counters, Stats};
 
-/// Hands work to the WAL thread and never waits for it.
+/// Submits work to the WAL thread without ever blocking.
 #[derive(Debug)]
 pub struct Writer<T> {
     pub(crate) commands: Sender<Command<T>>,
     pub(crate) counters: Arc<Counters>,
-    /// Gone once the log is closed.
+    /// `None` once the log is closed.
     pub(crate) thread: Option<JoinHandle<()>>,
     pub(crate) direct_io: bool,
 }
 
 impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
-    /// Hands over one cycle's tasks; a full queue returns them.
+    /// Submits one cycle's tasks; they are returned if the queue is full.
     pub fn submit(&self, tasks: Vec<Task<T>>) -> Result<(), Refused<Vec<Task<T>>>> {
         let fits = |len: usize| bytes_to_hold(len) <= SEGMENT_MAX_BYTES;
         if !tasks
@@ -45,7 +45,7 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
         let bytes = records
             .map(|record| record_bytes(record.stored_len()))
             .sum();
-        // Counted before, so that the WAL thread never counts down first.
+        // Increment before sending, so that the WAL thread never decrements first.
         self.counters.queue_bytes(bytes);
         self.send(Command::Submit(tasks))
             .inspect_err(|_| self.counters.unqueue_bytes(bytes))
@@ -55,8 +55,8 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
             })
     }
 
-    /// Asks for a checkpoint of everything submitted before. `states` are the callers'
-    /// blobs, as of this call, of the groups that changed since the last one.
+    /// Requests a checkpoint of everything submitted so far. `states` are the callers' blobs, as of this call, of the
+    /// groups that changed since the last one.
     pub fn checkpoint(
         &self,
         states: Vec<(GroupUid, Bytes)>,
@@ -68,14 +68,14 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
             })
     }
 
-    /// Has entries rewritten, with the next checkpoint; [`crate::Notice::Rewritten`] tells how far it came.
+    /// Requests a rewrite of entries at the next checkpoint; [`crate::Notice::Rewritten`] reports how far it got.
     pub fn rewrite(&self, order: RewriteOrder) -> Result<(), RefusedReason> {
         self.send(Command::Rewrite(order))
             .map_err(|(reason, _)| reason)
     }
 
     fn send(&self, command: Command<T>) -> Result<(), (RefusedReason, Command<T>)> {
-        // Counted before, so that the WAL thread never counts down first.
+        // Increment before sending, so that the WAL thread never decrements first.
         self.counters.queue.fetch_add(1, Ordering::Relaxed);
         self.commands.try_send(command).map_err(|error| {
             self.counters.queue.fetch_sub(1, Ordering::Relaxed);
@@ -86,12 +86,12 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
         })
     }
 
-    /// Whether no further segment can be had: [`Stats::disk_full`], cheap enough to ask before every write.
+    /// Whether no further segment is available: [`Stats::disk_full`], but cheap enough to call before every write.
     pub fn is_disk_full(&self) -> bool {
         self.counters.is_disk_full()
     }
 
-    /// How many bytes of repeatable writes may be submitted now without touching the reserve; none on a full disk.
+    /// How many bytes of retriable writes may be submitted now without touching the reserve; 0 on a full disk.
     pub fn room_for_records(&self) -> u64 {
         match self.is_disk_full() {
             true => 0,
@@ -104,13 +104,12 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
         self.counters.wants_checkpoint()
     }
 
-    /// The counters now.
+    /// Returns the current counters.
     pub fn stats(&self) -> Stats {
         self.counters.view(self.direct_io)
     }
 
-    /// Writes what was submitted, and ends the threads. A checkpoint that was asked for
-    /// before is on disk afterwards.
+    /// Writes what was submitted, and stops the threads. A checkpoint that was requested earlier is on disk afterwards.
     pub fn close(mut self) {
         self.ask_to_close();
         if let Some(Err(panic)) = self.thread.take().map(JoinHandle::join) {
@@ -122,14 +121,14 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
 impl<T> Writer<T> {
     fn ask_to_close(&self) {
         self.counters.close();
-        // If the queue is full the thread is awake and looks at the counters when it is not.
+        // If the queue is full, the thread is awake and checks the closing flag once it has drained the queue.
         let _ = self.commands.try_send(Command::Close);
     }
 }
 
 impl<T> Drop for Writer<T> {
     fn drop(&mut self) {
-        // Without a close nobody waits for the end, but it comes.
+        // Without a call to close, the threads still exit, but are not joined.
         self.ask_to_close();
     }
 }

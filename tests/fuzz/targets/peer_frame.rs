@@ -1,4 +1,4 @@
-//! A frame of another node: what is read can be written, and is read again as the same.
+//! Peer frames: whatever decodes can be encoded, and decodes again to the same frame.
 
 #![no_main]
 

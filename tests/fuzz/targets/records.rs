@@ -1,4 +1,4 @@
-//! The records inside a batch, in all codecs: the first byte of the input picks one, and the record count.
+//! The records inside a batch, in all codecs: the first input byte selects the codec and the record count.
 
 #![no_main]
 

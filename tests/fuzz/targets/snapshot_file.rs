@@ -1,4 +1,4 @@
-//! A snapshot that somebody restores: the file as it is, and the same bytes as a section whose checksums are right.
+//! Snapshot restore: the input as a whole file, and the same bytes as a section with valid checksums.
 
 #![no_main]
 
@@ -22,7 +22,7 @@ fuzz_target!(|bytes: &[u8]| {
         group: None,
     };
     let [codec, len @ ..] = *head;
-    // Its length may be right, or as the input says.
+    // The section's declared length is either correct or taken from the input.
     let said = u32::from_le_bytes([len[0], len[1], len[2], 0]);
     let plain_len = if said == 0 {
         section.len() as u32

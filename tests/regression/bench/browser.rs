@@ -8,7 +8,7 @@ use crate::support::choice;
 /// Wide enough for two columns of charts, long enough for all of them.
 const SIZE: &str = "1500,2600";
 
-/// A page opens without a word on the browser's console, and a picture of it lies beside it.
+/// Asserts that a page opens with no browser console output, and saves a screenshot next to it.
 pub(super) fn assert_opens(page: &Path) {
     let Some(browser) = choice("CHRONIK_TEST_BROWSER") else {
         return;

@@ -1,4 +1,4 @@
-//! What is loaded: one node of Chronik, unless `CHRONIK_TEST_TARGET` and `CHRONIK_TEST_NODES` say otherwise.
+//! The cluster under load: one Chronik node, unless `CHRONIK_TEST_TARGET` and `CHRONIK_TEST_NODES` say otherwise.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -50,7 +50,7 @@ impl Ground {
         self.contender.nodes == 1
     }
 
-    /// Stops all nodes, as a machine does that is out of breath.
+    /// Pauses all nodes with SIGSTOP, to simulate an overloaded machine.
     pub(super) fn pause(&self) {
         for id in self.cluster.ids() {
             self.cluster.node(id).pause().expect("SIGSTOP arrives");
@@ -69,7 +69,7 @@ impl Ground {
         node.kill().expect("SIGKILL ends the broker");
     }
 
-    /// Stops in order and fails on error lines that nobody announced.
+    /// Shuts down gracefully and fails on unexpected error log lines.
     pub(super) fn finish(mut self) {
         self.cluster.stop().expect("an orderly end");
         if self.contender.kind == Kind::Chronik {

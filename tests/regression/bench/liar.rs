@@ -1,4 +1,4 @@
-//! A proxy in front of a broker that lies about records, once, in a way that every checksum of the wire survives.
+//! A proxy in front of a broker that tampers with records, once, in a way that no transport checksum detects.
 //!
 //! Consumers do not check batch checksums by default, so a changed payload reaches them as it is.
 
@@ -14,9 +14,9 @@ use crate::support::{Broker, server, test_dir};
 
 /// The first bytes of a payload's header.
 const MAGIC: &[u8] = b"CHK\x01";
-/// As the test asks for.
+/// The payload size that the test requests.
 const PAYLOAD_BYTES: usize = 100;
-/// A frame longer than this is none of ours.
+/// Maximum length of a valid frame.
 const FRAME_BYTES_MAX: usize = 64 << 20;
 
 /// What the proxy does to the first fetched records it sees.
@@ -24,17 +24,17 @@ const FRAME_BYTES_MAX: usize = 64 << 20;
 pub(super) enum Lie {
     None,
     FlipBit,
-    /// A record is replaced by one that nobody knows.
+    /// A record is replaced by an unrecognizable one.
     LoseRecord,
     /// A record is replaced by the one before it.
     RepeatRecord,
     SwapRecords,
 }
 
-/// Ends with the test's process; its threads wait in reads only.
+/// Lives until the test process exits; its threads only block in reads.
 pub(super) struct Proxy;
 
-/// A broker that tells its clients to connect to a lying proxy.
+/// Starts a broker that advertises the address of a tampering proxy.
 pub(super) fn start(lie: Lie) -> (Broker, Proxy) {
     let dir = test_dir();
     let port = free_port().expect("a free port");
@@ -62,7 +62,7 @@ fn serve(client: TcpStream, broker: SocketAddr, lie: Lie, has_lied: &Arc<AtomicB
         upstream.try_clone().expect("a second handle"),
     );
     thread::spawn(move || {
-        // Requests pass unchanged; whoever hangs up ends both directions.
+        // Requests pass unchanged; a close by either side ends both directions.
         let _ = std::io::copy(&mut client_reads, &mut upstream_writes);
         let _ = upstream_writes.shutdown(std::net::Shutdown::Both);
     });
@@ -73,7 +73,7 @@ fn serve(client: TcpStream, broker: SocketAddr, lie: Lie, has_lied: &Arc<AtomicB
     });
 }
 
-/// Passes whole frames on, because a payload must not be cut.
+/// Forwards whole frames, because a payload must not be split.
 fn answer(
     mut upstream: TcpStream,
     mut client: &TcpStream,

@@ -1,4 +1,4 @@
-//! A run of the tool whose results lie in a folder of the test.
+//! A run of the tool, with its results in a test directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,9 +15,10 @@ use crate::support::bench;
 
 const END_BOUND: Duration = Duration::from_secs(180);
 const ROW_BOUND: Duration = Duration::from_secs(60);
-/// An invalid measurement.
+/// Exit code for an invalid measurement.
 const INVALID: i32 = 6;
-/// What a busy machine does to a generator and its gauge, and nothing else may make a run invalid here.
+/// Audit failures that a busy machine can cause in the generator and its measurements. No others may invalidate a run
+/// here.
 const EXCUSES: [&str; 3] = [
     "audit: send lateness",
     "audit: target rate",
@@ -41,7 +42,7 @@ impl Load {
         Self::spawn(out, &line)
     }
 
-    /// As [`Self::start`], with a verb that comes first.
+    /// Like [`Self::start`], with a leading subcommand.
     pub(super) fn verb(dir: &Path, line: &str) -> Self {
         let out = tempfile::tempdir_in(dir).expect("a folder").keep();
         let line = format!("{line} --out {}", out.display());
@@ -60,7 +61,7 @@ impl Load {
         Self { child, out }
     }
 
-    /// Waits until a second of the window is on disk.
+    /// Waits until one second of the measurement window is on disk.
     pub(super) fn await_window(&self) {
         self.await_rows(1);
     }
@@ -74,7 +75,7 @@ impl Load {
         .unwrap_or_else(|late| panic!("{late}; {}", self.log()));
     }
 
-    /// Until then a signal just kills it.
+    /// Waits until the signal handlers are installed; before that, a signal just kills the process.
     pub(super) fn await_handlers(&self) {
         const SIGINT_BIT: u64 = 1 << 1;
         wait::until("a handler of SIGINT", ROW_BOUND, || {
@@ -93,7 +94,7 @@ impl Load {
         kill_process(pid.expect("a pid"), signal).expect("the signal arrives");
     }
 
-    /// SIGKILL, and no word more.
+    /// Sends SIGKILL, so that the tool writes nothing more.
     pub(super) fn kill(&mut self) {
         self.child.kill().expect("SIGKILL arrives");
         self.child.wait().expect("an end");
@@ -110,7 +111,7 @@ impl Load {
             .unwrap_or_else(|| panic!("{status}; {}", self.log()))
     }
 
-    /// The result of a run that ended with this code, or that was spoiled by a busy machine and says so.
+    /// Returns the result of a run that exited with this code, or that reports being invalidated by a busy machine.
     pub(super) fn end_with(&mut self, expected: i32) -> Value {
         let code = self.end();
         let result = self.result();
@@ -132,12 +133,12 @@ impl Load {
         fs::read_to_string(&path).unwrap_or_else(|_| panic!("{}; {}", path.display(), self.log()))
     }
 
-    /// Where all results of the command are.
+    /// The directory with all results of the command.
     pub(super) fn out(&self) -> &Path {
         &self.out
     }
 
-    /// The first folder in it.
+    /// The first result directory.
     pub(super) fn dir(&self) -> Option<PathBuf> {
         self.dirs().into_iter().next()
     }
@@ -146,7 +147,7 @@ impl Load {
         folders(&self.out)
     }
 
-    /// What it printed.
+    /// The tool's output.
     pub(super) fn log(&self) -> String {
         fs::read_to_string(self.out.join("output.log")).unwrap_or_default()
     }
@@ -160,7 +161,7 @@ impl Drop for Load {
     }
 }
 
-/// Folders in a folder, by name.
+/// Returns the subdirectories, sorted by name.
 pub(super) fn folders(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten();
     let paths = entries.filter_map(|entry| Some(entry.ok()?.path()));
@@ -177,7 +178,7 @@ pub(super) fn schema() -> &'static str {
     })
 }
 
-/// The result is what the published schema says.
+/// Asserts that the result conforms to the published schema.
 pub(super) fn assert_valid(result: &Value) {
     let schema: Value = serde_json::from_str(schema()).expect("a JSON document");
     let validator = jsonschema::validator_for(&schema).expect("a valid schema");

@@ -1,7 +1,7 @@
-//! chronik-bench as its users run it: a real program against a real cluster, in good times and in bad ones.
+//! chronik-bench as its users run it: the real binary against a real cluster, with and without faults.
 //!
-//! `CHRONIK_TEST_TARGET=kafka` and `CHRONIK_TEST_NODES=3` choose another cluster, `CHRONIK_TEST_BROWSER=chromium` also opens
-//! the reports.
+//! `CHRONIK_TEST_TARGET=kafka` and `CHRONIK_TEST_NODES=3` choose another cluster, `CHRONIK_TEST_BROWSER=chromium` also
+//! opens the reports.
 
 mod browser;
 mod ground;
@@ -42,7 +42,7 @@ fn the_line_of_the_documentation_works() {
     assert_eq!(result["workload"]["loop"], "closed");
     assert_eq!(result["target"]["partitions"], 6);
     assert!(number(&result, "/throughput/msgs_per_second") > 100.0);
-    // Where the time goes is known of every request.
+    // Every request has a latency breakdown.
     assert!(count(&result, "/decomposition_us/network_and_broker/count") > 0);
     let page = load.read("report.html");
     assert!(page.contains("<svg") && !page.contains("<script"));
@@ -104,7 +104,7 @@ fn a_stopped_broker_shows_in_the_open_loop_and_hides_in_the_closed_one() {
     open.await_window();
     pause_for_a_second(&ground);
     let result = open.end_with(0);
-    // A sixth of the messages was meant to leave while nobody answered, so even p95 is in the stall.
+    // A sixth of the messages were scheduled while the broker was paused, so even p95 is in the stall.
     assert!(number(&result, "/latency_us/by_tag/ack-response/p999") > 800_000.0);
     assert!(number(&result, "/latency_us/by_tag/ack-response/p95") > 300_000.0);
 
@@ -112,7 +112,7 @@ fn a_stopped_broker_shows_in_the_open_loop_and_hides_in_the_closed_one() {
     closed.await_window();
     pause_for_a_second(&ground);
     let result = closed.end_with(0);
-    // Eight messages were out when the broker stopped, however many there are.
+    // Only eight messages were in flight when the broker paused, regardless of the total.
     assert!(number(&result, "/latency_us/by_tag/ack-service/p95") < 500_000.0);
     assert!(number(&result, "/latency_us/by_tag/ack-service/max") > 800_000.0);
     let basis = result["latency_us"]["basis"].as_str().unwrap();
@@ -133,7 +133,7 @@ fn an_interrupt_leaves_a_valid_report_that_says_so() {
     assert!(load.read("report.md").contains("Incomplete"));
     browser::assert_opens(&load.dir().expect("a result").join("report.html"));
 
-    // Nobody answers, and nothing is there to be written.
+    // No broker responds, and there is no result to write.
     let mut waiting = Load::start(ground.dir(), "127.0.0.1:1", "--duration 10m");
     waiting.await_handlers();
     waiting.signal(Signal::INT);
@@ -183,10 +183,10 @@ fn a_killed_broker_leaves_a_report_with_the_gap_in_it() {
         assert!(failed > 500, "{failed}");
         let rows = load.read("intervals.ndjson");
         assert!(rows.lines().any(|row| row.contains("\"acked\":0,")));
-        // Nobody can tell what a dead broker has kept.
+        // What a dead broker has stored cannot be verified.
         assert!(count(&result, "/integrity/unverified") > 100);
     } else {
-        // The others take over, and whoever waited for them waited longer than ever before.
+        // The other nodes take over, and requests that waited for the failover have by far the highest latency.
         let latency = "/latency_us/by_tag/ack-response";
         let median = number(&result, &format!("{latency}/p50"));
         assert!(number(&result, &format!("{latency}/max")) > 20.0 * median);

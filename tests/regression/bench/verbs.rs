@@ -1,4 +1,4 @@
-//! The verbs beside `run`, each end to end and as short as it can be.
+//! The subcommands other than `run`, each tested end to end and as briefly as possible.
 
 use std::fs;
 use std::process::Command;
@@ -18,7 +18,7 @@ const COULD_NOT_RUN: i32 = 3;
 const INCONCLUSIVE: i32 = 4;
 const AGENT_BOUND: Duration = Duration::from_secs(60);
 
-/// Of OpenMessaging Benchmark, as far as it matters.
+/// The relevant fields of an OpenMessaging Benchmark result.
 const OPEN_MESSAGING: &str = r#"{"workload": "w", "driver": "d", "messageSize": 1024, "topics": 1, "partitions": 1,
     "publishRate": [100.0, 102.0], "consumeRate": [], "aggregatedPublishLatencyAvg": 1.0,
     "aggregatedPublishLatency50pct": 1.0, "aggregatedPublishLatency99pct": 2.0, "aggregatedPublishLatencyMax": 3.0}"#;
@@ -40,7 +40,7 @@ fn results_are_verified_compared_merged_and_kept() {
         "{text}"
     );
 
-    // Two runs against themselves: nothing differs, and two runs make no baseline.
+    // Two runs compared with themselves: nothing differs, and two runs are too few for a baseline.
     let text = told(&["compare", &out, &out, "--fail-on", "throughput=-10"], 0);
     assert!(text.contains("pass"), "{text}");
     let baselines = format!("{out}-baselines");
@@ -60,7 +60,8 @@ fn results_are_verified_compared_merged_and_kept() {
     );
     told(&["trend", &out], 0);
 
-    // The runs lay behind each other, so they are no two generators of one load; one beside itself is.
+    // The runs were sequential, so they cannot be merged as two generators of one load; a run overlaps itself, so that
+    // merges.
     let dirs: Vec<String> = load
         .dirs()
         .iter()
@@ -117,7 +118,7 @@ fn a_soak_survives_its_own_death_and_accounts_for_both_lives() {
             "{trouble}"
         );
     }
-    // Of the killed life only its rows can tell what was acknowledged.
+    // For the killed process, only its interval rows show what was acknowledged.
     let life = |number: usize| soak.join(result["repeats"][number].as_str().expect("a life"));
     let rows = fs::read_to_string(life(0).join("intervals.ndjson")).expect("rows");
     let killed: u64 = rows
@@ -177,7 +178,7 @@ fn a_suite_goes_on_where_it_was_interrupted() {
     )
     .unwrap_or_else(|late| panic!("{late}; {}", load.log()));
     load.signal(Signal::INT);
-    // Whatever else a run that was cut short says of itself, the suite is over for now.
+    // Whatever the interrupted run reports, the suite stops here.
     load.end();
     assert!(load.log().contains("go on with --resume"), "{}", load.log());
     let mut rest = Load::verb(ground.dir(), &format!("suite --resume {}", dir.display()));
@@ -202,7 +203,7 @@ fn a_maximum_is_searched_and_a_ratio_is_told() {
         ),
     );
     let code = search.end();
-    // The generator may have been late in a step that missed the goal, which makes the answer a lower bound or none.
+    // The generator may have been late in a step that missed the goal, so the result is a lower bound or absent.
     assert!([0, INCONCLUSIVE].contains(&code), "{}", search.log());
     let text = fs::read_to_string(search.out().join("find-max.json")).expect("an answer");
     let found: Value = serde_json::from_str(&text).expect("a JSON document");
@@ -210,7 +211,7 @@ fn a_maximum_is_searched_and_a_ratio_is_told() {
     assert!(maximum.is_some() || code == INCONCLUSIVE, "{found}");
     if let Some(maximum) = maximum {
         assert!(maximum > 0.0 && maximum < 1_000.0, "{found}");
-        // It was looked for: a little more was tried and missed the goal.
+        // The search really ran: a slightly higher rate was tried and missed the goal.
         let steps = found["steps"].as_array().expect("steps");
         let is_next = |step: &Value| {
             let rate = number(step, "/target_per_second");
@@ -226,7 +227,7 @@ fn a_maximum_is_searched_and_a_ratio_is_told() {
             "ratio --bootstrap-servers {bootstrap} --standalone {bootstrap} --topic ratio --concurrency 8 --warmup 200ms --duration 500ms --repeat 2"
         ),
     );
-    // On one host the ratio is told and never gated.
+    // On one host the ratio is reported but never gated.
     assert_eq!(ratio.end(), INCONCLUSIVE, "{}", ratio.log());
     assert!(ratio.log().contains("per replica byte"), "{}", ratio.log());
     ground.finish();
@@ -291,7 +292,7 @@ fn agents_share_a_load_and_their_results_add_up() {
         assert!(read.contains(&run), "{read}");
     }
 
-    // Whose caller is gone has no load any more, and serves the next one.
+    // An agent whose caller is gone stops its load and serves the next caller.
     let mut killed = ground.load(&format!("{line} --rate 600 --duration 10m"));
     wait::until("a second load", AGENT_BOUND, || {
         agents[0].dirs().get(1).cloned()
@@ -326,7 +327,7 @@ fn the_generator_is_calibrated_without_a_cluster() {
     );
 }
 
-/// What a verb prints, if it ends with this code.
+/// Returns a subcommand's output, asserting that it exits with this code.
 fn told(arguments: &[&str], code: i32) -> String {
     let output = Command::new(bench())
         .args(arguments)

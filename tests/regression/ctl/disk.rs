@@ -1,4 +1,4 @@
-//! A disk that fills: who is told, and in which words.
+//! How a disk that fills up is reported.
 
 use std::fs::{self, OpenOptions};
 
@@ -33,7 +33,7 @@ fn a_disk_that_is_nearly_full_is_a_reason_until_there_is_room_again() {
     let pid = broker.pid().expect("a running node");
     let disk = format!("/proc/{pid}/root{}", data.display());
     let filler = format!("{disk}/filler");
-    // The node lays in a spare segment after its start, out of the room that is counted here.
+    // The node preallocates a segment after startup, which takes from the free space measured here.
     let spare = wait::until("a spare segment", CHANGE_BOUND, || {
         let pool = fs::read_dir(format!("{disk}/wal/pool")).ok()?;
         let mut files = pool.flatten().map(|file| file.path());

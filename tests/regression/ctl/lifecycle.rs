@@ -175,7 +175,7 @@ fn a_rolled_back_node_keeps_its_place_while_a_partition_has_no_majority_without_
     assert!(kept_directories(node).is_empty());
     produce(&three, "single", &[3]);
 
-    // The way out that the runbook names: a new leader sends the node what it lacks.
+    // The runbook's remedy: a new leader sends the node the entries that it lacks.
     let moved = three.run(&["raft", "transfer", "-g", "orders/0", "--to", "2", "--yes"]);
     assert_eq!(moved.code, 0, "{moved:?}");
     three.cluster.await_ready(&[3]).unwrap();
@@ -191,7 +191,7 @@ fn lose_two_disks(three: &mut Three) {
     three.cluster.spawn(&[1, 2]).unwrap();
 }
 
-/// Whichever node is asked.
+/// Asserts that the diagnosis is the same whichever node is queried.
 fn assert_doctor_protects_node_3(three: &Three) {
     for asked in [1, 3] {
         let told = wait::until("the diagnosis", CHANGE_BOUND, || {
@@ -250,7 +250,7 @@ fn create_on(three: &Three, name: &'static str, nodes: &[usize]) {
     assert_eq!(wire.ask(5, &request).topics[0].error_code, 0);
 }
 
-/// One acknowledged record, once one of these nodes leads.
+/// Produces one acknowledged record, once one of these nodes is the leader.
 fn produce(three: &Three, topic: &str, leaders: &[usize]) {
     wait::until("an acknowledged record", CHANGE_BOUND, || {
         let leader = three.cluster.await_leader(leaders[0], topic, 0, leaders);

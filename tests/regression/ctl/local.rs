@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{Ended, command, run};
 use crate::support::{server, test_dir};
 
-/// The usual ports of a cluster are this machine's: one test at a time has them.
+/// A local cluster's default ports are machine-wide, so only one test at a time may use them.
 static PORTS: Mutex<()> = Mutex::new(());
 
 #[test]
@@ -31,7 +31,7 @@ fn a_cluster_of_this_machine_is_looked_at_and_emptied() {
     let again = ctl(&["cluster", "up", "--nodes", "1"]);
     let fresh = ctl(&["status", "-o", "json"]).json()["cluster_id"].clone();
     let down = ctl(&["cluster", "down"]);
-    // Nothing is left behind, whatever is wrong.
+    // Assert only after cleanup, so that a failure leaves nothing behind.
     for ended in [&up, &log, &trial, &reset, &again, &down] {
         assert_eq!(ended.code, 0, "{ended:?}");
     }
@@ -79,7 +79,7 @@ fn a_newcomer_has_a_cluster_in_one_line_and_a_second_one_changes_nothing() {
     for answer in [&up, &down] {
         fits_its_schema(answer, &ctl);
     }
-    // Nothing is left behind, whatever is wrong.
+    // Assert only after cleanup, so that a failure leaves nothing behind.
     assert_eq!((code, down.code), (0, 0), "{up:?} {down:?}");
     assert_eq!((first.len(), pids(&again.data())), (3, first));
     assert!(pids(&down.data()).is_empty());

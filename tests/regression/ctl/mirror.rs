@@ -1,4 +1,4 @@
-//! The HTTP mirror: every route as its own document describes it, and questions that make no sense.
+//! The HTTP/JSON API: every route against its OpenAPI document, and malformed requests.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::Three;
 
-/// To each operation.
+/// Number of requests per operation.
 const QUESTIONS: u32 = 10;
 const SEED: u32 = 1;
 
@@ -31,7 +31,7 @@ fn every_route_answers_as_the_document_says_and_nothing_breaks_it() {
             let verb = verb.to_uppercase();
             let forms = &operation["responses"]["200"]["content"];
             if forms["application/json"].is_null() {
-                // One ends when the caller goes: `ctl/moves.rs` follows it. The other is a file, with bytes of any kind.
+                // One streams until the caller disconnects: `ctl/moves.rs` covers it. The other returns a binary file.
                 assert!(path == "/v1/cluster/events" || path == "/v1/snapshots/download");
                 continue;
             }
@@ -56,12 +56,12 @@ fn every_route_answers_as_the_document_says_and_nothing_breaks_it() {
     three.finish();
 }
 
-/// A small sample: `cargo xtask schemathesis` asks more.
+/// A small sample: `cargo xtask schemathesis` sends more requests.
 #[test]
 fn questions_that_nobody_thought_of_are_answered_as_the_document_says() {
     let three = Three::with_topic("orders");
     let url = format!("http://{}/openapi.json", three.admin(1));
-    // Events have no end, and a member that leaves ends the test.
+    // The event stream never ends, and removing a node would end the test.
     let passed_over = "/v1/cluster/events|/v1/placement/remove-node";
     let said = schemathesis::try_api(&url, QUESTIONS, SEED, passed_over);
     println!("{}", said.unwrap_or_else(|failed| panic!("{failed}")));
@@ -89,7 +89,7 @@ fn the_examples_of_the_guide_work() {
     three.finish();
 }
 
-/// Orders that even a cluster without a fault has reasons to refuse.
+/// Mutating requests that even a healthy cluster may legitimately reject.
 const WORTH_A_REFUSAL: [&str; 8] = [
     "/v1/placement/apply",
     "/v1/placement/cancel",
@@ -101,7 +101,7 @@ const WORTH_A_REFUSAL: [&str; 8] = [
     "/v1/raft/transfer",
 ];
 
-/// The query and the body of a question that makes sense; `SNAPSHOT` stands for the number of one of node 1.
+/// Returns the query and body of a valid request; `SNAPSHOT` stands for the id of a snapshot on node 1.
 fn sensible(path: &str) -> (&'static str, &'static str) {
     match path {
         "/v1/topics/describe" => ("?name=orders", ""),
@@ -138,7 +138,7 @@ fn sensible(path: &str) -> (&'static str, &'static str) {
     }
 }
 
-/// The answer has a status that is described, and the form that is described for it.
+/// Asserts that the response has a documented status and matches the schema for that status.
 fn conforms(operation: &Value, status: u16, text: &str) {
     let described = &operation["responses"][status.to_string()];
     assert!(
@@ -163,7 +163,7 @@ fn conforms(operation: &Value, status: u16, text: &str) {
     }
 }
 
-/// Questions with words that are unknown, of another kind, out of range, or no words at all.
+/// Returns requests with parameters that are unknown, of the wrong type, out of range, or malformed.
 fn nonsense(path: &str, parameters: &Value) -> Vec<(String, String)> {
     let values = [
         "",
@@ -214,8 +214,7 @@ fn nonsense(path: &str, parameters: &Value) -> Vec<(String, String)> {
     questions
 }
 
-/// What happens in a cluster from now on, as a node tells it by HTTP: an object in each line, for as long as somebody
-/// listens.
+/// Streams cluster events from now on from a node over HTTP: one object per line, until the caller disconnects.
 pub(super) fn events(address: &str) -> impl Iterator<Item = Value> + use<> {
     let mut stream = TcpStream::connect(address).expect("the door is open");
     let bound = stream.set_read_timeout(Some(Duration::from_secs(20)));
@@ -223,10 +222,10 @@ pub(super) fn events(address: &str) -> impl Iterator<Item = Value> + use<> {
     let request = b"GET /v1/cluster/events HTTP/1.1\r\nhost: localhost\r\n\r\n";
     stream.write_all(request).expect("a request");
     let mut lines = BufReader::new(stream).lines();
-    // With its head an answer begins, and what happens later is told.
+    // Once the response headers have arrived, all later events are reported.
     let begins = lines.any(|line| line.expect("a head").is_empty());
     assert!(begins, "{address} hung up");
-    // Between them are the lengths of the answer's pieces.
+    // The lines between the objects are chunk lengths.
     let objects = lines
         .map_while(Result::ok)
         .filter(|line| line.starts_with('{'));
@@ -243,7 +242,7 @@ fn http(address: &str, verb: &str, path: &str, body: &str) -> (u16, String) {
     let request = format!(
         "{verb} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
     );
-    // The answer to a body that is too long may come before all of it is taken.
+    // The response to an oversized body may arrive before the server has read all of it.
     _ = stream.write_all(request.as_bytes());
     let mut answer = Vec::new();
     _ = stream.read_to_end(&mut answer);

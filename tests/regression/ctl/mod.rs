@@ -1,4 +1,4 @@
-//! The operators' tool against real clusters: what it says, what it changes, and what it ends with.
+//! The operator CLI against real clusters: its output, its effects, and its exit codes.
 
 mod contract;
 mod disk;
@@ -25,18 +25,18 @@ use tempfile::TempDir;
 use crate::support::{TestDir, chronikctl, patient, server, test_dir};
 
 const ALL: [usize; 3] = [1, 2, 3];
-/// No call of the tool takes longer, not even one that waits for something, on a busy machine.
+/// Upper bound for any run of the tool, even one that waits for something on a busy machine.
 const RUN_BOUND: Duration = Duration::from_secs(120);
-/// No change of leaders takes longer, not even on a busy machine.
+/// Upper bound for a leader change, even on a busy machine.
 const CHANGE_BOUND: Duration = Duration::from_secs(60);
 
-/// Three nodes and the tool, with a folder for what the tool writes down.
+/// Three nodes and the tool, with a directory for the files that the tool writes.
 struct Three {
     cluster: Cluster,
     dir: TestDir,
 }
 
-/// What the tool said and how it ended.
+/// The tool's output and exit code.
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) code: i32,
@@ -50,7 +50,7 @@ impl Three {
         Three::with_later(0)
     }
 
-    /// Three nodes that run, and addresses for others that may join.
+    /// Starts three nodes, and reserves addresses for others that may join.
     fn with_later(later: usize) -> Three {
         let dir = test_dir();
         let cluster = patient(&dir)
@@ -68,7 +68,7 @@ impl Three {
         three
     }
 
-    /// A topic with three replicas of its one partition, led by somebody.
+    /// Starts a cluster with a topic whose one partition has three replicas and a leader.
     fn with_topic(name: &str) -> Three {
         let three = Three::start();
         three.create_topic(name);
@@ -82,7 +82,8 @@ impl Three {
         settled.expect("leaders that stay");
     }
 
-    /// Asks one node, the same one as before, so that what it has answered is known to it: the first that runs.
+    /// Runs the tool against the first running node, so that successive calls use the same node and see their earlier
+    /// results.
     fn run(&self, arguments: &[&str]) -> Ended {
         let running = ALL
             .into_iter()
@@ -93,7 +94,7 @@ impl Three {
         }
     }
 
-    /// Asks these nodes.
+    /// Runs the tool against these nodes.
     fn ask(&self, nodes: &[usize], arguments: &[&str]) -> Ended {
         let admin = nodes.iter().map(|id| self.admin(*id)).collect::<Vec<_>>();
         let mut command = self.command();
@@ -102,7 +103,7 @@ impl Three {
         run(command.args(arguments), &self.dir)
     }
 
-    /// The data of an answer that must come.
+    /// Returns the output data of a command that must succeed.
     fn data(&self, arguments: &[&str]) -> Value {
         self.run(arguments).data()
     }
@@ -112,12 +113,12 @@ impl Three {
         address.expect("Chronik has an admin door").to_string()
     }
 
-    /// The tool with nothing of this user's environment.
+    /// Returns a command for the tool with a clean environment.
     fn command(&self) -> Command {
         command(&self.dir)
     }
 
-    /// Stops in order and fails on error lines that nobody announced.
+    /// Shuts down gracefully and fails on unexpected error log lines.
     fn finish(mut self) {
         self.cluster.stop().expect("an orderly end");
         let offences = self.cluster.unannounced_errors(&[]).expect("readable logs");
@@ -130,20 +131,20 @@ impl Ended {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// The data of an answer, which must be a yes.
+    /// Returns the output data, asserting success.
     fn data(&self) -> Value {
         assert_eq!(self.code, 0, "{self:?}");
         self.json()["data"].clone()
     }
 
-    /// The code of a refusal in JSON, with the exit code.
+    /// Returns the exit code and the JSON error code.
     fn refusal(&self) -> (i32, String) {
         let code = self.json()["error"]["code"].clone();
         (self.code, code.as_str().expect("a code").to_owned())
     }
 }
 
-/// The tool with nothing of this user's environment.
+/// Returns a command for the tool with a clean environment.
 pub(crate) fn command(dir: &TestDir) -> Command {
     let mut command = Command::new(chronikctl());
     command
@@ -157,7 +158,7 @@ pub(crate) fn command(dir: &TestDir) -> Command {
     command
 }
 
-/// Runs to the end, which must come.
+/// Runs the command to completion, and fails on a timeout.
 pub(crate) fn run(command: &mut Command, dir: &TestDir) -> Ended {
     let said = TempDir::new_in(dir.path()).expect("a folder for what is said");
     let (out, err) = (said.path().join("out"), said.path().join("err"));

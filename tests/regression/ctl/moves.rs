@@ -1,4 +1,4 @@
-//! Plans and operations: a node that comes, one that goes, and moves that stand still.
+//! Plans and operations: adding a node, removing a node, and stalled reassignments.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
@@ -18,7 +18,7 @@ const PARTITIONS: i32 = 12;
 const STALE: i32 = 12;
 const BLOCKED: i32 = 11;
 const INTERRUPTED: i32 = 130;
-/// The answer is no.
+/// Exit code for a negative answer.
 const NO: i32 = 10;
 
 #[test]
@@ -26,7 +26,7 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
     let mut four = four();
     let mut load = Load::start(&four.cluster, TOPIC, PARTITIONS);
     load.await_line("steady");
-    // With three nodes for three replicas nobody can go.
+    // With three nodes for three replicas, no node can be drained.
     let refused = four.run(&["node", "drain", "2", "--yes", "-o", "json"]);
     assert_eq!(refused.refusal(), (BLOCKED, "BLOCKED".to_owned()));
     assert!(refused.stdout.contains("NO_ROOM"), "{refused:?}");
@@ -77,16 +77,16 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
     assert_eq!(drained.code, 0, "{drained:?}");
     let left = four.run(&["node", "decommission", "1", "--yes", "-o", "json"]);
     assert_eq!(left.code, 0, "{left:?}");
-    // The one that left is the last to know.
+    // The removed node is the last to learn of its removal.
     let nodes = four.ask(&[2], &["node", "list", "-o", "json"]).data();
     assert_eq!(nodes["nodes"].as_array().map(Vec::len), Some(3));
     four.cluster.node_mut(1).stop().unwrap();
     load.say("fault");
     load.await_line("recovered");
-    // No record failed, and all are there.
+    // No record failed, and none is missing.
     load.stop();
 
-    // Some were started again, and have forgotten: whoever has seen it all is asked.
+    // Restarted nodes have lost their events, so query several to reach one that has seen them all.
     let told = four.ask(
         &[2, 3, 4],
         &["events", "--since", "10m", "--for", "1s", "-o", "jsonl"],
@@ -112,7 +112,7 @@ fn the_last_node_goes_on_alone() {
     for node in [3, 2] {
         let left = three.run(&["node", "decommission", &node.to_string(), "--yes"]);
         assert_eq!(left.code, 0, "{left:?}");
-        // What the command said is enough: nobody needs this one any more.
+        // Once the command has succeeded, the cluster no longer needs this node.
         three.cluster.node_mut(node).kill().unwrap();
     }
     let created = three.ask(&[1], &["topic", "create", "alone", "-r", "1", "--yes"]);
@@ -131,7 +131,7 @@ fn a_move_that_stands_still_says_why_and_is_brought_back() {
     let before = replicas(&four, 0);
     let mut wanted = before.clone();
     wanted[2] = 4;
-    // The tool would refuse it: node 4 does not answer.
+    // The tool would reject this, because node 4 is unreachable.
     let moves = serde_json::json!([{ "group": "moving/0", "from": before, "to": wanted }]);
     let moves = format!("moves={moves}");
     let begun = four.run(&["api", "post", "placement/apply", &moves, "--yes"]);
@@ -160,7 +160,8 @@ fn a_move_that_stands_still_says_why_and_is_brought_back() {
     four.finish();
 }
 
-/// So few batches that their number alone would make a learner a voter, whom no throttle holds back.
+/// There are so few batches that, by entry count alone, the learner would be promoted to voter, and voters are not
+/// throttled.
 #[test]
 fn a_few_great_batches_wait_for_the_throttle_too() {
     let mut four = four();
@@ -182,7 +183,7 @@ fn a_few_great_batches_wait_for_the_throttle_too() {
         waits_for.as_str()?.starts_with(&waits).then_some(())
     })
     .unwrap();
-    // Once nobody has these replicas any more, every node has looked at all of its groups again.
+    // Once these replicas are removed everywhere, every node has reexamined all of its Raft groups.
     let others = 1..usize::try_from(PARTITIONS).unwrap();
     let fewer = others.map(|partition| {
         let from = replicas(&four, partition);
@@ -216,10 +217,10 @@ fn a_drained_node_gets_nothing_until_it_is_undrained() {
     let drained = three.run(&["node", "drain", "3", "--yes"]);
     assert_eq!(drained.code, 0, "{drained:?}");
     assert!(drained.stdout.contains("node 3 is drained"), "{drained:?}");
-    // Doing it twice is doing it once.
+    // Draining is idempotent.
     assert_eq!(three.run(&["node", "drain", "3", "--yes"]).code, 0);
 
-    // Whoever learns the catalog anew knows of it, from its own disk or from others.
+    // A node that reloads the catalog, from its own disk or from peers, knows of the drain.
     three.cluster.node_mut(2).stop().unwrap();
     three.cluster.node_mut(2).begin().unwrap();
     three.cluster.await_ready(&ALL).unwrap();
@@ -267,7 +268,7 @@ fn of_two_operators_with_the_same_plan_one_is_refused() {
         };
         let (one, other) = (turn(1), turn(2));
         let (three, lines) = (&three, [(1, &one), (2, &other)]);
-        // Both ask another node, which finds the layout as the plan expects it.
+        // Each request goes to a different node, which finds the layout that the plan expects.
         let ended = std::thread::scope(|scope| {
             let apply = |(node, moves): (usize, &String)| {
                 let line = ["api", "post", "placement/apply", moves, "--yes"];
@@ -285,7 +286,7 @@ fn of_two_operators_with_the_same_plan_one_is_refused() {
         let id = winner.json()["operation_id"].to_string();
         let line = ["wait", "operation", &id, "--within", "1m"];
         assert_eq!(three.run(&line).code, 0);
-        // The next round asks nodes 1 and 2, which have to know of this one.
+        // The next round uses nodes 1 and 2, so both must have seen this one.
         wait::until("one layout on both nodes", CHANGE_BOUND, || {
             let at = |node| {
                 let line = ["api", "get", "topics/describe", "name=moving"];
@@ -325,7 +326,7 @@ fn begin_the_fourth(four: &mut Three) {
         (there.count() == ALL.len() + 1).then_some(())
     })
     .unwrap();
-    // Whoever was asked may have met it before the one that is asked next.
+    // The node queried above may have seen the fourth node before the node that is queried next.
     wait::until("a plan with the fourth node", CHANGE_BOUND, || {
         let asked = ALL.iter().all(|id| {
             let plan = four
@@ -339,7 +340,7 @@ fn begin_the_fourth(four: &mut Three) {
     .unwrap();
 }
 
-/// One partition only gets another leader, the other one waits for a node that is dead: both go back.
+/// One partition only changes its leader, the other waits for a dead node: both are rolled back.
 fn half_of_it_is_rolled_back(four: &Three, before: &[u64], wanted: &[u64]) {
     let led = replicas(four, 1);
     let mut turned = led.clone();
@@ -382,7 +383,7 @@ fn half_of_it_is_rolled_back(four: &Three, before: &[u64], wanted: &[u64]) {
     assert_eq!(paused.refusal(), (1, "NOT_FOUND".to_owned()));
 }
 
-/// Another hand changes one of the partitions: the plan is refused as a whole.
+/// Another operator changes one of the partitions: the whole plan is rejected.
 fn refuses_what_is_stale(four: &Three, plan: &Value, file: &str) {
     let group = plan["moves"][0]["group"].as_str().unwrap();
     let from = &plan["moves"][0]["from"];
@@ -396,7 +397,7 @@ fn refuses_what_is_stale(four: &Three, plan: &Value, file: &str) {
     assert_eq!(status["operations"], Value::Array(Vec::new()));
 }
 
-/// Begins what a file says, and does not wait for it. Returns the operation.
+/// Applies a plan file without waiting for it. Returns the operation id.
 fn begin(four: &Three, file: &str, throttle: &str) -> String {
     let begun = four.data(&[
         "rebalance",
@@ -412,7 +413,7 @@ fn begin(four: &Three, file: &str, throttle: &str) -> String {
     begun["operations"][0]["operation_id"].to_string()
 }
 
-/// Begins moves of partitions, each from some replicas to others. Returns the operation.
+/// Starts partition reassignments, each from one replica set to another. Returns the operation id.
 fn moves(four: &Three, wanted: &[(usize, Vec<u64>, Vec<u64>)]) -> String {
     let moves = wanted.iter().map(|(partition, from, to)| {
         serde_json::json!({ "group": format!("{TOPIC}/{partition}"), "from": from, "to": to })
@@ -434,10 +435,10 @@ fn operation(four: &Three, id: &str) -> Value {
     status["operations"][0].clone()
 }
 
-/// No node sends more than the throttle allows, and the status says so. Nobody else waits for that: the load goes on.
+/// No node sends more than the throttle allows, and the status says so. Client load is not held up.
 fn crawls(four: &Three, id: &str) {
     const RATE: f64 = (64 << 10) as f64;
-    /// A message that is as long as messages may be, and what may leave at once.
+    /// One message of maximum size plus the throttle's burst allowance.
     const LARGEST_BURST: f64 = (1 << 20) as f64 + RATE;
     let since = Instant::now();
     let before = ALL.map(|node| copied_from(four, node));
@@ -477,7 +478,7 @@ fn crawls(four: &Three, id: &str) {
     }
 }
 
-/// What a node has sent to replicas on the move.
+/// Returns the bytes that a node has sent to replicas that are being reassigned.
 fn copied_from(four: &Three, node: usize) -> u64 {
     let admin = four
         .cluster
@@ -493,7 +494,7 @@ fn copied_from(four: &Three, node: usize) -> u64 {
     .unwrap()
 }
 
-/// A paused operation copies nothing and finishes nothing, whoever leads and whatever starts again.
+/// A paused operation copies nothing and finishes nothing, across leader changes and restarts.
 fn stands_still(four: &mut Three, id: &str) {
     let dry = four.run(&["rebalance", "pause", id, "--dry-run"]);
     assert!(dry.stdout.contains("until it is resumed"), "{dry:?}");
@@ -508,7 +509,7 @@ fn stands_still(four: &mut Three, id: &str) {
             figure("entries_total"),
         )
     };
-    // What was under way arrives. From then on, logs grow and copies do not.
+    // In-flight data arrives. From then on, logs grow and copies do not.
     let mut seen = figures(&operation(four, id));
     let mut grows = |four: &Three, what: &'static str| {
         wait::until(what, CHANGE_BOUND, || {
@@ -541,7 +542,7 @@ fn stands_still(four: &mut Three, id: &str) {
     assert_eq!((done_later, copied_later), (done, copied));
 }
 
-/// Everything goes back to where it was, comes again, is brought back half-way, and comes for good.
+/// The plan is rolled back, reapplied, rolled back halfway through, and finally applied.
 fn goes_back_and_comes_again(four: &Three, file: &str, id: &str, reorders: &Value) {
     let verify = ["rebalance", "verify", file, "-o", "json"];
     assert_eq!(four.run(&verify).code, 0);
@@ -563,7 +564,7 @@ fn goes_back_and_comes_again(four: &Three, file: &str, id: &str, reorders: &Valu
     .unwrap();
     let cancelled = four.run(&["rebalance", "cancel", &id, "--yes"]);
     assert_eq!(cancelled.code, 0, "{cancelled:?}");
-    // What had arrived stayed.
+    // Completed reassignments were kept.
     if *reorders != 0 {
         let rest = four.run(&["rebalance", "rollback", &id, "--yes"]);
         assert_eq!(rest.code, 0, "{rest:?}");
@@ -574,7 +575,7 @@ fn goes_back_and_comes_again(four: &Three, file: &str, id: &str, reorders: &Valu
     assert_eq!(four.run(&verify).code, 0);
 }
 
-/// Everything is where a plan found it, and the same plan would be made again.
+/// Asserts that the layout is as the plan found it, and that the same plan would be made again.
 fn is_back(four: &Three, file: &str) {
     let verified = four.run(&["rebalance", "verify", file, "-o", "json"]);
     assert_eq!(verified.code, NO, "{verified:?}");
@@ -595,7 +596,7 @@ fn goes_on_without_its_watcher(four: &Three, id: &str) {
     let mut said = BufReader::new(watcher.stderr.take().unwrap());
     let mut line = String::new();
     said.read_line(&mut line).unwrap();
-    // From here on it watches, and knows what to say at the end.
+    // From here on it is watching, and knows what to print on exit.
     said.read_line(&mut line).unwrap();
     let pid = Pid::from_raw(watcher.id().cast_signed()).unwrap();
     kill_process(pid, Signal::INT).unwrap();

@@ -1,4 +1,4 @@
-//! Leaders that move on request, nodes that die, and clusters that nobody leads.
+//! Leadership transfers, node failures, and clusters without a leader.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,11 +12,11 @@ use super::{ALL, CHANGE_BOUND, Three, mirror};
 use crate::storage::{load_into, small_disk};
 use crate::support::{drive, server, test_dir};
 
-/// Nothing that only asks takes longer, whoever is away.
+/// Upper bound for a read-only command, whichever nodes are unreachable.
 const HANGS: Duration = Duration::from_secs(30);
-/// Entries that a replica lacks when nobody hands over to it any more, and some to spare.
+/// Lag in entries at which a leadership transfer to a replica is rejected, plus a margin.
 const LAG: usize = 1_200;
-/// Records of 1 KiB for a disk of 64 MiB.
+/// Number of 1 KiB records, more than fit on a disk of 64 MiB.
 const MORE_THAN_FITS: usize = 160_000;
 
 #[test]
@@ -92,7 +92,7 @@ fn leaders_step_down_and_every_node_says_so_itself() {
         "raft", "transfer", "--group", "orders/0", "--to", &named, "-y", "-o", "json",
     ]);
     assert_eq!(moved["to"], json!(other), "{moved}");
-    // The node that handed over is not needed to know why.
+    // The reason for the transfer is known without the previous leader.
     three
         .cluster
         .node_mut(usize::try_from(back).unwrap())
@@ -168,7 +168,7 @@ fn transfers_that_cannot_be_are_refused_with_a_reason() {
 #[test]
 fn nothing_is_handed_to_a_replica_that_lags() {
     let dir = test_dir();
-    // A node that is frozen counts as there for so long, and lacks what the others write meanwhile.
+    // A frozen node counts as alive for this long, and misses what the others write meanwhile.
     let cluster = ChronikOptions::new(server(), dir.path())
         .with("raft.suspect_after", "1m")
         .cluster(ALL.len());
@@ -213,7 +213,7 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
         },
     )
     .unwrap();
-    // It shall have something to lose; to hand over what it leads already is refused.
+    // Give the node a leadership to lose; a transfer to the current leader is rejected.
     let line = [
         "raft", "transfer", "--group", "orders/0", "--to", "2", "--yes",
     ];
@@ -237,14 +237,14 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
     let health = wait::until("an unhealthy cluster", CHANGE_BOUND, || {
         let health = three.run(&["health", "-o", "json"]);
         let told = reasons_of(&health.json());
-        // A group that nobody leads yet is not called under-replicated.
+        // A Raft group that has no leader yet is not reported as under-replicated.
         let all = ["NODE_UNREACHABLE", "UNDER_REPLICATED"];
         let is_told = all.iter().all(|code| told.iter().any(|one| one == code));
         is_told.then_some(health)
     })
     .unwrap();
     assert_eq!(health.code, 10);
-    // A node that is late counts, too.
+    // A node that responds late also counts as unreachable.
     wait::until("a check that misses one node", CHANGE_BOUND, || {
         let check = three.run(&["check", "nodes"]);
         assert_eq!(check.code, 2, "{check:?}");
@@ -264,7 +264,7 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
         "{people:?}"
     );
     group_of(&three, "orders/0");
-    // What it led is shared by the others; how evenly depends on who was awake at that moment.
+    // The other nodes share its partitions; how evenly depends on which of them was running at that moment.
     let led = leaders_of(&three, "many");
     assert!(
         led.len() == 2 && !led.contains_key(&2) && led.values().sum::<usize>() == 30,
@@ -286,7 +286,7 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
         "json",
     ]);
     let codes = reasons_of(&waited.json());
-    // A full disk of this machine is no affair of this test.
+    // A full disk on the test machine is irrelevant here.
     assert!(codes.is_empty(), "{codes:?}");
     three.finish();
 }
@@ -295,7 +295,7 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
 fn nothing_hangs_while_two_of_three_nodes_are_away() {
     let mut three = Three::with_topic("orders");
     three.cluster.node_mut(1).kill().unwrap();
-    // A paused one takes connections and answers nothing.
+    // A paused node accepts connections but never responds.
     three.cluster.node(2).pause().unwrap();
     let leaderless = wait::until("groups without a leader", CHANGE_BOUND, || {
         let status = three.ask(&ALL, &["raft", "status", "-o", "json"]);
@@ -373,7 +373,8 @@ fn nobody_to_ask_is_an_exit_code_of_its_own() {
     );
 }
 
-/// So many batches one after the other: each is an entry of its own, and two nodes have written it when the next begins.
+/// Produces this many batches sequentially: each is its own entry, and two nodes have written it before the next is
+/// sent.
 fn write(three: &Three, batches: usize) {
     let input = three.dir.path().join("records.txt");
     fs::write(&input, "record\n".repeat(batches)).expect("an input file");
@@ -397,7 +398,7 @@ fn group_of(three: &Three, name: &str) -> Value {
 #[test]
 fn a_node_with_a_full_disk_leads_nothing_that_others_could() {
     let dir = test_dir();
-    // Each node has a small disk of its own there, and only the first one keeps its data on it.
+    // Each node has its own small disk at that path, and only the first node keeps its data on it.
     let program = small_disk(&dir.path().join("node-1/data"));
     let options = ChronikOptions::new(program, dir.path())
         .with("wal.segment_size", "8MiB")
@@ -425,7 +426,7 @@ fn a_node_with_a_full_disk_leads_nothing_that_others_could() {
     three.finish();
 }
 
-/// How many partitions of a topic each node leads, once all have leaders that answer.
+/// Returns how many partitions of a topic each node leads, once all have reachable leaders.
 fn leaders_of(three: &Three, topic: &str) -> BTreeMap<u64, usize> {
     wait::until("leaders everywhere", CHANGE_BOUND, || {
         let status = three.data(&["raft", "status", "--all", "-o", "json"]);
@@ -440,7 +441,7 @@ fn leaders_of(three: &Three, topic: &str) -> BTreeMap<u64, usize> {
     .unwrap()
 }
 
-/// Whether `orders/0` has a leader again. Whatever is asked meanwhile is answered, and the dead node is in it.
+/// Whether `orders/0` has a leader again. Meanwhile every command gets a response, which includes the dead node.
 fn is_steered_without(three: &Three, dead: u64) -> bool {
     let step_down = [
         "raft",

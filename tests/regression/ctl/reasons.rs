@@ -1,4 +1,4 @@
-//! Waiting until something is so, and asking why it is not.
+//! Waiting for a condition, and explaining why it does not hold.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -91,7 +91,7 @@ fn a_shell_completes_what_the_cluster_knows() {
         assert_eq!(ended.code, 0, "{ended:?}");
         ended.stdout
     };
-    // Nobody who types waits for a late cluster: what it knows is offered the next time.
+    // Shell completion does not wait for a slow cluster: its names are offered on the next attempt.
     let offers = |words: &[&str], wanted: &[&str]| {
         wait::until("names that the cluster knows", CHANGE_BOUND, || {
             let offered = complete(words);

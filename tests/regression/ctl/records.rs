@@ -1,4 +1,4 @@
-//! Topics, groups and records, by Kafka's protocol.
+//! Topics, consumer groups and records, over the Kafka protocol.
 
 use std::fs;
 use std::process::Stdio;
@@ -145,7 +145,7 @@ fn what_is_produced_is_consumed_also_by_foreign_clients_words() {
         three.run(&["consume", "nothing", "-o", "jsonl"]).refusal(),
         (1, "NOT_FOUND".to_owned())
     );
-    // A cluster that makes topics by naming does so for producers only.
+    // Automatic topic creation applies to producers only.
     let mut command = three.command();
     command.args([
         "--server",
@@ -257,7 +257,7 @@ fn leaders_and_replicas_go_where_they_are_told() {
     ]);
     assert_eq!(moved["items"][0]["done"], true, "{moved}");
     assert_eq!(partition()["replicas"], json!([third, nodes[0]]));
-    // The cluster gives it to the first replica by itself.
+    // The cluster moves leadership to the preferred leader automatically.
     three.cluster.await_first_leaders(&ALL, "orders").unwrap();
     let displaced = ["raft", "transfer", "--group", "orders/0", "--to"];
     let back = nodes[0].to_string();
@@ -304,7 +304,7 @@ fn a_bundle_has_what_is_on_its_list_and_says_what_is_missing() {
     );
 }
 
-/// Only where the drivers are proven against Apache Kafka: it takes its time to start.
+/// Runs only when the test drivers are validated against Apache Kafka, which is slow to start.
 #[test]
 fn contexts_of_type_kafka_work_with_apache_kafka() {
     if !is_kafka_the_target() {

@@ -1,4 +1,5 @@
-//! Snapshots of a real cluster: made, looked at, damaged, copied, and used for a wiped node and for a lost cluster.
+//! Snapshots of a real cluster: created, inspected, corrupted, copied, and used to restore a wiped node and a lost
+//! cluster.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use super::{ALL, CHANGE_BOUND, Ended, Three, run};
 
 impl Three {
-    /// The files that a listing or a creation names, as `NODE/NUMBER` with what is said of them.
+    /// Returns the files that a list or create command reports, as `NODE/NUMBER` with their details.
     pub(super) fn snapshots(&self, arguments: &[&str]) -> Vec<(String, Value)> {
         let list = self.data(&[arguments, &["-o", "json"]].concat());
         let nodes = list["nodes"].as_array().expect("nodes").iter();
@@ -25,10 +26,10 @@ impl Three {
         files.collect()
     }
 
-    /// The body of an answer of the HTTP mirror, byte by byte.
+    /// Returns the raw body of a response of the HTTP API.
     fn download(&self, asked: usize, path: &str) -> Vec<u8> {
         let mut stream = TcpStream::connect(self.admin(asked)).expect("the door is open");
-        // An answer of HTTP/1.0 has no chunks.
+        // An HTTP/1.0 response is not chunked.
         write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("it is asked");
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).expect("an answer");
@@ -95,7 +96,7 @@ fn nodes_and_clusters_come_back_from_snapshots() {
     ];
     assert_eq!(three.run(&seek).code, 0);
 
-    // Every replica has it all before each node writes down what it has.
+    // Every replica catches up before each node takes its snapshot.
     three.await_keeping_up();
     let planned = three.data(&["snapshot", "create", "--dry-run", "-o", "json"]);
     assert_eq!(planned["changes"].as_array().map(Vec::len), Some(4));
@@ -169,7 +170,7 @@ fn a_wiped_node_comes_back(three: &mut Three, copy: &str) {
     assert_eq!(used.refusal(), (11, "BLOCKED".to_owned()));
     assert!(used.stdout.contains("IN_USE"), "{used:?}");
     three.wipe(2);
-    // What happens meanwhile is not in the snapshot.
+    // Changes made meanwhile are not in the snapshot.
     assert_eq!(
         three
             .ask(&[1, 3], &["topic", "create", "later", "-r", "3", "--yes"])
@@ -200,13 +201,13 @@ fn a_wiped_node_comes_back(three: &mut Three, copy: &str) {
             .contains("the node begins with the state of a snapshot")
     );
     assert_eq!(three.life_of(2), life + 1);
-    // It leads, so what is read now is what it has.
+    // Make it the leader, so that reads return its data.
     let transfer = [
         "raft", "transfer", "--group", "orders/0", "--to", "2", "--yes",
     ];
     let led_by_it = || {
         let moved = three.run(&transfer);
-        // It may lead already: it is one of those that should.
+        // It may already be the leader, as it is one of the preferred leaders.
         (moved.code == 0 || moved.stderr.contains("LEADS_ALREADY")).then_some(())
     };
     wait::until("the restored node leads", CHANGE_BOUND, led_by_it).unwrap();

@@ -1,4 +1,5 @@
-//! Members, settings, records and restarts, as an operator steers them; and a doctor who finds the same twice.
+//! Operator changes to members, settings and records, and restarts; the doctor reports the same findings live and from
+//! a bundle.
 
 use std::fs;
 
@@ -104,7 +105,7 @@ fn settings_records_and_restarts_are_steered_and_the_doctor_finds_the_same_in_a_
     let reasons = unsafe_now.json()["data"]["reasons"].clone();
     assert_eq!(reasons[0]["check"], "WOULD_LOSE_QUORUM", "{reasons}");
     for id in ALL {
-        // Nobody is asked: what is in the bundle is enough.
+        // No node is contacted: the bundle is enough.
         _ = three.cluster.node_mut(id).kill();
     }
     let analyzed = three.run(&["bundle", "analyze", &file, "-o", "json"]);
@@ -119,7 +120,7 @@ fn settings_records_and_restarts_are_steered_and_the_doctor_finds_the_same_in_a_
     assert!(gaps.to_string().contains("node-3/status.json"), "{gaps}");
 }
 
-/// Whether a node logs what only somebody who looks for a fault wants to read; being asked is such a thing.
+/// Whether a node logs at debug level; handling a request produces such a line.
 fn logs_details(three: &Three, node: usize) -> bool {
     assert_eq!(three.ask(&[node], &["status"]).code, 0);
     let log = fs::read_to_string(three.cluster.node(node).log()).expect("the node's log");
@@ -241,7 +242,7 @@ fn meta(three: &Three) -> Value {
     .unwrap()
 }
 
-/// The name of the check that refused.
+/// Returns the name of the check that blocked the command.
 fn told(ended: &Ended) -> String {
     assert_eq!(ended.refusal(), (BLOCKED, "BLOCKED".to_owned()));
     let message = ended.json()["error"]["message"].clone();

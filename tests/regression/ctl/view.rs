@@ -1,4 +1,4 @@
-//! The live view on a terminal of its own, which `tmux` lends and reads.
+//! The live view, on its own terminal that `tmux` provides and captures.
 
 use std::process::{Command, Output};
 
@@ -6,7 +6,7 @@ use chronik_local::{foreign, wait};
 
 use super::{CHANGE_BOUND, Three};
 
-/// A terminal with the view on it; it goes away with the test.
+/// A terminal that runs the view; closed when the test ends.
 struct Screen {
     socket: String,
 }
@@ -104,14 +104,14 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
     screen.await_text("a frozen screen", |text| text.contains("FROZEN"));
     three.cluster.node_mut(leader).begin().unwrap();
     screen.keys(&["f"]);
-    // The node that returns has not seen that it was gone.
+    // The returning node has not observed its own outage.
     screen.await_text("a whole cluster, and what happened", |text| {
         let is_whole = text.contains("nodes 3/3") && !text.contains("UNREACHABLE");
         let told = format!("node {leader} did before");
         is_whole && !text.contains("FROZEN") && text.contains(&told)
     });
 
-    // The plan is asked for as often as it takes the returned node to catch up.
+    // Request the plan repeatedly until the returned node has caught up.
     let moved = wait::until("a leader that stepped down", CHANGE_BOUND, || {
         screen.keys(&["A"]);
         screen.await_text("actions", |text| {
@@ -123,7 +123,7 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
         });
         if plan.contains("Refused") {
             screen.keys(&["Escape"]);
-            // A terminal takes a key that follows at once for a part of this one.
+            // A terminal would read a key that follows immediately as part of an escape sequence.
             screen.await_text("a closed plan", |text| !text.contains("Refused"));
             return None;
         }
@@ -144,7 +144,7 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
     screen.await_text("its leader in the row", |text| {
         leader_in(text) == Some(came)
     });
-    // With three nodes for three replicas nobody can go: the command would say the same.
+    // With three nodes for three replicas, no node can be drained; the command would report the same.
     screen.keys(&[":", "drain 1", "Enter"]);
     screen.await_text("a refusal", |text| {
         text.contains("Refused: drain node 1") && text.contains("NO_ROOM")
@@ -176,7 +176,7 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
     three.finish();
 }
 
-/// A recording that stands still, goes back look by look, and to its end.
+/// Pauses a replay, steps back one frame at a time, and jumps to its end.
 fn replays(three: &Three, recording: &str) {
     let screen = Screen::open(three, &["--replay", recording, "--view", "raft"]);
     screen.await_text("the beginning", |text| text.contains("[REPLAY"));
@@ -236,7 +236,7 @@ fn frames_are_printed_without_a_terminal() {
     three.finish();
 }
 
-/// The node in the row that says that it leads.
+/// Returns the node in the row marked as leader.
 fn leader_in(text: &str) -> Option<usize> {
     let is_row = |line: &&str| line.split_whitespace().any(|word| word == "leader");
     let row = text.lines().find(is_row)?;

@@ -1,4 +1,4 @@
-//! Forms of answers, schemas, contexts, and words that make no sense.
+//! Output formats, schemas, contexts, and invalid arguments.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -85,7 +85,7 @@ fn answers_have_the_form_that_their_schema_says() {
         for form in ["table", "wide", "jsonl", "yaml", "tsv"] {
             let other = three.run(&[line, &["-o", form]].concat());
             let repeated = line.contains(&"create");
-            // Whether all is well may have changed meanwhile.
+            // The cluster's health may have changed meanwhile.
             let is_same = || three.run(&[line, &["-o", "json"]].concat()).code == other.code;
             assert!(
                 other.code == json.code || repeated || is_same(),
@@ -118,7 +118,7 @@ fn scripts_choose_columns_and_readers_may_leave() {
     let painted = three.run(&["status", "--color", "always"]);
     assert!(painted.stdout.contains("\x1b["));
     assert!(!three.run(&["status"]).stdout.contains('\x1b'));
-    // The reader takes one line of an endless answer and goes.
+    // The reader takes one line of endless output and closes the pipe.
     let mut child = three
         .command()
         .args(["--admin", &three.admin(1), "status", "--watch=10ms"])
@@ -166,7 +166,7 @@ fn words_that_make_no_sense_end_with_two() {
             ended.stdout.is_empty() != ended.stderr.is_empty(),
             "{line:?}: {ended:?}"
         );
-        // The form stands in front of the mistake, or behind it.
+        // The output format flag comes before or after the invalid argument.
         for line in [
             [&["-o", "json"], line].concat(),
             [line, &["-o", "json"]].concat(),

@@ -1,7 +1,8 @@
-//! Which of several builds of the server costs less, or the same build with other settings.
+//! Compares the cost of several server builds, or of one build with different settings.
 //!
-//! A shared machine is a third faster or slower from one minute to the next. So all of them run at once and are driven in
-//! turn, and what counts is the brokers' CPU for each second of the client's: whatever slows one of them slows the other.
+//! A shared machine is a third faster or slower from one minute to the next. So all builds run at once and are loaded
+//! in turn, and the metric is broker CPU time per second of client CPU time: whatever slows one of them slows the
+//! other.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,13 +21,13 @@ pub(crate) struct Options {
     /// Servers to compare, each with settings of its own, as in `target/release/chronik-server,wal.gather_max=0s`
     #[arg(required = true, num_args = 2.., value_name = "SERVER[,KEY=VALUE..]")]
     builds: Vec<Build>,
-    /// Nodes of each
+    /// Number of nodes per build
     #[arg(long, default_value_t = 1)]
     nodes: usize,
     /// Record size and partitions
     #[arg(long, default_value = "1024x16")]
     cell: Cell,
-    /// How often each is measured
+    /// Number of measurements per build
     #[arg(long, default_value_t = 5)]
     rounds: u32,
     /// Records in each round
@@ -34,14 +35,14 @@ pub(crate) struct Options {
     records: u64,
 }
 
-/// A program and what it is told.
+/// A server binary and its settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Build {
     program: PathBuf,
     settings: BTreeMap<String, String>,
 }
 
-/// A build at work, and what each round found.
+/// A running build and the measurement of each round.
 struct Running {
     name: String,
     life: Life,
@@ -103,7 +104,7 @@ fn start(
         dir,
     };
     life.create(contender, options.cell)?;
-    // Segments and memory that are used for the first time cost more.
+    // Warm-up: segments and memory cost more on first use.
     life.measure(options.cell, options.records)?;
     Ok(Running {
         name,

@@ -1,6 +1,6 @@
-//! The most that Kafka's producer tool can do on this machine: it produces to a broker that forgets everything at once.
+//! The maximum rate of Kafka's producer tool on this machine, measured against a broker that discards everything.
 //!
-//! The broker speaks just enough of the protocol for a producer, in the oldest versions that clients still know.
+//! The broker implements just enough of the protocol for a producer, in the oldest versions that clients still support.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -15,7 +15,7 @@ const PRODUCE: i16 = 0;
 const METADATA: i16 = 3;
 const API_VERSIONS: i16 = 18;
 const INIT_PRODUCER_ID: i16 = 22;
-/// What is served, each in one version.
+/// The supported APIs, each in one version.
 const SERVED: [(i16, i16); 4] = [
     (PRODUCE, 3),
     (METADATA, 1),
@@ -24,10 +24,10 @@ const SERVED: [(i16, i16); 4] = [
 ];
 const UNSUPPORTED_VERSION: i16 = 35;
 const NODE_ID: i32 = 1;
-/// The tool sends far less at once; more is a mistake.
+/// The tool's requests are far smaller; a larger one is an error.
 const REQUEST_MAX_BYTES: usize = 100 << 20;
 
-/// What the tool achieves with this cell's records if no broker costs anything but the reading of its socket.
+/// Measures the tool with this cell's records against a broker whose only cost is reading its socket.
 pub(super) fn measure(cell: Cell, records: u64) -> Result<Produced, XtaskError> {
     let dir = step::work_dir("bench")?;
     let address = listen(cell).map_err(XtaskError::file("listen for", "the producer tool"))?;
@@ -41,7 +41,7 @@ fn listen(cell: Cell) -> io::Result<SocketAddr> {
     let address = listener.local_addr()?;
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            // The tool hangs up when it is done.
+            // The tool closes the connection when it is done.
             thread::spawn(move || serve(stream, cell, address));
         }
     });
@@ -65,7 +65,7 @@ fn serve(mut stream: TcpStream, cell: Cell, address: SocketAddr) -> io::Result<(
     }
 }
 
-/// The framed answer to a request, or nothing if it is none that is served.
+/// Returns the framed response to a request, or nothing if the request is not supported.
 fn answer(request: &[u8], cell: Cell, address: SocketAddr) -> Option<Vec<u8>> {
     let mut request = Fields(request);
     let (key, version) = (request.int16()?, request.int16()?);
@@ -137,7 +137,7 @@ fn answer(request: &[u8], cell: Cell, address: SocketAddr) -> Option<Vec<u8>> {
     Some(answer.framed())
 }
 
-/// What is left of a request.
+/// The unread rest of a request.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -157,7 +157,7 @@ impl<'a> Fields<'a> {
         Some(i32::from_be_bytes(bytes))
     }
 
-    /// One that is missing is read as empty.
+    /// A null string is read as empty.
     fn string(&mut self) -> Option<&'a str> {
         let len = usize::try_from(self.int16()?).unwrap_or_default();
         std::str::from_utf8(self.take(len)?).ok()

@@ -24,11 +24,11 @@ pub(crate) struct Measurement {
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
     pub(crate) p999_ms: f64,
-    /// For how long the producer could make no records, because the brokers had not acknowledged earlier ones.
+    /// Time for which the producer was blocked because the brokers had not acknowledged earlier records.
     pub(crate) held_up_seconds: f64,
-    /// Given to the disk by the brokers while the producer ran.
+    /// Bytes that the brokers wrote to disk while the producer ran.
     pub(crate) written_bytes: u64,
-    /// The peaks since the brokers started.
+    /// Peak resident memory since the brokers started.
     pub(crate) resident_peak_bytes: u64,
 }
 
@@ -36,12 +36,12 @@ pub(crate) struct Measurement {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Phase {
     pub(crate) records_per_second: f64,
-    /// Of record values.
+    /// Bytes of record values.
     pub(crate) bytes: u64,
     pub(crate) broker_cpu_seconds: f64,
     pub(crate) client_cpu_seconds: f64,
     pub(crate) wall_seconds: f64,
-    /// The share of the processors that the host gave to others meanwhile; none if nobody counts it.
+    /// The share of CPU time that the host gave to other guests meanwhile (steal time); none if it is not measured.
     pub(crate) processors_taken: Option<f64>,
 }
 
@@ -54,7 +54,7 @@ impl Cell {
         format!("{size} x {} partitions", self.partitions)
     }
 
-    /// As the command line and the names of stored results have it.
+    /// The cell's name on the command line and in the names of stored results.
     pub(crate) fn word(self) -> String {
         format!("{}x{}", self.record_bytes, self.partitions)
     }
@@ -79,7 +79,7 @@ impl FromStr for Cell {
 }
 
 impl Measurement {
-    /// In the direction that suffered more.
+    /// The higher CPU steal share of the two phases.
     pub(crate) fn processors_taken(&self) -> Option<f64> {
         let shares = [&self.produce, &self.consume].map(|phase| phase.processors_taken);
         shares.into_iter().flatten().reduce(f64::max)
@@ -90,7 +90,7 @@ impl Measurement {
         self.held_up_seconds * self.produce.records_per_second / self.produced_records as f64
     }
 
-    /// What the disk took for a byte of record values, all replicas together.
+    /// Bytes written to disk per byte of record values, summed over all replicas.
     pub(crate) fn written_per_byte(&self) -> f64 {
         self.written_bytes as f64 / self.produce.bytes as f64
     }
@@ -101,7 +101,7 @@ impl Phase {
         self.records_per_second * record_bytes as f64 / 1e6
     }
 
-    /// What the broker burns for a gigabyte of values.
+    /// Broker CPU seconds per gigabyte of values.
     pub(crate) fn cpu_seconds_per_gigabyte(&self) -> f64 {
         self.broker_cpu_seconds / (self.bytes as f64 / GIGABYTE)
     }
@@ -112,7 +112,7 @@ impl Phase {
     }
 }
 
-/// The middle value; of two middle ones the mean.
+/// The median; for an even count, the mean of the two middle values.
 pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);

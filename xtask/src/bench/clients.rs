@@ -1,4 +1,5 @@
-//! What a million messages cost the generator: chronik-bench next to Kafka's producer-performance, in turn, on one broker.
+//! The load generator's cost per million messages: chronik-bench versus Kafka's producer-performance, alternating on
+//! one broker.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,7 +29,7 @@ const CELL: Cell = Cell {
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// How often each client is measured
+    /// Number of measurements per client
     #[arg(long, default_value_t = 5)]
     rounds: u32,
     /// Records of 1 KiB per run; a JVM needs about a million before its code is compiled
@@ -57,7 +58,7 @@ struct Run {
     round: u32,
     records: u64,
     records_per_second: f64,
-    /// Of the whole process, start and end included.
+    /// CPU time of the whole process, including startup and shutdown.
     cpu_seconds: f64,
 }
 
@@ -108,7 +109,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     conclude(&runs)
 }
 
-/// As producer-performance is by default: acks=all, idempotent, batches of up to 5 ms.
+/// Uses the defaults of producer-performance: acks=all, idempotent, batches of up to 5 ms.
 fn ours(
     loader: &Loader,
     bootstrap: &str,

@@ -1,4 +1,4 @@
-//! What the operators' tool costs: its answers about many groups, its start, and its size.
+//! The cost of chronikctl: its response time with many Raft groups, its startup time, and its binary size.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -18,13 +18,13 @@ const SIZE_BOUND: u64 = 15_000_000;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Partitions of one topic, each a group
+    /// Partitions of one topic, each a Raft group
     #[arg(long, default_value_t = 1500)]
     partitions: i32,
-    /// How often each command is started
+    /// Number of runs per command
     #[arg(long, default_value_t = 50)]
     runs: usize,
-    /// How long the new groups are left alone before anything is measured, in seconds
+    /// Time for which the new partitions stay idle before anything is measured, in seconds
     #[arg(long, default_value_t = 20)]
     idle_s: u64,
     /// A server instead of this checkout's
@@ -45,7 +45,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
             "{count} partitions were not created: {created:?}"
         )));
     }
-    // What creation left behind is not the tool's cost.
+    // Background work left over from topic creation must not count as the tool's cost.
     std::thread::sleep(Duration::from_secs(options.idle_s));
     output::heading(&format!(
         "chronikctl next to {NODES} nodes with {} groups, each time a new process",
@@ -74,7 +74,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     }
 }
 
-/// How long a command takes from its start to its end.
+/// Measures how long a command takes from start to exit.
 fn measure(
     tool: &Path,
     cluster: &Cluster,
@@ -114,7 +114,7 @@ fn measure(
     Ok((at(0.95) > bound).then(|| format!("`{name}` took {:?} at p95, not {bound:?}", at(0.95))))
 }
 
-/// The program as it would be handed out.
+/// Measures the size of the stripped binary, as it would be shipped.
 fn size(tool: &Path, dir: &Path) -> Result<Option<String>, XtaskError> {
     let stripped = dir.join("chronikctl");
     foreign::run(

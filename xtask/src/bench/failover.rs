@@ -22,21 +22,21 @@ use crate::{Outcome, output, step};
 const NODES: usize = 3;
 const TOPIC: &str = "failover";
 const PARTITIONS: usize = 6;
-/// Until all replicas are in sync again after a fault: a JVM starts, and followers catch up.
+/// Maximum time until all replicas are in sync again after a fault: a JVM starts, and followers catch up.
 const HEAL_BOUND: Duration = Duration::from_secs(180);
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// How often each fault is made with each client
+    /// Number of times each fault is injected with each client
     #[arg(long, default_value_t = 20)]
     rounds: u32,
     /// The brokers to measure
     #[arg(long, default_values_t = [Kind::Kafka, Kind::Chronik])]
     target: Vec<Kind>,
-    /// The faults to make; `isolate` and `cut` need root
+    /// The faults to inject; `isolate` and `cut` need root
     #[arg(long, value_enum, default_values_t = [Fault::Roll, Fault::Kill, Fault::Pause, Fault::Isolate, Fault::Cut])]
     fault: Vec<Fault>,
-    /// The clients to load with
+    /// The clients that generate the load
     #[arg(long, value_enum, default_values_t = [Client::Librdkafka, Client::Java])]
     client: Vec<Client>,
     /// Keep the rounds that were measured at this commit and measure what is missing
@@ -51,15 +51,15 @@ pub(crate) struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Fault {
-    /// SIGTERM and a new start, one node after the other
+    /// Rolling restart: SIGTERM and restart, one node after the other
     Roll,
     /// SIGKILL
     Kill,
     /// SIGSTOP
     Pause,
-    /// No packet between it and the other nodes, while clients reach all of them
+    /// Drop all packets between the leader and the other nodes, while clients reach all of them
     Isolate,
-    /// No packet to it or from it
+    /// Drop all packets to and from the leader
     Cut,
 }
 
@@ -72,19 +72,19 @@ struct Round {
     fault: Fault,
     /// The longest pause of any partition.
     gap_ms: f64,
-    /// Until the other nodes told a new leader of every partition, or all nodes had started again.
+    /// Time until the other nodes reported a new leader for every partition, or all nodes had restarted.
     leaders_ms: f64,
     failed: u64,
 }
 
-/// What is to be measured, and what of it there is already.
+/// What is to be measured, and the results that are already stored.
 struct Work<'a> {
     options: &'a Options,
     store: &'a Store,
     server: PathBuf,
 }
 
-/// A running cluster and what it stands on.
+/// A running cluster with its hosts and data directory.
 struct Stage {
     cluster: Cluster,
     hosts: Option<Hosts>,
@@ -128,7 +128,7 @@ impl Fault {
         }
     }
 
-    /// The longest pause that Chronik may need in any round.
+    /// The longest pause that Chronik is allowed in any round.
     fn bound_ms(self) -> f64 {
         match self {
             Self::Roll | Self::Kill => 1_000.0,
@@ -136,7 +136,7 @@ impl Fault {
         }
     }
 
-    /// Returns once others lead what the node led.
+    /// Injects the fault, and returns once other nodes lead the node's partitions.
     fn make(self, stage: &mut Stage, node: usize) -> Outcome {
         match self {
             Self::Roll => return roll(&mut stage.cluster),
@@ -169,7 +169,7 @@ impl Stage {
 }
 
 impl Work<'_> {
-    /// On a thread of its own, which moves to the clients' host and takes the drivers with it.
+    /// Measures on a separate thread, which enters the clients' host so that the drivers it spawns run there.
     fn measure_apart(&self, kind: Kind, faults: &[Fault]) -> Result<Vec<Round>, XtaskError> {
         std::thread::scope(|scope| {
             let apart = scope.spawn(|| {
@@ -216,7 +216,7 @@ impl Work<'_> {
         Ok(rounds)
     }
 
-    /// The nodes' logs say why a round took long, and go with their folders.
+    /// Saves the nodes' logs, which explain a slow round and would be deleted with their directories.
     fn keep_logs(&self, cluster: &Cluster, name: &str) -> Outcome {
         for id in cluster.ids() {
             let kept = self.store.dir().join(format!("{name}-node-{id}.log"));
@@ -282,7 +282,7 @@ impl Work<'_> {
 }
 
 impl Round {
-    /// Writes stopped for too long, or a producer was told of a restart that was in order.
+    /// Whether writes stopped for too long, or a producer saw a failure during a graceful restart.
     fn is_bad(&self) -> bool {
         let is_late = self.gap_ms > self.fault.bound_ms();
         let is_told = self.fault == Fault::Roll && self.failed > 0;
@@ -306,7 +306,7 @@ fn round_name(kind: Kind, client: Client, fault: Fault, number: u32) -> String {
     format!("{kind}-{}-{}-round-{number}", client.name(), fault.name())
 }
 
-/// Restarts all nodes in order, each once everything of the last one is back.
+/// Restarts all nodes gracefully, each once the previous one's replicas are back in sync.
 fn roll(cluster: &mut Cluster) -> Outcome {
     for id in cluster.ids() {
         cluster.node_mut(id).stop()?;
@@ -316,7 +316,7 @@ fn roll(cluster: &mut Cluster) -> Outcome {
     Ok(())
 }
 
-/// All nodes agree that every partition is led and all of its replicas are in sync.
+/// Waits until all nodes agree that every partition has a leader and all of its replicas are in sync.
 fn await_in_sync(cluster: &Cluster) -> Outcome {
     wait::until("all replicas in sync", HEAL_BOUND, || {
         let is_whole = cluster.ids().into_iter().all(|id| {
@@ -333,7 +333,7 @@ fn await_in_sync(cluster: &Cluster) -> Outcome {
     .map_err(|late| XtaskError::Refused(late.to_string()))
 }
 
-/// Every node but the lost one tells leaders of all partitions that are not the lost one.
+/// Waits until every surviving node reports a surviving leader for every partition.
 fn await_other_leaders(cluster: &Cluster, lost: usize) -> Outcome {
     let others: Vec<usize> = cluster.ids().into_iter().filter(|id| *id != lost).collect();
     let is_other = |leader: Option<i32>| {
@@ -397,7 +397,7 @@ fn row(kind: Kind, client: Client, fault: Fault, rounds: &[&Round]) -> String {
     )
 }
 
-/// The least, the median and the most.
+/// Returns the minimum, the median and the maximum.
 fn spread(figures: impl Iterator<Item = f64>) -> [f64; 3] {
     let mut sorted: Vec<f64> = figures.collect();
     sorted.sort_by(f64::total_cmp);

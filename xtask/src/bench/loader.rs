@@ -1,4 +1,4 @@
-//! chronik-bench as measurements use it: a release build, called with arguments, answering with a result.
+//! Runs a release build of chronik-bench for measurements and reads its result.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::error::XtaskError;
 use crate::step;
 
-/// Its own codes for a result that is there: all well, a missed goal, inconclusive, lost records, an invalid measurement.
+/// Exit codes that come with a result: success, a missed goal, inconclusive, lost records, an invalid measurement.
 const WITH_RESULT: [i32; 5] = [0, 1, 4, 5, 6];
 
 /// The program.
@@ -19,7 +19,7 @@ pub(crate) struct Loader {
 }
 
 impl Loader {
-    /// The one that was named, or this checkout's.
+    /// Uses the given binary, or this checkout's.
     pub(crate) fn new(named: Option<&Path>) -> Result<Self, XtaskError> {
         let program = match named {
             Some(program) => program.to_path_buf(),
@@ -34,7 +34,8 @@ impl Loader {
         command
     }
 
-    /// Runs one load and reads its result. One that its own audit doubts is a result; one that could not be made is not.
+    /// Runs one load and reads its result. A run that fails its own audit still has a result; one that could not run is
+    /// an error.
     pub(crate) fn load(&self, arguments: &str, out: &Path) -> Result<Value, XtaskError> {
         let json = out.join("latest.json");
         fs::create_dir_all(out).map_err(XtaskError::file("create", out))?;
@@ -55,7 +56,7 @@ impl Loader {
     }
 }
 
-/// Runs it to its end, which has to be one with a result.
+/// Runs the command to completion; fails unless its exit code indicates a result.
 pub(crate) fn ended(mut command: Command) -> Result<Output, XtaskError> {
     let ended = command.output().map_err(|source| XtaskError::Spawn {
         program: "chronik-bench".to_owned(),

@@ -1,4 +1,4 @@
-//! Measurements next to a peer on the same disk.
+//! Benchmarks against a reference system on the same disk.
 
 mod builds;
 mod ceiling;
@@ -33,29 +33,29 @@ pub(crate) struct Options {
 
 #[derive(Subcommand)]
 enum Bench {
-    /// The write-ahead log next to a plain buffered append
+    /// Compare the write-ahead log with a plain buffered append
     Wal(wal::Options),
-    /// Builds of the server, or settings, next to each other: which one costs less
+    /// Compare the cost of server builds or settings
     Builds(builds::Options),
-    /// Three nodes next to three nodes of Apache Kafka, driven by Kafka's own tools and by chronik-bench
+    /// Compare three nodes with three nodes of Apache Kafka, driven by Kafka's own tools and by chronik-bench
     Cluster(cluster::Options),
-    /// What the operators' tool costs: answers about many groups, its start, and its size
+    /// Measure chronikctl: response time with many partitions, startup time, and binary size
     Ctl(ctl::Options),
-    /// What a message costs the generator, chronik-bench next to Kafka's producer-performance
+    /// Compare the generator's cost per message in chronik-bench and Kafka's producer-performance
     Clients(clients::Options),
-    /// How long writes stop when a leader is lost, next to Apache Kafka
+    /// Measure how long writes stop when a leader is lost, compared with Apache Kafka
     Failover(failover::Options),
-    /// The lanes between nodes, with requests beside bulk
+    /// Measure the connections between nodes, with requests alongside bulk traffic
     Peer(peer::Options),
-    /// One node next to one node of Apache Kafka, driven by Kafka's own tools
+    /// Compare one node with one node of Apache Kafka, driven by Kafka's own tools
     Single(single::Options),
-    /// Half an hour of chronik-bench's soak with a kill, a resume and a planted leak
+    /// Run chronik-bench's soak for half an hour with a kill, a resume and an injected memory leak
     Soak(soak::Options),
-    /// Three nodes that start at once, in every order, without data and with it
+    /// Start three nodes at once, in every order, with and without data
     Starts(starts::Options),
-    /// How long topics take to be created, and what many idle groups cost
+    /// Measure topic creation time and the cost of many idle partitions
     Topics(topics::Options),
-    /// Whether chronik-bench tells identical builds from a planted slowdown
+    /// Check that chronik-bench distinguishes identical builds from an injected slowdown
     Verdicts(verdicts::Options),
 }
 

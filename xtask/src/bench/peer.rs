@@ -1,4 +1,4 @@
-//! The door to the measuring program of the lanes between nodes.
+//! Runs the benchmark of the connections between nodes.
 
 use clap::Args;
 
@@ -6,7 +6,7 @@ use crate::{Outcome, step};
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Passed on to the measuring program
+    /// Arguments passed on to the benchmark
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }

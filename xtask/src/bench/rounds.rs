@@ -14,19 +14,19 @@ use super::tools;
 use crate::error::XtaskError;
 use crate::{Outcome, output, step};
 
-/// All brokers see some load before anything counts: a JVM needs it to be itself.
+/// All brokers get some load before anything is measured: a JVM needs it to reach full speed.
 const WARM_UP: Cell = Cell {
     record_bytes: 512,
     partitions: 4,
 };
-/// What a quick look leaves of all lengths.
+/// Factor by which a quick run shortens all measurements.
 const QUICK_DIVISOR: u64 = 10;
 
 /// How much is measured, and where.
 #[derive(Clone, Args)]
 #[group(skip)]
 pub(crate) struct Options {
-    /// How often each contender is measured
+    /// Number of measurements per contender
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     /// Records of 1 KiB per cell
@@ -41,13 +41,13 @@ pub(crate) struct Options {
     /// Records of the warm-up
     #[arg(long, default_value_t = 500_000)]
     records_warm_up: u64,
-    /// One round with a tenth of the records: shows that it works, not what it is worth
+    /// One round with a tenth of the records: a smoke test, not a meaningful measurement
     #[arg(long)]
     pub(crate) quick: bool,
     /// Keep what was measured at this commit and measure what is missing
     #[arg(long)]
     pub(crate) resume: bool,
-    /// Where the brokers put their data; a folder of the build directory without it
+    /// Directory for the brokers' data; defaults to one in the build directory
     #[arg(long)]
     dir: Option<PathBuf>,
     /// A server to measure instead of this checkout's
@@ -74,14 +74,14 @@ pub(crate) struct Entry {
     pub(crate) found: Measurement,
 }
 
-/// Everything a contender needs to be started, found once.
+/// Everything needed to start a contender, resolved once.
 pub(crate) struct Ground {
     server: PathBuf,
     dir: PathBuf,
     warm_up_records: u64,
 }
 
-/// Warmed up nodes; they and their data end with it.
+/// Warmed-up nodes; dropping this stops them and deletes their data.
 pub(crate) struct Life {
     pub(crate) cluster: Cluster,
     pub(crate) start_ms: f64,
@@ -89,7 +89,7 @@ pub(crate) struct Life {
 }
 
 impl Options {
-    /// The cells that were asked for, or the ones that belong to the command.
+    /// Returns the requested cells, or the command's default ones.
     pub(crate) fn cells(&self, usual: &[Cell]) -> Vec<Cell> {
         match &self.cells[..] {
             [] => usual.to_vec(),
@@ -101,7 +101,7 @@ impl Options {
         if self.quick { 1 } else { self.rounds }
     }
 
-    /// A length of the full measurement, or what a quick look leaves of it.
+    /// Returns the full length of a measurement, or the shortened one in a quick run.
     pub(crate) fn scaled(&self, length: u64) -> u64 {
         match self.quick {
             true => (length / QUICK_DIVISOR).max(1),
@@ -190,10 +190,10 @@ impl Life {
     }
 }
 
-/// Measures all teams in all rounds, except for what the store has already. The members of a team run at the same time and
-/// take turns in every cell: what a machine has left for them may change from one minute to the next.
+/// Measures all teams in all rounds, skipping results that are already stored. The members of a team run at the same
+/// time and take turns in every cell, because the machine's available capacity may change from one minute to the next.
 ///
-/// `end_cell` measures what is to be held against them in the same minutes.
+/// `end_cell` takes the reference measurements within the same minutes.
 pub(crate) fn run(
     options: &Options,
     ground: &Ground,
@@ -245,7 +245,7 @@ impl Member {
         let (contender, round) = (self.contender, self.round);
         let (name, records) = (file_name(contender, cell, round), options.records(cell));
         let stored: Option<Entry> = store.read(&name)?;
-        // Another number of records is another measurement.
+        // A stored result with a different record count is not reused.
         if let Some(entry) = stored.filter(|entry| entry.found.produced_records == records) {
             return Ok(entry);
         }
@@ -258,7 +258,7 @@ impl Member {
             }
         };
         life.create(contender, cell)?;
-        // Nobody waits for what another one left to be written.
+        // Flush first, so that no contender waits for another one's dirty pages.
         rustix::fs::sync();
         let entry = Entry {
             commit: store.commit().to_owned(),
@@ -275,7 +275,7 @@ impl Member {
     }
 }
 
-/// Whoever goes second finds a machine that was just busy, so they take turns at that as well.
+/// Rotates the order by round, because the entrant that goes second finds a machine that was just busy.
 pub(crate) fn turn(entrants: usize, round: u32) -> impl Iterator<Item = usize> {
     let first = round as usize % entrants.max(1);
     (0..entrants).map(move |place| (first + place) % entrants)

@@ -1,4 +1,5 @@
-//! One Chronik node next to one Apache Kafka node: same disk, same tools. Both run, and are driven in turn in every cell.
+//! One Chronik node versus one Apache Kafka node: same disk, same tools. Both run, and are driven in turn in every
+//! cell.
 
 use chronik_local::Store;
 use chronik_local::contender::{Contender, Kind};
@@ -42,8 +43,8 @@ const CHRONIK: Contender = Contender {
 };
 /// Chronik's throughput over Kafka's, at 1 KiB and 16 partitions.
 const THROUGHPUT_MIN: f64 = 1.5;
-/// Or its throughput over what the producer tool can do at all on this machine: the rest is what the broker's own work
-/// takes from the tool's processors.
+/// Alternatively, Chronik's throughput over the producer tool's ceiling on this machine: the remainder is CPU time that
+/// the broker takes from the tool.
 const CEILING_SHARE_MIN: f64 = 0.9;
 /// Chronik's peak of resident memory over Kafka's.
 const RESIDENT_MAX: f64 = 0.25;
@@ -81,7 +82,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     verdict::conclude(&checks)
 }
 
-/// Records per second that the producer tool sends to a broker that forgets everything.
+/// Records per second that the producer tool sends to a broker that discards everything.
 fn tool_alone(options: &rounds::Options, round: u32, store: &Store) -> Result<f64, XtaskError> {
     let (cell, name) = (THROUGHPUT_CELL, format!("tool-round-{round}"));
     let stored: Option<Produced> = store.read(&name)?;
@@ -98,7 +99,8 @@ fn tool_alone(options: &rounds::Options, round: u32, store: &Store) -> Result<f6
     Ok(rate)
 }
 
-/// Enough more than Kafka, or as much as the tool can send: `ceilings` has that for each round.
+/// Checks that throughput is far enough above Kafka's, or near the tool's maximum, which `ceilings` gives for each
+/// round.
 fn throughput(entries: &[Entry], ceilings: &[f64]) -> Check {
     let cell = THROUGHPUT_CELL;
     let rate = |found: &Measurement| found.produce.records_per_second;
@@ -140,7 +142,7 @@ fn check(entries: &[Entry], cells: &[Cell]) -> Vec<Check> {
         checks.push(verdict::cpu(cell, "produce", produce));
         checks.push(verdict::cpu(cell, "consume", consume));
     }
-    // Peaks only grow, so a life's own is that of its last cell.
+    // Peaks only grow, so a process's peak is that of its last cell.
     let last = cells.last().copied();
     let resident = |contender| {
         last.map_or(f64::NAN, |cell| {

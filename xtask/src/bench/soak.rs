@@ -21,16 +21,16 @@ const ONE_NODE: Contender = Contender {
     kind: Kind::Chronik,
     nodes: 1,
 };
-/// Grows by as many bytes as its argument says each second, and touches them.
+/// A script that allocates and touches as many bytes per second as its argument says.
 const LEAK: &str = "import sys, time\nkept = []\nwhile True:\n    kept.append(b'x' * int(sys.argv[1]))\n    time.sleep(1)\n";
-/// Of the limit that chronik-bench has by default, in megabytes per minute.
+/// The default leak limit of chronik-bench, in megabytes per minute.
 const LEAK_LIMIT_MB: f64 = 1.0;
-/// From a second in the middle until a file of the tool shows it.
+/// Maximum delay until a second in the middle of the run appears in the tool's files.
 const ROW_BOUND: Duration = Duration::from_secs(120);
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Length of the window over both lives of the tool
+    /// Length of the measurement window, before and after the kill together
     #[arg(long, default_value_t = 30)]
     minutes: u64,
     /// Messages of 1 KiB per second
@@ -44,7 +44,7 @@ pub(crate) struct Options {
     server: Option<PathBuf>,
 }
 
-/// A child that ends with its handle.
+/// A child process that is killed when dropped.
 struct Owned(Child);
 
 pub(crate) fn run(options: &Options) -> Outcome {
@@ -101,13 +101,13 @@ impl Owned {
 
 impl Drop for Owned {
     fn drop(&mut self) {
-        // SIGKILL: whoever is killed gets no chance to write another byte.
+        // SIGKILL, so that the process cannot write another byte.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Waits until so many seconds of the load are on disk; returns the folder of the soak.
+/// Waits until this many seconds of the load are on disk; returns the soak's directory.
 fn await_middle(tool: &mut Owned, out: &Path, seconds: u64) -> Result<PathBuf, XtaskError> {
     let bound = Duration::from_secs(seconds) + ROW_BOUND;
     let found = wait::until("the middle of the soak", bound, || {

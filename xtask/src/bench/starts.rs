@@ -1,5 +1,5 @@
-//! Three nodes that start in every order, all at once or with some of them late or absent: until a topic is created and
-//! clients produce to it by way of each node, or the nodes say why they cannot.
+//! Starts three nodes in every order, all at once or with some late or absent, and measures the time until a topic is
+//! created and clients produce to it through each node, or the nodes report why they cannot.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ const REPLICAS: i16 = 3;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// How often the nodes start on empty data; each time they start again in four more ways with what they have then
+    /// Number of starts on empty data; after each, the nodes restart in four more ways with their existing data
     #[arg(long, default_value_t = 50)]
     rounds: usize,
     /// A server to measure instead of this checkout's
@@ -35,10 +35,11 @@ pub(crate) struct Options {
     server: Option<PathBuf>,
 }
 
-/// What the starts of one kind took, and how many elections they needed.
+/// The durations of one kind of start, and how many elections each needed.
 struct Starts {
     name: &'static str,
-    /// Groups that are there by then, each of which needs one: the metadata group, and those of the topics.
+    /// Number of Raft groups that exist by then, each needing one election: the metadata group and the topics'
+    /// partitions.
     groups: u64,
     seconds: Vec<f64>,
     elections: Vec<u64>,
@@ -47,7 +48,7 @@ struct Starts {
 pub(crate) fn run(options: &Options) -> Outcome {
     foreign::require("kcat", "apt-get install -y kcat")?;
     let server = step::server(options.server.as_deref())?;
-    // Each kind leaves a topic to the next one.
+    // Each kind of start leaves one more topic for the next.
     let mut kinds = [
         Starts::new("all at once, on empty data", 1),
         Starts::new("all at once", 1),
@@ -84,7 +85,7 @@ fn one_round(server: &Path, order: [usize; 3], kinds: &mut [Starts; 5]) -> Outco
     cluster.await_ready(&order)?;
     create(&cluster, last, "first")?;
     produce(&cluster, &order, "first")?;
-    // A new cluster had its topic's elections after it was ready.
+    // In a new cluster, the topic's elections happened after it was ready.
     empty.note(begun, elections(&cluster, &order)?);
 
     kill(&mut cluster, &order)?;
@@ -122,7 +123,7 @@ fn create(cluster: &Cluster, id: usize, topic: &str) -> Outcome {
     }
 }
 
-/// For each of these nodes a client that knows no other one at first.
+/// Produces through each of these nodes, with a client that has only that node as its bootstrap server.
 fn produce(cluster: &Cluster, ids: &[usize], topic: &str) -> Outcome {
     let dir = step::temp_dir("bench")?;
     let record = dir.path().join("record");
@@ -147,7 +148,7 @@ impl Starts {
         }
     }
 
-    /// `ids` start, after which `running` are there.
+    /// Starts `ids`, after which the nodes in `running` are up.
     fn start(
         &mut self,
         cluster: &mut Cluster,
@@ -197,7 +198,7 @@ impl Starts {
     }
 }
 
-/// How often some of these nodes became the leader of a group.
+/// Returns how often any of these nodes became the leader of a Raft group.
 fn elections(cluster: &Cluster, ids: &[usize]) -> Result<u64, XtaskError> {
     const METRIC: &str = "chronik_raft_election_count ";
     let count = |id: &usize| {

@@ -1,4 +1,4 @@
-//! The measured cells as lines of a table, and the medians that requirements are about.
+//! The measured cells as table rows, and the medians that the requirements refer to.
 
 use chronik_local::contender::Contender;
 use chronik_local::processors::TAKEN_MAX;
@@ -41,7 +41,7 @@ impl Entry {
     }
 }
 
-/// All rounds of a cell under each other.
+/// Prints the table with all rounds of a cell together.
 pub(crate) fn print(entries: &[Entry], entrants: &[Entrant], cells: &[Cell]) {
     output::heading("all rounds (brokers summed)");
     output::line(
@@ -86,7 +86,7 @@ pub(crate) fn median_of(
     median(of(entries, contender, cell).map(|entry| value(&entry.found)))
 }
 
-/// The median over all rounds of what one contender needs or reaches in a cell, over what another one does.
+/// The median over all rounds of the ratio between two contenders' values in a cell.
 pub(crate) fn ratio_of(
     entries: &[Entry],
     contender: Contender,

@@ -15,7 +15,7 @@ use crate::error::XtaskError;
 /// How long the consumer waits for the next record before it gives up.
 const CONSUME_TIMEOUT_MS: u32 = 30_000;
 
-/// The only place where a producer without a fixed rate waits for acknowledgements, until it has made its last record.
+/// The metric for the only place where an unthrottled producer waits for acknowledgements before its last record.
 const BUFFER_WAIT_NS: &str = "producer-metrics:bufferpool-wait-time-ns-total:";
 
 /// What the producer reports.
@@ -26,7 +26,7 @@ pub(super) struct Produced {
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
     pub(super) p999_ms: f64,
-    /// For how long it could make no records, because its buffer was full of unacknowledged ones.
+    /// Time for which the producer was blocked because its buffer was full of unacknowledged records.
     pub(super) held_up_seconds: f64,
 }
 
@@ -36,11 +36,11 @@ pub(super) struct Consumed {
     pub(super) records_per_second: f64,
 }
 
-/// The time and the client's processor time of a finished tool.
+/// The wall time and CPU time of a finished tool.
 pub(super) struct Cost {
     pub(super) wall: Duration,
     pub(super) client_cpu: Duration,
-    /// The share of the processors that the host gave to others meanwhile; none if nobody counts it.
+    /// The share of CPU time that the host gave to other guests meanwhile (steal time); none if it is not measured.
     pub(super) taken: Option<f64>,
 }
 
@@ -120,7 +120,8 @@ fn taken_since(earlier: Option<Processors>) -> Option<f64> {
     Processors::now()?.taken_since(earlier?)
 }
 
-/// Processor time of children that ended; the broker still runs, so between two looks only the tool is added.
+/// CPU time of exited child processes; the broker is still running, so the difference between two samples is only the
+/// tool's.
 pub(super) fn children_cpu() -> Result<Duration, XtaskError> {
     const PATH: &str = "/proc/self/stat";
     /// `USER_HZ`, which Linux has fixed for programs on every platform we build for.
@@ -177,7 +178,7 @@ fn parse_consumer(output: &str) -> Result<Consumed, XtaskError> {
         let fields: Vec<&str> = line.split(", ").map(str::trim).collect();
         Some(Consumed {
             records: fields[4].parse().ok()?,
-            // Without the time of joining the group, which is a setting and not a rate.
+            // Excludes the time to join the consumer group, which depends on a setting, not on throughput.
             records_per_second: fields[9].parse().ok()?,
         })
     };

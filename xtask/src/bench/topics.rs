@@ -1,4 +1,4 @@
-//! How long topics take to be created on three nodes, and what many groups cost that nobody uses.
+//! Topic creation time on three nodes, and the cost of many idle Raft groups.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ const NODES: usize = 3;
 const REPLICAS: i16 = 3;
 const FEW_BOUND: Duration = Duration::from_millis(50);
 const MANY_BOUND: Duration = Duration::from_millis(500);
-/// Of one core, on each node.
+/// Maximum idle CPU use of each node, as a share of one core.
 const IDLE_BOUND: f64 = 0.05;
 
 #[derive(Args)]
@@ -25,7 +25,7 @@ pub(crate) struct Options {
     /// Partitions of one topic, created in one request
     #[arg(long, default_value_t = 1500)]
     partitions: i32,
-    /// How long the idle groups are watched, in seconds
+    /// Time for which the idle partitions are observed, in seconds
     #[arg(long, default_value_t = 20)]
     idle_s: u64,
     /// A server to measure instead of this checkout's
@@ -56,7 +56,7 @@ fn many(options: &Options, server: &PathBuf) -> Result<Vec<String>, XtaskError> 
             "{count} partitions took {took:?}, not {MANY_BOUND:?}"
         ));
     }
-    // What creation left behind, checkpoints and pre-written segments, is not the groups' cost.
+    // Work left over from creation (checkpoints and segment preallocation) must not count as idle cost.
     std::thread::sleep(Duration::from_secs(options.idle_s));
     let before = samples(&cluster)?;
     let begun = Instant::now();
@@ -85,7 +85,7 @@ fn many(options: &Options, server: &PathBuf) -> Result<Vec<String>, XtaskError> 
 fn few(options: &Options, server: &PathBuf) -> Result<Vec<String>, XtaskError> {
     let (cluster, _dir) = start(server)?;
     output::heading(&format!("{} topics of 3 partitions", options.topics));
-    // The first one finds connections and files that are cold.
+    // The first creation runs with cold connections and files.
     create(&cluster, 1, "warm-up", 3)?;
     let mut took = Vec::with_capacity(options.topics);
     for number in 0..options.topics {

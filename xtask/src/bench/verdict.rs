@@ -25,7 +25,7 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    /// The value may be the bound itself.
+    /// The bound is inclusive.
     pub(crate) fn at_least(what: impl Into<String>, bound: f64, value: f64, unit: &str) -> Self {
         Self {
             requirement: format!("{} >= {bound}{unit}", what.into()),
@@ -34,7 +34,7 @@ impl Check {
         }
     }
 
-    /// The value may be the bound itself.
+    /// The bound is inclusive.
     pub(crate) fn at_most(what: impl Into<String>, bound: f64, value: f64, unit: &str) -> Self {
         Self {
             requirement: format!("{} <= {bound}{unit}", what.into()),
@@ -43,7 +43,7 @@ impl Check {
         }
     }
 
-    /// Says more about how the value came to be.
+    /// Adds detail on how the value was obtained.
     pub(crate) fn with(mut self, detail: &str) -> Self {
         self.detail = format!("{} ({detail})", self.detail);
         self

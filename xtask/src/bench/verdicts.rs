@@ -1,6 +1,7 @@
-//! Does chronik-bench judge rightly? Pairs of identical builds must not look different, and a planted slowdown must be found.
+//! Checks chronik-bench's verdicts: pairs of identical builds must not look different, and an injected slowdown must be
+//! detected.
 //!
-//! Both sides of a pair are the same program. For a planted slowdown one side is stopped for a share of the time.
+//! Both sides of a pair are the same program. To inject a slowdown, one side is paused for a share of the time.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,32 +25,33 @@ const ONE_NODE: Contender = Contender {
     kind: Kind::Chronik,
     nodes: 1,
 };
-/// A stopped broker and a running one alternate within this time. It is stopped for longer than what is outstanding lasts
-/// the client, who waits then, so that nothing of the lost time is made up for.
+/// Period of the broker's pause and resume cycle. Each pause outlasts the client's in-flight requests, so the client
+/// blocks and none of the lost time is made up for.
 const STOP_CYCLE: Duration = Duration::from_millis(100);
-/// What must be found of the planted slowdowns: 18 of 20.
+/// Share of the injected slowdowns that must be detected: 18 of 20.
 const FOUND_MIN: f64 = 0.9;
-/// Half of what must be caught.
+/// The regression threshold: half of the slowdown that must be detected.
 const GATE: &str = "throughput=-5";
-/// Two groups of runs say nothing about a tenth while the interval of their ratio is wider than this to either side.
+/// Two sets of runs cannot show a difference of a tenth while the confidence interval of their ratio is wider than this
+/// on either side.
 const MARGIN_MAX: f64 = 0.04;
-/// Both processors are at work, which varies least.
+/// A load that keeps both cores busy, which varies least.
 const LOAD: &str = "--topic verdicts --concurrency 2000 --message-size 100 --linger-ms 5 --warmup 500ms --name run";
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// What the pairs are
+    /// The kinds of pairs to run
     #[arg(long, value_enum, default_values_t = [Plant::Nothing, Plant::Slowdown])]
     plant: Vec<Plant>,
-    /// How many pairs of each kind
+    /// Number of pairs of each kind
     #[arg(long, default_value_t = 20)]
     pairs: u32,
     #[command(flatten)]
     depth: Depth,
-    /// Where the brokers put their data; in memory, because a disk that others use varies by more than what is planted
+    /// Directory for the brokers' data; in memory, because a shared disk varies by more than the injected slowdown
     #[arg(long, default_value = "/dev/shm")]
     dir: PathBuf,
-    /// Share of the time for which a slowed broker is stopped; a little more than what is lost
+    /// Share of the time for which a slowed broker is paused; slightly more than the resulting loss
     #[arg(long, default_value_t = 0.12)]
     stopped: f64,
     /// Keep the pairs that were judged at this commit and judge what is missing
@@ -60,13 +62,13 @@ pub(crate) struct Options {
     server: Option<PathBuf>,
 }
 
-/// How closely a pair is looked at.
+/// How thoroughly a pair is measured.
 #[derive(Args, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Depth {
-    /// Runs of each side of a pair; as many again are made while they differ by too much to tell a tenth
+    /// Runs per side of a pair; as many are added again while they vary too much to detect a difference of a tenth
     #[arg(long, default_value_t = 5)]
     runs: u32,
-    /// How often that many runs are made at most
+    /// Maximum number of such sets of runs
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..))]
     groups: u32,
     /// Length of a run's window
@@ -89,7 +91,7 @@ struct Pair {
     plant: Plant,
     number: u32,
     depth: Depth,
-    /// Of each side, before any rerun.
+    /// Runs per side, before any rerun.
     runs: u32,
     verdict: Verdict,
     was_measured_again: bool,
@@ -157,7 +159,7 @@ fn pair(
     // The first run of a broker is slower than all others.
     load("first", &sides.base)?;
     load("first", &sides.candidate)?;
-    // Machines drift, so the two take turns, also at going first.
+    // Machine speed drifts, so the two sides alternate, also in which goes first.
     let in_turn = |side: &str| -> Outcome {
         for run in 0..depth.runs {
             match run % 2 {
@@ -176,7 +178,7 @@ fn pair(
         ))?;
         Verdict::read(&comparison)
     };
-    // How many runs it takes depends on how much they differ, and never on what they say.
+    // The number of runs depends on their variance, never on the verdict.
     let mut groups = 0;
     let mut verdict = loop {
         in_turn("candidate")?;
@@ -209,7 +211,7 @@ fn pair(
     Ok(pair)
 }
 
-/// Stops the node for this share of the time while the load runs.
+/// Pauses the node for this share of the time while the load runs.
 fn stopping<T>(
     node: &Node,
     share: f64,

@@ -1,4 +1,4 @@
-//! The door to the log's own measuring program.
+//! Runs the write-ahead log's benchmark.
 
 use clap::Args;
 
@@ -6,7 +6,7 @@ use crate::{Outcome, step};
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Passed on to the measuring program
+    /// Arguments passed on to the benchmark
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }

@@ -18,7 +18,7 @@ use crate::{Outcome, output, step};
 
 const SUITE: &str = "kafka-python";
 const VERSION: &str = "3.0.12";
-/// The suite skips what the named broker does not have.
+/// The suite skips features that this broker version lacks.
 const BROKER_VERSION: &str = "3.9.0";
 const REQUIREMENTS: &str = "\
 cramjam==2.11.0

@@ -22,9 +22,9 @@ use crate::{Outcome, output, step};
 const SUITE: &str = "librdkafka";
 /// The crate that carries librdkafka 2.12.1 with its tests.
 const CRATE_VERSION: &str = "4.10.0";
-/// All that the build needs, so that nobody is sent away three times.
+/// Installs everything that the build needs, so that the developer does not hit three errors in a row.
 const INSTALL: &str = "apt-get install -y g++ make rapidjson-dev libzstd-dev";
-/// What the tests are told about the broker: the last version before KIP-848 became the default of some of them.
+/// The broker version given to the tests: the last before KIP-848 became the default in some of them.
 const BROKER_VERSION: &str = "3.9.0";
 /// The longest tests take two minutes on an idle machine.
 const BOUND: Duration = Duration::from_secs(300);
@@ -230,7 +230,7 @@ fn run_group(
     Ok(group.names.iter().map(result).collect())
 }
 
-/// The runner says it in a line of its own: `==== Test 0073_headers PASSED ====`.
+/// The runner prints the verdict on its own line: `==== Test 0073_headers PASSED ====`.
 fn verdict(log: &str, name: &str) -> Verdict {
     let says = |word: &str| log.contains(&format!("= Test {name} {word} ="));
     if says("PASSED") {

@@ -23,7 +23,7 @@ pub(super) fn dir(suite: &str) -> PathBuf {
     workspace_dir().join("tests/regression/compat").join(suite)
 }
 
-/// What stands in the names of lists and results of clusters of so many nodes.
+/// Returns the file name suffix of lists and results for clusters of this many nodes.
 pub(super) fn mark(nodes: usize) -> String {
     match nodes {
         1 => String::new(),

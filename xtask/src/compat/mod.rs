@@ -1,4 +1,4 @@
-//! Runs the test suites of foreign clients against fresh nodes, and keeps the lists of what must pass.
+//! Runs the test suites of third-party clients against fresh nodes, and keeps the lists of what must pass.
 
 pub(crate) mod java;
 mod kafka_python;
@@ -20,19 +20,19 @@ const JOBS: usize = 2;
 #[derive(Args)]
 pub(crate) struct Options {
     suite: Suite,
-    /// The broker under test; `kafka` shows what the suite says about the original
+    /// The broker under test; `kafka` runs the suite against Apache Kafka
     #[arg(long, value_enum, default_value_t = Target::Chronik)]
     target: Target,
     /// Run only cases whose name contains this, and write no result
     #[arg(long)]
     only: Option<String>,
-    /// Nodes of each cluster; with several, results and what must pass are lists of their own
+    /// Number of nodes per cluster; multi-node clusters have their own results and lists of required cases
     #[arg(long, default_value_t = 1)]
     nodes: usize,
     /// A server to test instead of this checkout's
     #[arg(long)]
     server: Option<PathBuf>,
-    /// How many cases run side by side
+    /// Number of cases that run concurrently
     #[arg(long, default_value_t = JOBS)]
     jobs: usize,
 }

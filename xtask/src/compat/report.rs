@@ -107,7 +107,7 @@ fn names(results: &[CaseResult], is_wanted: impl Fn(Verdict) -> bool) -> Vec<&st
         .collect()
 }
 
-/// Results of this checkout are kept with it; those of the original are for comparison only.
+/// Results for Chronik are stored in the checkout; those for Apache Kafka are for comparison only.
 fn save(suite: &str, options: &Options, results: &[CaseResult]) -> Outcome {
     let mut csv = String::from("case,result,seconds\n");
     for result in results {

@@ -22,7 +22,7 @@ pub(super) struct Nodes {
     server: PathBuf,
 }
 
-/// Whether clients that ask for an unknown topic bring it to life.
+/// Whether a request for an unknown topic creates it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum AutoCreate {
     On,
@@ -62,7 +62,7 @@ impl Nodes {
                 .with("group.initial.rebalance.delay.ms", "0")
         };
         let mut cluster = match (self.target, self.count) {
-            // Some suites name the first broker of a cluster and expect 0, as Kafka once numbered.
+            // Some suites expect the first broker to have id 0, as Kafka once numbered them.
             (Target::Chronik, 1) => return Ok(chronik().with("node.id", "0").start()?.into()),
             (Target::Kafka, 1) => return Ok(kafka().start()?.into()),
             // One suite reads from the replica in its rack, and expects these names.

@@ -1,4 +1,4 @@
-//! The results of a suite, each under its workload, target and round; the folder is the only memory.
+//! The results of a suite, keyed by workload, target and round; the folder is the only persistent state.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use crate::model::BenchResult;
 use crate::report::Story;
 use crate::store::read_result;
 
-/// Which result: its name in the folder says the same.
+/// Identifies a result; the result's name in the folder holds the same fields.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
     pub(super) workload: String,
@@ -19,7 +19,7 @@ pub(super) struct Key {
     pub(super) round: u32,
 }
 
-/// All results that count.
+/// All complete results.
 #[derive(Debug, Default)]
 pub(super) struct Cells {
     found: BTreeMap<String, Cell>,
@@ -48,7 +48,7 @@ impl fmt::Display for Key {
 }
 
 impl Cells {
-    /// Complete results of an earlier life of the suite.
+    /// Reads the complete results of an earlier invocation of the suite.
     pub(super) fn read(dir: &Path) -> Result<Self, BenchError> {
         let mut cells = Self::default();
         for dir in result_dirs(dir)? {
@@ -61,7 +61,7 @@ impl Cells {
         self.found.contains_key(&key.to_string())
     }
 
-    /// One that was cut short does not count.
+    /// Adds a result, unless it is incomplete.
     pub(super) fn add(&mut self, result: BenchResult, dir: PathBuf) {
         if result.complete {
             self.found.insert(result.name.clone(), Cell { result, dir });
@@ -74,7 +74,7 @@ impl Cells {
         cells.map(|cell| &cell.result).collect()
     }
 
-    /// The plots of the round whose rate is in the middle.
+    /// Returns the plot data of the round with the median rate.
     pub(super) fn middle_story(&self, workload: &str, target: &str, rounds: u32) -> Option<Story> {
         let mut cells = self.rounds_of(workload, target, rounds);
         let rate = |cell: &&Cell| cell.result.throughput.headline_per_second;
@@ -87,7 +87,7 @@ impl Cells {
         names.filter_map(|name| self.found.get(&name)).collect()
     }
 
-    /// The worst that any run said of itself.
+    /// Returns the worst verdict of all runs.
     pub(super) fn exit(&self) -> Exit {
         let verdicts = self.found.values();
         verdicts
@@ -95,7 +95,7 @@ impl Cells {
             .fold(Exit::Pass, Exit::worst)
     }
 
-    /// What speaks against results.
+    /// Returns the verdict reasons of all results.
     pub(super) fn doubts(&self) -> Vec<String> {
         let mut doubts = Vec::new();
         for (name, cell) in &self.found {

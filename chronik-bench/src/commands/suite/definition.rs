@@ -1,4 +1,4 @@
-//! A suite as it is written down: who is loaded, and with what.
+//! The definition of a suite: its targets and workloads.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -46,21 +46,21 @@ pub(super) struct Suite {
     pub(super) workloads: Vec<Workload>,
 }
 
-/// A cluster to start, or one that is there.
+/// A cluster to start, or an existing one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Target {
     pub(super) name: String,
-    /// What to start; none for a cluster that is there.
+    /// What to start; none for an existing cluster.
     pub(super) kind: Option<Kind>,
     #[serde(default = "one")]
     pub(super) nodes: usize,
-    /// Another build than the usual one, of Chronik.
+    /// A Chronik binary to use instead of the default one.
     pub(super) server: Option<PathBuf>,
-    /// Settings of the brokers beside their defaults.
+    /// Broker settings that override the defaults.
     #[serde(default)]
     pub(super) settings: BTreeMap<String, String>,
-    /// Where a cluster is that is there.
+    /// Bootstrap address of an existing cluster.
     pub(super) bootstrap: Option<String>,
 }
 
@@ -70,13 +70,13 @@ pub(super) struct Workload {
     pub(super) name: String,
     /// As on the command line.
     pub(super) arguments: String,
-    /// It is run before anything counts, and not reported.
+    /// A warm-up: run before the measured workloads and not reported.
     #[serde(default)]
     pub(super) warms_up: bool,
 }
 
 impl Suite {
-    /// Of a file, or one that comes with the program.
+    /// Reads a suite from a file, or a built-in one.
     pub(super) fn read(name: &str) -> Result<Self, BenchError> {
         let plain = name.strip_prefix(BUILTIN).unwrap_or(name);
         let builtin = BUILTINS.iter().find(|(known, _)| *known == plain);
@@ -120,7 +120,7 @@ impl Suite {
         Ok(self)
     }
 
-    /// What is reported, in order: loads of several parts have a name for each.
+    /// Returns the reported workloads in order; a load with several parts has a name for each.
     pub(super) fn reported(&self) -> Result<Vec<(String, &Workload)>, BenchError> {
         let mut names = Vec::new();
         for workload in self.workloads.iter().filter(|workload| !workload.warms_up) {

@@ -1,4 +1,4 @@
-//! `suite`: several workloads against several targets, interleaved, with one report over all of them; can be resumed.
+//! `suite`: runs several workloads against several targets, interleaved, with one combined report; can be resumed.
 
 mod cells;
 mod definition;
@@ -26,20 +26,20 @@ use crate::store::{read_json, write_json};
 
 const STATE: &str = "suite.json";
 
-/// What a resumed suite has to know.
+/// State needed to resume a suite.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct State {
     started_utc: String,
-    /// Of the checkout that this program was built in, if it is still there.
+    /// Commit of the checkout that this program was built in, if it still exists.
     commit: Option<String>,
     rounds: u32,
     scale: f64,
     suite: Suite,
-    /// Loads that a target could not bear, and why. They are not tried again.
+    /// Loads that failed on a target, with the reason. They are not retried.
     failures: BTreeMap<String, String>,
 }
 
-/// A suite on its way.
+/// A suite in progress.
 struct Session<'a> {
     arguments: &'a SuiteArguments,
     signals: &'a Signals,
@@ -48,7 +48,7 @@ struct Session<'a> {
     cells: Cells,
 }
 
-/// A target that serves; a started one ends with its handle.
+/// A running target; if the suite started it, dropping its handle stops it.
 struct Serving {
     bootstrap: String,
     cluster: Option<(Cluster, PathBuf)>,
@@ -98,7 +98,7 @@ fn begin(arguments: &SuiteArguments, name: &str) -> Result<(PathBuf, State), Ben
 impl Session<'_> {
     fn rounds(&mut self) -> Result<Exit, BenchError> {
         for round in 0..self.state.rounds {
-            // Whoever goes second finds a disk that was just busy, so they take turns at that as well.
+            // The target that goes second finds a disk that was just busy, so the order rotates too.
             let mut targets = self.state.suite.targets.clone();
             let turn = round as usize % targets.len();
             targets.rotate_left(turn);
@@ -112,8 +112,8 @@ impl Session<'_> {
         Ok(Exit::Pass)
     }
 
-    /// One round on one target, which has the machine to itself meanwhile. What is missing of it is not run alone: loads
-    /// of one life belong together.
+    /// Runs one round on one target, which has the machine to itself. Missing loads are not run alone: the loads of one
+    /// cluster start belong together.
     fn life(&mut self, target: &Target, round: u32) -> Result<Exit, BenchError> {
         if self.has_all(target, round)? {
             return Ok(Exit::Pass);
@@ -151,7 +151,7 @@ impl Session<'_> {
         }))
     }
 
-    /// Runs one load. A target that cannot bear it is a finding, not the end of the suite.
+    /// Runs one load. A target that fails under it is recorded, and the suite continues.
     fn cell(&mut self, key: &Key, warms_up: bool, mut plan: Plan) -> Result<Exit, BenchError> {
         output::note(&format!("-- {key}"));
         plan.duration = plan.duration.mul_f64(self.state.scale);
@@ -171,7 +171,7 @@ impl Session<'_> {
                 if !done.result.complete {
                     self.failed(key, done.result.verdict.reasons.join("; "))?;
                 }
-                // What else a run says of itself is in the report.
+                // The run's other verdict reasons appear in the report.
                 if !warms_up {
                     self.cells.add(done.result, done.dir);
                 }
@@ -204,12 +204,12 @@ impl Session<'_> {
             None => self.dir.join("data"),
         };
         let data = root.join(format!("{}-{round}", crate::store::plain(&target.name)));
-        // What a killed suite has left behind.
+        // Remove data left behind by a killed suite.
         if data.exists() {
             fs::remove_dir_all(&data).map_err(BenchError::file("remove", &data))?;
         }
         fs::create_dir_all(&data).map_err(BenchError::file("make the folder", &data))?;
-        // Brokers run elsewhere than this program, so their folder must not depend on where it was started.
+        // Brokers run in another working directory, so their data path must be absolute.
         let data = fs::canonicalize(&data).map_err(BenchError::file("find", &data))?;
         let server = target.server.clone().or(self.arguments.server.clone());
         let server = server.unwrap_or_else(|| target_dir().join("release/chronik-server"));
@@ -225,7 +225,7 @@ impl Session<'_> {
         })
     }
 
-    /// Whoever interrupts a start wants no cluster: its handle ends what was started.
+    /// Waits until the cluster is ready. On an interrupt, dropping its handle stops the nodes that were started.
     fn await_ready(&self, cluster: &mut Cluster) -> Result<(), BenchError> {
         for id in cluster.ids() {
             let node = cluster.node_mut(id);

@@ -1,4 +1,5 @@
-//! The one report of a suite: every target under every workload, medians over rounds, losses as plain as wins.
+//! The combined report of a suite: every target under every workload, as medians over rounds, showing losses as well as
+//! wins.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -17,7 +18,7 @@ use crate::report::{Section, Table, comparison};
 use crate::stats;
 use crate::units::{grouped, latency};
 
-/// Two rounds have no spread to speak of.
+/// Two rounds are too few to estimate a spread.
 const ROUNDS_FOR_AN_INTERVAL: usize = 3;
 
 /// What is compared, and which way is better.
@@ -53,7 +54,7 @@ const METRICS: [Metric; 4] = [
     },
 ];
 
-/// Everything that is said, once for both forms.
+/// The content of the report, shared by the Markdown and HTML forms.
 struct Words<'a> {
     lead: Vec<String>,
     overview: Table,
@@ -157,7 +158,7 @@ fn lead(state: &State, cells: &Cells) -> Vec<String> {
     ]
 }
 
-/// Against the first target with as many nodes, as ratios: what is better and what is worse.
+/// Ratios of each target to the first target with the same number of nodes.
 fn overview(
     state: &State,
     cells: &Cells,
@@ -181,7 +182,7 @@ fn overview(
     table
 }
 
-/// Each target with what it is measured against.
+/// Pairs each target with the one it is compared with.
 fn pairs(targets: &[Target]) -> impl Iterator<Item = (&Target, &Target)> {
     targets.iter().filter_map(|target| {
         let base = targets.iter().find(|base| base.nodes == target.nodes)?;

@@ -1,5 +1,5 @@
-//! The live view (`--tui`): a thread of its own draws what a load tells once a second, and reads keys. The load never
-//! waits for it, and its numbers are those that go to disk.
+//! The live view (`--tui`): a dedicated thread draws the load's per-second updates and reads keys. The load never
+//! blocks on it, and it shows the same numbers that are written to disk.
 
 mod state;
 mod view;
@@ -16,11 +16,11 @@ use crate::collect::Row;
 use crate::sampling::HostRow;
 use crate::signals::Signals;
 
-/// A view that does not keep up misses a second of the picture; the files have it.
+/// Channel capacity; a view that falls behind skips a second, which the files still contain.
 const NEWS_MAX: usize = 256;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What the load tells.
+/// An update from the load.
 pub(super) enum News {
     Phase(String),
     Remark(String),
@@ -28,7 +28,7 @@ pub(super) enum News {
     Host(Box<HostRow>),
 }
 
-/// The load's end of the view; dropping it gives the terminal back.
+/// The load's handle to the view; dropping it restores the terminal.
 pub(super) struct Live {
     news: Option<SyncSender<News>>,
     screen: Option<JoinHandle<()>>,
@@ -78,7 +78,7 @@ impl Drop for Live {
     }
 }
 
-/// Waits a moment for news and takes all of it; false when the load is over.
+/// Waits briefly for updates and applies all of them; returns false when the load is over.
 fn take_in(told: &Receiver<News>, state: &mut State) -> bool {
     match told.recv_timeout(LOOK_EVERY) {
         Ok(news) => state.take(news),
@@ -91,7 +91,7 @@ fn take_in(told: &Receiver<News>, state: &mut State) -> bool {
     true
 }
 
-/// A terminal in raw mode sends no signals: the keys do what they would do.
+/// A terminal in raw mode sends no signals, so keys trigger the same actions.
 fn obey_keys(signals: &Signals) {
     while event::poll(Duration::ZERO).unwrap_or(false) {
         let Ok(Event::Key(key)) = event::read() else {

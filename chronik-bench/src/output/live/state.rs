@@ -1,4 +1,4 @@
-//! What the live view knows: plain data, changed by news alone.
+//! State of the live view: plain data, changed only by updates from the load.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::sampling::HostRow;
 /// Seconds that the curves show.
 const SECONDS: usize = 300;
 
-/// A running load as far as it has been told.
+/// State of a running load, as reported so far.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) title: String,
@@ -23,7 +23,7 @@ pub(super) struct State {
     pub(super) errors: BTreeMap<String, u64>,
 }
 
-/// The latest look at a process, and what it did since the one before.
+/// The latest sample of a process, and its rates since the previous one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Process {
     latest: HostRow,
@@ -64,7 +64,7 @@ impl State {
         self.rows.back()
     }
 
-    /// One number of each second.
+    /// Returns one value per second.
     pub(super) fn curve(&self, of: impl Fn(&Row) -> Option<f64>) -> Vec<(f64, f64)> {
         let rows = self.rows.iter();
         rows.filter_map(|row| Some((row.second as f64, of(row)?)))

@@ -1,4 +1,4 @@
-//! Draws the state. Nothing here waits, asks or changes anything; 80x24 is enough.
+//! Draws the state, without blocking, querying or changing anything; 80x24 is enough.
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -117,7 +117,7 @@ fn draw_rates(frame: &mut Frame<'_>, area: Rect, state: &State) {
     draw_chart(frame, area, "msg/s", &curves, (0.0, top), grouped);
 }
 
-/// On a scale of decades, because a stall is a thousand times the rest.
+/// Uses a logarithmic scale, because a stall is a thousand times the normal latency.
 fn draw_latencies(frame: &mut Frame<'_>, area: Rect, state: &State) {
     let curve = |name, colour, pick: fn(&RowLatency) -> f64| Curve {
         name,

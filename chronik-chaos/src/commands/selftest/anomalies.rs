@@ -103,13 +103,13 @@ fn polls(events: &mut [Event], mode: PollMode) -> impl Iterator<Item = (usize, &
         })
 }
 
-/// The final read misses its last run, which was acknowledged and read before.
+/// The final read omits its last range of records, which was acknowledged and read before.
 fn lose(events: &mut Vec<Event>) -> Option<()> {
     let (_, poll) = polls(events, PollMode::Final).last()?;
     poll.records.first_mut()?.1.pop().map(drop)
 }
 
-/// A batch that is in the log was refused for good.
+/// A batch that is in the log was rejected with a definite error.
 fn refuse(events: &mut Vec<Event>) -> Option<()> {
     let end = events
         .iter_mut()
@@ -152,7 +152,7 @@ fn alter(events: &mut Vec<Event>, content: Content) -> Option<()> {
     let Content::Value(value) = first.content else {
         return None;
     };
-    // The rest of the run stays what it was.
+    // The rest of the record range is unchanged.
     let rest = Record {
         offset: first.offset + 1,
         content: Content::Value(value.plus(1)),
@@ -170,14 +170,14 @@ fn alter(events: &mut Vec<Event>, content: Content) -> Option<()> {
     Some(())
 }
 
-/// A reader is not given one of its polls.
+/// Drops one of a consumer's polls.
 fn skip(events: &mut Vec<Event>) -> Option<()> {
     let (place, _) = polls(events, PollMode::Assign).nth(1)?;
     events.remove(place);
     Some(())
 }
 
-/// A reader is given one of its polls twice.
+/// Duplicates one of a consumer's polls.
 fn go_back(events: &mut Vec<Event>) -> Option<()> {
     let (place, _) = polls(events, PollMode::Assign).next()?;
     let again = events[place].clone();

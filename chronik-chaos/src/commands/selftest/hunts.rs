@@ -1,26 +1,26 @@
-//! Which mistakes are planted, and which scenarios are expected to notice them.
+//! The bugs that are planted, and the scenarios expected to detect them.
 
 use chronik_fault::Fault;
 
 use crate::target::Mutant;
 use crate::verdict::{Outcome, Verdict};
 
-/// A mistake and those who hunt it, the most promising first.
+/// A planted bug and the scenarios expected to detect it, the most likely first.
 #[derive(Debug)]
 pub(crate) struct Hunt {
-    /// As the documents number them.
+    /// Its number in the documentation.
     pub(crate) number: &'static str,
     pub(crate) mutant: Mutant,
     pub(crate) scenarios: &'static [&'static str],
-    /// The class of anomaly that should give it away; a gate that is missed has a name of its own.
+    /// The anomaly class that should reveal it; a missed gate has its own name.
     pub(crate) predicted: &'static str,
 }
 
-/// What is wrong with a server that breaks no promise and has no peace.
+/// The finding for a server that violates no guarantee but whose leadership keeps changing.
 const TOO_MANY_LEADERS: &str = "too many leaders";
 
 impl Hunt {
-    /// Whether a run noticed the mistake. That something was slow may have other reasons.
+    /// Whether a run detected the bug. Slowness alone may have other causes.
     pub(super) fn is_noticed(&self, verdict: &Verdict) -> bool {
         match verdict.outcome {
             Outcome::Safety => true,

@@ -1,4 +1,4 @@
-//! Kills the tool in the middle of each fault, and looks whether anything of the run is left on the machine.
+//! Kills the tool during each fault and checks that the run leaves nothing behind on the machine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,12 +14,12 @@ use crate::output;
 use crate::scenario::{ClusterSpec, Expect, Fault, Parameters, Scenario, Step, Workload};
 use crate::span::Span;
 
-/// Three nodes start and the fault is brought; a node on a slow disk takes its time.
+/// Maximum time for three nodes to start and the fault to be injected; a node on a slow disk starts slowly.
 const INJECTED_BOUND: Duration = Duration::from_secs(120);
-/// The janitor lifts limits, kills and waits.
+/// Maximum time for the janitor to lift limits, kill processes and wait for them.
 const CLEAN_BOUND: Duration = Duration::from_secs(60);
 
-/// Whether nothing was left behind after any of these faults; `all` stands for every one.
+/// Whether nothing was left behind after any of these faults; `all` selects every one.
 pub(super) fn leave_nothing(wanted: &[String], place: &Place) -> Result<bool, CommandFault> {
     let mut is_good = true;
     for fault in chosen(wanted)? {
@@ -50,10 +50,10 @@ fn chosen(wanted: &[String]) -> Result<Vec<Fault>, CommandFault> {
     wanted.iter().map(find).collect()
 }
 
-/// `Err` says what is left, or why the fault never came.
+/// `Err` lists what was left behind, or says why the fault was never injected.
 fn kill_during(fault: Fault, place: &Place) -> Result<Result<(), Vec<String>>, CommandFault> {
     let dir = place.out.join(format!("killed-{fault}"));
-    // A folder of an earlier attempt would be taken for this one's.
+    // The folder of an earlier attempt would be mistaken for this one's.
     let _ = fs::remove_dir_all(&dir);
     fs::create_dir_all(&dir).map_err(CommandFault::file("make", &dir))?;
     let dir = fs::canonicalize(&dir).map_err(CommandFault::file("find", &dir))?;
@@ -91,7 +91,7 @@ fn start(scenario: &Path, dir: &Path, place: &Place) -> Result<Child, CommandFau
     command.spawn().map_err(CommandFault::Processes)
 }
 
-/// The run's folder once its fault lasts; nothing if the run ended before.
+/// Returns the run's folder once its fault is active; nothing if the run ended first.
 fn await_injection(front: &mut Child, dir: &Path) -> Option<PathBuf> {
     let injected = || {
         let runs = fs::read_dir(dir.join("runs")).ok()?.flatten();
@@ -108,7 +108,7 @@ fn await_injection(front: &mut Child, dir: &Path) -> Option<PathBuf> {
     found.ok().flatten()
 }
 
-/// One fault at once that is never healed, on one node.
+/// A one-node scenario with a single fault that is injected at once and never healed.
 fn scenario(fault: Fault) -> Scenario {
     let target = if fault.is_between_hosts() {
         "clients(n1)"

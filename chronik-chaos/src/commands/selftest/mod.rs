@@ -1,4 +1,5 @@
-//! `selftest`: would the tool notice? Anomalies are planted in a history, and on request mistakes in a real server.
+//! `selftest`: checks that the tool detects anomalies planted in a history, and optionally bugs planted in a real
+//! server.
 
 mod anomalies;
 mod hunts;
@@ -21,7 +22,7 @@ use crate::target::Mutant;
 
 pub(crate) use hunts::{HUNTS, Hunt};
 
-/// A scenario that depends on chance gets another one before its mutant counts as unnoticed by it.
+/// Scenarios are randomized, so each gets this many tries before the mutant counts as undetected by it.
 const TRIES: u32 = 3;
 
 pub(crate) fn selftest(arguments: &SelftestArguments, place: &Place) -> Done {
@@ -52,7 +53,7 @@ pub(crate) fn selftest(arguments: &SelftestArguments, place: &Place) -> Done {
     Ok(exit_code(is_good))
 }
 
-/// What is known so far: the whole takes an hour.
+/// Writes the results so far, since the whole selftest takes an hour.
 fn write(
     arguments: &SelftestArguments,
     campaign: &Campaign,
@@ -70,7 +71,7 @@ fn exit_code(is_good: bool) -> u8 {
     if is_good { 0 } else { 5 }
 }
 
-/// The hunts for these mutants; `all` stands for every one.
+/// Returns the matrix entries for these mutants; `all` selects every one.
 fn chosen(wanted: &[String]) -> Result<Vec<&'static Hunt>, CommandFault> {
     if wanted.iter().any(|name| name == "all") {
         return Ok(HUNTS.iter().collect());
@@ -86,7 +87,7 @@ fn chosen(wanted: &[String]) -> Result<Vec<&'static Hunt>, CommandFault> {
     wanted.iter().map(find).collect()
 }
 
-/// Runs a mutant under its scenarios until one notices it.
+/// Runs a mutant under its scenarios until one detects it.
 fn hunted(
     campaign: &Campaign,
     hunt: &'static Hunt,
@@ -110,7 +111,7 @@ fn hunted(
     Ok(page::Row { hunt, runs })
 }
 
-/// The scenarios that caught something, without anything planted: they must stay silent.
+/// Reruns the scenarios that detected a bug with nothing planted; they must not report anything.
 fn clean_runs(
     campaign: &Campaign,
     rows: &[page::Row],
@@ -145,7 +146,7 @@ fn planted(scenario: &str, mutant: Option<Mutant>, place: &Place) -> Result<Plan
     plan(&Scenario::find(scenario)?, None, None, &place)
 }
 
-/// A server that can be broken on purpose: the one that was named, or one that is built now.
+/// Returns a server with bug injection: the one that was given, or one that is built now.
 fn server(place: &Place) -> Result<PathBuf, CommandFault> {
     if let Some(server) = &place.server {
         return Ok(server.clone());

@@ -1,4 +1,4 @@
-//! The matrix of mutants as lines on a terminal and as a page of the documents.
+//! Formats the mutant matrix for the terminal and as a documentation page.
 
 use std::fmt::Write as _;
 
@@ -6,15 +6,15 @@ use super::Hunt;
 use crate::commands::campaign::Ended;
 use crate::verdict::{Outcome, Verdict};
 
-/// What hunting one mutant showed.
+/// The results for one mutant.
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) hunt: &'static Hunt,
-    /// All runs with it; the last one caught it, if any did.
+    /// All runs with the mutant; the last one detected it, if any did.
     pub(super) runs: Vec<Ended>,
 }
 
-/// What a scenario said where nothing was planted.
+/// The results of a scenario with no bug planted.
 #[derive(Debug)]
 pub(super) struct Clean {
     pub(super) scenario: String,
@@ -55,7 +55,7 @@ impl Row {
 }
 
 impl Clean {
-    /// Nothing was planted, so nothing may be found. A run that could not say anything is not held against it.
+    /// Nothing was planted, so nothing may be found. An inconclusive run does not count as a failure.
     pub(super) fn is_good(&self) -> bool {
         self.runs
             .iter()
@@ -78,7 +78,7 @@ impl Clean {
     }
 }
 
-/// The classes that were found, or the gates that were missed where no promise was broken.
+/// Returns the anomaly classes that were found, or the missed gates if no guarantee was violated.
 fn findings(verdict: &Verdict) -> String {
     let errors = verdict
         .broken

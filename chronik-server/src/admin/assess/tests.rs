@@ -1,4 +1,4 @@
-//! Verdicts over clusters that are written down.
+//! Tests of the health assessment on hand-written cluster states.
 
 use chronik_admin::v1::{Disk, NodeReplica, NodeStatus};
 
@@ -227,7 +227,7 @@ fn a_move_is_no_problem_and_hides_none() {
     let mut one = snapshot(1, "leader", 7, Some(1));
     let others = [2, 3].map(|node| snapshot(node, "follower", 7, Some(1)));
     let learner = snapshot(4, "learner", 7, Some(1));
-    // Node 4 copies for hours.
+    // Node 4 has been catching up for hours.
     let copies = Progress {
         node_id: 4,
         lag_ms: 7_200_000,
@@ -247,7 +247,7 @@ fn a_move_is_no_problem_and_hides_none() {
     };
     assert_eq!(problems(&one, Ok(())), Vec::<String>::new());
     assert_eq!(problems(&one, Err("silent")), ["UNDER_REPLICATED"]);
-    // The one that leaves counts until it votes no more.
+    // The departing replica counts until it is no longer a voter.
     let leaves = one.replicas[0].view.as_mut().unwrap();
     leaves.progress[0].in_sync = false;
     assert_eq!(problems(&one, Ok(())), ["UNDER_REPLICATED"]);

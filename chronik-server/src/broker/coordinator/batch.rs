@@ -1,4 +1,4 @@
-//! Records of `__consumer_offsets` as one uncompressed batch, and back.
+//! Encodes records of `__consumer_offsets` as one uncompressed batch, and decodes them.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use chronik_core::consumer_group::RawRecord;
@@ -49,7 +49,7 @@ pub(super) fn encode(records: &[RawRecord], now_ms: i64) -> BytesMut {
     out
 }
 
-/// Keys and values of one batch, in order. Records without a key say nothing and are passed over.
+/// Returns the keys and values of one batch, in order. Records without a key are meaningless and skipped.
 pub(super) fn decode(
     header: &BatchHeader,
     batch: &[u8],
@@ -107,7 +107,7 @@ fn put_blob(out: &mut BytesMut, blob: Option<&Bytes>) {
     }
 }
 
-/// A zigzag number, seven bits a byte.
+/// Writes a zigzag varint, seven bits per byte.
 fn put_varint(out: &mut BytesMut, value: i64) {
     let mut rest = ((value << 1) ^ (value >> 63)) as u64;
     while rest >= 0x80 {
@@ -117,7 +117,7 @@ fn put_varint(out: &mut BytesMut, value: i64) {
     out.put_u8(rest as u8);
 }
 
-/// Reads records and never past their end.
+/// Reads records without ever reading past their end.
 struct Input<'a> {
     bytes: &'a [u8],
 }

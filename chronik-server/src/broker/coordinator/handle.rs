@@ -1,4 +1,4 @@
-//! The asking half: one method per verb, each with its own answer.
+//! The client side of the coordinator: one method per request type, each with its own response type.
 
 use chronik_core::catalog::Node;
 use chronik_core::consumer_group::message::*;
@@ -14,14 +14,14 @@ use super::task::Message;
 use crate::broker::Broker;
 use crate::metrics::Queue;
 
-/// Asks the coordinators of this node. Cheap to clone.
+/// Sends requests to this node's coordinators. Cheap to clone.
 #[derive(Clone)]
 pub struct CoordinatorHandle {
     broker: Broker,
     inbox: mpsc::Sender<Message>,
 }
 
-/// Sends a request and opens the reply that belongs to it.
+/// Sends a request and unwraps the matching reply.
 macro_rules! ask {
     ($handle:expr, $group:expr, $verb:ident($request:expr)) => {
         match $handle.ask($group, Request::$verb($request)).await? {
@@ -42,7 +42,7 @@ impl CoordinatorHandle {
         CoordinatorHandle { broker, inbox }
     }
 
-    /// The node that coordinates a group. Creates the offsets topic if this is the first question of its kind.
+    /// Returns the node that coordinates a group. Creates the offsets topic on first use.
     pub async fn find(&self, group: &str) -> Result<Arc<Node>, GroupError> {
         let topic = placement::ensure_topic(&self.broker)
             .await
@@ -61,7 +61,7 @@ impl CoordinatorHandle {
         leader.cloned().ok_or(GroupError::CoordinatorNotAvailable)
     }
 
-    /// The Raft group that keeps a consumer group; none before there ever was a group.
+    /// The Raft group that stores a consumer group; `None` until the offsets topic exists.
     pub fn place(&self, group: &str) -> Option<GroupUid> {
         placement::find(&self.broker, group)
     }
@@ -130,7 +130,7 @@ impl CoordinatorHandle {
             match answer {
                 Ok(Reply::List(groups)) => listing.extend(groups),
                 Ok(other) => unreachable!("a list was asked for, not {other:?}"),
-                // Another node lists these.
+                // Another node coordinates this partition and lists its groups.
                 Err(GroupError::NotCoordinator) => {}
                 Err(error) => return Err(error),
             }
@@ -143,7 +143,7 @@ impl CoordinatorHandle {
             .await
     }
 
-    /// A full inbox refuses: the client comes back, and by then it is shorter.
+    /// Rejects the request if the inbox is full: the client retries, and by then the queue is shorter.
     async fn send(
         &self,
         request: Request,

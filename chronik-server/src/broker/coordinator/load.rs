@@ -1,4 +1,4 @@
-//! Loading: the kept state, then every record after it, until the high watermark is reached.
+//! Loads a partition: the state snapshot, then every record after it, up to the high watermark.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use crate::broker::{
 };
 
 const READ_BYTES: usize = 4 << 20;
-/// Between two attempts on a partition whose leader is not ready. Nobody tells when it is.
+/// Retry interval for a partition whose leader is not ready; there is no notification when it is.
 const EARLY_PAUSE: Duration = Duration::from_millis(10);
-/// How often the records after a kept state may go before they were read.
+/// Maximum number of attempts when the records after a state snapshot are deleted before they are read.
 const ATTEMPTS: usize = 3;
 
-/// A partition's groups as the log tells them, up to `next_offset`.
+/// A partition's consumer groups as replayed from the log, up to `next_offset`.
 pub(super) struct Loaded {
     pub(super) image: Image,
     pub(super) next_offset: i64,
@@ -45,7 +45,7 @@ struct Reading {
     epoch: Option<i32>,
 }
 
-/// What the replica here knows of a partition's groups, whoever leads it.
+/// Reads a partition's consumer groups from the local replica, whether or not it is the leader.
 pub(crate) async fn image(broker: &Broker, group: GroupUid) -> Result<Image, LoadError> {
     let reading = Reading {
         source: Source::Own,
@@ -54,14 +54,14 @@ pub(crate) async fn image(broker: &Broker, group: GroupUid) -> Result<Image, Loa
     let mut attempts = 1;
     loop {
         match read_all(broker, group, reading).await {
-            // A newer state was kept meanwhile, and what was to be read is gone.
+            // A newer state snapshot was taken meanwhile, and the records to be read were deleted.
             Err(LoadError::Read(ReadError::OutOfRange(_))) if attempts < ATTEMPTS => attempts += 1,
             loaded => return Ok(loaded?.image),
         }
     }
 }
 
-/// Reads one partition; `epoch` is the one this node leads it in.
+/// Loads one partition; `epoch` is this node's leader epoch.
 pub(super) async fn load(
     broker: Broker,
     group: GroupUid,
@@ -74,7 +74,7 @@ pub(super) async fn load(
     }
 }
 
-/// A new leader shows itself before its term is committed, and only then may its log be read.
+/// A new leader becomes visible before it has committed an entry in its term, and its log may be read only after that.
 async fn read_when_ready(
     broker: &Broker,
     group: GroupUid,
@@ -143,7 +143,7 @@ async fn read(
 }
 
 impl LoadError {
-    /// Whether it goes away by itself.
+    /// Whether the error is transient.
     fn is_early(&self) -> bool {
         use GroupError as Group;
         use ReadError as Read;
@@ -180,7 +180,7 @@ impl Loaded {
         }
     }
 
-    /// Anyone may write to the topic: what we do not understand is not ours.
+    /// Any client may write to the topic, so records that cannot be decoded are not the coordinator's and are skipped.
     fn apply(&mut self, group: GroupUid, key: &[u8], value: Option<&[u8]>) {
         if let Err(error) = self.image.replay(key, value) {
             tracing::warn!(%group, offset = self.next_offset, %error, "a record of group state is passed over");

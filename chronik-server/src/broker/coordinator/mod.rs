@@ -1,9 +1,9 @@
 //! The coordinator of consumer groups: one task owns every group whose partition of `__consumer_offsets` this node
 //! leads, and feeds the pure state machine of `chronik_core::consumer_group`.
 //!
-//! A [`CoordinatorHandle`] asks, [`Coordinators`] answers. What the state machine wants to write goes the way of every
-//! produce; what it answers before that is durable waits here. A partition is loaded from its kept state and the
-//! records after it before it serves, and is dropped the moment another node leads it.
+//! A [`CoordinatorHandle`] sends requests, and [`Coordinators`] serves them. The state machine's writes take the normal
+//! produce path; responses that it emits before those writes are durable wait here. A partition is loaded from its
+//! state snapshot and the records after it before it serves, and is dropped as soon as another node leads it.
 
 mod batch;
 mod handle;
@@ -26,15 +26,15 @@ pub use task::Coordinators;
 
 use super::Broker;
 
-/// What the coordinator is told once.
+/// The coordinator's configuration, fixed at startup.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub groups: Config,
-    /// Requests that wait to be looked at; one more is refused with a retriable error.
+    /// Maximum number of queued requests; further ones are rejected with a retriable error.
     pub inbox: usize,
-    /// How long a partition may take to load before its clients are told to come back.
+    /// How long a partition may take to load before its clients are told to retry.
     pub load_timeout: Duration,
-    /// After so many bytes of records a partition keeps its state and lets go of them.
+    /// Bytes of records after which a partition takes a state snapshot and releases those records.
     pub keep_state_after_bytes: u64,
 }
 
@@ -49,7 +49,7 @@ impl Default for Options {
     }
 }
 
-/// The asking and the answering half. Nothing is served before [`Coordinators::run`] runs.
+/// Creates the handle and the serving task. No request is served until [`Coordinators::run`] runs.
 pub fn new(broker: Broker, options: Options) -> (CoordinatorHandle, Coordinators) {
     let (sender, inbox) = mpsc::channel(options.inbox);
     (

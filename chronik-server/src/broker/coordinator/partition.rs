@@ -1,4 +1,4 @@
-//! One led partition of `__consumer_offsets`: first it loads, then it serves.
+//! One partition of `__consumer_offsets` that this node leads: first it loads, then it serves.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,12 +14,12 @@ use super::load::Loaded;
 use super::{Options, batch};
 use crate::broker::{Acks, Appended, Appends, Broker, PendingAppend};
 
-/// Requests that may wait while a partition loads.
+/// Maximum number of requests that wait while a partition loads.
 const WAITING_MAX: usize = 1_024;
-/// More records than this do not go into one batch with others.
+/// Maximum size up to which separate writes are merged into one batch.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// A question and where its answer goes.
+/// A request and the channel for its response.
 pub(super) struct Ask {
     pub(super) request: Request,
     pub(super) reply: oneshot::Sender<Result<Reply, GroupError>>,
@@ -27,7 +27,7 @@ pub(super) struct Ask {
 
 pub(super) struct Partition {
     pub(super) group: GroupUid,
-    /// The epoch in which this node leads it. Another one makes everything here worthless.
+    /// This node's leader epoch. A different epoch invalidates all state here.
     pub(super) epoch: i32,
     pub(super) stage: Stage,
 }
@@ -42,9 +42,9 @@ pub(super) struct Serving {
     config: LogConfig,
     open: BTreeMap<Ticket, oneshot::Sender<Result<Reply, GroupError>>>,
     tickets: u64,
-    /// Ordered by the state machine and not yet handed to the log.
+    /// Writes requested by the state machine and not yet submitted to the log.
     to_write: Vec<(Token, Vec<RawRecord>)>,
-    /// Batches on their way; outcomes are told in this order.
+    /// In-flight batches; their outcomes are reported in this order.
     written: VecDeque<Written>,
     batches: u64,
     /// The first offset that the image does not cover.
@@ -53,7 +53,7 @@ pub(super) struct Serving {
     kept_bytes: u64,
 }
 
-/// One batch, the orders in it, and what became of it.
+/// One batch, the state machine's writes in it, and its outcome.
 struct Written {
     batch: u64,
     tokens: Vec<Token>,
@@ -62,7 +62,7 @@ struct Written {
     outcome: Option<Result<Appended, AppendError>>,
 }
 
-/// A batch whose outcome is to be awaited.
+/// An in-flight batch whose outcome must be awaited.
 pub(super) struct OnItsWay {
     pub(super) group: GroupUid,
     pub(super) epoch: i32,
@@ -107,7 +107,7 @@ impl Partition {
         }
     }
 
-    /// Everyone who waits is told why it ends.
+    /// Fails all waiting requests with the reason for unloading the partition.
     pub(super) fn end(self, error: GroupError) {
         match self.stage {
             Stage::Loading { waiting } => waiting.into_iter().for_each(|ask| refuse(ask, error)),
@@ -193,7 +193,7 @@ impl Serving {
         }
     }
 
-    /// Takes the outcome of a batch, and tells the state machine all outcomes that are next in order.
+    /// Records the outcome of a batch, and passes the state machine all outcomes that are next in order.
     fn settle(&mut self, now_ms: u64, batch: u64, outcome: Result<Appended, AppendError>) {
         if let Some(written) = self
             .written
@@ -220,7 +220,7 @@ impl Serving {
         }
     }
 
-    /// Puts everything ordered so far into as few batches as fit, for one hand-over to the log.
+    /// Packs all pending writes into as few batches as possible, to be submitted to the log together.
     pub(super) fn write(
         &mut self,
         group: GroupUid,
@@ -252,7 +252,8 @@ impl Serving {
                 bytes,
                 outcome: None,
             });
-            // A majority has it then. To wait for more would hold up every group as soon as a replica is missing.
+            // This still means a majority has it. Requiring more would block every consumer group as soon as one
+            // replica is down.
             let acks = Acks::All { least_replicas: 1 };
             match appends.push(
                 group,
@@ -273,8 +274,8 @@ impl Serving {
         }
     }
 
-    /// Keeps the state once enough was written since the last time, so that the records behind it can go. Large
-    /// states are kept less often: what is written for them stays a fraction of what clients write.
+    /// Takes a state snapshot once enough was written since the last one, so that the records it covers can be deleted.
+    /// Large states are snapshotted less often, so that snapshot writes stay a fraction of client writes.
     pub(super) fn keep_state(
         &mut self,
         broker: &Broker,
@@ -319,7 +320,7 @@ impl Serving {
 
 type Open = BTreeMap<Ticket, oneshot::Sender<Result<Reply, GroupError>>>;
 
-/// Whoever hung up does not want to know any more.
+/// Sends the reply; it is dropped if the client has disconnected.
 fn answer(open: &mut Open, ticket: Ticket, reply: Reply) {
     let sender = open.remove(&ticket).expect("each ticket is answered once");
     _ = sender.send(Ok(reply));

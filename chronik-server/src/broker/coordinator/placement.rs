@@ -1,4 +1,4 @@
-//! Which partition of `__consumer_offsets` a group belongs to, and that the topic exists when it is needed.
+//! Maps a consumer group to its partition of `__consumer_offsets`, and creates that topic on demand.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use crate::broker::{Broker, CreateRefused, TopicSpec};
 
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Records only go once a kept state covers them; and one generation of a large group is one record.
+/// Records are deleted only once a state snapshot covers them, and one generation of a large group is a single record.
 const CONFIGS: [(&str, &str); 2] = [("retention.ms", "-1"), ("max.message.bytes", "67108864")];
 
-/// The partition of a group: Kafka's choice, so that any tool looks in the right place.
+/// The partition of a group, computed as in Kafka so that tools look in the right place.
 pub(super) fn partition_of(group: &str, partitions: usize) -> usize {
     let hash = group.encode_utf16().fold(0_i32, |hash, unit| {
         hash.wrapping_mul(31).wrapping_add(i32::from(unit))
@@ -21,19 +21,19 @@ pub(super) fn partition_of(group: &str, partitions: usize) -> usize {
     (hash & i32::MAX) as usize % partitions.max(1)
 }
 
-/// The Raft group that keeps a consumer group, if the topic exists.
+/// The Raft group that stores a consumer group, if the topic exists.
 pub(super) fn find(broker: &Broker, group: &str) -> Option<GroupUid> {
     let topic = broker.topic(OFFSETS_TOPIC)?;
     partition(&topic, group).map(|partition| partition.group)
 }
 
-/// Where in the offsets topic a consumer group is kept.
+/// The partition of the offsets topic that stores a consumer group.
 pub(super) fn partition<'a>(topic: &'a Topic, group: &str) -> Option<&'a Partition> {
     let index = partition_of(group, topic.partitions.len());
     topic.partitions.get(index)
 }
 
-/// The topic, created if this is the first time that anyone asks for it.
+/// Returns the topic, creating it on first use.
 pub(super) async fn ensure_topic(broker: &Broker) -> Result<Arc<Topic>, CreateRefused> {
     if let Some(topic) = broker.topic(OFFSETS_TOPIC) {
         return Ok(topic);
@@ -54,7 +54,7 @@ pub(super) async fn ensure_topic(broker: &Broker) -> Result<Arc<Topic>, CreateRe
         .expect("one result for one topic");
     match created {
         Err(CreateRefused::Catalog(refused @ Refused::TopicExists(_))) => {
-            // Someone else asked at the same moment.
+            // A concurrent request created it.
             broker
                 .topic(OFFSETS_TOPIC)
                 .ok_or(CreateRefused::Catalog(refused))

@@ -1,4 +1,4 @@
-//! The loop that owns all partitions: requests, outcomes of appends, loads, changes of the catalog, and time.
+//! The event loop that owns all partitions: it handles requests, append results, loads, catalog changes and timers.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -24,20 +24,20 @@ use crate::broker::{AppendError, Appended, Appends, Broker};
 use crate::clock;
 use crate::metrics::Queue;
 
-/// Requests that are looked at before what they wrote is handed over.
+/// Maximum number of requests handled before their records are submitted to the log.
 const BURST: usize = 256;
-/// How often everything is looked at again, whatever was told: loads that failed are tried once more.
+/// Interval of a full rescan, regardless of notifications; it retries failed loads.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a handle asks of the task.
+/// A request from a handle to the task.
 pub(super) enum Message {
-    /// About one consumer group.
+    /// A request about one consumer group.
     Group { group: String, ask: Ask },
-    /// Of every partition that this node leads; the number is the partition.
+    /// A request sent to each partition that this node leads; `partition` is the partition index.
     Partition { partition: usize, ask: Ask },
 }
 
-/// The answering half: runs until the node stops.
+/// The task that serves coordinator requests until the node stops.
 pub struct Coordinators {
     broker: Broker,
     options: Options,
@@ -46,7 +46,7 @@ pub struct Coordinators {
     loads: JoinSet<Load>,
     on_their_way: FuturesUnordered<Pin<Box<dyn Future<Output = Settled> + Send>>>,
     clock: Clock,
-    /// What the catalog said when we last looked: what is missing since then was deleted.
+    /// The catalog as of the last scan; topics missing since then were deleted.
     seen: Catalog,
 }
 
@@ -92,7 +92,7 @@ impl Coordinators {
         }
     }
 
-    /// Serves until `stopping` says so; then everyone who waits is sent elsewhere.
+    /// Serves until `stopping` is set, then redirects all waiting clients to another coordinator.
     pub async fn run(mut self, mut stopping: watch::Receiver<bool>) {
         let mut changes = self.broker.view_changes();
         let mut leaders = self.broker.leader_changes();
@@ -159,7 +159,7 @@ impl Coordinators {
         }
     }
 
-    /// Follows the catalog and the leaders: loads what this node leads now, ends what it lost.
+    /// Reconciles with the catalog and leadership: loads partitions that this node now leads and unloads those it lost.
     fn look(&mut self) {
         let topic = self.broker.topic(OFFSETS_TOPIC);
         let groups: Vec<GroupUid> = topic
@@ -236,7 +236,7 @@ impl Coordinators {
             (Ok(loaded), Some(config)) => partition.begin(now_ms, &self.options, config, loaded),
             (Ok(_), None) => self.end(load.group),
             (Err(error), _) => {
-                // The next look tries again; until then clients are told that we are not ready.
+                // The next scan retries; until then clients get a load-in-progress error.
                 tracing::warn!(group = %load.group, %error, "groups could not be loaded");
                 if let Some(partition) = self.partitions.remove(&load.group) {
                     partition.end(GroupError::CoordinatorLoadInProgress);
@@ -274,7 +274,7 @@ impl Coordinators {
         }
     }
 
-    /// The tail of every event: what the state machines ordered goes to the log, all of it at once.
+    /// Runs after every event: submits all writes requested by the state machines to the log at once.
     fn hand_over(&mut self) {
         let now_ms = self.clock.now_ms();
         let (mut appends, mut on_their_way) = (Appends::default(), Vec::new());
@@ -283,7 +283,7 @@ impl Coordinators {
             let Some(serving) = partition.serving() else {
                 continue;
             };
-            // A batch that is refused at once lets the state machine order more.
+            // A batch that is rejected immediately lets the state machine request more writes.
             while serving.has_work() {
                 serving.write(group, epoch, now_ms, &mut appends, &mut on_their_way);
             }
@@ -302,7 +302,7 @@ impl Coordinators {
         let gone: Vec<Arc<str>> = (self.seen.topics.diff(&view.catalog.topics))
             .filter_map(|change| match change {
                 DiffItem::Remove(name, _) => Some(name.clone()),
-                // Deleted, and created again before we looked.
+                // Deleted and recreated since the last scan.
                 DiffItem::Update {
                     old: (name, old),
                     new: (_, new),
@@ -337,7 +337,7 @@ impl Clock {
         self.started_ms + self.started.elapsed().as_millis() as u64
     }
 
-    /// When the clock will show this; with nothing to wait for, some time later.
+    /// Returns the instant at which this clock reaches `at_ms`, or a distant one if there is no deadline.
     fn instant(&self, at_ms: Option<u64>) -> Instant {
         const NOTHING_TO_DO: Duration = Duration::from_secs(3_600);
         let from_start =
@@ -365,7 +365,7 @@ async fn outcome(append: OnItsWay) -> Settled {
     }
 }
 
-/// Returns once the node stops, or once nobody could tell.
+/// Returns once the node stops or the sender is dropped.
 async fn stopped(stopping: &mut watch::Receiver<bool>) {
     _ = stopping.wait_for(|stopping| *stopping).await;
 }

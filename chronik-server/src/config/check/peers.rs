@@ -1,4 +1,4 @@
-//! Rules for the list of nodes: every node must be able to find every other one, and this one in particular.
+//! Validation of the peer list: every node must be able to reach every other one, and this one in particular.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ pub(super) fn broken(config: &Config) -> Vec<Broken> {
     rules.into_iter().flatten().collect()
 }
 
-/// A number of nodes that is allowed and probably not meant.
+/// Warns about a node count that is valid but probably unintended.
 pub(super) fn warning(config: &Config) -> Option<String> {
     let nodes = config.cluster.peers.len();
     match nodes {
@@ -101,7 +101,7 @@ fn advertised(config: &Config) -> Option<Broken> {
     }
 }
 
-/// Others find this node by its entry in the list, so the entry must lead here.
+/// Other nodes reach this node through its entry in the list, so the entry must point to this node.
 fn own_entry(config: &Config) -> Option<Broken> {
     let own = config.own_peer()?;
     let listen = &config.peer.listen;

@@ -1,4 +1,4 @@
-//! AlterConfigs: what is named is set, everything else goes back to its default.
+//! AlterConfigs: sets the given keys and resets all others to their defaults.
 
 use kafka_protocol::messages::alter_configs_request::AlterConfigsResource;
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse;

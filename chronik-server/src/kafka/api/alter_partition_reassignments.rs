@@ -1,4 +1,4 @@
-//! AlterPartitionReassignments: who shall hold which partitions. The members of their groups change step by step.
+//! AlterPartitionReassignments: assigns partitions to nodes. The membership of their Raft groups changes step by step.
 
 use chronik_core::catalog::{Destination, Expected, Move, Refused};
 use kafka_protocol::messages::alter_partition_reassignments_request::ReassignablePartition;

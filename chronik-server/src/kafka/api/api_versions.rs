@@ -1,4 +1,4 @@
-//! ApiVersions: what this node speaks, and the first words of every client.
+//! ApiVersions: the API versions that this node supports; the first request of every client.
 
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
@@ -6,10 +6,10 @@ use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::versions::{self, Row};
 
-/// From this version on clients must say what software they are.
+/// From this version on, clients must send their software name and version.
 const NAMED_SOFTWARE_FROM: i16 = 3;
 
-/// Answers at once; `None` stands for a request in a version above ours, of which only the header was read.
+/// Responds immediately; `None` is a request in a version above ours, of which only the header was read.
 pub(in crate::kafka) fn handle(
     version: i16,
     request: Option<&ApiVersionsRequest>,

@@ -1,4 +1,4 @@
-//! What both ways of altering configs share: which resource, which value, and doing it.
+//! Logic shared by both APIs that alter configs: resolving the resource, validating values and applying them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use super::config_entries::Resource;
 use crate::broker::Broker;
 use crate::kafka::error_code::ErrorCode;
 
-/// Keys with their new values; none brings back the default.
+/// Keys with their new values; `None` resets a key to its default.
 pub(super) type Changes = BTreeMap<String, Option<String>>;
-/// Why nothing was changed.
+/// The error code and message of a rejected change.
 pub(super) type Refusal = (ErrorCode, String);
 
 /// These requests carry no timeout of their own.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The topic that a resource stands for; nothing else can be altered over this protocol.
+/// Resolves a resource to its topic; nothing else can be altered over this protocol.
 pub(super) fn topic(broker: &Broker, resource_type: i8, name: &str) -> Result<Arc<Topic>, Refusal> {
     match Resource::from_number(resource_type) {
         Some(Resource::Topic) => {
@@ -48,7 +48,7 @@ pub(super) fn set(changes: &mut Changes, key: &str, value: &str) -> Result<(), R
     Ok(())
 }
 
-/// Proposes the changes that really change something.
+/// Proposes only the changes that differ from the current values.
 pub(super) async fn apply(
     broker: &Broker,
     topic: &Topic,

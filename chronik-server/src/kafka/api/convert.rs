@@ -1,4 +1,4 @@
-//! Between the codec's types and the domain's: what several APIs need.
+//! Conversions between codec types and domain types, shared by several APIs.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -12,15 +12,15 @@ use uuid::Uuid;
 
 /// The default timeout of admin clients.
 const MAX_ADMIN_TIMEOUT_MS: i32 = 60_000;
-/// What a topic allows to everybody, as bits of Kafka's operation numbers: read, write, create, delete, alter,
-/// describe, describe configs, alter configs.
+/// The operations that every client may perform on a topic, as bits of Kafka's operation codes: read, write, create,
+/// delete, alter, describe, describe configs, alter configs.
 pub(in crate::kafka) const TOPIC_OPERATIONS: i32 = bits(&[3, 4, 5, 6, 7, 8, 10, 11]);
 /// The same for the cluster: create, alter, describe, cluster action, describe configs, alter configs and
 /// idempotent write.
 pub(in crate::kafka) const CLUSTER_OPERATIONS: i32 = bits(&[5, 7, 8, 9, 10, 11, 12]);
 /// The same for a group: read, delete and describe.
 pub(in crate::kafka) const GROUP_OPERATIONS: i32 = bits(&[3, 6, 8]);
-/// The answer to a client that did not ask for operations.
+/// The value returned if the client did not request authorized operations.
 pub(in crate::kafka) const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
 
 pub(in crate::kafka) fn text(text: &str) -> StrBytes {
@@ -35,7 +35,7 @@ pub(in crate::kafka) fn broker_id(node: NodeId) -> BrokerId {
     BrokerId(i32::try_from(node.0).expect("node ids fit 31 bits"))
 }
 
-/// A node as a client names it; negative ids are nobody.
+/// Converts a client's broker id; negative ids match no node.
 pub(in crate::kafka) fn node_id(broker: BrokerId) -> NodeId {
     NodeId(u64::try_from(broker.0).unwrap_or(u64::MAX))
 }
@@ -55,12 +55,12 @@ pub(in crate::kafka) fn topic_id(uuid: Uuid) -> TopicId {
     TopicId(uuid.into_bytes())
 }
 
-/// A client's timeout; negative ones leave no time. It is capped, because a request holds memory while it waits.
+/// Converts a client's timeout; negative values mean zero. It is capped, because a request holds memory while it waits.
 pub(in crate::kafka) fn timeout(timeout_ms: i32) -> Duration {
     Duration::from_millis(timeout_ms.clamp(0, MAX_ADMIN_TIMEOUT_MS) as u64)
 }
 
-/// The elements that occur more than once are to be refused: the client cannot mean both.
+/// Returns the elements that occur more than once, which must be rejected as ambiguous.
 pub(in crate::kafka) fn repeated<T: Ord + Clone>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut items: Vec<T> = items.into_iter().collect();
     items.sort_unstable();
@@ -73,7 +73,7 @@ pub(in crate::kafka) fn repeated<T: Ord + Clone>(items: impl IntoIterator<Item =
     twice
 }
 
-/// What is asked for again is answered once: an answer must not grow faster than the cluster.
+/// Removes duplicates from a request, so that the response size is bounded by the size of the cluster.
 pub(in crate::kafka) fn once<T, K: Eq + Hash>(mut asked: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
     let mut known = HashSet::with_capacity(asked.len());
     asked.retain(|one| known.insert(key(one)));

@@ -17,15 +17,15 @@ use crate::broker::{Broker, CreateRefused, TopicSpec};
 use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
 
-/// What one request may ask for altogether, so that a few bytes cannot order millions of groups.
+/// Maximum total of partitions in one request, so that a few bytes cannot create millions of Raft groups.
 const MOST_PARTITIONS: u64 = 20_000;
 /// "The broker's default" as a count.
 const DEFAULT: i32 = -1;
 
-/// A refusal and its reason, or what was made.
+/// The created topic, or an error code and message.
 type Created = Result<Shape, (ErrorCode, String)>;
 
-/// What is told about a topic that exists now, or would.
+/// The response fields of a topic that was created, or would be.
 struct Shape {
     id: TopicId,
     partitions: usize,
@@ -89,7 +89,7 @@ async fn create(call: &Call, specs: &[TopicSpec], timeout_ms: i32) -> Vec<Create
         .collect()
 }
 
-/// Translates a topic; what only makes sense of the wire's form is refused here.
+/// Converts a topic from the request; errors specific to the wire format are rejected here.
 fn spec(topic: CreatableTopic) -> Result<TopicSpec, (ErrorCode, String)> {
     let explicit = !topic.assignments.is_empty();
     if explicit

@@ -1,4 +1,4 @@
-//! DeleteGroups: ends groups without members, with everything they committed.
+//! DeleteGroups: deletes empty groups and their committed offsets.
 
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};

@@ -54,7 +54,7 @@ async fn trim(
         .zip(topic)
         .and_then(|(index, topic)| topic.partitions.get(index));
     let group = partition.ok_or(ErrorCode::UnknownTopicOrPartition)?.group;
-    // Whoever keeps the newest value of each key for ever does not want it to go this way.
+    // A compact-only topic keeps the newest value of each key forever, so its records must not be deleted this way.
     let config = topic.map(|topic| LogConfig::of(topic, 0));
     if config.is_some_and(|config| config.compaction.is_some() && !config.deletes) {
         return Err(ErrorCode::PolicyViolation);

@@ -15,10 +15,10 @@ use crate::kafka::error_code::ErrorCode;
 
 const BY_ID_FROM: i16 = 6;
 
-/// A refusal and its reason.
+/// An error code and message.
 type Refusal = (ErrorCode, String);
 
-/// A topic as the client named it, and what that stands for.
+/// A topic as the client named it, and what it resolves to.
 struct Asked {
     name: Option<TopicName>,
     id: TopicId,

@@ -1,4 +1,4 @@
-//! DescribeCluster: the nodes and who coordinates them.
+//! DescribeCluster: the brokers and the controller.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::convert::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, broker_id, text};
 use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
 
-/// What a client may ask the endpoints of.
+/// The endpoint types that a client may request.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 

@@ -42,7 +42,7 @@ fn result(
         .with_resource_name(resource.resource_name);
     match described {
         Ok(mut entries) => {
-            // Neither a list that is missing nor an empty one leaves anything out.
+            // A null or empty key list selects all keys.
             let keys = resource.configuration_keys;
             if let Some(mut keys) = keys.filter(|keys| !keys.is_empty()) {
                 keys.sort_unstable();
@@ -66,7 +66,7 @@ fn describe(broker: &Broker, resource: &DescribeConfigsResource, detail: Detail)
                 format!("there is no topic {name:?}"),
             )),
         },
-        // The empty name stands for what holds for all nodes, and nothing is set that way.
+        // The empty name means the cluster-wide defaults, and none can be set here.
         Some(Resource::Node) if name.is_empty() => Ok(Vec::new()),
         Some(Resource::Node) => match name.parse() == Ok(broker.settings().node.0) {
             true => Ok(config_entries::of_node(broker, detail)),

@@ -8,7 +8,7 @@ use super::convert::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, once, text};
 use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
 
-/// From here on an unknown group is an error; before, it is a dead one.
+/// From this version on an unknown group is an error; earlier versions report it as Dead.
 const NOT_FOUND_FROM: i16 = 6;
 
 pub(in crate::kafka) async fn handle(

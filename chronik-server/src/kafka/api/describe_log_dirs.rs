@@ -79,7 +79,7 @@ fn groups((topic, indexes): &Wanted) -> impl Iterator<Item = GroupUid> {
     indexes.iter().map(|index| topic.partitions[*index].group)
 }
 
-/// The file system's size and what is free of it; -1 where it cannot be told.
+/// Returns the file system's total and available bytes; -1 if unknown.
 fn space(call: &Call) -> (i64, i64) {
     let Ok(space) = rustix::fs::statvfs(&call.door.log_dir) else {
         return (-1, -1);

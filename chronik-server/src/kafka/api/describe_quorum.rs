@@ -1,4 +1,4 @@
-//! DescribeQuorum: the metadata group and how far its members are, in the words of Kafka's own.
+//! DescribeQuorum: the metadata group and the progress of its members, presented as a KRaft quorum.
 
 use kafka_protocol::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
@@ -12,9 +12,9 @@ use crate::kafka::error_code::ErrorCode;
 
 /// The only group that is described, and its only partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";
-/// Versions that carry messages and where the members are reached.
+/// The first version with error messages and node endpoints.
 const NODES_FROM: i16 = 2;
-/// Nobody measures when a member fetched: it is sent to.
+/// Fetch timestamps are not tracked: the leader pushes entries to its followers.
 const NO_TIMESTAMP: i64 = -1;
 
 pub(in crate::kafka) async fn handle(
@@ -75,7 +75,7 @@ fn failed(index: i32, error: ErrorCode) -> PartitionData {
         .with_leader_id(kafka_protocol::messages::BrokerId(-1))
 }
 
-/// Where the voters talk to each other.
+/// Returns the peer listeners of the voters.
 fn nodes(call: &Call, quorum: Option<&Quorum>) -> Vec<Node> {
     let view = call.broker().view();
     let members = quorum.into_iter().flat_map(|quorum| &quorum.members);

@@ -1,7 +1,7 @@
-//! ElectLeaders: brings leadership back to the preferred replicas, and answers once they lead.
+//! ElectLeaders: transfers leadership back to the preferred replicas, and responds once they lead.
 //!
-//! Produces that arrive meanwhile wait at the leader that hands over. Elections of replicas that lack what was
-//! acknowledged do not exist here, so whoever asks for an unclean one is told whether there is a leader.
+//! Produce requests that arrive meanwhile wait at the outgoing leader. Unclean leader election does not exist here, so
+//! a request for one only reports whether there is a leader.
 
 use chronik_core::catalog::Topic;
 use chronik_core::ids::{GroupUid, NodeId};
@@ -16,7 +16,7 @@ use crate::kafka::error_code::ErrorCode;
 /// The kind of election that a client asks for.
 const PREFERRED: i8 = 0;
 
-/// What there is to say of a partition before anybody is asked to hand it over.
+/// The decision for a partition before any leadership transfer is requested.
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
     Known(ErrorCode),
@@ -45,7 +45,7 @@ pub(in crate::kafka) async fn handle(
     };
     let mut judged: Vec<_> = asked.into_iter().map(judge).collect();
     if asks_for_all {
-        // Whoever names no partition only wants to hear of those where there was something to do.
+        // A request that names no partitions gets results only for those that needed an election.
         let is_right = |verdict| matches!(verdict, Verdict::Known(ErrorCode::ElectionNotNeeded));
         for (_, rows) in &mut judged {
             rows.retain(|(_, verdict)| !is_right(*verdict));

@@ -26,7 +26,7 @@ pub(in crate::kafka) use request::FetchRequest;
 use request::{FetchPartition, FetchTopic, TopicKey};
 use response::{PartitionAnswer, TopicAnswer};
 
-/// Whatever a client asks for, one response carries at most this (and at least one batch).
+/// Maximum size of a response regardless of what the client requests; at least one batch is always returned.
 const MOST_BYTES: i32 = 55 << 20;
 /// What a response may carry outside the shared budget when slow readers have exhausted it.
 const UNBUDGETED_BYTES: usize = 1 << 20;
@@ -35,7 +35,7 @@ const LONGEST_WAIT_MS: i32 = 5 * 60 * 1000;
 const ZSTD_FROM: i16 = 10;
 /// Older clients do not know KAFKA_STORAGE_ERROR, and would not retry it.
 const STORAGE_ERROR_FROM: i16 = 6;
-/// Clients from this version on may be sent to another replica, and read there (KIP-392).
+/// From this version on, clients may be redirected to a follower and fetch from it (KIP-392).
 const FOLLOWERS_FROM: i16 = 11;
 /// Ends a session: such a request is complete in itself.
 const FINAL_EPOCH: i32 = -1;
@@ -76,8 +76,8 @@ pub(in crate::kafka) async fn handle(call: Call, request: FetchRequest, mut turn
     Outcome::Respond(response)
 }
 
-/// Takes the records' part of what answers may hold together. If too much is waiting for slow readers already, the
-/// first records alone go out, and the client asks for the others again.
+/// Reserves the records' size in the shared response budget. If slow readers have exhausted it, only the first records
+/// are sent, and the client fetches the rest again.
 fn take_share(call: &Call, topics: &mut [TopicAnswer]) -> Option<Share> {
     let rows = || topics.iter().flat_map(|topic| &topic.partitions);
     let share = call
@@ -131,7 +131,8 @@ async fn fetch(call: &Call, request: FetchRequest, convoy: &mut Convoy) -> Vec<T
     let topics: Vec<_> = request.topics.into_iter().map(resolve).collect();
     drop(view);
     let max_bytes = request.max_bytes.clamp(0, MOST_BYTES) as usize;
-    // What is known already is told at once; only who wants records waits for them. Whoever closes a session wants none.
+    // Respond immediately if a partition's result is already known, or if there is nothing to read, as in a request
+    // that closes a session.
     let max_wait_ms = if settled || reads.is_empty() {
         0
     } else {
@@ -162,7 +163,7 @@ async fn fetch(call: &Call, request: FetchRequest, convoy: &mut Convoy) -> Vec<T
     answers.collect()
 }
 
-/// What becomes of a partition of the request.
+/// A partition of the request: still to be read, or already resolved.
 enum Row {
     Read(i32),
     Settled(PartitionAnswer),

@@ -1,4 +1,4 @@
-//! FindCoordinator: which node a group has to talk to.
+//! FindCoordinator: returns the coordinator node of a consumer group.
 
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
@@ -10,7 +10,7 @@ use crate::kafka::error_code::ErrorCode;
 
 const GROUP: i8 = 0;
 const NOBODY: BrokerId = BrokerId(-1);
-/// From here on a request names many keys, and the answer is a list.
+/// From this version on a request has several keys, and the response is a list.
 const MANY_FROM: i16 = 4;
 
 pub(in crate::kafka) async fn handle(

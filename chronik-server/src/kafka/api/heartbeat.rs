@@ -1,4 +1,4 @@
-//! Heartbeat: a member lives, and learns whether it has to join again.
+//! Heartbeat: keeps a member's session alive and tells it whether to rejoin.
 
 use chronik_core::consumer_group::message::HeartbeatRequest as Beat;
 use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};

@@ -87,8 +87,8 @@ async fn alter(
     config_change::apply(call.broker(), &topic, changes, validate_only).await
 }
 
-/// Kafka's tools end every move by lifting the throttles that they could have set. Moves are throttled in another way
-/// here, so none of these is ever set.
+/// Kafka's tools end every reassignment by removing the throttles that they may have set. Reassignments are throttled
+/// differently here, so none of these is ever set.
 fn lifts_throttle(config: &AlterableConfig) -> bool {
     config.config_operation == DELETE && THROTTLES.contains(&&*config.name)
 }

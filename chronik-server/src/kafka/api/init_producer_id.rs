@@ -1,4 +1,4 @@
-//! InitProducerId: a number that no other producer has, for idempotent writing.
+//! InitProducerId: allocates a unique id for an idempotent producer.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(in crate::kafka) async fn handle(
         Ok(id) => InitProducerIdResponse::default()
             .with_producer_id(ProducerId(id))
             .with_producer_epoch(FIRST_EPOCH),
-        // The one error that clients of every version come back from.
+        // The only error that clients of every version retry.
         Err(_) => refused(ErrorCode::CoordinatorLoadInProgress),
     }
 }

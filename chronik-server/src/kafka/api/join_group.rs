@@ -1,4 +1,4 @@
-//! JoinGroup: a member comes, and is answered when its round is complete.
+//! JoinGroup: adds a member and responds when the join phase of the rebalance completes.
 
 use chronik_core::consumer_group::message::{
     FirstJoin, JoinRefused, JoinRequest, Joined, JoinedMember, Protocol, StableLeader,
@@ -12,11 +12,11 @@ use super::convert::text;
 use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
 
-/// From here on a client comes back with the id it is given (KIP-394).
+/// From this version on a client rejoins with the member id it is given (KIP-394).
 const NAME_FIRST_FROM: i16 = 4;
-/// From here on a protocol may be null in the answer.
+/// From this version on the protocol may be null in the response.
 const NULL_PROTOCOL_FROM: i16 = 7;
-/// From here on a leader can be told to skip the assignment (KIP-814).
+/// From this version on the group leader can be told to skip the assignment (KIP-814).
 const SKIP_FROM: i16 = 9;
 const NO_GENERATION: i32 = -1;
 

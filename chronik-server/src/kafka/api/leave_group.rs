@@ -1,4 +1,4 @@
-//! LeaveGroup: members go, or an operator takes static ones out.
+//! LeaveGroup: members leave, or an operator removes static members.
 
 use chronik_core::consumer_group::GroupError;
 use chronik_core::consumer_group::message::{LeaveRequest, LeftMember};
@@ -9,7 +9,7 @@ use super::convert::{member, text};
 use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
 
-/// From here on a request names many members, and each has its own error.
+/// From this version on a request has several members, each with its own error.
 const MANY_FROM: i16 = 3;
 
 pub(in crate::kafka) async fn handle(

@@ -32,7 +32,7 @@ pub(in crate::kafka) async fn handle(
     }
 }
 
-/// No filter wants everything.
+/// An empty filter matches everything.
 fn wants(filter: &[StrBytes], value: &str) -> bool {
     filter.is_empty()
         || filter

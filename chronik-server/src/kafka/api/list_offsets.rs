@@ -1,4 +1,4 @@
-//! ListOffsets: the edges of a partition, and the first record at or after a time.
+//! ListOffsets: the earliest and latest offsets of a partition, and the first record at or after a timestamp.
 
 use bytes::Bytes;
 use chronik_core::catalog::Topic;
@@ -18,20 +18,21 @@ use crate::kafka::decompression::Lane;
 use crate::kafka::error_code::ErrorCode;
 use crate::records::{self, RecordHead, RecordsError};
 
-/// Timestamps that stand for a place instead of a time.
+/// Sentinel timestamps that select a position instead of a time.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
-/// Partitions that are asked about together: the shard answers all that wait in one turn, and turns are what takes time.
+/// Number of partitions queried concurrently: the shard handles all pending queries in one loop iteration, and
+/// iterations dominate the latency.
 const QUESTIONS_AT_ONCE: usize = 256;
-/// Earlier answers carry no leader epoch.
+/// Earlier responses carry no leader epoch.
 const EPOCH_FROM: i16 = 4;
 /// Before this version a leader without a committed entry of its own is "not available".
 const NOT_AVAILABLE_FROM: i16 = 5;
 
-/// What a question about a partition is answered with.
+/// The result of an offset lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Place {
     offset: i64,
@@ -147,7 +148,7 @@ fn first_version(timestamp: i64) -> i16 {
     }
 }
 
-/// The first record at or after a time, or the first of the latest time.
+/// Returns the first record at or after a timestamp, or the first with the maximum timestamp.
 async fn at_time(
     call: &Call,
     group: GroupUid,
@@ -172,7 +173,8 @@ async fn at_time(
             return Ok(place);
         }
         match end {
-            // The record may be one that was deleted from the first batch of the log: then another one is the first.
+            // The matching record may have been deleted from the first batch of the log; then search on after that
+            // batch.
             Some(end) if was_cut && end > from => from = end,
             _ => return Ok(NOWHERE),
         }
@@ -229,7 +231,8 @@ fn first_record(
             Ok(head) => head,
             Err(RecordsError::Greedy(_)) if lane == Lane::Small => return Err(Lane::Large),
             Err(error) => {
-                // Its checksum is right, so the producer wrote it this way. Its start is early enough in any case.
+                // The checksum is valid, so the producer wrote it this way. The start of the batch is early enough in
+                // any case.
                 debug!(%error, base_offset = header.base_offset, "cannot look inside a batch");
                 Some(RecordHead {
                     offset: header.base_offset.max(bounds.start_offset),

@@ -1,4 +1,4 @@
-//! ListPartitionReassignments: the partitions whose replicas are on their way to other nodes.
+//! ListPartitionReassignments: the partitions with a reassignment in progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(in crate::kafka) async fn handle(
         .with_topics(topics.collect())
 }
 
-/// Without a list everything is asked for.
+/// A null list selects all partitions.
 fn is_asked(
     asked: Option<&[ListPartitionReassignmentsTopics]>,
     topic: &str,

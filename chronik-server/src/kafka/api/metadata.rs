@@ -1,4 +1,4 @@
-//! Metadata: where everything is. Topics that a client asks for by name may be created on the way.
+//! Metadata: brokers, topics and partition leaders. Topics requested by name may be created automatically.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use crate::broker::{CreateRefused, Settings, TopicSpec, View};
 use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
 
-/// How long an automatic creation may take before the client is told to come back.
+/// Maximum time for an automatic topic creation before the client is told to retry.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// One request creates at most so many topics; the next metadata request goes on.
+/// Maximum number of topics that one request creates; the next metadata request continues.
 const MOST_CREATIONS: usize = 1_000;
 /// Earlier versions cannot say "none": an empty list means all.
 const NONE_FROM: i16 = 1;
@@ -32,14 +32,14 @@ const NONE_FROM: i16 = 1;
 const CREATION_FLAG_FROM: i16 = 4;
 /// Later versions may leave the name of an unknown id out.
 const NULL_NAME_FROM: i16 = 12;
-/// Who asks on a connection of that age has often just lost another one: its node may be dead, which this one then learns
-/// in the same moment, or a few milliseconds later.
+/// A client that requests metadata on a connection this old has often just lost another one. That node may be dead,
+/// which this node detects at the same time or a few milliseconds later.
 const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
 const NEWS_WITHIN: Duration = Duration::from_millis(20);
 const NOBODY: BrokerId = BrokerId(-1);
-/// Nobody makes these by asking for them.
+/// These topics are never created automatically by a metadata request.
 const INTERNAL_TOPICS: [&str; 2] = [OFFSETS_TOPIC, "__transaction_state"];
-/// Between these versions the cluster's operations are asked for here.
+/// The versions in which this API carries the cluster's authorized operations.
 const CLUSTER_OPERATIONS_IN: std::ops::RangeInclusive<i16> = 8..=10;
 
 pub(in crate::kafka) async fn handle(call: &Call, request: MetadataRequest) -> MetadataResponse {
@@ -83,18 +83,18 @@ pub(in crate::kafka) async fn handle(call: &Call, request: MetadataRequest) -> M
         .with_cluster_authorized_operations(operations(cluster_operations, CLUSTER_OPERATIONS))
 }
 
-/// Whether a client that was told what there is to tell asks a node once more that is cut off. librdkafka asks the node
-/// that it used last, and would stay with this one although others lead by now.
+/// Whether a client is refreshing its metadata from this node while the node is isolated. librdkafka asks the node that
+/// it used last, and would stay with this one although other nodes lead by now.
 pub(in crate::kafka) fn is_better_asked_elsewhere(call: &Call) -> bool {
     asks_again(call) && call.broker().view().is_cut_off()
 }
 
-/// Whether a connection is so old that its client may ask because it lost another one.
+/// Whether the connection is old enough that its client may be refreshing metadata after losing another connection.
 fn asks_again(call: &Call) -> bool {
     call.arrived_at - call.connected_at >= ASKS_AGAIN_AFTER
 }
 
-/// The cluster once others lead what a node led that just went.
+/// Returns the cluster view once the partitions of a node that just failed have new leaders.
 async fn settled_view(call: &Call, asked: Option<&[MetadataRequestTopic]>) -> Arc<View> {
     if asks_again(call) {
         call.broker().await_unrest(NEWS_WITHIN).await;
@@ -118,7 +118,7 @@ fn may_create(call: &Call, client_wants_it: bool) -> bool {
         && (call.version() < CREATION_FLAG_FROM || client_wants_it)
 }
 
-/// Creates the legal names that do not exist, and says why the others could not be.
+/// Creates the missing topics with valid names, and returns the errors of those that could not be created.
 async fn create_missing(
     call: &Call,
     asked: &[MetadataRequestTopic],
@@ -148,9 +148,9 @@ async fn create_missing(
     let specs: Vec<TopicSpec> = missing.iter().map(spec).collect();
     let created = call.broker().create_topics(&specs, CREATION_TIMEOUT).await;
     let refused = |result: Result<Arc<Topic>, CreateRefused>| match result {
-        // Somebody was faster: the topic is there.
+        // The topic exists, possibly created by a concurrent request.
         Ok(_) | Err(CreateRefused::Catalog(Refused::TopicExists(_))) => None,
-        // It will be there soon, or another node can do it.
+        // Retriable: the topic will exist soon, or another node can create it.
         Err(CreateRefused::Propose(_)) => Some(ErrorCode::LeaderNotAvailable),
         Err(error) => Some((&error).into()),
     };
@@ -160,7 +160,8 @@ async fn create_missing(
         .collect()
 }
 
-/// Every node that is there. A node that belongs to none yet names itself, so that clients know whom they talk to.
+/// Returns the live nodes. A node that has not joined a cluster yet lists itself, so that clients know which broker
+/// they are connected to.
 fn brokers(view: &View, settings: &Settings) -> Vec<MetadataResponseBroker> {
     if view.catalog.nodes.is_empty() {
         let (host, port) = &settings.kafka_address;
@@ -195,7 +196,7 @@ impl Answer<'_> {
     ) -> MetadataResponseTopic {
         let id = topic_id(asked.topic_id);
         let name = match &asked.name {
-            // A client that gives an id means the id, whatever it puts into the name.
+            // A topic id takes precedence over the name.
             Some(TopicName(name)) if id == TopicId::ZERO => name,
             _ => return self.by_id(id),
         };

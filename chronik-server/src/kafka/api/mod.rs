@@ -1,4 +1,4 @@
-//! One file per API: decode what the codec left open, decide, ask the broker, answer.
+//! One file per API: finish decoding the request, validate it, call the broker and respond.
 
 pub(super) mod acls;
 pub(super) mod alter_configs;

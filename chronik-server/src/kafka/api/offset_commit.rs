@@ -1,4 +1,4 @@
-//! OffsetCommit: where a group stands, kept in the log before it is acknowledged.
+//! OffsetCommit: writes a group's offsets to the log before acknowledging them.
 
 use chronik_core::consumer_group::GroupError;
 use chronik_core::consumer_group::message::{
@@ -33,7 +33,7 @@ pub(in crate::kafka) async fn handle(
     OffsetCommitResponse::default().with_topics(answer(asked, result))
 }
 
-/// What exists of what the client commits for.
+/// Filters the commit down to the partitions that exist.
 fn known_partitions(call: &Call, asked: &[OffsetCommitRequestTopic]) -> Vec<CommittedTopic> {
     let view = call.broker().view();
     let known = |topic: &OffsetCommitRequestTopic| {
@@ -70,7 +70,8 @@ fn committed(partition: &OffsetCommitRequestPartition) -> CommittedPartition {
     }
 }
 
-/// Every partition that was asked for, in the client's order; those that were not passed on do not exist.
+/// Returns a result for every requested partition, in request order; those that were not passed to the coordinator do
+/// not exist.
 fn answer(
     asked: Vec<OffsetCommitRequestTopic>,
     result: Result<Vec<TopicOutcome>, GroupError>,

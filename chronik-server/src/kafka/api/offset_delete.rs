@@ -1,4 +1,4 @@
-//! OffsetDelete: takes committed offsets away, as long as no member reads the topic.
+//! OffsetDelete: deletes committed offsets, provided that no member is subscribed to the topic.
 
 use chronik_core::consumer_group::message::{DeleteOffsetsRequest, TopicOutcome};
 use kafka_protocol::messages::offset_delete_request::OffsetDeleteRequestTopic;

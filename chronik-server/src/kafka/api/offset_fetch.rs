@@ -18,7 +18,7 @@ use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
 
 const MANY_FROM: i16 = 8;
-/// Before, a refusal is told partition by partition.
+/// Before this version, a group error is reported per partition.
 const GROUP_ERROR_FROM: i16 = 2;
 
 pub(in crate::kafka) async fn handle(

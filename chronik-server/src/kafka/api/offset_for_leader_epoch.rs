@@ -1,4 +1,4 @@
-//! OffsetForLeaderEpoch: where an epoch ended, so that a client notices a log that was cut behind its back.
+//! OffsetForLeaderEpoch: the end offset of an epoch, so that a client can detect log truncation.
 
 use chronik_core::catalog::Topic;
 use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;

@@ -1,4 +1,5 @@
-//! Produce: checks every batch once, hands all of them over in arrival order, and answers when they are safe.
+//! Produce: validates every batch once, submits all of them in arrival order, and responds once they satisfy the
+//! requested acks.
 
 mod request;
 mod response;
@@ -37,7 +38,7 @@ const ALL: i16 = -1;
 /// The default timeout of producers. A request holds its memory while it waits, so a client cannot ask for more.
 const MAX_TIMEOUT_MS: i32 = 30_000;
 
-/// Requests of a connection reach the log in their order: either the batches are handed over within this call, or the
+/// Requests of a connection reach the log in order: either the batches are submitted within this call, or the
 /// connection reads no further request until they are.
 pub(in crate::kafka) fn start(call: Call, request: ProduceRequest, turns: &mut Turns) -> Reply {
     let timeout = Duration::from_millis(request.timeout_ms.clamp(0, MAX_TIMEOUT_MS) as u64);
@@ -86,13 +87,13 @@ async fn respond(
     }
 }
 
-/// A partition on the way to its answer.
+/// The state of a partition until its response is ready.
 enum Progress {
     Refused(PartitionAnswer),
     Pending(Pending),
 }
 
-/// A batch that was handed over.
+/// A batch that was submitted to the log.
 struct Pending {
     index: i32,
     log_append_time_ms: i64,
@@ -104,7 +105,7 @@ struct Pending {
 /// The name of a topic and how many consecutive rows of the request belong to it.
 type TopicRows = (Box<str>, usize);
 
-/// What holds for the whole request.
+/// Parameters that apply to the whole request.
 struct Terms {
     refusal: Option<(ErrorCode, &'static str)>,
     version: i16,
@@ -282,7 +283,7 @@ impl Pending {
             Ok(Err(error)) => failed(self.index, &error),
             Err(_) => {
                 metrics.io.timeouts.at(Operation::Commit).increment();
-                // After the append its fate is open.
+                // After the append, the outcome is unknown.
                 failed(self.index, &AppendError::Unknown)
             }
         }

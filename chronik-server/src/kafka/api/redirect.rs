@@ -21,7 +21,7 @@ pub(in crate::kafka) struct Endpoint {
     pub(in crate::kafka) rack: Option<String>,
 }
 
-/// What a client is told of a leader; nothing if nobody is known to lead.
+/// Converts a leader hint for the client; `None` if no leader is known.
 pub(super) fn hint(hint: Hint) -> Option<LeaderHint> {
     let node = hint.leader?.0 as i32;
     Some(LeaderHint {
@@ -30,7 +30,7 @@ pub(super) fn hint(hint: Hint) -> Option<LeaderHint> {
     })
 }
 
-/// Where the nodes of the hints can be reached, each once.
+/// Returns the endpoints of the hinted nodes, without duplicates.
 pub(super) fn endpoints_of(call: &Call, hints: impl Iterator<Item = LeaderHint>) -> Vec<Endpoint> {
     let mut nodes: Vec<i32> = hints.map(|hint| hint.node).collect();
     if nodes.is_empty() {

@@ -1,4 +1,4 @@
-//! SyncGroup: the leader hands in assignments, everyone gets theirs.
+//! SyncGroup: the group leader submits the assignments, and each member receives its own.
 
 use chronik_core::consumer_group::GroupError;
 use chronik_core::consumer_group::message::SyncRequest;
@@ -9,7 +9,7 @@ use super::convert::{member, text};
 use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
 
-/// From here on a client must say which protocol it believes in.
+/// From this version on a client must send its protocol type and name.
 const PROTOCOL_FROM: i16 = 5;
 
 pub(in crate::kafka) async fn handle(call: &Call, request: SyncGroupRequest) -> SyncGroupResponse {

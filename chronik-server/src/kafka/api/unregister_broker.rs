@@ -1,4 +1,4 @@
-//! UnregisterBroker: a node that holds nothing any more leaves the cluster for good.
+//! UnregisterBroker: permanently removes a node that no longer hosts any replica.
 
 use std::time::Duration;
 

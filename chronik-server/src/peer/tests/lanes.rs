@@ -34,7 +34,7 @@ enum Heard {
 /// Keeps what arrives, in order.
 struct Recorder {
     heard: mpsc::Sender<Heard>,
-    /// Takes no records for as long as this is set.
+    /// While this is set, the inbox blocks on records.
     is_stuck: Arc<AtomicBool>,
 }
 
@@ -168,7 +168,7 @@ impl Node {
             .await;
     }
 
-    /// Group messages until there are so many.
+    /// Collects Raft messages until there are `count`.
     async fn await_messages(&mut self, count: usize) -> Vec<GroupMessage> {
         let mut received = Vec::new();
         while received.len() < count {
@@ -179,7 +179,7 @@ impl Node {
         received
     }
 
-    /// One message to a node that is said to be alive.
+    /// Sends one message to a node that was reported alive.
     fn greet(&mut self, to: NodeId) {
         self.peers
             .send(to, Lane::Control, heartbeat(0))
@@ -339,7 +339,7 @@ async fn a_node_that_ends_is_suspected_at_once_and_its_breaker_refuses() {
     );
     assert!(start.elapsed() < BOUND / 2, "an open breaker does not wait");
     assert!(one.metrics.peer.breaker.at(PeerNode(2)).get() > 0);
-    // It comes back by itself, as another process.
+    // The node comes back as a new process and is reconnected automatically.
     let listener = TcpListener::bind(address).await.unwrap();
     let mut two = Node::start_on(2, Some("c"), listener, Limits::default());
     introduce(&one, &two);
@@ -375,7 +375,7 @@ async fn a_slow_node_gets_no_more_records_until_it_has_taken_half() {
     };
     until(|| offer(&mut one) == Err(Refused::Open)).await;
     assert!(one.metrics.peer.breaker.at(PeerNode(2)).get() > 0);
-    // Votes and signs of life go on.
+    // Votes and heartbeats still get through.
     one.greet(two.id);
     assert_eq!(
         one.peers.call(two.id, "echo".into(), BOUND).await,
@@ -467,7 +467,7 @@ async fn strange_bytes_are_answered_by_the_end_of_the_connection() {
         let mut tcp = tokio::net::TcpStream::connect(one.address).await.unwrap();
         tcp.write_all(bytes).await.unwrap();
         let mut answer = Vec::new();
-        // A reset is an end, too.
+        // A reset also counts as a close.
         let _ = timeout(BOUND, tcp.read_to_end(&mut answer))
             .await
             .expect("in time");

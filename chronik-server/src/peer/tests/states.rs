@@ -1,4 +1,4 @@
-//! Suspicion, the breaker and the pauses, without a network and without a clock.
+//! Tests the failure detector, the breaker and the backoff, without a network or a clock.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! What a pass makes of each entry of a log, on the log's low-priority thread.
+//! Applies a compaction pass to each log entry, on the log's low-priority thread.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -11,15 +11,15 @@ use chronik_wal::{Rewrite, Rewritten, Row};
 use crate::raft::effects::CHANGES_MEMBERS;
 use crate::records::{fold, unfolded};
 
-/// Decides what becomes of each entry of a log.
+/// Decides whether each log entry is kept, rewritten or erased.
 #[derive(Debug)]
 pub(super) struct Cleaner {
     pub(super) pass: Pass,
-    /// Behind the last record that the pass goes over: its batch keeps the place.
+    /// The offset after the last record of the pass. That record's batch is kept as a placeholder.
     pub(super) end_offset: i64,
-    /// Where the batches are by which producers are known again.
+    /// Per producer, the base offsets of the batches from which its state is recovered.
     pub(super) producers: HashMap<i64, Vec<i64>>,
-    /// When the first tombstone that stays may go.
+    /// When the first retained tombstone may be removed.
     pub(super) tombstones_until_ms: AtomicI64,
 }
 
@@ -29,13 +29,13 @@ impl Rewrite for Cleaner {
             return Rewritten::AsItIs;
         }
         if stored.is_empty() {
-            // A leader began its term here.
+            // The empty entry with which a leader started its term.
             return Rewritten::Erased;
         }
         let Ok(header) = BatchHeader::read(stored) else {
             return Rewritten::AsItIs;
         };
-        // A batch that rotted must not get a new checksum: whoever reads it has to see that it did.
+        // A corrupt batch must not get a new checksum: readers must be able to detect the corruption.
         if header.len() != stored.len() || header.crc != batch::checksum(stored) {
             return Rewritten::AsItIs;
         }
@@ -67,7 +67,7 @@ impl Rewrite for Cleaner {
 }
 
 impl Cleaner {
-    /// Whether a batch without records is needed: for the end of the log, or to know its producer's repetitions.
+    /// Whether an empty batch must be kept: to mark the end of the log, or to detect its producer's duplicates.
     fn keeps_place(&self, header: &BatchHeader) -> bool {
         let offsets = self.producers.get(&header.producer_id);
         let is_remembered = offsets.is_some_and(|offsets| offsets.contains(&header.base_offset));

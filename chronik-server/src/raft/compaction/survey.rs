@@ -1,4 +1,4 @@
-//! The thread that looks where the keys of a log are.
+//! The thread that scans a log for the offsets of its keys.
 
 use std::ops::ControlFlow;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -14,16 +14,16 @@ use crate::raft::effects::CHANGES_MEMBERS;
 use crate::raft::event::Event;
 use crate::records::unfolded;
 
-/// What a look at the new part of a log found.
+/// The result of scanning the dirty part of a log.
 #[derive(Debug)]
 pub(crate) struct Surveyed {
     pub(super) group: GroupUid,
     pub(super) keys: Keys,
-    /// Everything up to here is among the keys; none if the log could not be read.
+    /// The last index covered by the keys; `None` if the log could not be read.
     pub(super) reached_index: Option<u64>,
 }
 
-/// A log whose new part is to be looked at.
+/// A request to scan the dirty part of a log.
 pub(super) struct Job {
     pub(super) group: GroupUid,
     pub(super) plan: Plan,
@@ -31,7 +31,7 @@ pub(super) struct Job {
     pub(super) keys: Keys,
 }
 
-/// Starts the thread; it takes one log at a time.
+/// Starts the thread, which scans one log at a time.
 pub(super) fn start(reader: Reader, inbox: Sender<Event>) -> std::io::Result<SyncSender<Job>> {
     let (jobs, work) = sync_channel(1);
     std::thread::Builder::new()
@@ -42,7 +42,7 @@ pub(super) fn start(reader: Reader, inbox: Sender<Event>) -> std::io::Result<Syn
 
 fn survey_all(reader: &Reader, inbox: &Sender<Event>, work: &Receiver<Job>) {
     while let Ok(job) = work.recv() {
-        // The shard has ended: nobody needs it any more.
+        // The shard has stopped, so the result is no longer needed.
         if inbox.send(Event::Surveyed(survey(reader, job))).is_err() {
             return;
         }

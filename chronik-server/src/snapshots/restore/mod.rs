@@ -1,5 +1,5 @@
-//! From snapshots to a data directory that a node begins with. It is done while no node uses the directory, and it never
-//! brings back an old identity: a restored node is let into its cluster as a new incarnation, or it begins a new cluster.
+//! Builds a node's data directory from snapshots. This runs while no node uses the directory, and never revives an old
+//! identity: a restored node either rejoins its cluster as a new incarnation or bootstraps a new cluster.
 
 mod reborn;
 
@@ -21,13 +21,13 @@ use crate::clock;
 use crate::config::{Config, SnapshotCompression};
 use crate::data_dir::{DataDir, DataDirError, Identity, RESTORED_FILE};
 
-/// What an operator wants restored.
+/// An operator's restore request.
 #[derive(Clone, Debug)]
 pub struct Wish {
     pub files: Vec<PathBuf>,
     /// All nodes of the cluster are lost.
     pub new_cluster: bool,
-    /// Only says what would be done.
+    /// Only reports what would be done.
     pub dry_run: bool,
 }
 
@@ -56,7 +56,7 @@ pub enum RestoreRefused {
     Write { path: PathBuf, source: FormatError },
 }
 
-/// A snapshot in the data directory of a node that was restored and never ran since.
+/// The snapshot in the data directory of a node that was restored and has not run since.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Restored {
     path: PathBuf,
@@ -71,14 +71,14 @@ pub(crate) enum RestoredError {
     Other { path: PathBuf },
 }
 
-/// What a directory is to hold.
+/// The contents to write to the data directory.
 struct Beginning {
     identity: Identity,
     header: Header,
     parts: Vec<Part>,
 }
 
-/// What a section of the file may hold.
+/// Size limit for a section of the file.
 const SECTION_BYTES: usize = 1 << 20;
 
 impl Restored {
@@ -102,14 +102,14 @@ impl Restored {
         }
     }
 
-    /// The log has all of it.
+    /// Removes the file once the log contains all of its state.
     pub(crate) fn remove(&self) {
-        // It is gone already, or it stays and does no harm.
+        // Either it is already gone, or it stays and does no harm.
         _ = std::fs::remove_file(&self.path);
     }
 }
 
-/// Does what the operator wants, or only says what that is.
+/// Performs the restore, or only reports what it would do in a dry run.
 pub fn run(config: &Config, wish: &Wish) -> Result<Restoration, RestoreRefused> {
     let directory = &config.node.data_dir;
     DataDir::check_vacant(directory)?;
@@ -141,7 +141,7 @@ pub fn run(config: &Config, wish: &Wish) -> Result<Restoration, RestoreRefused> 
     Ok(told)
 }
 
-/// A node that its cluster will let in again.
+/// Prepares a node that will rejoin its cluster.
 fn come_back(
     config: &Config,
     header: Header,
@@ -161,7 +161,7 @@ fn come_back(
     })
 }
 
-/// The first node of a new cluster.
+/// Prepares the first node of a new cluster.
 fn found(
     config: &Config,
     header: Header,
@@ -216,7 +216,7 @@ fn made_here(header: Header, config: &Config) -> Header {
     }
 }
 
-/// The identity comes last: without it nobody begins with the rest.
+/// Writes the identity last: without it, no node starts from the other files.
 fn write(directory: &Path, beginning: Beginning) -> Result<(), RestoreRefused> {
     let Beginning {
         mut identity,
@@ -278,7 +278,7 @@ fn read_all(paths: &[PathBuf]) -> Result<(Files, Vec<Part>), RestoreRefused> {
     Ok((files, parts))
 }
 
-/// What is done, in words and figures.
+/// Builds the report of the restore, as text and counts.
 fn tell(
     config: &Config,
     wish: &Wish,
@@ -324,7 +324,7 @@ fn tell(
         new_cluster: wish.new_cluster,
         from_cluster_id: from,
         cluster_id: match wish.dry_run && wish.new_cluster {
-            // It is made when it is needed.
+            // The id is generated only in a real restore.
             true => String::new(),
             false => beginning.identity.cluster_id.clone(),
         },
@@ -338,7 +338,7 @@ fn tell(
 }
 
 impl RestoreRefused {
-    /// The same for programs, with the next thing to try.
+    /// Converts this to a machine-readable error, with a hint on what to try next.
     pub fn to_admin(&self) -> AdminError {
         let (code, check, hint) = match self {
             RestoreRefused::DataDir(DataDirError::InUse { .. }) => (

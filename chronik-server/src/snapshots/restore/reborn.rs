@@ -1,5 +1,5 @@
-//! What a new cluster begins with, when all nodes of the old one are lost: its topics, their boundaries, and the
-//! offsets of consumer groups, but no record.
+//! Builds the initial state of a new cluster after all nodes of the old one are lost: its topics, their offset bounds,
+//! and the offsets of consumer groups, but no records.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use chronik_core::partition::Log;
 
 use crate::snapshots::Part;
 
-/// Who begins, and with whom.
+/// The new cluster's id, its first node, and all its nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Founding {
     pub(super) cluster_id: String,
@@ -20,7 +20,7 @@ pub(super) struct Founding {
     pub(super) nodes: Vec<NodeId>,
 }
 
-/// Why a new cluster cannot begin with these parts.
+/// Why a new cluster cannot be bootstrapped from these parts.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RebornError {
     #[error("the consumer groups of group {group} cannot be read")]
@@ -32,21 +32,21 @@ pub(super) enum RebornError {
     #[error("{}", missing(.partitions, .nodes))]
     Missing {
         partitions: Vec<String>,
-        /// Who held them.
+        /// The nodes that held them.
         nodes: Vec<NodeId>,
     },
 }
 
-/// Elections that may have taken place after the parts were written down: clients that saw one of those leaders would
-/// not believe one with a lower epoch.
+/// Terms skipped to cover elections after the snapshot: clients that saw one of those leaders would reject a leader
+/// with a lower epoch.
 const SKIPPED_TERMS: u64 = 1000;
 const LARGEST_TERM: u64 = i32::MAX as u64 / 2;
-/// Records that may have been written between two looks at one node, and more.
+/// A generous upper bound on the records written between the captures of two groups on one node.
 const CONSUMED_AHEAD: i64 = 1 << 32;
-/// Partitions that a refusal names.
+/// Maximum number of partitions named in an error.
 const NAMED: usize = 5;
 
-/// The newest of several parts of each group: all of them are of one history.
+/// Returns the newest part of each group. All parts belong to the same history.
 pub(super) fn newest(parts: impl IntoIterator<Item = Part>) -> BTreeMap<GroupUid, Part> {
     let mut newest: BTreeMap<GroupUid, Part> = BTreeMap::new();
     for part in parts {
@@ -58,7 +58,7 @@ pub(super) fn newest(parts: impl IntoIterator<Item = Part>) -> BTreeMap<GroupUid
     newest
 }
 
-/// The same state as the beginning of another history.
+/// Turns the same state into the start of a new cluster's history.
 pub(super) fn reborn(
     parts: &BTreeMap<GroupUid, Part>,
     catalog: &Catalog,
@@ -95,13 +95,14 @@ pub(super) fn reborn(
     Ok(reborn)
 }
 
-/// Where a log goes on: behind every record that is known, and every one that somebody is known to have consumed. The
-/// node may have known less of the partition than of its consumers; what they saw is not given to another record.
+/// Returns the offset at which a log continues: after every known record, and after every record known to have been
+/// consumed. The snapshot of the partition may be older than its consumers' offsets, and an offset that they saw must
+/// not be reused for another record.
 fn end_offset(part: &Part, consumed: Option<i64>) -> i64 {
     let known = part.high_watermark;
     match consumed {
         Some(consumed) if consumed <= known + CONSUMED_AHEAD => known.max(consumed),
-        // A client may commit any number.
+        // A client may commit an arbitrary offset.
         _ => known,
     }
 }
@@ -137,7 +138,7 @@ fn without_records(part: &Part, end_offset: i64, founding: &Founding) -> Part {
     }
 }
 
-/// A group of one voter that goes on behind the last entry that is known to be committed.
+/// Builds a single-voter group that continues after the last entry known to be committed.
 fn begin(part: &Part, state: Bytes, founding: &Founding) -> Part {
     let first = ReplicaId::new(founding.first, 1);
     Part {

@@ -1,4 +1,4 @@
-//! What is refused, what is written, and what a new cluster begins with.
+//! Tests what a restore rejects, what it writes, and the initial state of a new cluster.
 
 use std::fs;
 use std::path::PathBuf;
@@ -139,7 +139,7 @@ fn half_a_restoration_is_no_node() {
 #[test]
 fn a_new_cluster_begins_behind_everything_that_was_known() {
     let (place, config) = place();
-    // Two nodes looked at different times, and consumers were ahead of one of them.
+    // Two nodes took their snapshots at different times, and consumers were ahead of one of them.
     let older = saved(&place, 1, &header(), &[part(1024, 40, 33), meta()]);
     let mut offsets = part(1025, 9, 7);
     offsets.consumer_groups = Some(image(&[("orders", 0, 57), ("orders", 1, i64::MAX)]));

@@ -1,4 +1,4 @@
-//! `chronikctl bundle analyze`: the doctor reads what was collected elsewhere, and asks nobody.
+//! `chronikctl bundle analyze`: runs the doctor on a bundle collected elsewhere, without contacting any node.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Gzipped tape archives, in the form that POSIX calls ustar: written whole or not at all, read with a bound.
+//! Gzipped tar archives in POSIX ustar format, written atomically and read with a size limit.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,10 +16,10 @@ const NAME: std::ops::Range<usize> = 0..100;
 const SIZE: std::ops::Range<usize> = 124..136;
 const SUM: std::ops::Range<usize> = 148..156;
 const MAGIC: std::ops::Range<usize> = 257..262;
-/// A file that unfolds to more is none of ours.
+/// An archive that decompresses to more than this is not a bundle.
 const MAX_UNFOLDED_BYTES: u64 = 512 << 20;
 
-/// Under a temporary name, which becomes its own once everything is on disk.
+/// Writes under a temporary name, and renames the file once everything is on disk.
 pub(super) fn write(path: &Path, contents: &[(String, Vec<u8>)]) -> io::Result<u64> {
     let part = path.with_extension("part");
     let mut out = GzEncoder::new(File::create(&part)?, Compression::default());
@@ -28,7 +28,7 @@ pub(super) fn write(path: &Path, contents: &[(String, Vec<u8>)]) -> io::Result<u
         out.write_all(content)?;
         out.write_all(&vec![0; padding(content.len())])?;
     }
-    // Two empty blocks are the end.
+    // Two empty blocks mark the end of the archive.
     out.write_all(&[0; 2 * BLOCK])?;
     let file = out.finish()?;
     file.sync_all()?;
@@ -36,7 +36,7 @@ pub(super) fn write(path: &Path, contents: &[(String, Vec<u8>)]) -> io::Result<u
     Ok(file.metadata()?.len())
 }
 
-/// Every file of an archive, by its name.
+/// Returns every file of an archive, by name.
 pub(super) fn read(path: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
     let mut unfolded = Vec::new();
     let folded = GzDecoder::new(File::open(path)?);
@@ -70,7 +70,7 @@ fn files(mut archive: &[u8]) -> io::Result<BTreeMap<String, Vec<u8>>> {
     }
 }
 
-/// The block in front of a file.
+/// Builds the header block that precedes a file.
 fn header(name: &str, len: usize) -> [u8; BLOCK] {
     let mut block = [0; BLOCK];
     let mut field = |at: usize, text: &[u8]| block[at..at + text.len()].copy_from_slice(text);
@@ -88,7 +88,7 @@ fn header(name: &str, len: usize) -> [u8; BLOCK] {
     block
 }
 
-/// It is made with blanks in its own place.
+/// Computes the header checksum, counting the checksum field itself as spaces.
 fn sum(header: &[u8]) -> usize {
     let bytes = header.iter().enumerate();
     let counted = bytes.map(|(place, byte)| match SUM.contains(&place) {

@@ -1,4 +1,4 @@
-//! What is collected of a cluster. A list of what may be collected cannot leak what it forgot.
+//! Collects the contents of a support bundle. It uses an allowlist, so an oversight cannot leak data.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use crate::exit::Failure;
 use crate::output::{Steps, Warning};
 use crate::session::Session;
 
-/// What was said of a cluster, at one time.
+/// The data collected from a cluster at one time.
 pub(crate) struct Collected {
     pub(crate) view: ClusterView,
-    /// By name; a sentence where there is nothing.
+    /// By name, with an error message for each file that could not be collected.
     pub(crate) files: Vec<(String, Result<Vec<u8>, String>)>,
     pub(crate) warnings: Vec<Warning>,
     pub(crate) taken_at: String,
 }
 
-/// What a bundle never has.
+/// What a bundle never contains.
 pub(super) const WITHHELD: [&str; 4] = [
     "records",
     "metadata and assignments of consumer groups",
@@ -32,15 +32,15 @@ pub(super) const WITHHELD: [&str; 4] = [
     "log files (each place that warned is told once, with its last words)",
 ];
 
-/// Events that are remembered come at once; whoever waits longer waits for new ones.
+/// Retained events arrive immediately; waiting longer would only wait for new ones.
 const EVENTS_PAUSE: Duration = Duration::from_millis(300);
-/// If nobody says how far back.
+/// Default for how far back to collect.
 const SINCE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The file of what happened.
+/// Name of the events file.
 const EVENTS: &str = "events.jsonl";
 
-/// Of the cluster as a whole: the name of the file, and the route.
+/// Returns the file name and route of each cluster-wide request.
 fn of_the_cluster(since_ms: u64) -> Vec<(&'static str, String)> {
     let routes = [
         ("cluster-view.json", "/v1/cluster/view"),
@@ -57,13 +57,13 @@ fn of_the_cluster(since_ms: u64) -> Vec<(&'static str, String)> {
         .to_vec();
     let history = format!("/v1/raft/history?within_ms={since_ms}");
     routes.push(("raft-history.json", history));
-    // The last question: what changed since the first look is seen in it.
+    // The last request, which shows what changed since the first status.
     let later = "/v1/raft/status?all=true".to_owned();
     routes.push(("raft-status-later.json", later));
     routes
 }
 
-/// Of each node, asked of the node itself.
+/// Returns the requests that are sent directly to each node.
 fn of_a_node(since_ms: u64) -> [(&'static str, String); 6] {
     let digest = format!("/v1/node/log-digest?within_ms={since_ms}");
     [
@@ -76,7 +76,7 @@ fn of_a_node(since_ms: u64) -> [(&'static str, String); 6] {
     ]
 }
 
-/// Asks for everything on the list. Nodes that do not answer leave gaps that say why.
+/// Collects everything on the allowlist. For nodes that do not respond, the error is recorded instead.
 pub(crate) async fn collect(
     session: &Session,
     since: Option<Duration>,
@@ -87,7 +87,7 @@ pub(crate) async fn collect(
     let since_ms = u64::try_from(since).unwrap_or(u64::MAX);
     let steps = Steps::default();
     let of_the_cluster = of_the_cluster(since_ms);
-    // Besides them the events are asked for, and how far the nodes can be reached from here.
+    // Two more steps: the events, and whether the nodes are reachable from this machine.
     let count = of_the_cluster.len() + 2 + view.nodes.len() * of_a_node(since_ms).len();
     let ask = async {
         let mut files = Vec::new();
@@ -112,7 +112,7 @@ pub(crate) async fn collect(
     })
 }
 
-/// What is known of one node, as files of its folder.
+/// Collects the files of one node's folder.
 async fn of_node(
     session: &Session,
     steps: &Steps,
@@ -142,7 +142,7 @@ async fn of_node(
 async fn fetch(client: &Client, route: &str) -> Result<Vec<u8>, String> {
     let answer = client.http("GET", route, String::new()).await;
     let (status, body) = answer.map_err(|error| error.message)?;
-    // A node that is not ready says so with an answer of its own.
+    // A node that is not ready responds with 503, which is still a useful response.
     match status {
         200 | 503 => Ok(body.to_vec()),
         other => Err(format!(
@@ -152,7 +152,7 @@ async fn fetch(client: &Client, route: &str) -> Result<Vec<u8>, String> {
     }
 }
 
-/// What happened, as far as the node that answers remembers.
+/// Returns the events that the responding node has retained.
 async fn happened(session: &Session, since_ms: u64) -> Result<Vec<u8>, String> {
     let request = EventsRequest {
         within_ms: since_ms,

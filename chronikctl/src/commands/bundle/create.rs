@@ -1,4 +1,5 @@
-//! `chronikctl bundle create`: everything on the list in one file, with a manifest that says what is in it and what not.
+//! `chronikctl bundle create`: writes everything on the allowlist into one file, with a manifest of what is included
+//! and what is not.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,10 +18,10 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The file; one in this folder with the time in its name if not given
+    /// Output file; defaults to a timestamped name in the current directory
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// What happened and was complained of in this last while; a day if not given
+    /// How far back to collect events and logged warnings; defaults to one day
     #[arg(long, value_name = "TIME", value_parser = duration)]
     since: Option<Duration>,
 }
@@ -31,7 +32,7 @@ pub(crate) struct Written {
     path: PathBuf,
     bytes: u64,
     files: Vec<Entry>,
-    /// What a bundle never has.
+    /// What a bundle never contains.
     withheld: Vec<String>,
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct Written {
 struct Entry {
     name: String,
     bytes: u64,
-    /// Why it is missing.
+    /// Why the file is missing.
     error: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! `chronikctl bundle`: what somebody needs to look at a cluster from afar, and nothing that is not on the list.
+//! `chronikctl bundle`: support bundles for diagnosing a cluster remotely, limited to allowlisted data.
 
 mod analyze;
 mod archive;
@@ -16,12 +16,12 @@ pub(crate) use create::Written;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bundle {
-    /// Writes what is known of the cluster and its nodes into one file
+    /// Collects the state of the cluster and its nodes into one file
     #[command(
         after_help = "Examples:\n  chronikctl bundle create\n  chronikctl bundle create --since 1h --to /tmp/for-support.tar.gz"
     )]
     Create(create::Args),
-    /// The doctor, for a cluster that is known from a bundle only; exits 10 if something is wrong
+    /// Runs the doctor offline on a bundle; exits 10 if it finds a problem
     #[command(
         after_help = "Examples:\n  chronikctl bundle analyze for-support.tar.gz\n  chronikctl bundle analyze for-support.tar.gz -o json"
     )]

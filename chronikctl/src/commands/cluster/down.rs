@@ -1,4 +1,4 @@
-//! `chronikctl cluster down`: an orderly end of all nodes that `up` started.
+//! `chronikctl cluster down`: gracefully stops all nodes that `up` started.
 
 use super::local::{self, Place};
 use crate::exit::Failure;

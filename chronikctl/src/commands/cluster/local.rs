@@ -1,4 +1,4 @@
-//! What is written down of a cluster on this machine, and which of its processes run.
+//! The saved description of a local cluster, and which of its processes are running.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -14,13 +14,13 @@ use crate::exit::Failure;
 use crate::output::{Answer, Cell, Column, Table, Tone};
 use crate::session::Session;
 
-/// Where a cluster is kept, and what it is called.
+/// The directory and name of a local cluster.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Place {
-    /// Its name, and that of its context
+    /// Name of the cluster and of its context
     #[arg(long, value_name = "NAME", default_value = USUAL_NAME)]
     pub(super) name: String,
-    /// Where its data is kept, instead of the user's data folder
+    /// Directory for the cluster's data, instead of the user's data folder
     #[arg(long, value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
 }
@@ -30,7 +30,7 @@ pub(crate) struct Place {
 pub(crate) struct LocalCluster {
     pub(super) name: String,
     pub(super) directory: PathBuf,
-    /// What Kafka's clients call `bootstrap.servers`.
+    /// The value of `bootstrap.servers` for Kafka clients.
     pub(super) bootstrap: String,
     pub(super) admin: Vec<String>,
     pub(super) nodes: Vec<LocalNode>,
@@ -40,7 +40,7 @@ pub(crate) struct LocalCluster {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(super) struct LocalNode {
     pub(super) node_id: usize,
-    /// None while it does not run.
+    /// None while the node is not running.
     pub(super) pid: Option<u32>,
     #[schemars(with = "String")]
     pub(super) kafka: SocketAddr,
@@ -51,12 +51,13 @@ pub(super) struct LocalNode {
     pub(super) log: PathBuf,
 }
 
-/// The cluster that is meant if none is named.
+/// The default cluster name.
 const USUAL_NAME: &str = "local";
-/// The server's own drain is shorter.
+/// Longer than the server's own drain timeout.
 const STOP_BOUND: Duration = Duration::from_secs(60);
 
-/// An orderly end of these processes. All at once: the last of several would look for others to lead in its place.
+/// Stops these processes gracefully, all at once: stopped one by one, the last would look for other nodes to transfer
+/// leadership to.
 pub(super) fn stop(pids: &[u32]) -> Result<(), Failure> {
     let outcomes: Vec<_> = std::thread::scope(|scope| {
         let end = |pid: &u32| {
@@ -75,10 +76,10 @@ pub(super) fn stop(pids: &[u32]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The server's program: the one that is named, or beside this program, or on the PATH.
+/// Finds the server binary: the given one, else next to this program, else on the PATH.
 pub(crate) fn server_program(session: &Session, named: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(program) = named {
-        // Nodes start in folders of their own.
+        // Nodes start in their own working directories.
         return std::path::absolute(program).map_err(|error| {
             Failure::usage(format!("cannot find {}: {error}", program.display()))
         });
@@ -103,7 +104,7 @@ impl Place {
         self.dir.clone().unwrap_or_else(named)
     }
 
-    /// What to type to do something with the cluster there.
+    /// Returns the command line that runs `verb` on this cluster.
     pub(super) fn command(&self, verb: &str) -> String {
         let mut words = vec![format!("chronikctl cluster {verb}")];
         if self.name != USUAL_NAME {
@@ -115,7 +116,7 @@ impl Place {
         words.join(" ")
     }
 
-    /// The cluster that was started there.
+    /// Loads the cluster that was started in this directory.
     pub(super) fn cluster(&self, session: &Session) -> Result<LocalCluster, Failure> {
         let directory = self.directory(session);
         LocalCluster::read(&directory).ok_or_else(|| {
@@ -126,7 +127,7 @@ impl Place {
 }
 
 impl LocalNode {
-    /// Where it keeps all that it has: beside its log.
+    /// Returns the node's data directory, next to its log file.
     pub(super) fn data(&self) -> PathBuf {
         self.log.with_file_name("data")
     }
@@ -141,7 +142,7 @@ impl LocalNode {
 }
 
 impl LocalCluster {
-    /// What was written down; the numbers of processes that ended are left out.
+    /// Reads the saved description, dropping the pids of processes that have exited.
     pub(super) fn read(directory: &Path) -> Option<LocalCluster> {
         let text = fs::read_to_string(file(directory)).ok()?;
         let mut cluster: LocalCluster = serde_json::from_str(&text).ok()?;
@@ -196,15 +197,15 @@ fn file(directory: &Path) -> PathBuf {
     directory.join("cluster.json")
 }
 
-/// After a reboot the number may belong to somebody else, and a server's program may have any name: a node is known by the
-/// folder that it was given.
+/// After a reboot the pid may belong to another process, and the server binary may have any name, so a node is
+/// recognized by the data directory on its command line.
 fn is_node(pid: u32, data: &Path) -> bool {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let mut words = line.split(|byte| *byte == 0);
     words.any(|word| word == data.as_os_str().as_encoded_bytes()) && process_exists(pid)
 }
 
-/// As one word of a shell.
+/// Quotes text as a single shell word.
 fn quoted(text: &str) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
     match text.chars().all(is_plain) {

@@ -1,4 +1,4 @@
-//! `chronikctl cluster logs`: what the nodes of a cluster on this machine log, a line after the other.
+//! `chronikctl cluster logs`: prints the logs of a local cluster's nodes, line by line.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -18,27 +18,27 @@ use crate::session::Session;
 pub(crate) struct Args {
     /// Only this node
     node: Option<usize>,
-    /// Go on with what comes
+    /// Keep printing new lines as they are logged
     #[arg(short, long)]
     follow: bool,
-    /// The newest so many lines of each node
+    /// Number of most recent lines to show per node
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20)]
     count: usize,
     #[command(flatten)]
     place: Place,
 }
 
-/// One node's log, read up to a place.
+/// One node's log and the position read so far.
 struct Log {
     node: usize,
     path: PathBuf,
     read_bytes: u64,
-    /// The beginning of a line whose end is not there yet.
+    /// An incomplete last line.
     rest: String,
 }
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Of a log that is longer, only the end is looked at.
+/// Only this many bytes at the end of a longer log are read.
 const MAX_TAIL_BYTES: u64 = 4 << 20;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
@@ -92,7 +92,8 @@ impl Log {
         Ok(())
     }
 
-    /// The lines that are whole since the last look. A log that became shorter was begun anew.
+    /// Returns the lines completed since the last read. A log that became shorter was restarted, and is read from its
+    /// beginning.
     fn lines(&mut self) -> io::Result<Vec<String>> {
         let mut file = File::open(&self.path)?;
         if file.metadata()?.len() < self.read_bytes {

@@ -22,12 +22,12 @@ pub(crate) enum Cluster {
     /// The same as `chronikctl health`
     #[command(after_help = "Examples:\n  chronikctl cluster health --wait=1m")]
     Health(health::Args),
-    /// Starts a cluster on this machine, or what is missing of it
+    /// Starts a cluster on this machine, or those of its nodes that are not running
     #[command(
         after_help = "Examples:\n  chronikctl cluster up\n  chronikctl cluster up --nodes 1 --name single"
     )]
     Up(up::Args),
-    /// Stops a cluster on this machine; its data stays
+    /// Stops a cluster on this machine and keeps its data
     #[command(
         after_help = "Examples:\n  chronikctl cluster down\n  chronikctl cluster down --name single"
     )]
@@ -37,7 +37,7 @@ pub(crate) enum Cluster {
         after_help = "Examples:\n  chronikctl cluster reset --dry-run\n  chronikctl cluster reset --yes"
     )]
     Reset(reset::Args),
-    /// What the nodes of a cluster on this machine log
+    /// Shows the node logs of a cluster on this machine
     #[command(
         after_help = "Examples:\n  chronikctl cluster logs\n  chronikctl cluster logs 2 -f\n  chronikctl cluster logs -n 100 -o jsonl"
     )]

@@ -1,4 +1,4 @@
-//! `chronikctl cluster reset`: a cluster on this machine is stopped and forgets everything.
+//! `chronikctl cluster reset`: stops a local cluster and deletes all its data.
 
 use std::fs;
 
@@ -23,7 +23,7 @@ pub(crate) struct Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let mut cluster = args.place.cluster(session)?;
-    // It is this cluster that is meant, whatever the chosen context is, and its own protection that counts.
+    // The target is this cluster, regardless of the current context, so its own protection settings apply.
     let mut settings = session.settings.clone();
     let mut known = config::read_contexts(&settings.paths.contexts)?;
     settings.context = Context {
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     mutate::carry_out(&own, &args.consent, plan, act).await
 }
 
-/// What is not there needs not be forgotten.
+/// Removes a folder; a missing one is not an error.
 fn forget(folder: &std::path::Path) -> std::io::Result<()> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -68,7 +68,7 @@ fn forget(folder: &std::path::Path) -> std::io::Result<()> {
     }
 }
 
-/// The next cluster at these addresses is another one.
+/// Unpins the context's cluster id: the next cluster at these addresses will have a different one.
 fn unpin(session: &Session, name: &str) -> Result<(), Failure> {
     let file = &session.settings.paths.contexts;
     let mut known = config::read_contexts(file)?;

@@ -1,4 +1,5 @@
-//! `chronikctl cluster up`: real nodes on this machine, which outlive the command; what runs already is left alone.
+//! `chronikctl cluster up`: starts real nodes on this machine, which outlive the command; nodes that are already
+//! running are left alone.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -20,24 +21,24 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
     #[command(flatten)]
     place: Place,
-    /// The server's program, instead of the one beside this program or on the PATH
+    /// Server binary, instead of the one next to this program or on the PATH
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// How long the nodes may take to be ready
+    /// Maximum time to wait for the nodes to become ready
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
     within: Duration,
 }
 
-/// The first node's, as those of a server without arguments; each further node has the next ones.
+/// The first node's ports, equal to the server's defaults; each further node uses the next ones.
 const KAFKA_PORT: u16 = 9092;
 const PEER_PORT: u16 = 9192;
 const ADMIN_PORT: u16 = 9292;
-/// Between two looks at a node that starts.
+/// Polling interval while a node starts.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
@@ -54,7 +55,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     }
     fs::create_dir_all(&directory)
         .map_err(|error| failed(format!("cannot make {}: {error}", directory.display())))?;
-    // Processes get it as their working directory, from where a relative path would mean something else.
+    // The processes use it as their working directory, where a relative path would resolve differently.
     let directory = fs::canonicalize(&directory)
         .map_err(|error| failed(format!("cannot find {}: {error}", directory.display())))?;
     let doors = match &known {
@@ -74,7 +75,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         &doors,
         known.as_ref(),
     );
-    // From here on an interruption is awaited: none can fall between a start and the note of it.
+    // From here on SIGINT is handled, so it cannot fall between starting a node and recording its pid.
     let mut interrupts = signal(SignalKind::interrupt())
         .map_err(|error| failed(format!("interruptions cannot be awaited: {error}")))?;
     let mut started = Vec::new();
@@ -84,7 +85,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
             cluster.nodes[node].pid = Some(pid);
             started.push(pid);
         }
-        // Written at once, so that `down` finds also what another node's failure left behind.
+        // Written immediately, so that `down` also finds the nodes left running after another node failed to start.
         cluster.write()?;
     }
     tokio::select! {
@@ -98,7 +99,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(told(&cluster, &args.place, started.len()))
 }
 
-/// Whoever interrupts a start wants no cluster: what it started ends, and what ran before goes on.
+/// Rolls back an interrupted start: stops the nodes that it started, and leaves those that were already running.
 fn give_up(cluster: &mut LocalCluster, started: &[u32]) -> Result<Failure, Failure> {
     note("interrupted: the nodes that were started are stopped again");
     local::stop(started)?;
@@ -153,7 +154,7 @@ fn described(
     }
 }
 
-/// The usual ports where nobody listens, other ones where somebody does.
+/// Returns the default ports if all are free, and other ports otherwise.
 fn free_doors(nodes: u16) -> Result<Vec<Doors>, Failure> {
     let usual = |position: u16| {
         let address = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port + position));
@@ -197,13 +198,13 @@ async fn await_ready(node: &LocalNode, launch: &Launch, until: Instant) -> Resul
     Err(failed(format!("{why}; it said:\n{}", launch.log_tail())))
 }
 
-/// Makes a context for it; one that somebody wrote is left alone.
+/// Creates a context for the cluster; one that the user wrote is left alone.
 fn remember(session: &Session, cluster: &LocalCluster) -> Result<(), Failure> {
     let file = &session.settings.paths.contexts;
     let mut known = config::read_contexts(file)?;
     let name = &cluster.name;
     let present = known.contexts.get(name).cloned().unwrap_or_default();
-    // Clusters on this machine get other ports now and then.
+    // The ports of local clusters change occasionally.
     let is_here = |address: &String| address.starts_with("127.0.0.1:");
     if !present.admin.iter().all(is_here) {
         let message = format!("warning: context {name} is of another cluster and stays as it is");

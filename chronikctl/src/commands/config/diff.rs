@@ -1,4 +1,4 @@
-//! `chronikctl config diff`: settings of the nodes next to each other.
+//! `chronikctl config diff`: compares the settings of the nodes side by side.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Settings that are the same everywhere as well
+    /// Also show settings that are equal on all nodes
     #[arg(long)]
     all: bool,
 }
 
-/// What every node has for itself alone.
+/// Settings that are specific to each node.
 const OWN: [&str; 5] = [
     "advertised.listeners",
     "broker.id",
@@ -64,7 +64,7 @@ async fn by_admin(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
     Ok(diff)
 }
 
-/// As far as Kafka's protocol tells.
+/// Compares the settings that the Kafka protocol exposes.
 async fn by_kafka(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
     let mut kafka = session.own_kafka().await?;
     let mut answers: BTreeMap<u64, Values> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! `chronikctl config get`: a topic's settings by Kafka's protocol, a node's by its own words.
+//! `chronikctl config get`: a topic's settings through the Kafka protocol, a node's as the node itself reports them.
 
 use std::fmt;
 
@@ -24,7 +24,7 @@ pub(crate) struct Args {
     /// Only these settings
     #[arg(value_name = "SETTING")]
     names: Vec<String>,
-    /// Only settings that do not have their default
+    /// Only settings that differ from their default
     #[arg(long)]
     changed: bool,
 }
@@ -37,14 +37,14 @@ pub(crate) struct Settings {
     settings: Vec<Setting>,
 }
 
-/// Whose settings they are.
+/// The topic or node that the settings belong to.
 pub(crate) enum Of<'a> {
     Topic(&'a str),
     Node(u64),
 }
 
 const DESCRIBE_CONFIGS: i16 = 2;
-/// Kafka's numbers for topics and nodes among the resources.
+/// Kafka's resource types for topics and brokers.
 const TOPIC: i8 = 2;
 pub(super) const NODE: i8 = 4;
 
@@ -80,14 +80,14 @@ fn chosen(settings: Vec<Setting>, args: &Args) -> Result<Vec<Setting>, Failure> 
     Ok(settings.into_iter().filter(is_wanted).collect())
 }
 
-/// What holds for a topic, as any broker says.
+/// Returns a topic's effective settings from any broker.
 pub(crate) async fn of_topic(kafka: &mut Kafka, topic: &str) -> Result<Vec<Setting>, Failure> {
     let request = request(TOPIC, topic);
     let answer = kafka.any(DESCRIBE_CONFIGS, &request).await?;
     read(answer.results, "topic", topic)
 }
 
-/// The same, as one broker says.
+/// The same, from a specific broker.
 pub(crate) async fn of_topic_at(
     kafka: &mut Kafka,
     broker: i32,
@@ -98,7 +98,8 @@ pub(crate) async fn of_topic_at(
     read(answer.results, "topic", topic)
 }
 
-/// What a node was configured with: all of it by the admin API, and what Kafka's words are enough for without.
+/// Returns a node's configuration: all of it through the admin API, or without that API, what the Kafka protocol
+/// exposes.
 async fn of_node(session: &Session, node: u64) -> Result<(String, Vec<Setting>), Failure> {
     if session.settings.context.kind == Kind::Kafka {
         let mut kafka = session.own_kafka().await?;
@@ -118,7 +119,7 @@ async fn of_node(session: &Session, node: u64) -> Result<(String, Vec<Setting>),
     Ok((view.cluster_id, config.settings))
 }
 
-/// What a broker says of itself by Kafka's protocol.
+/// Returns a broker's own settings through the Kafka protocol.
 pub(super) async fn of_broker(kafka: &mut Kafka, node: i32) -> Result<Vec<Setting>, Failure> {
     let name = node.to_string();
     let answer = kafka
@@ -158,7 +159,7 @@ fn setting(config: DescribeConfigsResourceResult) -> Setting {
         true => "(secret)".to_owned(),
         false => value.unwrap_or_default(),
     };
-    // The last one stands for what holds if nobody says anything.
+    // The last synonym is the default value.
     let default = config.synonyms.last().and_then(|last| last.value.clone());
     let from = match config.config_source {
         1 => "topic",
@@ -180,7 +181,7 @@ fn setting(config: DescribeConfigsResourceResult) -> Setting {
     }
 }
 
-/// Settings as people and programs read them.
+/// Formats settings for human and machine-readable output.
 pub(crate) fn told(cluster_id: &str, of: &Of<'_>, settings: Vec<Setting>) -> Answer {
     let columns = [
         Column::text("setting"),

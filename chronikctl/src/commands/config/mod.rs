@@ -14,31 +14,31 @@ pub(crate) use get::{Of, Settings, of_topic, of_topic_at, told};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {
-    /// What holds for a topic or a node, its default, and where it comes from
+    /// Shows the effective settings of a topic or a node, with their defaults and sources
     #[command(
         after_help = "Examples:\n  chronikctl config get --topic orders\n  chronikctl config get --topic orders retention.ms -o json\n  chronikctl config get --node 2 --changed"
     )]
     Get(get::Args),
-    /// Changes settings of a topic, or what can be changed of a node while it runs
+    /// Changes settings of a topic, or those of a node that can be changed at runtime
     #[command(
         after_help = "Examples:\n  chronikctl config set --topic orders retention.ms=86400000 --dry-run\n  chronikctl config set --topic orders --reset retention.ms --yes\n  chronikctl config set --node 2 log.level=debug --yes"
     )]
     Set(set::Args),
-    /// Settings that differ between nodes and should not; exits 10 if there are any
+    /// Shows settings that differ between nodes and should not; exits 10 if there are any
     #[command(
         after_help = "Examples:\n  chronikctl config diff\n  chronikctl config diff --all -o jsonl"
     )]
     Diff(diff::Args),
 }
 
-/// Whose settings are meant.
+/// Selects the topic or node.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct Whose {
-    /// Of this topic
+    /// Settings of this topic
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
-    /// Of this node
+    /// Settings of this node
     #[arg(long, value_name = "NODE")]
     node: Option<u64>,
 }
@@ -47,7 +47,7 @@ impl Whose {
     fn of(&self) -> Of<'_> {
         match &self.topic {
             Some(topic) => Of::Topic(topic),
-            // One of them is there: see the group.
+            // The argument group guarantees that one of the two is set.
             None => Of::Node(self.node.unwrap_or_default()),
         }
     }

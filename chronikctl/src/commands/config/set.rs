@@ -1,4 +1,4 @@
-//! `chronikctl config set`: a topic's settings, and the one of a node that can be changed while it runs.
+//! `chronikctl config set`: changes a topic's settings, or the one node setting that can be changed at runtime.
 
 use chronik_admin::Code;
 
@@ -15,17 +15,17 @@ use crate::session::Session;
 pub(crate) struct Args {
     #[command(flatten)]
     whose: Whose,
-    /// What shall hold
+    /// Settings to apply
     #[arg(value_name = "NAME=VALUE", value_parser = setting, required_unless_present = "reset")]
     set: Vec<(String, String)>,
-    /// Gives a setting of a topic its default back, as often as needed
+    /// Resets a topic setting to its default; may be repeated
     #[arg(long, value_name = "NAME", conflicts_with = "node")]
     reset: Vec<String>,
     #[command(flatten)]
     consent: Consent,
 }
 
-/// What a node does otherwise at once; everything else is read when it starts.
+/// The only node setting that takes effect immediately; all others are read at startup.
 const LOG_LEVEL: &str = "log.level";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {

@@ -1,4 +1,4 @@
-//! `chronikctl context`: named clusters, kept in a file of the user.
+//! `chronikctl context`: named clusters, stored in a per-user file.
 
 mod validate;
 
@@ -16,38 +16,38 @@ pub(crate) use validate::ContextCheck;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Context {
-    /// All contexts
+    /// Lists all contexts
     #[command(after_help = "Examples:\n  chronikctl context list")]
     List,
-    /// The context that commands would use now, or one by its name
+    /// Shows the context that commands would use now, or the named one
     #[command(
         after_help = "Examples:\n  chronikctl context show\n  chronikctl context show production -o json\n  chronikctl context show --explain"
     )]
     Show {
-        /// Its name
+        /// Name of the context
         #[arg(conflicts_with = "explain")]
         name: Option<String>,
-        /// Say where each value comes from
+        /// Show where each value comes from
         #[arg(long)]
         explain: bool,
     },
-    /// Writes a context down; one of this name is replaced
+    /// Saves a context, replacing any with the same name
     #[command(
         after_help = "Examples:\n  chronikctl context add production --admin 10.0.0.1:9292,10.0.0.2:9292 --protect\n  chronikctl context add legacy --kafka --server kafka:9092"
     )]
     Add(Add),
-    /// Chooses the context of all later commands
+    /// Selects the context for all later commands
     #[command(after_help = "Examples:\n  chronikctl context use production")]
     Use {
-        /// Its name
+        /// Name of the context
         name: String,
     },
-    /// Asks every address of a context; exits 10 if one of them is not what it should be
+    /// Probes every address of a context; exits 10 if any is not as expected
     #[command(
         after_help = "Examples:\n  chronikctl context validate\n  chronikctl context validate -c production"
     )]
     Validate,
-    /// One word for the prompt of a shell: the context, and how careful to be
+    /// Prints one word for a shell prompt: the context, marked if it is protected or read-only
     #[command(
         after_help = "Examples:\n  chronikctl context prompt\n  PS1='$(chronikctl context prompt) $ '"
     )]
@@ -56,15 +56,15 @@ pub(crate) enum Context {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Add {
-    /// Its name
+    /// Name of the context
     name: String,
     /// A Kafka cluster without the admin API
     #[arg(long)]
     kafka: bool,
-    /// Changes want the context's name typed
+    /// Require typing the context's name to confirm changes
     #[arg(long)]
     protect: bool,
-    /// Changes are refused
+    /// Reject all changes
     #[arg(long)]
     read_only: bool,
 }
@@ -141,7 +141,7 @@ fn show(session: &Session, name: Option<&str>) -> Result<Answer, Failure> {
     Ok(described(context, &known))
 }
 
-/// The context that commands would use now, value by value.
+/// Shows the context that commands would use now, with the source of each value.
 fn explained(session: &Session) -> Result<Answer, Failure> {
     let known = config::read_contexts(&session.settings.paths.contexts)?;
     let (context, sources) = (&session.settings.context, &session.settings.sources);
@@ -168,7 +168,7 @@ fn some(text: &str) -> Cell {
     Cell::maybe(Some(text).filter(|text| !text.is_empty()))
 }
 
-/// Without a question to anybody: a shell asks for it before each line.
+/// Makes no network request: a shell runs this before every prompt.
 fn prompt(session: &Session) -> Answer {
     let context = &session.settings.context;
     let (tone, care) = match (context.read_only, context.protect) {

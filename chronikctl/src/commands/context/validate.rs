@@ -1,4 +1,4 @@
-//! `chronikctl context validate`: whether everything that a context says is so.
+//! `chronikctl context validate`: checks a context against the cluster at its addresses.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::NodeStatusRequest;
@@ -12,11 +12,11 @@ use crate::kafka::Kafka;
 use crate::output::{Answer, Cell, Column, Rows, Table, Tone};
 use crate::session::Session;
 
-/// Every address of a context, and what came of asking it.
+/// Every address of a context, and the result of probing it.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ContextCheck {
     context: String,
-    /// Pinned, or else what the first address says.
+    /// The pinned cluster id, or else the one reported by the first address.
     cluster_id: Option<String>,
     addresses: Vec<Address>,
 }
@@ -26,9 +26,9 @@ struct Address {
     /// admin or kafka.
     door: &'static str,
     address: String,
-    /// The cluster that answers there.
+    /// The id of the cluster that responds at this address.
     cluster_id: Option<String>,
-    /// Why it is not what it should be.
+    /// Why the address failed validation.
     error: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! What was collected of a cluster, read back: a file that is missing or that cannot be understood is a gap.
+//! Parses the data collected from a cluster; a file that is missing or cannot be parsed is recorded as a gap.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use serde_json::Value;
 
 use super::Gap;
 
-/// All there is to look at.
+/// All data available for diagnosis.
 #[derive(Default)]
 pub(crate) struct Evidence {
     pub(super) taken_at: String,
     pub(super) view: ClusterView,
     pub(super) raft: RaftStatus,
-    /// The same a moment later.
+    /// The same status, taken a moment later.
     pub(super) later: RaftStatus,
     pub(super) history: RaftHistory,
     pub(super) clocks: Clocks,
@@ -28,7 +28,7 @@ pub(crate) struct Evidence {
     pub(super) gaps: Vec<Gap>,
 }
 
-/// What one node said of itself.
+/// The data that one node reported about itself.
 #[derive(Default)]
 pub(super) struct OfNode {
     pub(super) system: System,
@@ -91,7 +91,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// What is not there was told as a gap when it was collected.
+    /// A missing file was already reported as a gap during collection.
     fn json<T: DeserializeOwned>(&mut self, name: &str, into: &mut T) {
         let Some(content) = self.files.get(name) else {
             return;
@@ -106,7 +106,7 @@ impl Reader<'_> {
     }
 }
 
-/// What could not be collected, as the manifest says.
+/// Returns the files that the manifest lists as not collected.
 fn gaps_of(files: &BTreeMap<String, Vec<u8>>) -> Vec<Gap> {
     let manifest = manifest(files);
     let entries = manifest["files"].as_array().cloned().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What the evidence shows. Nothing here asks or waits.
+//! Derives findings from the evidence, without any requests or waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,25 +11,25 @@ use crate::commands::explain::{self, Cause};
 use crate::commands::raft::{evidence, leader};
 use crate::output::{bytes, duration_ms, plural};
 
-/// Things that are named, of many.
+/// Maximum number of examples per finding.
 const MOST_EXAMPLES: usize = 5;
-/// A term that others have not heard of for so long is not on its way to them any more.
+/// Time within which a new term should have reached all replicas.
 const TERM_SPREADS_WITHIN_MS: u64 = 10_000;
-/// So many changes of leaders in the window are more than people and restarts make.
+/// This many leader changes in the window are more than operators and restarts cause.
 const MANY_ELECTIONS: usize = 5;
 const ELECTIONS_WITHIN_MS: u64 = 10 * 60 * 1000;
-/// Clocks that are farther apart confuse whoever compares logs, and retention by time.
+/// A larger clock skew disturbs log comparison and time-based retention.
 const CLOCKS_APART_MS: u64 = 500;
-/// A disk that is fuller is worth a thought.
+/// Disk usage beyond this deserves attention.
 const DISK_FILLS_PERCENT: u32 = 80;
 const FILES_NEAR_LIMIT_PERCENT: u64 = 80;
 const MEMORY_LOW_PERCENT: u64 = 5;
-/// A disk that takes longer now and then is felt by whoever waits for an acknowledgement.
+/// A disk that occasionally takes longer noticeably delays produce acknowledgements.
 const WRITES_SLOW_S: f64 = 0.25;
-/// Of fewer writes, a hundredth is one that may have been slow by chance.
+/// With fewer writes, the 99th percentile is a single write that may have been slow by chance.
 const WRITES_MIN: f64 = 200.0;
 
-/// Everything that is wrong, or good to know.
+/// Returns all problems and informational findings.
 pub(super) fn examine(evidence: &Evidence) -> Vec<Cause> {
     let looks: [fn(&Evidence) -> Vec<Cause>; 11] = [
         about_nodes,
@@ -47,7 +47,7 @@ pub(super) fn examine(evidence: &Evidence) -> Vec<Cause> {
     looks.iter().flat_map(|look| look(evidence)).collect()
 }
 
-/// In the words of `explain node`, without what the groups say themselves.
+/// Reports the same causes as `explain node`, except those that the Raft groups report themselves.
 fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
     let view = &evidence.view;
     let mut causes = Vec::new();
@@ -90,7 +90,7 @@ fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
         }));
     }
     let ids = view.nodes.iter().filter_map(|row| row.status.as_ref());
-    // A node without a cluster cannot tell which one is the other.
+    // Without a cluster id, a node cannot tell which cluster is the foreign one.
     let ids = ids.filter(|status| !status.cluster_id.is_empty() && !view.cluster_id.is_empty());
     let strangers = ids.filter(|status| status.cluster_id != view.cluster_id);
     causes.extend(strangers.map(|status| {
@@ -105,7 +105,7 @@ fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
     causes
 }
 
-/// One finding for each kind of problem, whatever the number of groups.
+/// Returns one finding per kind of problem, regardless of the number of groups.
 fn about_groups(of: &Evidence) -> Vec<Cause> {
     let mut by_problem: BTreeMap<&str, Vec<&RaftGroup>> = BTreeMap::new();
     for group in &of.raft.groups {
@@ -158,7 +158,7 @@ fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
     ]
 }
 
-/// What cannot be, whichever node is right.
+/// Finds states that are inconsistent, whichever node is right.
 fn contradictions(of: &Evidence) -> Vec<Cause> {
     let later: BTreeMap<u64, &RaftGroup> = of
         .later
@@ -183,7 +183,7 @@ fn contradictions(of: &Evidence) -> Vec<Cause> {
     causes
 }
 
-/// A replica that answers, and that has not heard of a term that began long ago.
+/// Finds a reachable replica that has not seen a term that began long ago.
 fn terms_apart(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
     let (since_ms, newest_term) = leader.since_ms.zip(leader.term)?;
     if since_ms < TERM_SPREADS_WITHIN_MS {
@@ -207,7 +207,7 @@ fn terms_apart(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
     Some(cause.next(format!("chronikctl raft status --group {name}")))
 }
 
-/// What was committed at the first look is in the leader's log at the second one, if it is the same leader.
+/// Checks that entries committed in the first sample are in the leader's log in the second, if the leader is unchanged.
 fn beyond(before: &RaftGroup, now: &RaftGroup) -> Option<Cause> {
     let (old, new) = (leader(before)?, leader(now)?);
     if (old.node_id, old.term) != (new.node_id, new.term) {
@@ -228,7 +228,7 @@ fn beyond(before: &RaftGroup, now: &RaftGroup) -> Option<Cause> {
     Some(cause.next("chronikctl bundle create, and tell the developers"))
 }
 
-/// A leader that counts on a life of a node that has ended.
+/// Finds a leader that still counts a stale incarnation of a node as a member.
 fn unknown_lives(of: &Evidence, group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
     let lives = of.view.nodes.iter().filter_map(|row| row.status.as_ref());
     let lives: BTreeMap<u64, u64> = lives
@@ -253,7 +253,7 @@ fn about_elections(of: &Evidence) -> Vec<Cause> {
     let since = newest.saturating_sub(ELECTIONS_WITHIN_MS);
     let mut by_group: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     let lately = changes.iter().filter(|change| change.at_ms >= since);
-    // What an operator ordered is no trouble.
+    // Changes requested by an operator are not a problem.
     for change in lately.filter(|change| change.leader.is_some() && change.why != "operator") {
         by_group
             .entry(&change.group)
@@ -378,7 +378,7 @@ fn about_consumers(of: &Evidence) -> Vec<Cause> {
     causes
 }
 
-/// The processes and their machines, by their own figures and logs.
+/// Checks the processes and their machines, using their own metrics and logs.
 fn about_processes(of: &Evidence) -> Vec<Cause> {
     let nodes = of.nodes.iter();
     nodes
@@ -530,7 +530,7 @@ mod tests {
     fn what_cannot_be_is_found() {
         let mut evidence = healthy();
         evidence.raft.groups = vec![led(150, 100)];
-        // A leader that has it by the second look only answered earlier than its follower.
+        // If the leader has the entry in the second sample, it merely responded earlier than its follower.
         evidence.later.groups = vec![led(150, 150)];
         assert_eq!(codes(&evidence), Vec::<String>::new());
         evidence.later.groups = vec![led(150, 140)];

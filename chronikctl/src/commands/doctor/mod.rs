@@ -1,6 +1,7 @@
-//! `chronikctl doctor`: everything that is wrong, numbered, with what shows it and the next command.
+//! `chronikctl doctor`: a numbered list of all problems, each with its evidence and the next command to run.
 //!
-//! It collects what a bundle has and looks at that alone, so that it finds the same in a bundle.
+//! It collects the contents of a support bundle and examines only those, so that analyzing a bundle gives the same
+//! findings.
 
 mod evidence;
 mod examine;
@@ -22,21 +23,21 @@ pub(crate) use evidence::Evidence;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// What happened and was complained of in this last while; a day if not given
+    /// How far back to examine events and logged warnings; defaults to one day
     #[arg(long, value_name = "TIME", value_parser = duration)]
     since: Option<Duration>,
 }
 
-/// What was found.
+/// The result of the diagnosis.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Diagnosis {
     /// `live`, or the file of the bundle.
     source: String,
-    /// When it was so.
+    /// When the data was collected.
     taken_at: String,
-    /// The worst first.
+    /// Most severe first.
     findings: Vec<Finding>,
-    /// What was not there to be looked at, and why.
+    /// Data that could not be examined, and why.
     gaps: Vec<Gap>,
 }
 
@@ -57,11 +58,11 @@ pub(crate) struct Gap {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Severity {
-    /// Something does not work, or must never be.
+    /// Something is broken, or an invariant is violated.
     Critical,
-    /// Something will not work if nobody does anything.
+    /// Something will break unless an operator acts.
     Warning,
-    /// Good to know.
+    /// Informational.
     Note,
 }
 
@@ -83,7 +84,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(answer)
 }
 
-/// What there is to say of what was collected.
+/// Builds the diagnosis from the collected evidence.
 pub(crate) fn told(source: &str, evidence: &Evidence) -> Answer {
     let mut causes = examine::examine(evidence);
     causes.sort_by_key(|cause| severity(&cause.code));

@@ -1,4 +1,4 @@
-//! `chronikctl explain group`: two looks at a consumer group, a moment apart: what it lacks, and what does not move.
+//! `chronikctl explain group`: samples a consumer group twice, a moment apart, to show its lag and what is stalled.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use crate::session::Session;
 pub(crate) struct Args {
     /// The consumer group
     group: String,
-    /// Between the two looks
+    /// Time between the two samples
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = crate::cli::duration)]
     between: Duration,
 }
 
-/// Partitions that are named.
+/// Maximum number of partitions named as examples.
 const MOST_EXAMPLES: usize = 5;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {

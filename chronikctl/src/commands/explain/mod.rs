@@ -1,4 +1,5 @@
-//! `chronikctl explain`: why something is as it is. Each cause has what the nodes say of it, and the next command.
+//! `chronikctl explain`: explains the state of a resource. Each cause comes with evidence from the nodes and the next
+//! command to run.
 
 mod group;
 mod node;
@@ -17,38 +18,38 @@ pub(crate) use node::{DISK_FULL_PERCENT, of_itself as node_causes};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Explain {
-    /// Why a partition, or `meta`, has no leader, lags, or moves
+    /// Why a partition, or `meta`, has no leader, lags, or is being reassigned
     #[command(after_help = "Examples:\n  chronikctl explain partition orders/3")]
     Partition(partition::Args),
-    /// Why a node is silent, not ready, full, or behind
+    /// Why a node is unreachable, not ready, out of disk space, or lagging
     #[command(after_help = "Examples:\n  chronikctl explain node 3")]
     Node(node::Args),
-    /// Why a consumer group does not get on
+    /// Why a consumer group is not making progress
     #[command(after_help = "Examples:\n  chronikctl explain group billing")]
     Group(group::Args),
-    /// Why moves that were ordered together have not arrived
+    /// Why the reassignments of an operation have not completed
     #[command(after_help = "Examples:\n  chronikctl explain operation 4711")]
     Operation(operation::Args),
 }
 
-/// Why something is as it is.
+/// The state of a resource and its causes.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Explanation {
     subject: String,
-    /// How it is, as a sentence.
+    /// The current state, as a sentence.
     state: String,
-    /// Empty if everything is as it should be.
+    /// Empty if there is no problem.
     causes: Vec<Cause>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Cause {
     pub(crate) code: String,
-    /// A sentence.
+    /// The cause, as a sentence.
     pub(crate) message: String,
-    /// What shows it, a sentence each.
+    /// The evidence, one sentence per item.
     pub(crate) evidence: Vec<String>,
-    /// The next command to type; empty if nothing has to be done.
+    /// The next command to run; empty if no action is needed.
     pub(crate) next: String,
 }
 

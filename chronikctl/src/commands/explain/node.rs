@@ -1,4 +1,4 @@
-//! `chronikctl explain node`: what the node says of itself, what the others say of it, and the groups that suffer.
+//! `chronikctl explain node`: the node's own status, how the other nodes see it, and the affected Raft groups.
 
 use chronik_admin::v1::{ClusterView, NodeRow, NodeStatus, RaftStatus};
 
@@ -11,13 +11,13 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The node's number
+    /// The node id
     node: u64,
 }
 
-/// As health has it.
+/// The same threshold as in the health check.
 pub(crate) const DISK_FULL_PERCENT: u32 = 90;
-/// Groups that are named.
+/// Maximum number of Raft groups named as examples.
 const MOST_EXAMPLES: usize = 5;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
@@ -42,7 +42,7 @@ fn causes(row: &NodeRow, view: &ClusterView, groups: &RaftStatus) -> Vec<Cause> 
     causes
 }
 
-/// What there is to say of a node whatever its groups say.
+/// Returns the causes that concern the node itself, independent of its Raft groups.
 pub(crate) fn of_itself(row: &NodeRow, view: &ClusterView) -> Vec<Cause> {
     let mut causes = match &row.status {
         None => vec![silent(row, view)],
@@ -99,7 +99,7 @@ fn own_words(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
             .with([format!("{free} of {total} are free in {}", disk.path)])
             .next(format!("chronikctl node drain {node} --dry-run"))
     }));
-    // Of a node that answers nobody it says nothing that somebody does not hear it.
+    // For a node that is unreachable anyway, it adds nothing that this node does not hear it.
     let is_silent = |node: u64| {
         let mut silent = view.nodes.iter().filter(|row| !row.reachable);
         silent.any(|row| row.node_id == node)
@@ -115,7 +115,7 @@ fn own_words(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
     causes
 }
 
-/// Groups whose leaders say that this node lacks something.
+/// Reports the Raft groups whose leaders see this node as out of sync.
 fn behind(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
     let lacks = groups.groups.iter().filter_map(|group| {
         let progress = leader(group)?.progress.iter();

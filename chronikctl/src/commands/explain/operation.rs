@@ -1,4 +1,4 @@
-//! `chronikctl explain operation`: what each partition that has not arrived waits for.
+//! `chronikctl explain operation`: what each unfinished partition reassignment is waiting for.
 
 use chronik_admin::v1::MoveState;
 
@@ -10,7 +10,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The number of the operation
+    /// The operation id
     operation: u64,
 }
 
@@ -30,7 +30,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(told(&list.cluster_id, &explanation))
 }
 
-/// Why a partition is on its way still.
+/// Explains why a partition's reassignment is still in progress.
 pub(super) fn moving(operation: u64, one: &MoveState) -> Cause {
     let (from, to) = (listed(&one.from), listed(&one.to));
     let mut evidence = Vec::new();

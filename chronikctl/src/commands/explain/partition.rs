@@ -1,4 +1,4 @@
-//! `chronikctl explain partition`: the problems of a group, and the nodes and moves behind them.
+//! `chronikctl explain partition`: the problems of a Raft group, and the nodes and reassignments that cause them.
 
 use std::collections::BTreeSet;
 

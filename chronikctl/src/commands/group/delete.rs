@@ -1,4 +1,4 @@
-//! `chronikctl group delete`: a group without members and all its positions go.
+//! `chronikctl group delete`: deletes an empty consumer group and all its committed offsets.
 
 use kafka_protocol::messages::{DeleteGroupsRequest, GroupId};
 
@@ -15,7 +15,7 @@ use crate::verify::{self, WITHIN};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The group
+    /// The consumer group
     group: String,
     #[command(flatten)]
     consent: Consent,

@@ -1,4 +1,4 @@
-//! `chronikctl group describe`: members, positions, and what is not yet consumed.
+//! `chronikctl group describe`: members, committed offsets, and lag.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +19,11 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The group
+    /// The consumer group
     group: String,
 }
 
-/// One group.
+/// One consumer group.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct GroupDescription {
     pub(crate) group: String,
@@ -32,7 +32,7 @@ pub(crate) struct GroupDescription {
     pub(crate) coordinator: i32,
     pub(crate) members: Vec<Member>,
     pub(crate) partitions: Vec<Position>,
-    /// Over all partitions whose end is known.
+    /// Summed over all partitions whose end offset is known.
     pub(crate) total_lag: i64,
 }
 
@@ -50,11 +50,11 @@ pub(crate) struct Position {
     pub(crate) topic: String,
     pub(crate) partition: i32,
     pub(crate) committed: i64,
-    /// None while the partition has no leader to ask.
+    /// None while the partition has no leader to query.
     pub(crate) start: Option<i64>,
     pub(crate) end: Option<i64>,
     pub(crate) lag: Option<i64>,
-    /// Records that were not consumed are gone.
+    /// Unconsumed records have been deleted.
     pub(crate) below_start: bool,
     pub(crate) member_id: Option<String>,
 }
@@ -79,7 +79,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(answer(&kafka.cluster_id, &group))
 }
 
-/// All that is known of one group.
+/// Fetches the full description of one consumer group.
 pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescription, Failure> {
     let coordinator = coordinator(kafka, name).await?;
     let described = describe(kafka, coordinator, name).await?;
@@ -178,7 +178,7 @@ fn member(
     member: &kafka_protocol::messages::describe_groups_response::DescribedGroupMember,
 ) -> Member {
     let mut assigned = Vec::new();
-    // Two bytes of version stand in front; an assignment of another protocol is not shown.
+    // The assignment starts with a two-byte version; one of another protocol is not shown.
     if let Some((version, rest)) = member.member_assignment.split_first_chunk::<2>() {
         let version = i16::from_be_bytes(*version).clamp(0, 3);
         let mut rest = bytes::Bytes::copy_from_slice(rest);

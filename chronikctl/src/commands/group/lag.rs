@@ -1,4 +1,4 @@
-//! `chronikctl group lag`: what groups have not consumed yet, a row for each.
+//! `chronikctl group lag`: the lag of consumer groups, one row each.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The group; all groups if none is named
+    /// The consumer group; all groups if omitted
     group: Option<String>,
-    /// Look twice, a moment apart, for rates, trend and the time until nothing is left
+    /// Sample twice, a moment apart, to show rates, trend and the time to catch up
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true,
           default_missing_value = "2s", value_parser = duration)]
     rates: Option<Duration>,
@@ -36,28 +36,28 @@ struct GroupLag {
     state: String,
     members: u64,
     partitions: u64,
-    /// Over all partitions whose end is known.
+    /// Summed over all partitions whose end offset is known.
     lag: i64,
-    /// The partition that lacks most, and how much.
+    /// The partition with the largest lag, and that lag.
     worst: Option<String>,
     worst_lag: i64,
-    /// Partitions with records that are gone and were not consumed.
+    /// Number of partitions in which unconsumed records have been deleted.
     below_start: u64,
-    /// Only with two looks.
+    /// Only present when sampling twice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pace: Option<Pace>,
 }
 
-/// What changed between two looks.
+/// The change between two samples.
 #[derive(Debug, PartialEq, Serialize, JsonSchema)]
 struct Pace {
-    /// Records that came, and those that were read.
+    /// Rates of records produced and consumed.
     produced_per_second: f64,
     consumed_per_second: f64,
     trend: Trend,
-    /// Until nothing is left, if it goes on so; none if it never will be.
+    /// Time until the lag is zero at these rates; none if it never will be.
     eta_ms: Option<u64>,
-    /// Partitions with something to read whose positions did not move.
+    /// Number of partitions with lag whose committed offset did not advance.
     stalled: u64,
 }
 
@@ -120,7 +120,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     if groups.is_empty() {
         note("no groups");
     }
-    // Figures that nobody asked for have no columns.
+    // Omit the rate columns unless rates were requested.
     let columns = match args.rates {
         Some(_) => &COLUMNS[..],
         None => &COLUMNS[..8],
@@ -157,7 +157,7 @@ fn lag(group: GroupDescription) -> GroupLag {
     }
 }
 
-/// What went on between two looks at a group.
+/// Computes the change between two samples of a consumer group.
 fn pace(before: &GroupDescription, after: &GroupDescription, between: Duration) -> Pace {
     let seconds = between.as_secs_f64();
     let place = |position: &Position| (position.topic.clone(), position.partition);

@@ -12,7 +12,7 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {}
 
-/// All groups.
+/// All consumer groups.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct GroupList {
     groups: Vec<GroupSummary>,
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
     Ok(answer)
 }
 
-/// All groups, and the brokers whose groups are missing.
+/// Returns all consumer groups, and a warning for each broker whose groups are missing.
 pub(crate) async fn read(kafka: &mut Kafka) -> (Vec<GroupSummary>, Vec<Warning>) {
     let mut groups = Vec::new();
     let mut warnings = Vec::new();

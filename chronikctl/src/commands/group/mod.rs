@@ -1,4 +1,4 @@
-//! `chronikctl group`: consumer groups, by Kafka's protocol.
+//! `chronikctl group`: manages consumer groups through the Kafka protocol.
 
 mod delete;
 pub(crate) mod describe;
@@ -18,25 +18,25 @@ pub(crate) use list::GroupList;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Group {
-    /// All consumer groups
+    /// Lists all consumer groups
     #[command(after_help = "Examples:\n  chronikctl group list")]
     List(list::Args),
-    /// One group: its members, and how far it is behind
+    /// Shows a group's members and lag
     #[command(
         after_help = "Examples:\n  chronikctl group describe billing\n  chronikctl group describe billing -w"
     )]
     Describe(describe::Args),
-    /// What groups have not consumed yet
+    /// Shows the lag of consumer groups
     #[command(
         after_help = "Examples:\n  chronikctl group lag\n  chronikctl group lag billing -w=5s\n  chronikctl group lag -o tsv --columns group,lag --no-headers"
     )]
     Lag(lag::Args),
-    /// Moves the positions of a group without members
+    /// Resets the committed offsets of a group without members
     #[command(
         after_help = "Examples:\n  chronikctl group seek billing --to start --dry-run\n  chronikctl group seek billing --topic orders --partition 0 --to 1200 --yes\n  chronikctl group seek billing --to @1700000000000"
     )]
     Seek(seek::Args),
-    /// Deletes a group without members, and its positions
+    /// Deletes a group without members, and its committed offsets
     #[command(after_help = "Examples:\n  chronikctl group delete billing --yes")]
     Delete(delete::Args),
 }

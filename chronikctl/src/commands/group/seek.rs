@@ -1,4 +1,4 @@
-//! `chronikctl group seek`: other positions for a group that nobody is a member of.
+//! `chronikctl group seek`: resets the committed offsets of a consumer group without members.
 
 use std::collections::BTreeMap;
 
@@ -19,26 +19,26 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The group
+    /// The consumer group
     group: String,
-    /// Only this topic; all that the group has positions in if none is named
+    /// Only this topic; defaults to all topics in which the group has committed offsets
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
     /// Only this partition of the topic
     #[arg(long, value_name = "NUMBER", requires = "topic")]
     partition: Option<i32>,
-    /// Where to: start, end, an offset, or a time as 2026-11-21T18:55:40Z or @MS
+    /// Target: start, end, an offset, or a time as 2026-11-21T18:55:40Z or @MS
     #[arg(long, value_name = "PLACE", value_parser = Place::parse)]
     to: Place,
     #[command(flatten)]
     consent: Consent,
 }
 
-/// New positions, by topic and partition.
+/// New offsets, by topic and partition.
 type Positions = BTreeMap<String, Offsets>;
 
 const OFFSET_COMMIT: i16 = 7;
-/// Of a commit that no member makes.
+/// The generation id of a commit made from outside the group.
 const NO_GENERATION: i32 = -1;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
@@ -77,7 +77,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     mutate::carry_out(session, &args.consent, plan, act).await
 }
 
-/// Where the group shall be, within the edges of each log.
+/// Returns the group's target offsets, within the offset bounds of each log.
 async fn wanted(
     kafka: &mut Kafka,
     args: &Args,

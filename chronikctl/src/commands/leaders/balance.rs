@@ -1,4 +1,4 @@
-//! `chronikctl leaders balance`: moves leaders to the nodes that should lead, and looks whether they are there.
+//! `chronikctl leaders balance`: runs a preferred leader election and verifies the result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::verify;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How long the moves may take
+    /// Maximum time to wait for the leadership transfers
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     within: Duration,
     #[command(flatten)]
     consent: Consent,
 }
 
-/// A partition that another node leads than the one that should.
+/// A partition that is not led by its preferred leader.
 struct Displaced {
     topic: String,
     partition: i32,
@@ -39,16 +39,16 @@ impl Displaced {
 }
 
 const ELECT_LEADERS: i16 = 2;
-/// Kafka's number for the election of the first replica.
+/// Kafka's election type for a preferred leader election.
 const PREFERRED: i8 = 0;
-/// Kafka's number for a partition that is led as it should be already.
+/// Kafka's error code for a partition that already has its preferred leader.
 const NOT_NEEDED: i16 = 84;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let mut kafka = session.own_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
     let metadata = kafka.metadata(None).await?;
-    // A first replica that does not keep up would only lose the lead again.
+    // A preferred leader that is not in the ISR would only lose leadership again.
     let (able, unable): (Vec<Displaced>, Vec<Displaced>) = displaced(&metadata)
         .into_iter()
         .partition(|moved| is_in_sync(&metadata, moved));
@@ -97,7 +97,7 @@ fn displaced(metadata: &MetadataResponse) -> Vec<Displaced> {
             .unwrap_or_default();
         for partition in &topic.partitions {
             let (leader, preferred) = (partition.leader_id, partition.replica_nodes.first());
-            // Whoever has no leader gets none by being asked to hand it over.
+            // A leaderless partition has no leader to transfer leadership from.
             let is_displaced = |preferred: &&_| leader.0 >= 0 && **preferred != leader;
             if let Some(preferred) = preferred.filter(is_displaced) {
                 found.push(Displaced {
@@ -131,7 +131,7 @@ fn is_in_sync(metadata: &MetadataResponse, moved: &Displaced) -> bool {
     })
 }
 
-/// Refusals by partition.
+/// Errors by partition.
 type Refused = BTreeMap<String, String>;
 
 async fn elect(kafka: &mut Kafka, wanted: &[Displaced]) -> Result<Refused, Failure> {
@@ -173,7 +173,7 @@ async fn elect(kafka: &mut Kafka, wanted: &[Displaced]) -> Result<Refused, Failu
     Ok(refused)
 }
 
-/// Waits until every partition that was not refused is led as it should be, in the words of every node.
+/// Waits until every node reports the preferred leader for every partition that was not rejected.
 async fn verified(
     kafka: &mut Kafka,
     args: &Args,

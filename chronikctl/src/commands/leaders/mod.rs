@@ -1,4 +1,4 @@
-//! `chronikctl leaders`: how leading is shared among the nodes.
+//! `chronikctl leaders`: shows and balances the distribution of leaders across nodes.
 
 mod balance;
 mod show;
@@ -13,10 +13,10 @@ pub(crate) use show::LeaderShares;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Leaders {
-    /// Leaders of partitions by node, beside the share that the layout of replicas asks for
+    /// Partition leaders per node, compared with the number of preferred leaders
     #[command(after_help = "Examples:\n  chronikctl leaders show\n  chronikctl leaders show -w")]
     Show,
-    /// Lets the first replica of each partition lead, where it can
+    /// Transfers leadership of each partition to its preferred leader, where possible
     #[command(
         after_help = "Examples:\n  chronikctl leaders balance --dry-run\n  chronikctl leaders balance --yes"
     )]

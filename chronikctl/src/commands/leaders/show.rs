@@ -1,4 +1,4 @@
-//! `chronikctl leaders show`: how leading is shared among the nodes, and how it should be.
+//! `chronikctl leaders show`: shows the actual and the preferred distribution of leaders across nodes.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use crate::exit::Failure;
 use crate::output::{Answer, Cell, Column, Rows, Table, Tone, plural};
 use crate::session::Session;
 
-/// Who leads how much.
+/// Leader counts per node.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct LeaderShares {
     nodes: Vec<Share>,
-    /// Partitions that another node leads than the one that should.
+    /// Number of partitions not led by their preferred leader.
     displaced: usize,
     leaderless: usize,
 }
@@ -22,7 +22,7 @@ pub(crate) struct LeaderShares {
 struct Share {
     node_id: i32,
     leaders: usize,
-    /// Partitions whose first replica it holds.
+    /// Number of partitions for which this node is the preferred leader.
     preferred: usize,
     replicas: usize,
 }

@@ -1,4 +1,4 @@
-//! `chronikctl node decommission`: a node that holds nothing leaves the cluster for good.
+//! `chronikctl node decommission`: permanently removes a node that holds no replicas from the cluster.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{ClusterView, Expect, NodeRemoved, RaftStatus, RemoveNodeRequest};
@@ -15,7 +15,7 @@ use crate::verify::{WITHIN, look_until};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The node's number
+    /// Node ID
     node: u64,
     #[command(flatten)]
     consent: Consent,
@@ -71,8 +71,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     mutate::carry_out(session, &args.consent, plan, act).await
 }
 
-/// The same cluster without the node that leaves: it is the last to know. Who only knows that one's address asks those
-/// that stay.
+/// Returns a session that excludes the leaving node, which is the last to learn of its removal. If only that node's
+/// address is configured, the remaining nodes' addresses are used.
 fn without(session: &Session, view: &ClusterView, node: u64) -> Session {
     let mut settings = session.settings.clone();
     let (mut leaves, mut stay) = (Vec::new(), Vec::new());
@@ -120,7 +120,7 @@ async fn act(
         answer.verdict = Verdict::No;
         return Ok(answer);
     }
-    // Until then the cluster may need its vote, for the last time to let it go.
+    // Until then the cluster may need the node's vote, the last time to commit its removal.
     let votes = |status: &RaftStatus| {
         let views = status.groups.iter().flat_map(|group| &group.views);
         let mut leaders = views.filter(|view| view.role == "leader");

@@ -1,4 +1,4 @@
-//! `chronikctl node describe`: all that is known of one node.
+//! `chronikctl node describe`: shows the details of one node.
 
 use chronik_admin::Code;
 use chronik_admin::v1::{NodeRow, NodeStatus};
@@ -10,7 +10,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Its number
+    /// Node ID
     node: u64,
 }
 

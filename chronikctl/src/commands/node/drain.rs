@@ -1,4 +1,5 @@
-//! `chronikctl node drain` and `undrain`: a node gives away all that it holds and gets nothing, or gets its share again.
+//! `chronikctl node drain` and `undrain`: move all replicas off a node and keep new ones away, or give it its share
+//! again.
 
 use chronik_admin::v1::{DrainMark, MoveState};
 
@@ -11,7 +12,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The node's number
+    /// Node ID
     node: u64,
     #[command(flatten)]
     speed: Speed,
@@ -22,7 +23,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// What another face of this program gives: an order that is not waited for.
+    /// Arguments for another front end of this program: submit the request without waiting.
     pub(super) fn at_once(node: u64, consent: Consent) -> Args {
         Args {
             node,
@@ -43,7 +44,7 @@ pub(super) async fn fill(session: &Session, args: &Args) -> Result<Answer, Failu
     carry_out(session, args, "fill", &action).await
 }
 
-/// The moves and the mark that keeps new replicas away, or lets them come, are one order.
+/// Submits the reassignments and the change of the drain mark as one request.
 async fn carry_out(
     session: &Session,
     args: &Args,
@@ -60,7 +61,7 @@ async fn carry_out(
     };
     let is_done = is_marked && wanted.moves.is_empty();
     if is_done && !args.consent.dry_run {
-        // What is on its way counts as gone in plans, and is still there.
+        // Plans count replicas that are being moved away as gone, but they are still on the node.
         let leaves = |one: &MoveState| drained && one.going.contains(&args.node);
         loop {
             let running = status::operations(session, None).await?.operations;

@@ -1,4 +1,4 @@
-//! `chronikctl node list`: a row for every member.
+//! `chronikctl node list`: prints one row per cluster member.
 
 use chronik_admin::Code;
 use chronik_admin::client::Client;
@@ -30,7 +30,7 @@ pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
     Ok(answer)
 }
 
-/// A member's row, whether it answers or not.
+/// Returns a member's row, whether or not it is reachable.
 pub(crate) fn find(view: &ClusterView, node: u64) -> Result<&NodeRow, Failure> {
     let row = view.nodes.iter().find(|row| row.node_id == node);
     row.ok_or_else(|| {

@@ -1,4 +1,4 @@
-//! `chronikctl node log-level`: more words for a while, without a restart.
+//! `chronikctl node log-level`: temporarily changes a node's log level without a restart.
 
 use chronik_admin::Code;
 use chronik_admin::client::Client;
@@ -13,7 +13,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The node's number
+    /// Node ID
     node: u64,
     /// A severity, or directives such as info,chronik_server::raft=debug
     level: String,
@@ -25,7 +25,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     change(session, args.node, &args.level, &args.consent).await
 }
 
-/// The same for `config set`.
+/// Changes the log level; also used by `config set`.
 pub(crate) async fn change(
     session: &Session,
     node: u64,
@@ -58,7 +58,7 @@ pub(crate) async fn change(
         dry_run: true,
         ..request.clone()
     };
-    // What is no level is refused before anybody is asked.
+    // An invalid level is rejected before the confirmation prompt.
     client.bounded(client.node().set_log_level(trial)).await?;
     let act = act(&client, request, &view.cluster_id);
     mutate::carry_out(session, consent, plan, act).await

@@ -19,41 +19,41 @@ pub(crate) use restart_check::RestartCheck;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Node {
-    /// All members, the silent ones included
+    /// All members, including unreachable ones
     #[command(
         after_help = "Examples:\n  chronikctl node list\n  chronikctl node list -o wide\n  chronikctl node list -o tsv --columns node,state --no-headers"
     )]
     List(list::Args),
-    /// All that is known of one node; exits 3 if it does not answer
+    /// Details of one node; exits 3 if it is unreachable
     #[command(after_help = "Examples:\n  chronikctl node describe 3")]
     Describe(describe::Args),
-    /// Changes what a node logs, until it is started again
+    /// Changes a node's log level until its next restart
     #[command(
         after_help = "Examples:\n  chronikctl node log-level 3 debug --yes\n  chronikctl node log-level 3 info,chronik_server::raft=debug"
     )]
     LogLevel(log_level::Args),
-    /// Moves everything away from a node, and keeps new replicas away from it
+    /// Moves all replicas off a node, and keeps new replicas away from it
     #[command(
         after_help = "Examples:\n  chronikctl node drain 3 --dry-run\n  chronikctl node drain 3 --yes --within 1h"
     )]
     Drain(drain::Args),
-    /// Gives a new or drained node its share
+    /// Gives a new or drained node its share of replicas
     #[command(
         visible_alias = "add",
         after_help = "Examples:\n  chronikctl node undrain 4 --yes"
     )]
     Undrain(drain::Args),
-    /// Whether a node may be stopped now; exits 11 if something would stand still
+    /// Whether a node can be stopped now; exits 11 if something would become unavailable
     #[command(
         after_help = "Examples:\n  chronikctl node restart-check 3\n  chronikctl node restart-check 3 && ssh node3 systemctl restart chronik"
     )]
     RestartCheck(restart_check::Args),
-    /// Lets a node that holds nothing leave for good
+    /// Permanently removes a node that holds no replicas
     #[command(after_help = "Examples:\n  chronikctl node decommission 3 --yes")]
     Decommission(decommission::Args),
 }
 
-/// `node drain` for another face of this program, which shows how the moves go by itself.
+/// `node drain` for another front end of this program, which shows reassignment progress itself.
 pub(crate) async fn drain_now(
     session: &Session,
     node: u64,

@@ -1,4 +1,4 @@
-//! `chronikctl node restart-check`: whether a node may be stopped now, without anything standing still.
+//! `chronikctl node restart-check`: checks whether a node can be stopped now without loss of availability.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +14,16 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The node's number
+    /// Node ID
     node: u64,
 }
 
-/// Whether a node may be stopped, and what speaks against it.
+/// Whether a node can be stopped safely, and the reasons if not.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct RestartCheck {
     node_id: u64,
     safe: bool,
-    /// Groups that it leads: they are led by others first.
+    /// Number of Raft groups that the node leads; their leadership is transferred first.
     leads: u64,
     reasons: Vec<Reason>,
 }
@@ -33,11 +33,11 @@ struct Reason {
     /// WOULD_LOSE_QUORUM, LAST_REPLICA or LEADERLESS.
     check: &'static str,
     count: u64,
-    /// The first one, in words.
+    /// Description of the first case.
     message: String,
-    /// The first few groups.
+    /// The first few affected Raft groups.
     groups: Vec<String>,
-    /// The next command to type.
+    /// Suggested next command.
     next: String,
 }
 
@@ -83,7 +83,7 @@ fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
     }
 }
 
-/// What speaks against it as far as one group goes.
+/// Returns the reason, if any, why stopping the node is unsafe for one Raft group.
 fn against(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
     let name = &group.name;
     let Some(leader) = leader(group) else {

@@ -1,4 +1,4 @@
-//! `chronikctl partition describe`: one partition as each of its replicas sees it, with what clients find in it.
+//! `chronikctl partition describe`: shows each replica's view of one partition, and the offsets that clients see.
 
 use chronik_admin::Code;
 use chronik_admin::v1::{RaftGroup, RaftView};
@@ -23,11 +23,11 @@ pub(crate) struct Args {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct PartitionDescription {
     name: String,
-    /// The first offset that can be read, and the next one to be written; none while nobody leads.
+    /// The log start offset and the next offset to be written; absent while the partition has no leader.
     start: Option<i64>,
     end: Option<i64>,
     in_sync: Vec<u64>,
-    /// The group as each of its nodes sees it.
+    /// Each node's view of the Raft group.
     group: RaftGroup,
 }
 
@@ -42,7 +42,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     })?;
     let (start, end) = match session.kafka().await {
         Ok(mut kafka) => edges(&mut kafka, topic).await,
-        // What the replicas say is an answer without the offsets, too.
+        // The replicas' views are useful even without the offsets.
         Err(_) => Default::default(),
     };
     let described = PartitionDescription {

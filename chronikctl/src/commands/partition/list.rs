@@ -1,4 +1,4 @@
-//! `chronikctl partition list`: partitions of all topics, those with a trouble first to be asked for.
+//! `chronikctl partition list`: lists the partitions of all topics, with filters for unhealthy ones.
 
 use std::collections::BTreeSet;
 
@@ -14,19 +14,19 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Only of this topic
+    /// Only partitions of this topic
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
-    /// Only those that nobody leads
+    /// Only partitions without a leader
     #[arg(long)]
     leaderless: bool,
-    /// Only those with a replica that does not keep up
+    /// Only partitions with a replica that is out of sync
     #[arg(long)]
     under_replicated: bool,
-    /// Only those with a replica that lacks more entries than this
+    /// Only partitions with a replica that lags by more than this many entries
     #[arg(long, value_name = "ENTRIES")]
     lagging: Option<u64>,
-    /// Only those with a replica on this node
+    /// Only partitions with a replica on this node
     #[arg(long, value_name = "NODE")]
     on: Option<i32>,
 }
@@ -79,7 +79,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(answer)
 }
 
-/// Partitions with a replica that lacks more than so many entries: only leaders know, and only the admin API tells.
+/// Returns the partitions with a replica that lags by more than `most` entries. Only leaders know the lag, and only the
+/// admin API exposes it.
 async fn lagging(session: &Session, most: u64) -> Result<BTreeSet<String>, Failure> {
     let (_, status) = status::ask(session, "", true).await?;
     let lags = |group: &&RaftGroup| {

@@ -22,13 +22,13 @@ pub(crate) enum Partition {
         after_help = "Examples:\n  chronikctl partition list --leaderless\n  chronikctl partition list --under-replicated --on 3\n  chronikctl partition list --topic orders -o jsonl"
     )]
     List(list::Args),
-    /// One partition as each of its replicas sees it, with its offsets
+    /// Each replica's view of one partition, with its offsets
     #[command(after_help = "Examples:\n  chronikctl partition describe orders/3")]
     Describe(describe::Args),
-    /// Moves of replicas that are under way
+    /// Reassignments in progress
     #[command(after_help = "Examples:\n  chronikctl partition moves -w")]
     Moves,
-    /// Puts the replicas of a partition on these nodes, the first of which shall lead
+    /// Reassigns a partition to these nodes; the first is the preferred leader
     #[command(
         after_help = "Examples:\n  chronikctl partition move orders/3 --to 2,3,4 --dry-run\n  chronikctl partition move orders/3 --to 2,3,4 --yes"
     )]

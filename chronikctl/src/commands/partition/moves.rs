@@ -1,4 +1,4 @@
-//! `chronikctl partition moves`: replicas that come and go.
+//! `chronikctl partition moves`: lists the replicas that reassignments are adding and removing.
 
 use kafka_protocol::messages::{BrokerId, ListPartitionReassignmentsRequest};
 use schemars::JsonSchema;
@@ -9,7 +9,7 @@ use crate::kafka::{Kafka, check};
 use crate::output::{Answer, Column, Rows, Table, note};
 use crate::session::Session;
 
-/// Moves that are under way.
+/// Reassignments in progress.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct MoveList {
     moves: Vec<Move>,
@@ -63,7 +63,7 @@ pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
     Ok(answer)
 }
 
-/// All moves that the cluster knows of.
+/// Returns all reassignments in progress in the cluster.
 pub(super) async fn read(kafka: &mut Kafka) -> Result<Vec<Move>, Failure> {
     let request = ListPartitionReassignmentsRequest::default()
         .with_timeout_ms(kafka.timeout_ms())

@@ -1,4 +1,4 @@
-//! `chronikctl partition move`: other nodes for the replicas of one partition, and a wait until they have it.
+//! `chronikctl partition move`: reassigns one partition and waits for completion.
 
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
@@ -27,10 +27,10 @@ pub(crate) struct Args {
     /// As TOPIC/PARTITION
     #[arg(value_name = "TOPIC/PARTITION", value_parser = partition)]
     partition: (String, i32),
-    /// The nodes, the first of which shall lead
+    /// Target nodes; the first is the preferred leader
     #[arg(long, value_name = "NODE,..", value_delimiter = ',', required = true)]
     to: Vec<i32>,
-    /// How long the move may take
+    /// Maximum time to wait for the reassignment
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
     within: Duration,
     /// Do not wait until it is done
@@ -117,7 +117,7 @@ async fn act(
                 carry::finish(session, operation, &patience).await?;
             }
             other => {
-                // Any Kafka cluster moves partitions; only some have operations.
+                // Any Kafka cluster can reassign partitions; only some track them as operations.
                 has_operations = other.is_ok();
                 progress.show(&format!("{name} moves: replicas are on {now:?}"));
                 sleep(LOOK_EVERY).await;
@@ -130,7 +130,7 @@ async fn act(
     Ok(items(cluster_id, "partition", done, vec![item]))
 }
 
-/// What some node says of the replicas that does not know yet where they are.
+/// Returns the replica assignment reported by a node whose metadata is still stale, if there is one.
 async fn misplaced(kafka: &mut Kafka, args: &Args) -> Result<Option<String>, Failure> {
     let (topic, number) = &args.partition;
     let topics = std::slice::from_ref(topic);
@@ -142,7 +142,7 @@ async fn misplaced(kafka: &mut Kafka, args: &Args) -> Result<Option<String>, Fai
     Ok(late.remove(topic))
 }
 
-/// What the cluster calls this move, if it has numbers for such things.
+/// Returns the operation that contains this reassignment, if the cluster tracks operations.
 async fn operation_of(
     session: &Session,
     cluster_id: &str,
@@ -154,7 +154,7 @@ async fn operation_of(
         .iter()
         .map(|node| i64::from(*node).unsigned_abs())
         .collect();
-    // Whoever is asked may know of an earlier order only.
+    // The responding node may only know of an earlier reassignment.
     let is_it = |operation: &Operation| {
         let mut moves = operation.moves.iter();
         moves.any(|one| one.group == group && one.to == to)
@@ -197,7 +197,7 @@ async fn order(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Resul
     Ok(())
 }
 
-/// The nodes of a partition now, the preferred leader first.
+/// Returns a partition's current replicas, preferred leader first.
 async fn replicas(kafka: &mut Kafka, topic: &str, number: i32) -> Result<Vec<i32>, Failure> {
     let found = find(kafka, topic).await?;
     on(&found, number).ok_or_else(|| {
@@ -206,7 +206,7 @@ async fn replicas(kafka: &mut Kafka, topic: &str, number: i32) -> Result<Vec<i32
     })
 }
 
-/// The nodes of one of a topic's partitions.
+/// Returns the replicas of one of a topic's partitions.
 fn on(topic: &MetadataResponseTopic, number: i32) -> Option<Vec<i32>> {
     let mut partitions = topic.partitions.iter();
     let partition = partitions.find(|partition| partition.partition_index == number)?;

@@ -1,4 +1,4 @@
-//! `chronikctl raft step-down` and `transfer`: plans with the leader, acts, and believes only what every node then says.
+//! `chronikctl raft step-down` and `transfer`: plan with the leader, execute, and verify the result against every node.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StepDown {
-    /// The group: meta, TOPIC/PARTITION, or its number
+    /// The Raft group: meta, TOPIC/PARTITION, or its ID
     #[arg(short, long, value_name = "G")]
     group: String,
     #[command(flatten)]
@@ -29,33 +29,33 @@ pub(crate) struct StepDown {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Transfer {
-    /// The group: meta, TOPIC/PARTITION, or its number
+    /// The Raft group: meta, TOPIC/PARTITION, or its ID
     #[arg(short, long, value_name = "G")]
     group: String,
-    /// The node that shall lead
+    /// The node to transfer leadership to
     #[arg(long, value_name = "NODE")]
     to: u64,
     #[command(flatten)]
     watched: Watched,
 }
 
-/// What both take.
+/// Arguments common to both commands.
 #[derive(Debug, clap::Args)]
 struct Watched {
-    /// Refuse if the group is in another term
+    /// Fail if the Raft group is in a different term
     #[arg(long, value_name = "TERM")]
     expect_term: Option<u64>,
-    /// How long the new leader is watched afterwards
+    /// How long to watch the new leader afterwards
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration)]
     settle: Duration,
-    /// How long the change may take
+    /// Maximum time to wait for the leader change
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     within: Duration,
     #[command(flatten)]
     consent: Consent,
 }
 
-/// A change of leaders, as it turned out.
+/// The outcome of a leader change.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct LeaderChange {
     group: String,
@@ -63,21 +63,21 @@ pub(crate) struct LeaderChange {
     from: u64,
     to: Option<u64>,
     old_term: u64,
-    /// None if nobody who knows it answers.
+    /// Absent if no node that knows the term is reachable.
     new_term: Option<u64>,
-    /// From the order to the moment at which a node said that it leads.
+    /// Time from the request until a node reported being the leader.
     took_ms: u64,
-    /// For how long nobody led, as far as a node knows.
+    /// Time without a leader, if a node knows it.
     leaderless_ms: Option<u64>,
-    /// Every node that answers says the same.
+    /// Whether all reachable nodes agree.
     verified: bool,
-    /// Further changes of the term while the new leader was watched.
+    /// Number of further term changes while the new leader was watched.
     further_elections: u64,
-    /// The group as each node sees it now.
+    /// Each node's current view of the Raft group.
     views: Vec<View>,
 }
 
-/// What one node says.
+/// One node's view.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 struct View {
     node_id: u64,
@@ -87,7 +87,7 @@ struct View {
     leader: Option<u64>,
 }
 
-/// The order itself, to be given as often as it takes.
+/// The request, which can be resent as often as needed.
 struct Order {
     group: String,
     to: Option<u64>,
@@ -95,7 +95,7 @@ struct Order {
     request_id: String,
 }
 
-/// Between two looks at the group.
+/// Interval between polls of the Raft group.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 const COLUMNS: [Column; 4] = [
@@ -113,7 +113,7 @@ pub(super) async fn transfer(session: &Session, args: &Transfer) -> Result<Answe
     change(session, &args.group, Some(args.to), &args.watched).await
 }
 
-/// The same for another face of this program, with its defaults.
+/// Transfers leadership with default settings, for another front end of this program.
 pub(crate) async fn hand_over(
     session: &Session,
     group: &str,
@@ -196,7 +196,7 @@ async fn act(
         group = look(session, &order.group).await?;
     }
     let took = begun.elapsed();
-    // The followers of the new leader hear of it a moment later.
+    // The followers learn of the new leader a moment later.
     while !agree(&group) && Instant::now() < deadline {
         sleep(LOOK_EVERY).await;
         group = look(session, &order.group).await?;
@@ -239,7 +239,7 @@ async fn act(
     Ok(answer)
 }
 
-/// What the nodes remember of the beginning of a term; whoever asks can do without.
+/// Returns how long the group was leaderless at the start of a term, from the nodes' history. Best effort.
 async fn leaderless(client: &Client, group: &str, term: Option<u64>) -> Option<u64> {
     let request = RaftHistoryRequest {
         group: group.to_owned(),
@@ -252,7 +252,7 @@ async fn leaderless(client: &Client, group: &str, term: Option<u64>) -> Option<u
     change.leaderless_ms
 }
 
-/// Nobody who answers thinks otherwise.
+/// Whether all reachable replicas agree on the leader and term.
 fn agree(group: &RaftGroup) -> bool {
     let mut views = group
         .views

@@ -1,4 +1,4 @@
-//! What a group's nodes say that shows a problem.
+//! Evidence of a problem, taken from the nodes' views of a Raft group.
 
 use chronik_admin::v1::{RaftGroup, RaftView};
 
@@ -10,7 +10,7 @@ pub(crate) fn leader(group: &RaftGroup) -> Option<&RaftView> {
     leaders.max_by_key(|view| view.term)
 }
 
-/// Sentences about one problem of a group, a line each.
+/// Describes one problem of a Raft group, one sentence per line.
 pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
     let silent = group.views.iter().filter(|view| !view.reachable);
     let silent = silent.map(|view| format!("node {} does not answer", view.node_id));
@@ -57,7 +57,7 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
     }
 }
 
-/// What follows a sentence about a leader, if the term is known.
+/// Returns the " in term N" suffix, or nothing if the term is unknown.
 pub(crate) fn in_term(term: Option<u64>) -> String {
     term.map_or_else(String::new, |term| format!(" in term {term}"))
 }

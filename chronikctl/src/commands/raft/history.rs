@@ -13,13 +13,13 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// One group: meta, TOPIC/PARTITION, or its number
+    /// One Raft group: meta, TOPIC/PARTITION, or its ID
     #[arg(short, long, value_name = "G")]
     group: Option<String>,
-    /// Only changes of this last while
+    /// Only changes newer than this duration
     #[arg(long, value_name = "TIME", value_parser = duration)]
     since: Option<Duration>,
-    /// The newest so many
+    /// Number of most recent changes to show
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 50)]
     count: u32,
 }
@@ -73,7 +73,7 @@ fn warning(node: u64) -> Warning {
     }
 }
 
-/// What a change of leaders is put down to.
+/// Returns the cause of a leader change.
 pub(super) fn why(change: &LeaderChanged) -> Cell {
     match (change.why.as_str(), change.because_of) {
         ("", _) => Cell::none(),

@@ -1,4 +1,4 @@
-//! `chronikctl raft member`: who takes part in a group, with the quorum before and after.
+//! `chronikctl raft member`: changes a Raft group's membership, showing the quorum before and after.
 
 use std::time::{Duration, Instant};
 
@@ -20,24 +20,24 @@ use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Member {
-    /// Gives a group another replica, which votes once it has caught up
+    /// Adds a replica to a Raft group; it becomes a voter once it has caught up
     #[command(
         after_help = "Examples:\n  chronikctl raft member add 4 --group orders/3 --dry-run\n  chronikctl raft member add 4 --group orders/3 --yes"
     )]
     Add(Args),
-    /// Gives a vote to a node that only learns, as nodes do that joined the metadata group later
+    /// Promotes a learner to voter; nodes that joined the metadata Raft group later are learners
     #[command(after_help = "Examples:\n  chronikctl raft member promote 4 --group meta --yes")]
     Promote(Args),
-    /// Takes a replica away from a group; of the metadata group, the vote
+    /// Removes a replica from a Raft group; in the metadata Raft group, only removes its vote
     #[command(after_help = "Examples:\n  chronikctl raft member remove 2 --group orders/3 --yes")]
     Remove(Args),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The node's number
+    /// Node ID
     node: u64,
-    /// The group: meta, TOPIC/PARTITION, or its number
+    /// The Raft group: meta, TOPIC/PARTITION, or its ID
     #[arg(short, long, value_name = "G")]
     group: String,
     #[command(flatten)]
@@ -46,12 +46,12 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-/// Other members of a group, as it turned out.
+/// The outcome of a membership change.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct MemberChange {
     #[serde(flatten)]
     change: v1::MemberChange,
-    /// Every node that answers says that exactly these vote.
+    /// Whether every reachable node reports exactly these voters.
     verified: bool,
 }
 
@@ -134,7 +134,7 @@ async fn act(
     loop {
         let is_so = match is_over(session, &change, &wanted).await {
             Ok(is_over) => is_over,
-            // Nodes that do not answer for a while are waited for.
+            // Keep waiting while nodes are temporarily unreachable.
             Err(failure) if failure.error.retryable => false,
             Err(failure) => return Err(failure),
         };
@@ -146,14 +146,14 @@ async fn act(
     }
 }
 
-/// What became of an order.
+/// The outcome of a request.
 enum Outcome {
     Verified,
     Late,
     NotAwaited,
 }
 
-/// Whether a change is done, and the cluster takes another one.
+/// Whether a change is complete and the cluster will accept another one.
 async fn is_over(
     session: &Session,
     change: &v1::MemberChange,
@@ -161,7 +161,7 @@ async fn is_over(
 ) -> Result<bool, Failure> {
     let group = look_at(session, &change.group).await?;
     match (consists_of(&group, wanted), change.operation_id) {
-        // The catalog hears of it last.
+        // The catalog is updated last.
         (true, Some(id)) => Ok(carry::look(session, id).await?.moves.is_empty()),
         (is_so, _) => Ok(is_so),
     }
@@ -173,7 +173,7 @@ async fn look_at(session: &Session, group: &str) -> Result<RaftGroup, Failure> {
     status.groups.pop().ok_or_else(missing)
 }
 
-/// Whether exactly these vote, in the words of the leader and of everybody who answers.
+/// Whether the leader and every reachable member report exactly these voters.
 fn consists_of(group: &RaftGroup, wanted: &[u64]) -> bool {
     let is_same = |voters: &[u64]| {
         voters.len() == wanted.len() && voters.iter().all(|voter| wanted.contains(voter))
@@ -258,7 +258,7 @@ mod tests {
                 view(1, "leader", &[1, 2, 4]),
                 view(2, "follower", &[1, 2, 4]),
                 view(4, "follower", &[1, 2, 4]),
-                // Who left says what it heard last.
+                // A removed node reports the last configuration that it saw.
                 view(3, "absent", &[1, 2, 3]),
             ],
             ..RaftGroup::default()

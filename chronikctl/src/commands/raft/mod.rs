@@ -1,4 +1,4 @@
-//! `chronikctl raft`: groups, who leads them, and who shall.
+//! `chronikctl raft`: inspects Raft groups and changes their leaders.
 
 mod change_leader;
 mod evidence;
@@ -19,7 +19,7 @@ pub(crate) use member::MemberChange;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Raft {
-    /// How every node sees the groups; only those with a problem, unless asked for more
+    /// Each node's view of the Raft groups; by default only those with a problem
     #[command(
         after_help = "Examples:\n  chronikctl raft status\n  chronikctl raft status --group orders/3 -w\n  chronikctl raft status --all -o jsonl"
     )]
@@ -29,18 +29,18 @@ pub(crate) enum Raft {
         after_help = "Examples:\n  chronikctl raft history\n  chronikctl raft history --group orders/3 --since 1h"
     )]
     History(history::Args),
-    /// The leader of a group gives up, and the member with most of the log leads next
+    /// The leader of a Raft group steps down, and the member with the most complete log takes over
     #[command(
         after_help = "Examples:\n  chronikctl raft step-down --group orders/3 --dry-run\n  chronikctl raft step-down --group meta --yes"
     )]
     StepDown(change_leader::StepDown),
-    /// The leader of a group hands over to a node
+    /// Transfers leadership of a Raft group to a node
     #[command(after_help = "Examples:\n  chronikctl raft transfer --group orders/3 --to 2")]
     Transfer(change_leader::Transfer),
-    /// Who takes part in a group
+    /// Changes the membership of a Raft group
     #[command(subcommand)]
     Member(member::Member),
-    /// The leader of a group writes down its state, or another node does
+    /// Snapshots the state of a Raft group on its leader, or on another node
     #[command(
         after_help = "Examples:\n  chronikctl raft snapshot --group meta --yes\n  chronikctl raft snapshot --group orders/3 --node 2 --dry-run"
     )]

@@ -1,4 +1,4 @@
-//! `chronikctl raft snapshot`: one group's state, written down by its leader or by a node that is named.
+//! `chronikctl raft snapshot`: snapshots one Raft group's state on its leader or on a given node.
 
 use crate::commands::snapshot::{self, Patience};
 use crate::exit::Failure;
@@ -7,10 +7,10 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The group: meta, TOPIC/PARTITION, or its number
+    /// The Raft group: meta, TOPIC/PARTITION, or its ID
     #[arg(short, long, value_name = "G")]
     group: String,
-    /// The node that makes it, instead of the leader
+    /// The node that creates the snapshot, instead of the leader
     #[arg(long, value_name = "N")]
     node: Option<u64>,
     #[command(flatten)]

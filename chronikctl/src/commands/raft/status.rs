@@ -11,10 +11,10 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// One group: meta, TOPIC/PARTITION, or its number
+    /// One Raft group: meta, TOPIC/PARTITION, or its ID
     #[arg(short, long, value_name = "G", conflicts_with = "all")]
     group: Option<String>,
-    /// Healthy groups as well
+    /// Include healthy Raft groups
     #[arg(long)]
     all: bool,
 }
@@ -54,7 +54,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(told(&status))
 }
 
-/// What there is to say of groups.
+/// Builds the output for the status of Raft groups.
 pub(crate) fn told(status: &RaftStatus) -> Answer {
     let mut answer = Answer::of("RaftStatus", &status.cluster_id, status);
     answer.rows = Rows::Of("groups");
@@ -67,7 +67,7 @@ pub(crate) fn told(status: &RaftStatus) -> Answer {
     answer
 }
 
-/// The groups as all nodes see them; the client is of the node that put it together.
+/// Fetches all nodes' views of the Raft groups, and returns the client of the node that aggregated them.
 pub(crate) async fn ask(
     session: &Session,
     group: &str,

@@ -1,4 +1,5 @@
-//! `chronikctl rebalance apply`: exactly the plan of a file, or nothing if the cluster is not the one it was made for.
+//! `chronikctl rebalance apply`: applies exactly the plan in a file, or nothing if the cluster is not the one it was
+//! made for.
 
 use std::path::PathBuf;
 
@@ -11,7 +12,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// What `rebalance plan --save` or `-o json` wrote
+    /// A plan written by `rebalance plan --save` or `-o json`
     file: PathBuf,
     #[command(flatten)]
     speed: Speed,

@@ -1,4 +1,4 @@
-//! `chronikctl rebalance cancel`: what has not arrived stays where it was.
+//! `chronikctl rebalance cancel`: cancels unfinished reassignments, leaving those partitions where they were.
 
 use chronik_admin::client::Client;
 

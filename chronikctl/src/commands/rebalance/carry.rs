@@ -1,4 +1,4 @@
-//! From a plan to a cluster that is as it says: the moves are ordered once, and then only watched.
+//! Executes a placement plan: the reassignments are submitted once and then only monitored.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -23,21 +23,21 @@ use crate::session::Session;
 use crate::verify::{WITHIN, look_until};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// A copy fills a disk further: one that is fuller takes none.
+/// A node whose disk is fuller than this gets no new replicas, since copying would fill it further.
 const DISK_TOO_FULL_PERCENT: u32 = 95;
-/// Moves that are shown before somebody decides.
+/// Maximum number of reassignments shown before the confirmation prompt.
 const MOST_LINES: usize = 12;
 
-/// What is ordered at once: it is done as a whole, or not at all.
+/// Changes that are submitted together and applied atomically.
 pub(crate) struct Order {
     pub(crate) wanted: PlacementPlan,
-    /// Whether a node is to be without replicas from then on.
+    /// Whether a node is to be marked as drained from then on.
     pub(crate) mark: Option<DrainMark>,
-    /// How fast moves may go from then on, if that is to be another pace.
+    /// The new reassignment throttle, if it is to change.
     pub(crate) throttle: Option<Limit>,
 }
 
-/// Does what the order says, if the checks and the person agree.
+/// Executes the request if the checks pass and the operator confirms.
 pub(crate) async fn out(
     session: &Session,
     ordered: Order,
@@ -58,7 +58,7 @@ pub(crate) async fn out(
     let throttle = ordered.throttle.map(|limit| limit.bytes_per_second);
     plan.changes
         .extend(throttle.map(|limit| format!("moves are throttled: {}", in_words(limit))));
-    // A plan that does not fit any more is refused before anybody is asked.
+    // A stale plan is rejected before the confirmation prompt.
     order(&client, &ordered, &plan, true).await?;
     let request = plan.clone();
     let act = async {
@@ -83,7 +83,7 @@ pub(crate) async fn out(
     mutate::carry_out(session, consent, plan, act).await
 }
 
-/// What a mark changes, in words.
+/// Describes the effect of a drain mark.
 pub(super) fn marked(mark: DrainMark, view: &ClusterView) -> String {
     let node = mark.node_id;
     let others = view
@@ -99,7 +99,7 @@ pub(super) fn marked(mark: DrainMark, view: &ClusterView) -> String {
     }
 }
 
-/// Looks whether the mark is there, and whether a drained node really holds nothing.
+/// Verifies the drain mark, and that a drained node really holds no replicas.
 async fn verify_mark(
     session: &Session,
     mark: DrainMark,
@@ -112,7 +112,7 @@ async fn verify_mark(
         let holds = share.map_or(0, |share| share.replicas_before);
         Ok((share.is_some_and(|share| share.drained), holds))
     };
-    // Whoever answers now may be behind the one that took the order.
+    // The responding node may lag behind the one that accepted the request.
     let is_so = |(is_marked, _): &(bool, u64)| *is_marked == mark.drained;
     let (is_marked, holds) = look_until(WITHIN, is_so, look).await?;
     let (tone, line) = match (mark.drained, is_marked) {
@@ -120,7 +120,7 @@ async fn verify_mark(
             Tone::Good,
             format!("node {node} is drained: it holds nothing, and gets nothing"),
         ),
-        // A topic that was created before the mark was there, and after the plan was made.
+        // A topic was created after the plan was made and before the mark was set.
         (true, true) => (
             Tone::Bad,
             format!("node {node} got {holds} replicas meanwhile: drain it again"),
@@ -141,7 +141,7 @@ async fn verify_mark(
     Ok(answer)
 }
 
-/// Watches an operation that was begun, or only says which it is.
+/// Waits for a started operation, or only prints which one it is.
 pub(crate) async fn finish(
     session: &Session,
     operation: Operation,
@@ -159,7 +159,8 @@ pub(crate) async fn finish(
     }
     let watched = watch(session, operation, patience.within);
     tokio::select! {
-        // First, so that an interruption is awaited before anything is shown. An error means that nobody can interrupt.
+        // First, so that the SIGINT handler is installed before anything is shown. An error means that interruption is
+        // not possible.
         biased;
         Ok(()) = tokio::signal::ctrl_c() => Err(Failure::interrupted(format!(
             "interrupted: operation {id} goes on by itself"
@@ -169,7 +170,7 @@ pub(crate) async fn finish(
     }
 }
 
-/// Looks until everything has arrived. Nodes that do not answer for a while are waited for.
+/// Polls until all reassignments are complete. Keeps waiting while nodes are temporarily unreachable.
 pub(crate) async fn watch(
     session: &Session,
     first: Operation,
@@ -198,7 +199,7 @@ pub(crate) async fn watch(
         match look(session, id).await {
             Ok(operation) => newest = operation,
             Err(failure) if failure.error.retryable => {}
-            // All its partitions were ordered elsewhere since then.
+            // All its partitions have since been reassigned elsewhere.
             Err(failure) if failure.error.code == Code::NotFound => {
                 progress.end();
                 let message =
@@ -210,7 +211,7 @@ pub(crate) async fn watch(
     }
 }
 
-/// One operation as it is now.
+/// Fetches the current state of one operation.
 pub(crate) async fn look(session: &Session, id: u64) -> Result<Operation, Failure> {
     let mut found = status::operations(session, Some(id)).await?;
     found.operations.pop().ok_or_else(|| {
@@ -240,7 +241,7 @@ async fn order(
     Ok(client.order(apply).await?)
 }
 
-/// What a person wants to know before it begins.
+/// Adds what the operator needs to know before confirming to the plan.
 fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
     let gets = wanted.nodes.iter();
     let gets: Vec<u64> = gets
@@ -256,7 +257,7 @@ fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
     list(plan, moves.map(|one| (&one.group, &one.from, &one.to)));
 }
 
-/// Partitions with where they are and where they go, as many as people read.
+/// Lists partitions with their source and target replicas, truncated to a readable length.
 pub(super) fn list<'a>(
     plan: &mut Plan,
     moves: impl ExactSizeIterator<Item = (&'a String, &'a Vec<u64>, &'a Vec<u64>)>,
@@ -270,7 +271,7 @@ pub(super) fn list<'a>(
     }
 }
 
-/// Something of the operation has not arrived.
+/// Checks that the operation has unfinished reassignments.
 pub(super) fn check_under_way(plan: &mut Plan, present: &Operation) {
     plan.check(
         "NOTHING_UNDER_WAY",
@@ -282,7 +283,7 @@ pub(super) fn check_under_way(plan: &mut Plan, present: &Operation) {
     );
 }
 
-/// Whoever gets something is there and has room for it.
+/// Checks that every node that gains replicas is reachable and has disk space.
 pub(super) fn check_targets(plan: &mut Plan, gets: &[u64], view: &ClusterView) {
     let rows = view.nodes.iter().filter(|row| gets.contains(&row.node_id));
     let (mut silent, mut full) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! `chronikctl rebalance diff`: a plan in a file against the cluster as it is now, and against a plan made now.
+//! `chronikctl rebalance diff`: compares a saved plan with the current cluster and with a fresh plan.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,45 +15,45 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// What `rebalance plan --save` or `-o json` wrote
+    /// A plan written by `rebalance plan --save` or `-o json`
     file: PathBuf,
 }
 
-/// How a plan differs from the present.
+/// Differences between a plan and the current cluster.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct PlanDiff {
-    /// The catalog that the plan was made for, and that it was held against.
+    /// The catalog version that the plan was made for, and the one it was compared with.
     made_for: u64,
     catalog_version: u64,
-    /// It could be applied: every partition still is where the plan found it.
+    /// Whether the plan can be applied: every partition is still where the plan found it.
     fits: bool,
     differences: Vec<Difference>,
 }
 
-/// One partition for which the plan says something else than the cluster.
+/// One partition on which the plan and the cluster differ.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Difference {
     group: String,
     kind: Kind,
-    /// What the plan found and wants; empty if the plan does not name the partition.
+    /// Source and target replicas in the plan; empty if the plan does not include the partition.
     from: Vec<u64>,
     to: Vec<u64>,
-    /// Where it is now, or is on its way to.
+    /// Current replicas, or the target of a reassignment in progress.
     present: Vec<u64>,
-    /// A sentence.
+    /// Human-readable description.
     message: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Kind {
-    /// It is not where the plan found it any more.
+    /// The partition is no longer where the plan found it.
     Moved,
-    /// A plan that was made now would leave it where it is.
+    /// A fresh plan would not move the partition.
     Needless,
-    /// A plan that was made now would want it elsewhere.
+    /// A fresh plan would move the partition elsewhere.
     Elsewhere,
-    /// A plan that was made now would move it, too.
+    /// A fresh plan would also move this partition.
     Missing,
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let again = fetch(session, &plan.goal, plan.node_id).await;
     let (fresh, warning) = match again {
         Ok((_, fresh)) => (Some(fresh), None),
-        // There is no such plan any more: that it cannot be made is worth knowing, too.
+        // A fresh plan can no longer be made, which is worth reporting too.
         Err(failure) if !failure.error.retryable => (None, Some(failure.error.message)),
         Err(failure) => return Err(failure),
     };
@@ -91,7 +91,7 @@ pub(crate) fn told(
 ) -> Answer {
     let mut differences: Vec<Difference> = found.moves.iter().filter_map(moved).collect();
     let fits = differences.is_empty();
-    // What has moved is another layout: a fresh plan for it would say nothing about this one.
+    // If partitions have moved, the layout differs, and a fresh plan would say nothing about this one.
     if let Some(fresh) = fresh.filter(|_| fits) {
         differences.extend(against(plan, fresh));
     }
@@ -128,7 +128,7 @@ pub(crate) fn told(
     answer
 }
 
-/// A partition that is not where the plan found it.
+/// Returns a difference if the partition is not where the plan found it.
 fn moved(one: &MoveCheck) -> Option<Difference> {
     let is_there = one.present == one.from && one.operation_id.is_none();
     (!is_there).then(|| Difference {
@@ -141,7 +141,7 @@ fn moved(one: &MoveCheck) -> Option<Difference> {
     })
 }
 
-/// What two plans for one layout say differently.
+/// Returns the differences between two plans for the same layout.
 fn against(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference> {
     let by_name = |plan: &'_ PlacementPlan| -> BTreeMap<String, Move> {
         let moves = plan.moves.iter();

@@ -1,4 +1,4 @@
-//! Plans that were kept in a file.
+//! Reads plans saved to a file.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::exit::Failure;
 use crate::session::Session;
 
-/// A plan for the cluster that the context means.
+/// Reads a plan and checks that it is for the context's cluster.
 pub(super) fn read(session: &Session, file: &Path) -> Result<PlacementPlan, Failure> {
     let wrong = |why: String| {
         Failure::usage(format!("{}: {why}", file.display()))

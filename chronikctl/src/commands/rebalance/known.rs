@@ -1,4 +1,4 @@
-//! Whether every node that answers knows what was decided.
+//! Verifies that a change has propagated to every reachable node.
 
 use chronik_admin::v1::{ClusterView, NodeRow};
 
@@ -9,7 +9,7 @@ use crate::output::{Answer, Tone};
 use crate::session::Session;
 use crate::verify::{WITHIN, look_until};
 
-/// Looks until all nodes that answer have a catalog of this version or a newer one, and says so.
+/// Polls until all reachable nodes have this catalog version or a newer one, and reports the result.
 pub(crate) async fn everywhere(
     session: &Session,
     catalog_version: u64,

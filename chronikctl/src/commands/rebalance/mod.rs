@@ -1,4 +1,4 @@
-//! `chronikctl rebalance`: plans that say what would move, and operations that move it whether anybody watches or not.
+//! `chronikctl rebalance`: plans reassignments and runs them as operations, which continue without a client watching.
 
 mod apply;
 mod cancel;
@@ -30,64 +30,64 @@ pub(crate) use plan::{fetch, listed, told};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Rebalance {
-    /// What would have to move, and what it would be good for
+    /// Shows which replicas would have to move, and the benefit
     #[command(
         after_help = "Examples:\n  chronikctl rebalance plan\n  chronikctl rebalance plan --goal leaders\n  chronikctl rebalance plan --drain 2 --save plan.json"
     )]
     Plan(plan::Args),
-    /// Does what a plan says, and waits until it is so
+    /// Applies a plan and waits for completion
     #[command(
         after_help = "Examples:\n  chronikctl rebalance apply plan.json --dry-run\n  chronikctl rebalance apply plan.json --throttle 50MiB/s\n  chronikctl rebalance apply plan.json --yes --no-wait"
     )]
     Apply(apply::Args),
-    /// Operations that are under way, or one of them
+    /// Operations in progress, or a single operation
     #[command(
         after_help = "Examples:\n  chronikctl rebalance status -w\n  chronikctl rebalance status 4711"
     )]
     Status(status::Args),
-    /// Watches an operation until it is done; exits 10 if that takes too long
+    /// Waits for an operation to complete; exits 10 on timeout
     #[command(after_help = "Examples:\n  chronikctl rebalance wait 4711 --within 1h")]
     Wait(wait::Args),
-    /// How fast replicas on the move may be copied, also while they are
+    /// Limits the replication rate of reassignments, including those in progress
     #[command(
         after_help = "Examples:\n  chronikctl rebalance throttle 50MiB/s --yes\n  chronikctl rebalance throttle none"
     )]
     Throttle(throttle::Args),
-    /// Lets an operation stand still: nothing more is copied, begun or finished
+    /// Pauses an operation: nothing more is copied, started or completed
     #[command(after_help = "Examples:\n  chronikctl rebalance pause 4711 --yes")]
     Pause(pause::Args),
-    /// Lets an operation go on where it was
+    /// Resumes a paused operation
     #[command(after_help = "Examples:\n  chronikctl rebalance resume 4711 --yes")]
     Resume(pause::Args),
-    /// Brings back what an operation has not moved yet
+    /// Reverts the reassignments that an operation has not completed yet
     #[command(after_help = "Examples:\n  chronikctl rebalance cancel 4711 --yes")]
     Cancel(GoBack),
-    /// Brings back everything that an operation moved, or has not moved yet
+    /// Reverts all reassignments of an operation, completed or not
     #[command(
         after_help = "Examples:\n  chronikctl rebalance rollback 4711 --dry-run\n  chronikctl rebalance rollback 4711 --yes --no-wait"
     )]
     Rollback(GoBack),
-    /// Whether everything is where a plan wanted it; exits 10 if not
+    /// Checks that all replicas are where a plan put them; exits 10 if not
     #[command(after_help = "Examples:\n  chronikctl rebalance verify plan.json")]
     Verify(verify::Args),
-    /// What a plan in a file says differently than the cluster does now; exits 10 if there is something
+    /// Compares a saved plan with the current cluster; exits 10 if they differ
     #[command(after_help = "Examples:\n  chronikctl rebalance diff plan.json")]
     Diff(diff::Args),
 }
 
-/// How long a command watches what it has begun.
+/// How long a command waits for the operation that it started.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Patience {
-    /// How long to wait until it is done
+    /// Maximum time to wait for completion
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration)]
     pub(crate) within: Duration,
-    /// Do not wait: print the operation's number
+    /// Do not wait: print the operation ID
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
 
 impl Patience {
-    /// The order is given, and not watched.
+    /// Submits the request without waiting.
     pub(crate) fn none() -> Patience {
         Patience {
             within: Duration::ZERO,
@@ -96,10 +96,10 @@ impl Patience {
     }
 }
 
-/// An operation that is to go back, in part or as a whole.
+/// An operation to revert, in part or in full.
 #[derive(Debug, clap::Args)]
 pub(crate) struct GoBack {
-    /// The number of the operation
+    /// Operation ID
     operation: u64,
     #[command(flatten)]
     patience: Patience,
@@ -117,23 +117,23 @@ impl GoBack {
     }
 }
 
-/// How fast what a command begins may go.
+/// Throttle for the reassignments that a command starts.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct Speed {
-    /// Bytes in a second that each node sends at most, such as 50MiB/s, or none; as it is if not given
+    /// Maximum bytes per second that each node sends, such as 50MiB/s, or none; unchanged if not given
     #[arg(long, value_name = "RATE", value_parser = rate)]
     throttle: Option<Rate>,
 }
 
 impl Speed {
-    /// The limit to be set with the moves.
+    /// The throttle to set together with the reassignments.
     pub(crate) fn limit(self) -> Option<Limit> {
         self.throttle
             .map(|Rate(bytes_per_second)| Limit { bytes_per_second })
     }
 }
 
-/// A plan and its application at once, for a face of this program that shows the plan before it asks.
+/// Plans and applies in one step, for a front end of this program that shows the plan before asking for confirmation.
 pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<Answer, Failure> {
     let (_, wanted) = fetch(session, "balance", None).await?;
     let ordered = carry::Order {
@@ -145,7 +145,7 @@ pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<A
     carry::out(session, ordered, action, &Patience::none(), &consent).await
 }
 
-/// The commands about operations for another face of this program, which shows how moves go by itself.
+/// The operation commands for another front end of this program, which shows reassignment progress itself.
 pub(crate) async fn throttle_now(
     session: &Session,
     rate: Rate,
@@ -186,7 +186,7 @@ pub(crate) async fn roll_back_now(
     rollback::run(session, &GoBack::at_once(operation, consent)).await
 }
 
-/// What a plan orders about an operation.
+/// Builds the request for a plan that acts on an operation.
 fn order_about(operation_id: u64, plan: &Plan) -> OperationRequest {
     OperationRequest {
         operation_id,

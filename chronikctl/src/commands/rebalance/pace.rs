@@ -1,4 +1,4 @@
-//! How fast an operation goes: rate, time that is left, and whether it stands still. Nothing here looks at a clock.
+//! Tracks an operation's rate, remaining time and stalls. This module does not read the clock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -7,10 +7,10 @@ use chronik_admin::v1::Operation;
 
 use crate::output::{STALLED_AFTER, bytes, duration_ms, plural, stalled};
 
-/// What was copied when; times are counted from anywhere.
+/// Bytes copied over time; times are relative to an arbitrary origin.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pace {
-    /// Partitions that were seen on their way.
+    /// Partitions that were seen being reassigned.
     seen: BTreeMap<String, Copied>,
     marks: VecDeque<(Duration, u64)>,
     entries: u64,
@@ -18,7 +18,7 @@ pub(crate) struct Pace {
     done_partitions: u64,
 }
 
-/// How much of a partition is copied. Entries are counted, bytes are estimated by their share.
+/// Copy progress of one partition. Entries are counted; bytes are estimated proportionally.
 #[derive(Clone, Copy, Debug)]
 struct Copied {
     entries: u64,
@@ -27,20 +27,20 @@ struct Copied {
     bytes_total: u64,
 }
 
-/// The rate is that of the last while.
+/// Sliding window over which the rate is measured.
 const WINDOW: Duration = Duration::from_secs(10);
 
 impl Pace {
-    /// Takes in how far the operation is.
+    /// Records the operation's current progress.
     pub(crate) fn note(&mut self, now: Duration, operation: &Operation) {
-        // What is not on its way any more has arrived.
+        // A reassignment that is no longer listed is complete.
         for (name, copied) in &mut self.seen {
             if !operation.moves.iter().any(|one| one.group == *name) {
                 copied.entries = copied.entries_total;
                 copied.bytes = copied.bytes_total;
             }
         }
-        // Of a partition whose leader is silent, the last that was known counts.
+        // If a partition's leader is unreachable, keep the last known progress.
         for one in &operation.moves {
             if let Some((entries, entries_total)) = one.entries_done.zip(one.entries_total) {
                 let copied = Copied {
@@ -54,7 +54,7 @@ impl Pace {
         }
         let entries = self.sum(|copied| copied.entries);
         let is_further = entries > self.entries || operation.done > self.done_partitions;
-        // What somebody has paused does not stand still by itself.
+        // A paused operation does not count as stalled.
         if is_further || operation.paused || self.moved_on.is_none() {
             self.moved_on = Some(now);
         }
@@ -71,7 +71,7 @@ impl Pace {
         }
     }
 
-    /// Bytes in a second.
+    /// Bytes per second.
     pub(crate) fn rate(&self) -> u64 {
         let (Some((begin, first)), Some((end, last))) = (self.marks.front(), self.marks.back())
         else {
@@ -84,7 +84,7 @@ impl Pace {
         }
     }
 
-    /// How long it will take at this rate.
+    /// Estimated time remaining at the current rate.
     pub(crate) fn left(&self) -> Option<Duration> {
         let total = self.sum(|copied| copied.bytes_total);
         let missing = total.saturating_sub(self.sum(|copied| copied.bytes));
@@ -94,14 +94,14 @@ impl Pace {
         }
     }
 
-    /// For how long nothing was done, if that is too long.
+    /// Returns the time without progress, if it has reached the stall threshold.
     pub(crate) fn stalled(&self) -> Option<Duration> {
         let (now, _) = self.marks.back()?;
         let silence = now.saturating_sub(self.moved_on?);
         (silence >= STALLED_AFTER).then_some(silence)
     }
 
-    /// One line: how far, how fast, how long, and what is in the way.
+    /// Returns one line with progress, rate, remaining time and any blocker.
     pub(crate) fn line(&self, operation: &Operation) -> String {
         let (id, done, partitions) = (operation.operation_id, operation.done, operation.partitions);
         let mut line = format!("operation {id}: {done}/{}", plural(partitions, "partition"));

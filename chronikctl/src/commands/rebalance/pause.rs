@@ -1,4 +1,4 @@
-//! `chronikctl rebalance pause` and `resume`: the moves of an operation stand still, and go on where they were.
+//! `chronikctl rebalance pause` and `resume`: suspend an operation's reassignments and continue them.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Operation, OperationRequest};
@@ -13,14 +13,14 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The number of the operation
+    /// Operation ID
     operation: u64,
     #[command(flatten)]
     consent: Consent,
 }
 
 impl Args {
-    /// What another face of this program gives.
+    /// Arguments for another front end of this program.
     pub(super) fn new(operation: u64, consent: Consent) -> Args {
         Args { operation, consent }
     }

@@ -1,4 +1,5 @@
-//! `chronikctl rebalance plan`: what would move. The plan may be kept in a file and applied later, if nothing changed.
+//! `chronikctl rebalance plan`: shows which replicas would move. The plan can be saved to a file and applied later, if
+//! nothing has changed.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,16 +13,16 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// What the plan is for: `balance` evens out replicas and leaders, `leaders` copies nothing
+    /// Goal of the plan: `balance` evens out replicas and leaders, `leaders` copies nothing
     #[arg(long, value_name = "GOAL", default_value = "balance", value_parser = ["balance", "leaders"])]
     goal: String,
-    /// Empty this node instead
+    /// Drain this node instead
     #[arg(long, value_name = "NODE", conflicts_with_all = ["goal", "fill"])]
     drain: Option<u64>,
     /// Give this node its share instead, and copy nothing else
     #[arg(long, value_name = "NODE", conflicts_with = "goal")]
     fill: Option<u64>,
-    /// Keep the plan in this file, for `rebalance apply`
+    /// Save the plan to this file, for `rebalance apply`
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
 }
@@ -42,7 +43,7 @@ const MOVES: [Column; 4] = [
     Column::number("copies"),
 ];
 
-/// Rows of moves that people are shown; a file or another form of output has them all.
+/// Maximum number of reassignment rows in human-readable output; a file or another output format has them all.
 const MOST_ROWS: usize = 20;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
@@ -84,7 +85,7 @@ pub(crate) async fn fetch(
     Ok((client, plan))
 }
 
-/// A plan in words and tables.
+/// Renders a plan as text and tables.
 pub(crate) fn told(plan: &PlacementPlan, is_for_people: bool) -> Answer {
     let mut answer = Answer::of("PlacementPlan", &plan.cluster_id, plan);
     answer.rows = Rows::Of("moves");
@@ -114,7 +115,7 @@ pub(crate) fn told(plan: &PlacementPlan, is_for_people: bool) -> Answer {
     answer
 }
 
-/// One sentence.
+/// Summarizes a plan in one sentence.
 pub(crate) fn summary(plan: &PlacementPlan) -> String {
     let moving = match plan.moving {
         0 => String::new(),

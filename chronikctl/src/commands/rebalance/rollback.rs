@@ -1,4 +1,4 @@
-//! `chronikctl rebalance rollback`: everything goes back to where it was before an operation, by a new one.
+//! `chronikctl rebalance rollback`: starts a new operation that restores the placement from before an operation.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Operation, OperationRequest};
@@ -21,7 +21,7 @@ pub(super) async fn run(session: &Session, args: &GoBack) -> Result<Answer, Fail
         dry_run: true,
         ..request.clone()
     };
-    // The cluster knows where everything was, and refuses before anybody is asked.
+    // The cluster knows the previous placement, and rejects the request before the confirmation prompt.
     let wanted = order(&client, dry).await?;
     let gets = wanted.moves.iter();
     let gets = gets.flat_map(|one| one.to.iter().filter(|node| !one.from.contains(node)));

@@ -1,4 +1,4 @@
-//! `chronikctl rebalance status`: operations under way, or one that may be over.
+//! `chronikctl rebalance status`: shows the operations in progress, or one operation, which may be complete.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{MoveState, Operation, OperationList, OperationsRequest};
@@ -11,7 +11,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The number of an operation
+    /// Operation ID
     #[arg(value_name = "OPERATION")]
     operation: Option<u64>,
 }
@@ -34,7 +34,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(told(&list))
 }
 
-/// Asks for operations.
+/// Fetches operations.
 pub(crate) async fn operations(
     session: &Session,
     operation_id: Option<u64>,
@@ -43,7 +43,7 @@ pub(crate) async fn operations(
     Ok(list)
 }
 
-/// The same, with the way to the node that answered.
+/// Fetches operations, and also returns the client of the responding node.
 pub(super) async fn fetch(
     session: &Session,
     operation_id: Option<u64>,
@@ -58,7 +58,7 @@ pub(super) async fn fetch(
     Ok((client, list))
 }
 
-/// Some operations, or none, as an answer of its own, with what holds for all moves.
+/// Builds the output for only these operations, possibly none, plus the state common to all reassignments.
 pub(super) async fn only(session: &Session, wanted: Vec<Operation>) -> Result<Answer, Failure> {
     let all = operations(session, None).await?;
     Ok(told(&OperationList {
@@ -101,7 +101,7 @@ pub(crate) fn told(list: &OperationList) -> Answer {
     answer
 }
 
-/// The throttle, and how fast each node sends that sends something.
+/// Formats the throttle and the rate of each sending node.
 pub(crate) fn speed(list: &OperationList) -> Option<(Tone, String)> {
     let limit = list.throttle_bytes_per_second;
     if limit.is_none() && list.senders.is_empty() {
@@ -115,7 +115,7 @@ pub(crate) fn speed(list: &OperationList) -> Option<(Tone, String)> {
     Some((Tone::Plain, line))
 }
 
-/// How much is copied, how fast that goes, and how long it will take.
+/// Formats the bytes copied, the rate and the remaining time.
 fn pace(operation: &Operation) -> String {
     let (done, total) = (bytes(operation.bytes_done), bytes(operation.bytes_total));
     let mut line = format!("{done} of {total} copied");

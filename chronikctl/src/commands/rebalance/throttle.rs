@@ -1,4 +1,4 @@
-//! `chronikctl rebalance throttle`: how fast replicas on the move may be copied, from now on.
+//! `chronikctl rebalance throttle`: sets the replication rate limit for reassignments.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, Limit, Throttle, ThrottleRequest};
@@ -12,7 +12,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Bytes in a second that each node sends at most, such as 50MiB/s; or none
+    /// Maximum bytes per second that each node sends, such as 50MiB/s; or none
     #[arg(value_parser = rate)]
     rate: Rate,
     #[command(flatten)]
@@ -20,7 +20,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// What another face of this program gives.
+    /// Arguments for another front end of this program.
     pub(super) fn new(rate: Rate, consent: Consent) -> Args {
         Args { rate, consent }
     }
@@ -46,7 +46,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
             bytes_per_second: present,
         }),
     };
-    // What makes no sense is refused before anybody is asked.
+    // An invalid request is rejected before the confirmation prompt.
     set(&client, request(true)).await?;
     let act = async {
         let set = set(&client, request(false)).await?;
@@ -64,7 +64,7 @@ async fn set(client: &Client, request: ThrottleRequest) -> Result<Throttle, Fail
     Ok(client.order(throttle).await?)
 }
 
-/// A limit as people say it.
+/// Formats a limit for display.
 pub(crate) fn in_words(limit: Option<u64>) -> String {
     match limit {
         Some(rate) => format!("{}/s from each node", bytes(rate)),

@@ -1,4 +1,4 @@
-//! `chronikctl rebalance verify`: whether everything is where a plan wanted it.
+//! `chronikctl rebalance verify`: checks that all replicas are where a plan put them.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// What `rebalance plan --save` or `-o json` wrote
+    /// A plan written by `rebalance plan --save` or `-o json`
     file: PathBuf,
 }
 
@@ -32,7 +32,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(told(&found))
 }
 
-/// Asks where the partitions of a plan are.
+/// Fetches the current placement of a plan's partitions.
 pub(super) async fn fetch(
     session: &Session,
     plan: &PlacementPlan,

@@ -1,4 +1,4 @@
-//! `chronikctl rebalance wait`: watches an operation that somebody began.
+//! `chronikctl rebalance wait`: waits for an operation that is already running.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The number of the operation
+    /// Operation ID
     operation: u64,
     /// How long to wait
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration)]

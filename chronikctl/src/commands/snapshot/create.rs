@@ -1,4 +1,5 @@
-//! `chronikctl snapshot create`, and `raft snapshot` for one group: begun at once, and watched until all are there.
+//! `chronikctl snapshot create`, and `raft snapshot` for one Raft group: start snapshots and wait until all are
+//! complete.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -17,23 +18,23 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Only this node makes one
+    /// Create a snapshot on this node only
     #[arg(long, value_name = "N")]
     node: Option<u64>,
-    /// Only of this group, by its leader: meta, TOPIC/PARTITION, or its number
+    /// Snapshot only this Raft group, on its leader: meta, TOPIC/PARTITION, or its ID
     #[arg(short, long, value_name = "G")]
     group: Option<String>,
     #[command(flatten)]
     patience: Patience,
 }
 
-/// How long somebody waits, and whether they want it.
+/// Waiting and confirmation options.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Patience {
-    /// Only begin: `snapshot list` says what becomes of it
+    /// Do not wait: `snapshot list` shows the progress
     #[arg(long)]
     no_wait: bool,
-    /// How long it may take
+    /// Maximum time to wait for completion
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
     within: Duration,
     #[command(flatten)]
@@ -47,7 +48,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
 }
 
 impl Patience {
-    /// For another face of this program, which shows by itself what becomes of it.
+    /// For another front end of this program, which shows the progress itself.
     pub(crate) fn none(consent: Consent) -> Patience {
         Patience {
             no_wait: true,
@@ -57,7 +58,7 @@ impl Patience {
     }
 }
 
-/// Who makes it: the node that is named, or the leader of the group, or everybody.
+/// Creates a snapshot on the given node, or else on the Raft group's leader, or else on every node.
 pub(crate) async fn create(
     session: &Session,
     node: Option<u64>,
@@ -133,7 +134,7 @@ async fn act(
     Ok(answer)
 }
 
-/// Looks until none is being made any more.
+/// Polls until no snapshot is still being created.
 async fn watch(
     session: &Session,
     mut newest: SnapshotList,
@@ -163,7 +164,7 @@ async fn watch(
     Ok(newest)
 }
 
-/// What became of the snapshots that were begun. A node that does not answer now is asked again.
+/// Updates the state of the started snapshots. A node that is unreachable now is polled again.
 fn update(newest: &mut SnapshotList, now: &SnapshotList) {
     for node in &mut newest.nodes {
         let present = now.nodes.iter().find(|row| row.node_id == node.node_id);
@@ -188,8 +189,8 @@ fn files(list: &SnapshotList) -> impl Iterator<Item = &SnapshotFile> {
     list.nodes.iter().flat_map(|node| &node.snapshots)
 }
 
-/// Groups that are written down, and how many there will be. Whoever has not counted its own yet is taken to have as many
-/// as the others.
+/// Returns the number of Raft groups written and the expected total. A node that has not counted its groups yet is
+/// assumed to have as many as the others.
 fn groups(list: &SnapshotList) -> (u64, u64) {
     let most = files(list).map(|file| file.groups_total).max();
     let total = |file: &SnapshotFile| match file.groups_total {
@@ -209,7 +210,7 @@ fn is_whole(list: &SnapshotList) -> bool {
     list.nodes.iter().all(|node| node.reachable) && files(list).all(is_complete)
 }
 
-/// The node that everybody waits for, and what it does instead of writing.
+/// Describes the node that is holding up completion, and why it is not writing.
 fn in_the_way(newest: &SnapshotList, now: &SnapshotList) -> Option<String> {
     let is_making = |node: &&SnapshotNode| node.snapshots.iter().any(|it| it.state == "making");
     let late = newest.nodes.iter().find(is_making)?.node_id;

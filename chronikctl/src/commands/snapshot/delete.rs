@@ -1,4 +1,4 @@
-//! `chronikctl snapshot delete`: the file goes for good.
+//! `chronikctl snapshot delete`: permanently deletes a snapshot file.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, SnapshotDeleteRequest, SnapshotDeleted};
@@ -46,7 +46,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         dry_run: true,
         request_id: plan.request_id.clone(),
     };
-    // One that is being made is refused before anybody is asked.
+    // A snapshot that is still being created is rejected before the confirmation prompt.
     order(&kept.client, &request).await?;
     request.dry_run = false;
     let act = async {
@@ -66,7 +66,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     mutate::carry_out(session, &args.consent, plan, act).await
 }
 
-/// Whether its node, which alone knows it, does not list it any more.
+/// Whether the snapshot's node, the only one that knows of it, no longer lists it.
 async fn is_gone(session: &Session, kept: &Kept) -> Result<bool, Failure> {
     let is_there = async || {
         let (_, list) = list::ask(session, Some(kept.node)).await?;

@@ -1,4 +1,4 @@
-//! `chronikctl snapshot download`: a copy of the file here, compared with what the node says of it.
+//! `chronikctl snapshot download`: copies a snapshot to this machine and verifies it against the node's checksum.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,7 +22,7 @@ pub(crate) struct Args {
     /// NODE/NUMBER as in `snapshot list`
     #[arg(value_parser = name::parse_kept)]
     snapshot: Name,
-    /// Where to, instead of a file in this folder that is named after the snapshot
+    /// Output file; by default one named after the snapshot in the current directory
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
 }
@@ -57,7 +57,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         Ok(copied)
     });
     let (length, sha256) = copied.inspect_err(|_| {
-        // What is half a copy is none.
+        // Remove the partial download.
         _ = fs::remove_file(&unfinished);
     })?;
     let downloaded = Downloaded {
@@ -78,7 +78,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(answer)
 }
 
-/// Its length and its checksum, which is the one that the node told.
+/// Downloads the file and returns its length and checksum, which matches the one that the node reported.
 async fn copy(session: &Session, kept: &Kept, to: &Path) -> Result<(u64, String), Failure> {
     let request = SnapshotDownloadRequest {
         node_id: kept.node,

@@ -1,4 +1,4 @@
-//! `chronikctl snapshot inspect`: what is in a snapshot, on a node or in a file.
+//! `chronikctl snapshot inspect`: shows the contents of a snapshot on a node or in a file.
 
 use chronik_admin::v1::{SnapshotContent, SnapshotInspectRequest};
 

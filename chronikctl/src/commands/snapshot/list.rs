@@ -1,4 +1,4 @@
-//! `chronikctl snapshot list`: what every node keeps and makes.
+//! `chronikctl snapshot list`: lists the stored and in-progress snapshots of every node.
 
 use chronik_admin::client::Client;
 use chronik_admin::v1::{SnapshotFile, SnapshotList, SnapshotListRequest, SnapshotNode};
@@ -10,7 +10,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Only those of this node
+    /// Only snapshots of this node
     #[arg(long, value_name = "N")]
     node: Option<u64>,
 }
@@ -48,7 +48,7 @@ pub(super) async fn ask(
     Ok((client, list))
 }
 
-/// A row for each snapshot, and one for each node that does not answer.
+/// Renders a row for each snapshot, and one for each unreachable node.
 pub(crate) fn told(list: &SnapshotList, now_ms: u64) -> Answer {
     let mut answer = Answer::of("SnapshotList", &list.cluster_id, list);
     let mut table = Table::new(&COLUMNS);
@@ -71,7 +71,7 @@ pub(crate) fn told(list: &SnapshotList, now_ms: u64) -> Answer {
     answer
 }
 
-/// A row that says by itself whose it is.
+/// Returns a JSON row that includes the node ID.
 fn json(node: u64, file: &SnapshotFile) -> serde_json::Value {
     let mut value = serde_json::to_value(file).expect("a snapshot has a JSON form");
     value["node_id"] = node.into();

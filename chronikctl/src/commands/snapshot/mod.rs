@@ -1,4 +1,4 @@
-//! `chronikctl snapshot`: files with the state of nodes, and nodes that begin with such files.
+//! `chronikctl snapshot`: manages snapshots of node state, and restores nodes from them.
 
 mod create;
 mod delete;
@@ -23,22 +23,22 @@ pub(crate) use list::told as listed;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
-    /// Every node writes down its state, or one does; records are not in it
+    /// Snapshots the state of every node, or of one; records are not included
     #[command(
         after_help = "Examples:\n  chronikctl snapshot create --yes\n  chronikctl snapshot create --node 2 --dry-run\n  chronikctl snapshot create --group meta --yes"
     )]
     Create(create::Args),
-    /// Snapshots of all nodes, the silent nodes included
+    /// Snapshots of all nodes; unreachable nodes are listed too
     #[command(
         after_help = "Examples:\n  chronikctl snapshot list\n  chronikctl snapshot list --node 2 -o wide"
     )]
     List(list::Args),
-    /// What is in a snapshot, group by group
+    /// Contents of a snapshot, by Raft group
     #[command(
         after_help = "Examples:\n  chronikctl snapshot inspect 2/1795287340123\n  chronikctl snapshot inspect ./chronik-2-1795287340123.snap"
     )]
     Inspect(server::Anywhere),
-    /// Reads a snapshot to its end; exits 10 if it cannot be trusted
+    /// Reads a whole snapshot; exits 10 if it fails verification
     #[command(
         after_help = "Examples:\n  chronikctl snapshot verify 2/1795287340123\n  chronikctl snapshot verify ./chronik-2-1795287340123.snap"
     )]
@@ -48,10 +48,10 @@ pub(crate) enum Snapshot {
         after_help = "Examples:\n  chronikctl snapshot download 2/1795287340123\n  chronikctl snapshot download 2/1795287340123 --to backup.snap"
     )]
     Download(download::Args),
-    /// Removes a snapshot for good
+    /// Permanently deletes a snapshot
     #[command(after_help = "Examples:\n  chronikctl snapshot delete 2/1795287340123 --yes")]
     Delete(delete::Args),
-    /// Makes a data directory of a snapshot, here and while no node uses it
+    /// Creates a local data directory from a snapshot; no node may be using the directory
     #[command(after_help = RESTORE)]
     Restore(restore::Args),
 }
@@ -73,7 +73,7 @@ pub(crate) async fn run(session: &Session, snapshot: &Snapshot) -> Result<Answer
     }
 }
 
-/// Whether it only looks, so that it may be repeated.
+/// Whether the command is read-only and can therefore be repeated.
 pub(crate) fn is_read(snapshot: &Snapshot) -> bool {
     matches!(snapshot, Snapshot::List(_) | Snapshot::Inspect(_))
 }

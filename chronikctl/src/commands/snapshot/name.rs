@@ -1,4 +1,4 @@
-//! What snapshots are called: `NODE/NUMBER`, a number that only one node has, or a file on this machine.
+//! Snapshot names: `NODE/NUMBER`, a number that only one node has, or a file on this machine.
 
 use std::path::PathBuf;
 
@@ -10,14 +10,14 @@ use super::list;
 use crate::exit::Failure;
 use crate::session::Session;
 
-/// A snapshot, or something like one.
+/// A reference to a snapshot, on a node or in a local file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Name {
     Kept { node: Option<u64>, id: u64 },
     File(PathBuf),
 }
 
-/// A snapshot on a node, and the way to it.
+/// A snapshot on a node, and a client that reaches it.
 pub(super) struct Kept {
     pub(super) client: Client,
     pub(super) cluster_id: String,
@@ -25,7 +25,7 @@ pub(super) struct Kept {
     pub(super) file: SnapshotFile,
 }
 
-/// For clap: any text is a name.
+/// Parser for clap; any text is a valid name.
 pub(super) fn parse(text: &str) -> Result<Name, String> {
     let (node, id) = match text.split_once('/') {
         Some((node, id)) => (node.parse().map(Some), id),
@@ -37,7 +37,7 @@ pub(super) fn parse(text: &str) -> Result<Name, String> {
     })
 }
 
-/// For commands that have nothing to do with files here.
+/// Parser for commands that do not accept local files.
 pub(super) fn parse_kept(text: &str) -> Result<Name, String> {
     match parse(text)? {
         Name::File(_) => Err(format!(
@@ -47,7 +47,7 @@ pub(super) fn parse_kept(text: &str) -> Result<Name, String> {
     }
 }
 
-/// Finds the snapshot that somebody means.
+/// Resolves a snapshot ID, with an optional node, to a snapshot.
 pub(super) async fn find(session: &Session, node: Option<u64>, id: u64) -> Result<Kept, Failure> {
     let (client, list) = list::ask(session, node).await?;
     let look = "chronikctl snapshot list";

@@ -1,4 +1,4 @@
-//! `chronikctl snapshot restore`: a data directory of a snapshot, planned and written by the server's program.
+//! `chronikctl snapshot restore`: creates a data directory from a snapshot; the server binary plans and writes it.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A snapshot of a node; with --new-cluster also one of each node
+    /// A node's snapshot; with --new-cluster, optionally one from each node
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// The directory that the node will use; it must be empty
@@ -23,13 +23,13 @@ pub(crate) struct Args {
     /// The node's configuration
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The node's number, if no configuration says it
+    /// Node ID, if no configuration sets it
     #[arg(long, value_name = "N", required_unless_present = "config")]
     node: Option<u64>,
-    /// The cluster's nodes, this one included, if no configuration says them
+    /// The cluster's nodes, including this one, if no configuration sets them
     #[arg(long, value_name = "ID@HOST:PORT,..")]
     peers: Option<String>,
-    /// All nodes are lost: begin a new cluster with this one, without records
+    /// All nodes are lost: bootstrap a new cluster from this one, without records
     #[arg(long)]
     new_cluster: bool,
     #[command(flatten)]
@@ -82,7 +82,8 @@ impl Args {
         flag("--node-data-dir", Some(text(&self.data_dir)));
         flag("--node-id", self.node.map(|node| node.to_string().into()));
         flag("--cluster-peers", self.peers.clone().map(OsString::from));
-        // The server holds what it listens on against its own entry, which here is all that is known of it.
+        // The server checks its peer listener against its own entry in the peer list, which is all that is known of it
+        // here.
         flag("--peer-advertised", self.own_peer().map(OsString::from));
         line.push("restore".into());
         line.extend(dry_run.map(OsString::from));
@@ -93,7 +94,7 @@ impl Args {
         line.extend(self.files.iter().map(OsString::from));
         let restored = self.program.restore(session, line).await;
         restored.map_err(|refused| match refused.error.message.starts_with("ALONE") {
-            // The server speaks of its own configuration.
+            // The server's message refers to its own configuration.
             true => {
                 refused.hint("name the nodes with --peers, or add --new-cluster if all are lost")
             }
@@ -101,7 +102,7 @@ impl Args {
         })
     }
 
-    /// Where the other nodes reach this one, by the list of them all.
+    /// Returns this node's advertised peer address from the peer list.
     fn own_peer(&self) -> Option<&str> {
         let mut peers = self.peers.as_deref()?.split(',');
         let own = self.node?.to_string();

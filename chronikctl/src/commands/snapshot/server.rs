@@ -1,4 +1,4 @@
-//! `chronik-server` as the one who knows the format: of snapshots in files, and of data directories.
+//! Runs `chronik-server`, which owns the formats of snapshot files and data directories.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use crate::commands::cluster;
 use crate::exit::Failure;
 use crate::session::Session;
 
-/// Which program that is.
+/// Selects the server binary.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Program {
-    /// The server's program, instead of the one beside this program or on the PATH
+    /// Path of the server binary, instead of the one next to this program or on the PATH
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }
@@ -58,7 +58,8 @@ impl Program {
         self.ask(session, arguments).await
     }
 
-    /// What it says is an answer, or a refusal; or it says neither, and somebody has to read why.
+    /// Runs the server binary and parses its output as a result or an error; any other output is passed on to the
+    /// operator.
     async fn ask<T: DeserializeOwned>(
         &self,
         session: &Session,
@@ -78,7 +79,7 @@ impl Program {
         serde_json::from_slice(&said.stdout).map_err(|_| {
             let why = String::from_utf8_lossy(&said.stderr);
             let message = format!("{} failed: {}", program.display(), why.trim());
-            // It was the line, or what it is configured with.
+            // The command line or the configuration was invalid.
             Failure::new(Code::InvalidArgument, message)
         })
     }

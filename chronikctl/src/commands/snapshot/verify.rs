@@ -1,4 +1,4 @@
-//! `chronikctl snapshot verify`: whether a snapshot can be trusted, on a node or in a file.
+//! `chronikctl snapshot verify`: checks the integrity of a snapshot on a node or in a file.
 
 use chronik_admin::v1::{SnapshotVerification, SnapshotVerifyRequest};
 

@@ -1,4 +1,4 @@
-//! `chronikctl topic add-partitions`: more of them; keys then go elsewhere, which is said first.
+//! `chronikctl topic add-partitions`: adds partitions, after warning that keys will map to different partitions.
 
 use kafka_protocol::messages::CreatePartitionsRequest;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -16,7 +16,7 @@ use crate::verify::what_is_missing;
 pub(crate) struct Args {
     /// The topic
     topic: String,
-    /// How many there shall be then
+    /// New total number of partitions
     #[arg(long, value_name = "COUNT")]
     total: i32,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `chronikctl topic alter`: other settings for a topic; the cluster itself checks them first.
+//! `chronikctl topic alter`: changes a topic's settings; the cluster validates them first.
 
 use chronik_admin::v1::Setting;
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
@@ -20,17 +20,17 @@ use crate::verify::{self, WITHIN};
 pub(crate) struct Args {
     /// The topic
     topic: String,
-    /// Sets a setting, as often as needed
+    /// Sets a setting; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting, required_unless_present = "reset")]
     set: Vec<(String, String)>,
-    /// Gives a setting its default back, as often as needed
+    /// Resets a setting to its default; may be repeated
     #[arg(long, value_name = "NAME")]
     reset: Vec<String>,
     #[command(flatten)]
     consent: Consent,
 }
 
-/// What shall be different.
+/// The requested changes.
 pub(crate) struct Wanted<'a> {
     pub(crate) topic: &'a str,
     pub(crate) set: &'a [(String, String)],
@@ -38,7 +38,7 @@ pub(crate) struct Wanted<'a> {
 }
 
 const INCREMENTAL_ALTER_CONFIGS: i16 = 0;
-/// Kafka's number for topics among the resources.
+/// Kafka's resource type for topics.
 const TOPIC: i8 = 2;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -52,7 +52,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     change(session, &wanted, &args.consent).await
 }
 
-/// The same for `config set`.
+/// Changes the settings; also used by `config set`.
 pub(crate) async fn change(
     session: &Session,
     wanted: &Wanted<'_>,
@@ -83,7 +83,7 @@ pub(crate) async fn change(
     mutate::carry_out(session, consent, plan, act).await
 }
 
-/// Nodes hear of it one after the other: each is asked what holds there.
+/// The change reaches the nodes at different times, so each is queried for its current settings.
 async fn verified(kafka: &mut Kafka, wanted: &Wanted<'_>) -> Result<Answer, Failure> {
     let ask = async |kafka: &mut Kafka, broker: i32| {
         let present = of_topic_at(kafka, broker, wanted.topic).await?;
@@ -113,7 +113,7 @@ impl Wanted<'_> {
         set.chain(self.reset).any(|wanted| wanted == name)
     }
 
-    /// Whether a setting is as it shall be; so are all that nobody wants to change.
+    /// Whether a setting has the requested value; true for settings that are not being changed.
     fn is_so(&self, present: &Setting) -> bool {
         let mut set = self.set.iter();
         let value = set.rfind(|(name, _)| *name == present.name);

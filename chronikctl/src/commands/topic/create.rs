@@ -1,4 +1,4 @@
-//! `chronikctl topic create`: Kafka's words and defaults; the cluster itself checks the plan.
+//! `chronikctl topic create`: creates topics with Kafka's terms and defaults; the cluster validates the plan.
 
 use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -17,13 +17,13 @@ pub(crate) struct Args {
     /// The topics
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Partitions of each; the cluster's default if not given
+    /// Partitions per topic; the cluster's default if not given
     #[arg(short, long, value_name = "COUNT")]
     partitions: Option<i32>,
-    /// Replicas of each partition; the cluster's default if not given
+    /// Replication factor; the cluster's default if not given
     #[arg(short, long, value_name = "COUNT")]
     replicas: Option<i16>,
-    /// A setting, as often as needed
+    /// A topic setting; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
     config: Vec<(String, String)>,
     #[command(flatten)]
@@ -36,7 +36,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let (mut kafka, mut plan) = begin(session, "create", &args.topics).await?;
     let cluster_id = plan.cluster_id.clone();
     let (planned, notices) = create(&mut kafka, args, true).await?;
-    // What the cluster refuses alone ends with the cluster's own reason; of several, each has its own.
+    // A single rejected topic fails the command with the cluster's error; with several, each reports its own.
     if let [(_, Err(refused))] = planned.as_slice() {
         return Err(refused.clone());
     }
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     mutate::carry_out(session, &args.consent, plan, act).await
 }
 
-/// Also returns a line for each topic that gets another replication factor than was requested.
+/// Also returns a line for each topic that gets a different replication factor than requested.
 async fn create(
     kafka: &mut Kafka,
     args: &Args,

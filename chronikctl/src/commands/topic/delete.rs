@@ -1,4 +1,4 @@
-//! `chronikctl topic delete`: says what goes before it goes.
+//! `chronikctl topic delete`: shows what will be lost, then deletes topics.
 
 use chronik_admin::Code;
 use kafka_protocol::messages::DeleteTopicsRequest;
@@ -19,10 +19,10 @@ pub(crate) struct Args {
     /// The topics
     #[arg(value_name = "TOPIC", required_unless_present = "regex")]
     topics: Vec<String>,
-    /// All topics whose names it matches; wants the hash that --dry-run prints
+    /// Delete all topics whose names match; requires the hash that --dry-run prints
     #[arg(long, value_name = "RE", conflicts_with = "topics")]
     regex: Option<String>,
-    /// Of exactly the topics that --dry-run listed
+    /// Hash of exactly the topics that --dry-run listed
     #[arg(long, value_name = "HASH", requires = "regex")]
     hash: Option<String>,
     #[command(flatten)]
@@ -30,7 +30,7 @@ pub(crate) struct Args {
 }
 
 const DELETE_TOPICS: i16 = 4;
-/// Kafka's number for a topic that does not exist.
+/// Kafka's error code for a topic that does not exist.
 const UNKNOWN_TOPIC: i16 = 3;
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
@@ -57,7 +57,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     mutate::carry_out(session, &args.consent, plan, act).await
 }
 
-/// All topics of the name, but those that the cluster keeps for itself.
+/// Returns all matching topics, except internal ones.
 async fn matching(session: &Session, regex: &str) -> Result<Vec<String>, Failure> {
     let matcher = Regex::new(regex)
         .map_err(|error| Failure::usage(format!("{regex:?} cannot be understood: {error}")))?;
@@ -76,7 +76,7 @@ async fn matching(session: &Session, regex: &str) -> Result<Vec<String>, Failure
     }
 }
 
-/// Topics come and go: what is deleted is what was listed, and nothing else.
+/// The set of matching topics can change: the hash ensures that only the listed topics are deleted.
 fn check_hash(args: &Args, topics: &[String], plan: &mut Plan) -> Result<(), Failure> {
     let hash = hash(topics);
     let count = plural(topics.len() as u64, "topic");
@@ -95,7 +95,7 @@ fn check_hash(args: &Args, topics: &[String], plan: &mut Plan) -> Result<(), Fai
     }
 }
 
-/// FNV-1a of all names: enough to tell lists apart that nobody forges.
+/// FNV-1a of all names: enough to tell lists apart, but not resistant to forgery.
 fn hash(topics: &[String]) -> String {
     let bytes = topics.iter().flat_map(|name| name.bytes().chain([0]));
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -104,7 +104,7 @@ fn hash(topics: &[String]) -> String {
     format!("{hash:016x}")
 }
 
-/// What will not be there any more. A topic that does not exist ends the command.
+/// Describes the data that will be lost. Fails if the topic does not exist.
 async fn loss(kafka: &mut Kafka, name: &str) -> Result<String, Failure> {
     let topic = describe::find(kafka, name).await?;
     let leaders = describe::leaders(&topic);

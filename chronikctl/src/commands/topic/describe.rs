@@ -30,7 +30,7 @@ pub(crate) struct TopicDescription {
     name: String,
     internal: bool,
     partitions: Vec<Partition>,
-    /// What was set on it; everything else has its default.
+    /// Settings overridden on the topic; all others have their default.
     configs: BTreeMap<String, String>,
 }
 
@@ -41,10 +41,10 @@ struct Partition {
     leader_epoch: i32,
     replicas: Vec<i32>,
     in_sync: Vec<i32>,
-    /// None while there is no leader to ask.
+    /// Absent while the partition has no leader.
     start_offset: Option<i64>,
     end_offset: Option<i64>,
-    /// What the replica that is farthest behind lacks, and for how long. None without an admin API.
+    /// Lag of the slowest replica, in entries and in time. Absent without an admin API.
     lag_entries: Option<u64>,
     lag_ms: Option<u64>,
 }
@@ -52,12 +52,12 @@ struct Partition {
 /// Offsets by partition; partitions whose leader does not answer are missing.
 pub(crate) type Offsets = BTreeMap<i32, i64>;
 
-/// The timestamps that ask for the edges of a log.
+/// The ListOffsets timestamps for the end and the start of a log.
 pub(crate) const LATEST: i64 = -1;
 pub(crate) const EARLIEST: i64 = -2;
 
 const LIST_OFFSETS: i16 = 5;
-/// While a partition looks for a leader.
+/// Retry interval while a partition has no leader.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 const COLUMNS: [Column; 10] = [
@@ -119,7 +119,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(answer)
 }
 
-/// A topic that exists.
+/// Returns a topic's metadata, or an error if it does not exist.
 pub(crate) async fn find(kafka: &mut Kafka, name: &str) -> Result<MetadataResponseTopic, Failure> {
     let metadata = kafka.metadata(Some(&[name.to_owned()])).await?;
     let topic = metadata.topics.into_iter().next();
@@ -128,7 +128,7 @@ pub(crate) async fn find(kafka: &mut Kafka, name: &str) -> Result<MetadataRespon
     Ok(topic)
 }
 
-/// Who leads each partition that has a leader.
+/// Returns the leader of each partition that has one.
 pub(crate) fn leaders(topic: &MetadataResponseTopic) -> BTreeMap<i32, i32> {
     let led = topic
         .partitions
@@ -138,7 +138,7 @@ pub(crate) fn leaders(topic: &MetadataResponseTopic) -> BTreeMap<i32, i32> {
         .collect()
 }
 
-/// One edge of each partition, asked of its leader; leaders that do not answer leave a gap.
+/// Sends ListOffsets to each partition's leader; partitions whose leader does not respond are omitted.
 pub(super) async fn offsets(
     kafka: &mut Kafka,
     topic: &str,
@@ -173,7 +173,7 @@ pub(super) async fn offsets(
     offsets
 }
 
-/// One edge of each of these partitions, or why there is none of one of them.
+/// Returns the offset of each of these partitions, or an error if one is missing.
 pub(crate) async fn every_offset(
     kafka: &mut Kafka,
     topic: &str,
@@ -191,8 +191,8 @@ pub(crate) async fn every_offset(
     }
 }
 
-/// One edge of each of these partitions. A leader that is just being replaced is waited for; whatever is missing then
-/// has nobody to ask.
+/// Returns the offset of each of these partitions, waiting for leader changes in progress. Partitions still missing at
+/// the timeout have no reachable leader.
 pub(crate) async fn patient_offsets(
     kafka: &mut Kafka,
     topic: &str,
@@ -201,7 +201,7 @@ pub(crate) async fn patient_offsets(
 ) -> Result<Offsets, Failure> {
     let deadline = Instant::now() + kafka.bound();
     loop {
-        // One look may take as long as all may: it is never the only one.
+        // A single attempt can use up the whole timeout, so always allow another one.
         let is_last = Instant::now() >= deadline;
         let mut leaders = leaders(&find(kafka, topic).await?);
         leaders.retain(|partition, _| partitions.contains(partition));

@@ -1,4 +1,4 @@
-//! How far replicas are behind, which only the admin API knows: any other Kafka cluster leaves these columns empty.
+//! Replica lag, which only the admin API exposes: with any other Kafka cluster these columns stay empty.
 
 use chronik_admin::v1::{Progress, RaftGroup};
 
@@ -6,8 +6,8 @@ use crate::commands::raft::status;
 use crate::output::Warning;
 use crate::session::Session;
 
-/// The groups of partitions: all, or only those with a problem. Nothing is asked for columns that nobody wants to see;
-/// those that have to stay empty are named with the reason.
+/// Fetches the partitions' Raft groups: all, or only those with a problem. Sends no request if none of the columns is
+/// shown; on failure, the warning names the empty columns and the reason.
 pub(super) async fn groups(
     session: &Session,
     columns: &[&str],

@@ -1,4 +1,4 @@
-//! `chronikctl topic list`: a row for each topic, with what is wrong with its partitions.
+//! `chronikctl topic list`: prints a row for each topic, with counts of unhealthy partitions.
 
 use chronik_admin::v1::RaftGroup;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
@@ -12,7 +12,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Those that the cluster keeps for itself as well
+    /// Include internal topics
     #[arg(long)]
     internal: bool,
 }
@@ -31,7 +31,7 @@ struct TopicSummary {
     replication_factor: usize,
     leaderless: usize,
     under_replicated: usize,
-    /// Partitions with a replica that does not keep up. None without an admin API.
+    /// Number of partitions with a lagging replica. Absent without an admin API.
     lagging: Option<usize>,
 }
 
@@ -84,7 +84,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     Ok(answer)
 }
 
-/// Partitions of a topic with a replica that does not keep up.
+/// Counts a topic's partitions with a lagging replica.
 fn lagging(groups: &[RaftGroup], topic: &str) -> usize {
     let is_of_it = |group: &&RaftGroup| {
         let name = group.name.rsplit_once('/');

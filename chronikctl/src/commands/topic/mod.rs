@@ -1,4 +1,4 @@
-//! `chronikctl topic`: by Kafka's protocol, so that it works with any Kafka cluster.
+//! `chronikctl topic`: manages topics over the Kafka protocol, so that it works with any Kafka cluster.
 
 mod add_partitions;
 pub(crate) mod alter;
@@ -48,7 +48,7 @@ pub(crate) enum Topic {
         after_help = "Examples:\n  chronikctl topic delete orders --dry-run\n  chronikctl topic delete orders old-orders --yes\n  chronikctl topic delete --regex '^test-' --dry-run"
     )]
     Delete(delete::Args),
-    /// Gives a topic more partitions
+    /// Adds partitions to a topic
     #[command(
         after_help = "Examples:\n  chronikctl topic add-partitions orders --total 24 --dry-run"
     )]
@@ -58,7 +58,7 @@ pub(crate) enum Topic {
         after_help = "Examples:\n  chronikctl topic alter orders --set retention.ms=86400000 --dry-run\n  chronikctl topic alter orders --reset retention.ms --yes"
     )]
     Alter(alter::Args),
-    /// Drops the oldest records of a topic
+    /// Deletes the oldest records of a topic
     #[command(
         after_help = "Examples:\n  chronikctl topic trim orders --before 2026-11-21T00:00:00Z --dry-run\n  chronikctl topic trim orders --before end --partition 3 --yes"
     )]
@@ -77,10 +77,10 @@ pub(crate) async fn run(session: &Session, topic: &Topic) -> Result<Answer, Fail
     }
 }
 
-/// What was said to an order, by topic.
+/// The result of a request, by topic.
 type Outcomes = Vec<(String, Result<(), Failure>)>;
 
-/// What became of each of several things.
+/// The outcome of each of several items.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct ItemList {
     pub(crate) items: Vec<Item>,
@@ -89,9 +89,9 @@ pub(crate) struct ItemList {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct Item {
     name: String,
-    /// It is so, in the words of every node that answers.
+    /// Whether every reachable node confirms the change.
     done: bool,
-    /// Why not.
+    /// The reason, if not done.
     error: Option<String>,
     #[serde(skip)]
     verdict: Verdict,
@@ -103,7 +103,7 @@ impl Item {
         Item::refused(name, refusal)
     }
 
-    /// Something that was refused, if there is a reason.
+    /// An item that was rejected if a reason is given, and is done otherwise.
     pub(crate) fn refused(name: &str, why: Option<String>) -> Item {
         Item {
             name: name.to_owned(),
@@ -116,7 +116,7 @@ impl Item {
         }
     }
 
-    /// Something that was ordered, and what somebody says who does not see it done.
+    /// An accepted item, which is unverified if a node reports a different state.
     pub(crate) fn seen(name: &str, otherwise: Option<String>) -> Item {
         match otherwise {
             None => Item::refused(name, None),
@@ -127,7 +127,7 @@ impl Item {
         }
     }
 
-    /// What was not refused is late if somebody says so.
+    /// Marks an accepted item as unverified if a node does not reflect it yet.
     pub(crate) fn held_against(self, late: &Late) -> Item {
         match (self.done, late.get(&self.name)) {
             (true, Some(otherwise)) => Item::seen(&self.name, Some(otherwise.clone())),
@@ -136,7 +136,8 @@ impl Item {
     }
 }
 
-/// One row for each thing; a single failed one fails the command, and one that is late leaves it unverified.
+/// Renders one row per item. A single failed item fails the command, and one that has not propagated leaves it
+/// unverified.
 pub(crate) fn items(cluster_id: &str, noun: &'static str, done: &str, items: Vec<Item>) -> Answer {
     let mut table = Table::new(&[Column::text(noun), Column::text("outcome")]);
     for item in &items {
@@ -151,7 +152,7 @@ pub(crate) fn items(cluster_id: &str, noun: &'static str, done: &str, items: Vec
     answer
 }
 
-/// A conversation with the cluster that is meant, and the plan of what is to be done to these topics.
+/// Connects to the context's cluster and starts the plan for these topics.
 async fn begin(session: &Session, verb: &str, topics: &[String]) -> Result<(Kafka, Plan), Failure> {
     let kafka = session.own_kafka().await?;
     let action = format!("{verb} {}", topics.join(", "));
@@ -159,7 +160,7 @@ async fn begin(session: &Session, verb: &str, topics: &[String]) -> Result<(Kafk
     Ok((kafka, plan))
 }
 
-/// The first and the next offset of each partition of a topic, as far as their leaders answer.
+/// Returns the start and end offsets of each partition of a topic whose leader responds.
 pub(crate) async fn edges(kafka: &mut Kafka, topic: &str) -> (Offsets, Offsets) {
     let Ok(found) = describe::find(kafka, topic).await else {
         return Default::default();
@@ -170,7 +171,7 @@ pub(crate) async fn edges(kafka: &mut Kafka, topic: &str) -> (Offsets, Offsets) 
     (start, end)
 }
 
-/// What became of one thing, in a cell.
+/// Renders the outcome of one item as a cell.
 fn outcome(verdict: Verdict, done: &str, error: Option<&String>) -> Cell {
     match (verdict, error) {
         (_, None) => Cell::toned(Tone::Good, done),
@@ -179,7 +180,7 @@ fn outcome(verdict: Verdict, done: &str, error: Option<&String>) -> Cell {
     }
 }
 
-/// What several things come to: one that failed outweighs all that nobody has seen done.
+/// Combines verdicts: a failed item takes precedence over unverified ones.
 fn worst(verdicts: impl Iterator<Item = Verdict> + Clone) -> Verdict {
     let has = |verdict: Verdict| verdicts.clone().any(|one| one == verdict);
     match (has(Verdict::SomeFailed), has(Verdict::No)) {
@@ -189,13 +190,13 @@ fn worst(verdicts: impl Iterator<Item = Verdict> + Clone) -> Verdict {
     }
 }
 
-/// The outcomes of an order, held against what every broker says of the topics that were not refused.
+/// Verifies the outcomes of a request against every broker's metadata for the topics that were not rejected.
 async fn verified(
     kafka: &mut Kafka,
     outcomes: Outcomes,
     lacks: impl Fn(&MetadataResponseTopic) -> Option<String>,
 ) -> Result<Vec<Item>, Failure> {
-    // Who ran out of time does not know whether it is done.
+    // After a timeout it is unknown whether the change was applied.
     let is_refused = |outcome: &Result<(), Failure>| {
         let failure = outcome.as_ref().err();
         failure.is_some_and(|failure| failure.error.code != Code::Deadline)

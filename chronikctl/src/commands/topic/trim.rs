@@ -1,4 +1,4 @@
-//! `chronikctl topic trim`: the oldest records go, by Kafka's words; how many and how much is said first.
+//! `chronikctl topic trim`: deletes the oldest records with DeleteRecords, after showing their count and size.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use crate::verify::{WITHIN, look_until};
 pub(crate) struct Args {
     /// The topic
     topic: String,
-    /// Records before this place go: end for all, an offset, or a time as 2026-11-21T18:55:40Z or @MS
+    /// Delete records before this position: end for all, an offset, or a time as 2026-11-21T18:55:40Z or @MS
     #[arg(long, value_name = "PLACE", value_parser = Place::parse)]
     before: Place,
     /// Only this partition
@@ -34,7 +34,7 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-/// What went.
+/// The deleted records.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Trimmed {
     topic: String,
@@ -47,9 +47,9 @@ struct Partition {
     start_before: i64,
     start_after: i64,
     records: i64,
-    /// About so many, on each replica; none if the leader does not tell sizes.
+    /// Approximate bytes deleted on each replica; absent if the leader does not report sizes.
     bytes: Option<u64>,
-    /// Why nothing went.
+    /// The reason if nothing was deleted.
     error: Option<String>,
     #[serde(skip)]
     verdict: Verdict,
@@ -98,7 +98,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     mutate::carry_out(session, &args.consent, plan, act).await
 }
 
-/// Orders that a partition begins here.
+/// Sends DeleteRecords to move a partition's log start offset here.
 async fn trim(kafka: &mut Kafka, topic: &str, partition: i32, at: i64) -> Result<(), Failure> {
     let found = find(kafka, topic).await?;
     let what = format!("{topic}/{partition}");
@@ -120,7 +120,7 @@ async fn trim(kafka: &mut Kafka, topic: &str, partition: i32, at: i64) -> Result
     check(result.error_code, &what, None)
 }
 
-/// Bytes of each partition, as its leader says; who does not tell them leaves a gap.
+/// Returns each partition's size in bytes according to its leader; unreported partitions are omitted.
 async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> {
     let mut sizes = BTreeMap::new();
     let Ok(found) = find(kafka, topic).await else {
@@ -145,7 +145,7 @@ async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> {
     sizes
 }
 
-/// Records are taken to be of one size.
+/// Estimates the deleted bytes, assuming that all records have the same size.
 fn about(found: &Found, size: Option<&u64>) -> Option<u64> {
     let (all, gone) = (found.end - found.start, found.at - found.start);
     let (all, gone) = (all.unsigned_abs(), gone.unsigned_abs());
@@ -153,7 +153,7 @@ fn about(found: &Found, size: Option<&u64>) -> Option<u64> {
     u64::try_from(share.checked_div(all.into()).unwrap_or(0)).ok()
 }
 
-/// What can be seen afterwards: where its leader says that a partition begins, if it answers.
+/// Builds a partition's result from the log start offset that its leader reports afterwards, if it responds.
 fn became(
     partition: i32,
     found: &Found,

@@ -1,4 +1,5 @@
-//! How long a key takes: `cargo test --release -p chronikctl a_key_of_a_filter -- --ignored --nocapture` prints it.
+//! Measures key press latency: `cargo test --release -p chronikctl a_key_of_a_filter -- --ignored --nocapture` prints
+//! it.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ const ROUNDS: usize = 20;
 fn a_key_of_a_filter_until_its_frame_with_10000_partitions() {
     let whole = data(PARTITIONS, true);
     let mut state = with(whole.clone(), Screen::Partitions);
-    // Whoever types has seen a frame.
+    // A frame has always been drawn before the user types.
     frame(&state, 200, 60);
     let (mut between, mut polls, mut after) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {

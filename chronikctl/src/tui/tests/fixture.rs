@@ -1,4 +1,4 @@
-//! Clusters as they are in tests: whole, with a dead node, in the middle of a rebalance.
+//! Cluster fixtures: healthy, with a dead node, and in the middle of a rebalance.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ fn node(id: u64, is_there: bool) -> NodeRow {
     }
 }
 
-/// A group on nodes 1 to 3, of which the last may be away.
+/// A Raft group on nodes 1 to 3, the last of which may be unreachable.
 fn group(number: u64, leader: Option<u64>, is_whole: bool) -> RaftGroup {
     let view = |id: u64| {
         let reachable = is_whole || id != 3;
@@ -184,7 +184,7 @@ pub(super) fn data(groups: u64, is_whole: bool) -> Data {
     }
 }
 
-/// So many of a thousand entries, of a MiB each.
+/// A reassignment that has copied this many of a thousand entries of one MiB each.
 pub(super) fn copied(entries_done: u64) -> MoveState {
     MoveState {
         entries_total: Some(1_000),
@@ -251,7 +251,7 @@ pub(super) fn text(state: &State) -> String {
     snapshot::text(&frame(state, 120, 40))
 }
 
-/// What happens to a cluster in a frame that is kept.
+/// The cluster scenario of a golden frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Weather {
     Healthy,
@@ -280,7 +280,7 @@ impl Weather {
     }
 }
 
-/// Node 4 came, and gets its share.
+/// Node 4 has joined and is receiving its share of replicas.
 fn join(data: &mut Data) {
     let fresh = NodeStatus {
         leaders: 0,
@@ -350,7 +350,7 @@ fn join(data: &mut Data) {
 pub(super) fn page(weather: Weather, screen: Screen) -> State {
     const LOOKS: u64 = 60;
     let newest = weather.data();
-    // How fast moves go is seen from the oldest look on.
+    // The reassignment rate is measured from the oldest poll on.
     let still = Data {
         operations: OperationList::default(),
         ..newest.clone()
@@ -404,7 +404,7 @@ pub(super) fn page(weather: Weather, screen: Screen) -> State {
     state
 }
 
-/// One group that catches up, and one that stands still while a node is dead.
+/// One consumer group that catches up, and one that stalls while a node is dead.
 fn consumers(weather: Weather, look: u64) -> Vec<GroupRow> {
     let look = look.cast_signed();
     let group = |name: &str, committed: i64, lag: i64, members: u64| GroupRow {

@@ -1,6 +1,6 @@
-//! Frames of every screen at three sizes and in three states of a cluster, letter by letter and style by style.
+//! Golden frames of every screen at three sizes and in three cluster states, compared by character and style.
 //!
-//! `RENEW_FRAMES=1 cargo test -p chronikctl frames` writes them again; whoever does so reads the difference.
+//! `RENEW_FRAMES=1 cargo test -p chronikctl frames` regenerates them; review the diff afterwards.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -96,7 +96,7 @@ fn told(state: &str, (width, height): (u16, u16), buffer: &Buffer) -> String {
     text
 }
 
-/// One letter for a style. A style without one is a mistake.
+/// Returns the letter for a style. A style without one is a bug.
 fn letter(cell: &Cell) -> char {
     let is_bold = cell.modifier.contains(Modifier::BOLD);
     let is_reversed = cell.modifier.contains(Modifier::REVERSED);

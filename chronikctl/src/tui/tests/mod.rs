@@ -1,4 +1,4 @@
-//! Scripts of news and keys, and the frames that come of them.
+//! Scripts of updates and key presses, and the resulting frames.
 
 mod bench;
 mod fixture;
@@ -65,7 +65,7 @@ fn every_screen_has_room_at_every_size_and_marks_the_selected_row() {
                 assert!(text.starts_with("local | "), "{text}");
                 assert!(text.contains(&format!("{}]", screen.title())), "{text}");
                 assert!(text.lines().last().unwrap().contains("? help"), "{text}");
-                // An arrow says what the colours say.
+                // An arrow marks the selection as well as the colours do.
                 let rows: Vec<u16> = (0..height)
                     .filter(|y| buffer[(0, *y)].symbol() == ">")
                     .collect();
@@ -152,7 +152,7 @@ fn what_is_frozen_stays_while_newer_things_are_collected() {
     assert!(failed.contains("NO ANSWER: nobody answers") && failed.contains("orders/3"));
 }
 
-/// The plan that is waited for.
+/// Delivers a plan that the view is waiting for.
 fn planned(state: &mut State, (action, plan): (Action, Result<Vec<(Tone, String)>, String>)) {
     state.overlay = Some(Overlay::Waiting(action.clone()));
     state.update(Event::Planned(action, plan));
@@ -175,7 +175,7 @@ fn an_action_is_planned_then_confirmed_then_done() {
     planned(&mut state, (step_down.clone(), Ok(plan.clone())));
     assert!(text(&state).contains("leader node 1 -> node 2"));
     assert_eq!(press(&mut state, "n\x1b"), []);
-    // It comes after somebody has gone on to something else.
+    // The plan arrives after the user has moved on to something else.
     state.update(Event::Planned(step_down.clone(), Ok(plan.clone())));
     assert_eq!(state.overlay, None);
     planned(&mut state, (step_down.clone(), Ok(plan.clone())));
@@ -242,7 +242,7 @@ fn moves_are_throttled_paused_and_brought_back_on_the_way_of_the_command() {
     let mut state = with(data(4, true), Screen::Moves);
     assert_eq!(press(&mut state, "T5MiB"), []);
     assert!(text(&state).contains("5MiB_"), "{}", text(&state));
-    // What is typed makes no sense at first.
+    // The input is invalid at first.
     assert_eq!(press(&mut state, "/h\n"), []);
     assert!(text(&state).contains("is no rate; try 50MiB/s"));
     let backspace = KeyEvent::new(KeyCode::Backspace, KeyModifiers::NONE);
@@ -296,7 +296,7 @@ fn moves_are_throttled_paused_and_brought_back_on_the_way_of_the_command() {
     );
     press(&mut state, "\x1b");
 
-    // Elsewhere, without moves, and where nothing may be changed, they do nothing.
+    // The keys do nothing on other screens, without reassignments, or in a read-only view.
     press(&mut state, "1C");
     assert!(text(&state).contains("this key is for the screen of moves"));
     state.about.is_read_only = true;

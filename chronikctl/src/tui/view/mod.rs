@@ -1,4 +1,4 @@
-//! Draws a state. Nothing here waits, asks or changes anything.
+//! Draws a state. Nothing here blocks, sends requests or changes the state.
 
 mod overlays;
 mod palette;
@@ -16,13 +16,13 @@ use crate::output::{Tone, duration_ms};
 
 pub(crate) use palette::Palette;
 
-/// Screens of so many lines show what happened to the selected Raft group, in so many of them.
+/// Minimum screen height for showing the selected Raft group's timeline, and the timeline's height.
 const TIMELINE_FROM: u16 = 30;
 const TIMELINE: u16 = 8;
-/// Smaller screens get a sentence.
+/// Minimum screen size; smaller screens only show a message.
 pub(crate) const LEAST: (u16, u16) = (80, 24);
 
-/// Screens that are narrower get shorter words.
+/// Screens narrower than this get shorter labels.
 const ROOMY: u16 = 100;
 
 /// Draws everything.
@@ -126,7 +126,7 @@ fn head(state: &State, width: u16) -> Vec<(Tone, String)> {
     let age = state.shown_ms().saturating_sub(data.at_ms);
     let is_old = age > interval.saturating_mul(3).max(3_000);
     let age = format!("{} old", duration_ms(age));
-    // The time of a recording stands at the front.
+    // In a replay, the recording's time is shown at the front.
     let told = match width < ROOMY || state.about.is_replay {
         true => format!(" | {age}"),
         false => format!(" | every {}, {age}", duration_ms(interval)),
@@ -135,7 +135,7 @@ fn head(state: &State, width: u16) -> Vec<(Tone, String)> {
     pieces
 }
 
-/// What is wrong, in one line: sentences where they fit, codes with their counts elsewhere.
+/// Summarizes the problems in one line: as sentences if they fit, otherwise as codes with counts.
 fn strip(state: &State, width: usize) -> Vec<(Tone, String)> {
     const HINT: &str = "   (n: next)";
     if let Some(why) = &state.failure {
@@ -161,7 +161,7 @@ fn strip(state: &State, width: usize) -> Vec<(Tone, String)> {
     vec![(Tone::Bad, line), (Tone::Dim, HINT.to_owned())]
 }
 
-/// The screens by number. The one that is shown stands in brackets, which take the place of blanks.
+/// The numbered screen tabs. The current one is in brackets, which replace the surrounding spaces.
 fn tabs(state: &State, width: u16) -> Vec<(Tone, String)> {
     let page = state.page();
     let is_here = |screen: Screen| screen == page.screen && page.scope.is_none();
@@ -217,7 +217,7 @@ fn foot(state: &State) -> Vec<(Tone, String)> {
 
 fn body_of(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     let page = state.page();
-    // What belongs to a page besides its rows gets the lower part.
+    // A page's content other than its rows goes in the lower part.
     let (below, lines) = match page.screen {
         Screen::Overview => ("Recent events", recent(state, None)),
         Screen::Raft if area.height >= TIMELINE_FROM => {
@@ -268,7 +268,7 @@ fn body_of(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     }
 }
 
-/// Events, the newest first, and those of one kind and moment in one line.
+/// Lists events, newest first; events with the same kind and timestamp share a line.
 fn recent(state: &State, group: Option<&str>) -> Vec<Vec<(Tone, String)>> {
     const MOST: usize = 5_000;
     let is_wanted = |event: &&ClusterEvent| group.is_none() || event.group.as_deref() == group;
@@ -287,7 +287,7 @@ fn recent(state: &State, group: Option<&str>) -> Vec<Vec<(Tone, String)>> {
             (Tone::Dim, more),
         ]
     };
-    // What happened to many at once is one line.
+    // Collapse simultaneous events of one kind into one line.
     let mut folded: Vec<(&ClusterEvent, usize)> = Vec::new();
     for event in newest {
         let same = |last: &ClusterEvent| (last.at_ms, &last.kind) == (event.at_ms, &event.kind);

@@ -1,4 +1,4 @@
-//! What lies above a page.
+//! Draws the overlays above a page.
 
 use ratatui::layout::Rect;
 use ratatui::widgets::{Block, Clear, Widget};
@@ -84,7 +84,8 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     boxed(canvas, area, &title, &lines, hint);
 }
 
-/// The entries around the chosen one. As wide as the page allows, so that it does not jump while somebody types.
+/// Returns the entries around the selected one. As wide as the page allows, so that the box does not jump while the
+/// user types.
 fn palette(state: &State, typed: &str, at: usize, room: usize) -> Vec<Line> {
     let entries = state.entries(typed);
     let last = entries.len().saturating_sub(room);
@@ -113,7 +114,7 @@ fn help() -> Vec<Line> {
     KEYS.iter().map(line).collect()
 }
 
-/// A line that is too long goes on below, as deep as it began.
+/// Wraps long lines, keeping their indentation.
 fn wrapped(lines: &[Line], width: usize) -> Vec<Line> {
     let mut all = Vec::new();
     for (tone, line) in lines {
@@ -126,7 +127,7 @@ fn wrapped(lines: &[Line], width: usize) -> Vec<Line> {
                 all.push((*tone, format!("{edge}{rest}")));
                 break;
             };
-            // Between two words, where there are words.
+            // Break between words where possible.
             let cut = rest[..end].rfind(' ').filter(|at| *at > depth);
             let cut = cut.unwrap_or(end);
             all.push((*tone, format!("{edge}{}", &rest[..cut])));
@@ -138,7 +139,7 @@ fn wrapped(lines: &[Line], width: usize) -> Vec<Line> {
 }
 
 fn boxed(canvas: &mut Canvas<'_>, area: Rect, title: &str, lines: &[Line], hint: &str) {
-    /// The frame, and a blank on both sides.
+    /// Width of the border plus one space on each side.
     const EDGES: u16 = 4;
     let lines = wrapped(lines, usize::from(area.width - EDGES));
     let widest = lines.iter().map(|(_, line)| line.chars().count());

@@ -1,4 +1,4 @@
-//! Colours, once for all screens. A word or a sign always says the same.
+//! The colours shared by all screens. Text or a symbol always conveys the same information.
 
 use ratatui::style::{Color, Modifier, Style};
 
@@ -25,7 +25,7 @@ impl Palette {
         }
     }
 
-    /// The row that the keys are about; its sign is an arrow at the edge.
+    /// Style of the selected row, which is also marked by an arrow at the edge.
     pub(crate) fn selected(self) -> Style {
         Style::default().add_modifier(Modifier::REVERSED)
     }

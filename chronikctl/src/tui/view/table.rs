@@ -1,4 +1,4 @@
-//! The rows of a page: as many as there is room for, around the selected one.
+//! Draws as many of a page's rows as fit, around the selected one.
 
 use ratatui::layout::Rect;
 
@@ -8,13 +8,13 @@ use crate::tui::grid::{Cell, Grid};
 use crate::tui::series::sparkline;
 use crate::tui::state::State;
 
-/// Between two columns, and where the screen is too narrow for it.
+/// Gap between columns, normally and on narrow screens.
 const GAP: u16 = 2;
 const NARROW_GAP: u16 = 1;
-/// What stands before the selected row, and before the others.
+/// Marker in front of the selected row; the other rows are indented by its width.
 const ARROW: &str = "> ";
 
-/// How wide each column is, and what lies between two.
+/// Column widths and the gap between columns.
 struct Layout {
     widths: Vec<usize>,
     gap: u16,
@@ -115,10 +115,10 @@ fn put(canvas: &mut Canvas<'_>, area: Rect, x: &mut u16, y: u16, text: &str, ton
 }
 
 impl Layout {
-    /// Columns keep their width while rows scroll: all that are shown somewhere count.
+    /// Widths cover all rows that pass the filter, so that columns keep their width while scrolling.
     fn of(grid: &Grid, places: &[usize], order: Option<(usize, bool)>, room: u16) -> Layout {
         let head = |at: usize| {
-            // The mark of the order stands behind the name.
+            // The sort marker follows the name.
             let mark = usize::from(order.is_some_and(|(by, _)| by == at));
             grid.columns[at].name.chars().count() + mark
         };
@@ -127,7 +127,7 @@ impl Layout {
             false => cell.text.chars().count(),
         };
         let mut widths: Vec<usize> = (0..grid.columns.len()).map(head).collect();
-        // Row by row, as they lie in memory: there may be many.
+        // Iterate row by row, in memory order: there may be many.
         for place in places {
             for (width, cell) in widths.iter_mut().zip(&grid.rows[*place].cells) {
                 *width = (*width).max(length(cell));
@@ -150,7 +150,7 @@ fn padded(text: &str, width: usize, is_number: bool) -> String {
     }
 }
 
-/// The first row to show, so that the selected one is in sight.
+/// Returns the first row to show, so that the selected one is visible.
 fn first(selected: usize, count: usize, room: usize) -> usize {
     let last = count.saturating_sub(room);
     selected.saturating_sub(room / 2).min(last)

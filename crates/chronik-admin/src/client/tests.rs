@@ -1,4 +1,4 @@
-//! The client among nodes that do what they are told to do, and count how often they were asked.
+//! Tests the client against fake nodes that give scripted responses and count their requests.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ const BOUNDS: Bounds = Bounds {
     call: Duration::from_secs(1),
 };
 
-/// What a node says to everything.
+/// A fake node's response to every request.
 #[derive(Clone, Debug)]
 enum Says {
-    /// Its number.
+    /// Its node ID.
     Number(u64),
     No(AdminError),
-    /// It takes the question, and that is all.
+    /// Accepts the request and never responds.
     Nothing,
 }
 
@@ -53,7 +53,7 @@ impl Node {
         Node { address, asked }
     }
 
-    /// One that does not lead, and knows who does.
+    /// A non-leader that redirects to the leader.
     async fn led_by(leader: &Node) -> Node {
         let refusal = AdminError::not_leader("somebody else leads", Some(leader.address.clone()));
         Node::that(Says::No(refusal)).await
@@ -124,7 +124,7 @@ async fn a_question_goes_to_the_next_node_until_one_answers() {
         call: Duration::from_secs(600),
         ..BOUNDS
     };
-    // A test that waits for the silent one does not end.
+    // This test hangs if the client waits for the unresponsive node.
     let answer = ask(&[&gone, &silent, &starting, &sound], patient).await;
     assert_eq!(answer, Ok(4));
     assert_eq!((silent.asked(), starting.asked()), (1, 1));

@@ -1,10 +1,10 @@
-//! aborted-read (G1a): a reader saw a record of a send that certainly failed, or of an aborted transaction.
+//! aborted-read (G1a): a reader saw a record of a send that definitely failed, or of an aborted transaction.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::{Name, Value};
 use crate::state::{Partition, Run, Writer};
 
-/// Whether nothing of the run is known to have failed.
+/// Returns true if no record of the run is known to have failed.
 pub(crate) fn judge(
     findings: &mut Findings,
     partition: &Partition,

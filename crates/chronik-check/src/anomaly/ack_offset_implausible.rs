@@ -27,7 +27,7 @@ pub(crate) fn report_zero(
     });
 }
 
-/// Remembers an acknowledged range, and with whom it collides.
+/// Records an acknowledged range, and any other acknowledgement that it overlaps.
 pub(crate) fn note_claim(partition: &mut Partition, offset: u64, claim: Claim) {
     let offsets = offset..offset + claim.count;
     if partition.claimed_offsets.overlaps(&offsets) {
@@ -49,7 +49,7 @@ pub(crate) fn note_claim(partition: &mut Partition, offset: u64, claim: Claim) {
     }
 }
 
-/// A record read somewhere else than where it was acknowledged.
+/// Reports a record that was read at a different offset than the acknowledged one.
 pub(crate) fn judge_place(
     findings: &mut Findings,
     partition: &Partition,
@@ -60,7 +60,7 @@ pub(crate) fn judge_place(
     let (Some(claim), Some(place)) = (send.claim, send.place) else {
         return;
     };
-    // With two copies the acknowledgement may be that of the other one: that is a duplicate.
+    // With two copies, the acknowledgement may be for the other one; that is reported as a duplicate.
     if claim == place || send.copies_seen > 1 {
         return;
     }
@@ -74,7 +74,7 @@ pub(crate) fn judge_place(
     });
 }
 
-/// Collisions that no stronger finding has explained by now.
+/// Reports the overlaps that no stronger finding has explained by now.
 pub(crate) fn judge_overlaps(
     findings: &mut Findings,
     partition: &mut Partition,

@@ -1,10 +1,10 @@
-//! commit-regress: the committed offset that a group is told falls below one that was acknowledged before it asked.
+//! commit-regress: a group's fetched committed offset is below one that was acknowledged before the fetch began.
 
 use super::group::GroupPartition;
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::Name;
 
-/// `told` is what the coordinator answered to a question asked at line `began`.
+/// `told` is the coordinator's response to an offset fetch invoked at line `began`.
 pub(crate) fn judge(
     findings: &mut Findings,
     group: &Name,
@@ -33,6 +33,6 @@ pub(crate) fn judge(
         .lines([committed.line, line]);
     finding.offset = told;
     findings.report(finding);
-    // What follows from it is not another fault.
+    // Do not report the consequences as further anomalies.
     state.committed = None;
 }

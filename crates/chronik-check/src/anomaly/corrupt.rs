@@ -1,4 +1,5 @@
-//! corrupt: the checksum of a payload is wrong. Here too: a header that names another partition (misrouted) or run (phantom).
+//! corrupt: the checksum of a payload is wrong. Also covers a header that names another partition (misrouted) or run
+//! (phantom).
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::{Content, Record};
@@ -18,7 +19,7 @@ pub(crate) fn report(
         Content::Misrouted => (Anomaly::Misrouted, "it was sent to another partition"),
         Content::Foreign => (Anomaly::Phantom, "it belongs to another run"),
     };
-    // Partitions and offsets share one number here: a clash would hide one of two such records.
+    // Partition and offset are packed into one key: a collision would hide one of two such records.
     let key = u64::from(id) << 44 ^ record.offset;
     findings.accuse(NOBODY, key, || {
         let detail = format!(

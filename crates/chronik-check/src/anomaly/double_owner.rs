@@ -1,10 +1,11 @@
-//! double-owner: one generation of a group gives one partition to two consumers.
+//! double-owner: one generation of a group assigns one partition to two consumers.
 
 use super::group::Owner;
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::Name;
 
-/// Owners of older generations are fenced: they may still believe, but their commits must fail.
+/// Owners from older generations are fenced: they may still think that they own the partition, but their commits must
+/// fail.
 pub(crate) fn judge(
     findings: &mut Findings,
     group: &Name,

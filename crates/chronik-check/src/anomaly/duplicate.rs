@@ -1,10 +1,11 @@
-//! duplicate: one record at two offsets. An error for an idempotent producer; else at most one copy for each attempt.
+//! duplicate: one record at two offsets. An error for an idempotent producer; otherwise at most one copy per attempt is
+//! allowed.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::Value;
 use crate::state::{Partition, Run, Send, Writer};
 
-/// Judges a run at offsets that nobody had read before.
+/// Checks a run at offsets that no reader had read before.
 pub(crate) fn judge(
     findings: &mut Findings,
     partition: &Partition,
@@ -43,7 +44,7 @@ pub(crate) fn judge(
     }
 }
 
-/// More copies than attempts, of a producer that may repeat itself.
+/// Reports more copies than attempts, for a non-idempotent producer.
 pub(crate) fn judge_copies(
     findings: &mut Findings,
     partition: &Partition,

@@ -1,4 +1,4 @@
-//! epoch-regress: the leader epoch of records falls as the offset grows.
+//! epoch-regress: the leader epoch of records decreases as the offset increases.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Run};

@@ -1,4 +1,5 @@
-//! final-lost: acknowledged, and after the heal absent from the final read or beyond the log's end.
+//! final-lost: a record was acknowledged, but after faults are healed it is absent from the final read or beyond the
+//! log end.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Writer};

@@ -1,4 +1,5 @@
-//! G1c: transactions that read from each other in a circle. Only write-read edges count: interleaved writes are normal in Kafka.
+//! G1c: transactions that read from each other in a cycle. Only write-read edges count: interleaved writes are normal
+//! in Kafka.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ pub(crate) fn judge(findings: &mut Findings, edges: &Edges) {
     }
 }
 
-/// Tarjan's components, without recursion, because a history chooses the depth.
+/// Tarjan's strongly connected components, without recursion, because the input history determines the depth.
 fn strongly_connected(edges: &Edges) -> Vec<Vec<u64>> {
     #[derive(Clone, Copy)]
     struct Node {

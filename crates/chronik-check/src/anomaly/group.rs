@@ -1,4 +1,4 @@
-//! What the group rules share: owners, commits and deliveries of each group.
+//! State shared by the consumer group rules: owners, commits and deliveries of each group.
 
 use super::{commit_regress, double_owner, group_hole, group_redelivery, zombie_commit};
 use crate::finding::Findings;
@@ -8,7 +8,7 @@ use crate::state::{Partition, Told};
 use rustc_hash::FxHashMap;
 use std::ops::Range;
 
-/// Unanswered commits remembered for each partition; the lowest matter.
+/// Maximum number of unanswered commits tracked per partition; the lowest ones matter.
 const MAX_OPEN_COMMITS: usize = 64;
 
 #[derive(Debug, Default)]
@@ -30,31 +30,31 @@ pub(crate) struct GroupPartition {
     owners: Vec<Owner>,
     /// The last acknowledged commit.
     pub(crate) committed: Option<Told>,
-    /// Commits without a good answer: operation, line of the invocation, offset.
+    /// Commits without a successful response: operation, line of the invocation, offset.
     open: Vec<(u64, u64, u64)>,
     delivered: IntervalSet,
-    /// Where the group began, and later how far its commits have been looked at.
+    /// The group's starting offset, and later the offset up to which its commits have been checked.
     checked_below: Option<u64>,
     undelivered: Vec<Undelivered>,
 }
 
-/// A consumer that was given a partition.
+/// A consumer that was assigned a partition.
 #[derive(Clone, Debug)]
 pub(crate) struct Owner {
     pub(crate) proc: u32,
     pub(crate) generation: i32,
     pub(crate) line: u64,
-    /// It may be given nothing below.
+    /// The consumer must not receive records below this offset.
     resumes_at: Option<u64>,
 }
 
-/// A commit that was asked for.
+/// An offset commit that was requested.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingCommit {
     pub(crate) group: Name,
     pub(crate) generation: i32,
     pub(crate) line: u64,
-    /// A newer generation and the line that showed it, before this commit began.
+    /// A newer generation observed before this commit began, and the line that showed it.
     pub(crate) fenced_by: Option<(i32, u64)>,
     offsets: Vec<(u32, u64)>,
 }
@@ -68,12 +68,12 @@ pub(crate) struct Undelivered {
 }
 
 impl GroupPartition {
-    /// The lowest offset among commits that may have happened or may still happen.
+    /// The lowest offset among commits that may have taken effect or still may.
     pub(crate) fn lowest_open(&self) -> Option<u64> {
         self.open.iter().map(|(_, _, offset)| *offset).min()
     }
 
-    /// The lowest committed offset that the coordinator may truthfully tell.
+    /// The lowest committed offset that the coordinator may legally return.
     fn lowest_committed(&self) -> Option<u64> {
         let committed = self.committed?.offset;
         Some(
@@ -198,7 +198,7 @@ impl Groups {
             return;
         };
         if end.outcome == Outcome::Info {
-            // It may have happened, or may happen yet.
+            // The commit may have taken effect, or still may.
             return;
         }
         let valid = end.outcome == Outcome::Ok && zombie_commit::judge(findings, &commit, line);
@@ -256,7 +256,7 @@ impl Groups {
         self.fetches.remove(&op);
     }
 
-    /// Judges commits over a stretch of the log that everybody had time to read.
+    /// Checks commits over a range of the log that all consumers have had time to read.
     pub(crate) fn settle(
         &mut self,
         findings: &mut Findings,
@@ -282,7 +282,7 @@ impl Groups {
 fn commit_accepted(state: &mut GroupPartition, commit: &PendingCommit, offset: u64, line: u64) {
     let overlapping = state.committed.filter(|before| before.line > commit.line);
     state.committed = Some(Told {
-        // Of two commits at the same time either may be the last one.
+        // Of two concurrent commits, either may be the last one.
         offset: overlapping.map_or(offset, |before| before.offset.min(offset)),
         line,
     });

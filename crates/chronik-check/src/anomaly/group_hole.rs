@@ -1,11 +1,11 @@
-//! group-hole: a group commits past records that none of its consumers was given.
+//! group-hole: a group commits past records that none of its consumers received.
 
 use super::group::Undelivered;
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::Name;
 use crate::state::Partition;
 
-/// Only offsets where somebody else saw a record count; the others may be holes of the log.
+/// Only offsets at which another reader saw a record count; the others may be holes in the log.
 pub(crate) fn judge(
     findings: &mut Findings,
     group: &Name,

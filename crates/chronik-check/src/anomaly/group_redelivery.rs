@@ -1,4 +1,5 @@
-//! group-redelivery: records come again that were committed already. After a rebalance the uncommitted tail may come again: counted.
+//! group-redelivery: records below the committed offset are delivered again. Redelivery of the uncommitted tail after a
+//! rebalance is allowed and only counted.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::Name;

@@ -1,13 +1,14 @@
-//! idempotent-gap: in one producer id and epoch, a later sequence is in the log while an earlier one is absent or later.
+//! idempotent-gap: within one producer id and epoch, a later sequence is in the log while an earlier one is absent or
+//! at a higher offset.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::Value;
 use crate::state::{Partition, Settled, Writer};
 
-/// Sequences of the wire wrap to 0 after this many.
+/// Sequence numbers on the wire wrap to 0 at this value.
 const SEQUENCES: i64 = 1 << 31;
 
-/// Whether two batches went out under one producer id and epoch, so that the broker had to keep their order.
+/// Whether two batches were sent under the same producer id and epoch, so that the broker had to keep their order.
 pub(crate) fn is_one_stream(one: &Settled, other: &Settled) -> bool {
     match (one.wire, other.wire) {
         (Some(one), Some(other)) => {
@@ -39,7 +40,7 @@ pub(crate) fn report_later(
     });
 }
 
-/// Between two batches that follow each other in the log, sequences of the wire are missing.
+/// Reports wire sequence numbers that are missing between two consecutive batches in the log.
 pub(crate) fn judge_missing(
     findings: &mut Findings,
     partition: &Partition,
@@ -58,10 +59,10 @@ pub(crate) fn judge_missing(
     let wire_expected = i64::from(last_wire.base_sequence) + i64::from(last.count);
     let skipped = (i64::from(next_wire.base_sequence) - wire_expected).rem_euclid(SEQUENCES);
     if skipped != (next.seq - expected) as i64 {
-        // What lies between went out elsewhere, or never reached the wire.
+        // The records in between were sent elsewhere, or never reached the wire.
         return;
     }
-    // A missing record that was acknowledged is a lost one, which is the worse name.
+    // A missing record that was acknowledged is reported as lost instead, which is more severe.
     let unread = writer.read.missing(expected..next.seq);
     for seqs in unread
         .into_iter()

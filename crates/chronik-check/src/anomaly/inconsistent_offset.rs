@@ -3,7 +3,7 @@
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Run, Writer};
 
-/// `known` and `run` are the same offsets.
+/// `known` and `run` cover the same offsets.
 pub(crate) fn report(
     findings: &mut Findings,
     partition: &Partition,
@@ -31,7 +31,7 @@ pub(crate) fn report(
     }
 }
 
-/// The record that was there is forgotten, but this one was nowhere.
+/// The checker has evicted the record first read at this offset, but this record had not been read anywhere.
 pub(crate) fn report_forgotten(
     findings: &mut Findings,
     partition: &Partition,
@@ -52,7 +52,7 @@ pub(crate) fn report_forgotten(
     });
 }
 
-/// A block of forgotten records reads differently the second time.
+/// A block of records that the checker has evicted reads differently the second time.
 pub(crate) fn report_block(findings: &mut Findings, partition: &Partition, block: u64, line: u64) {
     let detail =
         format!("the block of records from offset {block} does not read as it did the first time");

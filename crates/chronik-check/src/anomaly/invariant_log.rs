@@ -1,4 +1,4 @@
-//! invariant-log: a node panicked, failed an assertion, dumped core or ended when nobody ended it.
+//! invariant-log: a node panicked, failed an assertion, dumped core or exited unexpectedly.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::Invariant;

@@ -1,7 +1,7 @@
-//! lost-write: acknowledged or proven, passed by a reader, and never read by anybody.
+//! lost-write: a record was acknowledged or proven, a reader passed its offset, and no reader ever saw it.
 //!
-//! Proven means that another record of its batch was read: a batch is written whole.
-//! A record that a later sequence of its stream proves is an idempotent-gap.
+//! Proven means that another record of its batch was read, since a batch is written atomically. A record proven by a
+//! later sequence of its stream is an idempotent-gap.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Writer};
@@ -28,7 +28,7 @@ pub(crate) fn judge(
     let mut lost = false;
     for missing in writer.read.missing(seqs) {
         let offsets = base + (missing.start - seq)..base + (missing.end - seq);
-        // Only what a reader has passed is lost; what nobody has looked at may still be there.
+        // Only offsets that a reader has passed count as lost; records at unread offsets may still exist.
         let Some(passed) = partition
             .covered
             .within(offsets.start.max(partition.log_start())..offsets.end)

@@ -1,9 +1,9 @@
-//! misrouted: a record is read in another partition than it was sent to or acknowledged in.
+//! misrouted: a record is read from a different partition than the one it was sent to or acknowledged in.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Send};
 
-/// A send whose partition a foreign partitioner chose, read in `partition`.
+/// Checks a send whose partition an external partitioner chose, and which was read in `partition`.
 pub(crate) fn judge_place(
     findings: &mut Findings,
     partition: &Partition,

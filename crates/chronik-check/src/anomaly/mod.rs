@@ -1,4 +1,4 @@
-//! The anomaly table, one file for each rule. Rules judge; the checker decides when.
+//! The anomaly rules, one file each. The rules check; the checker decides when to run them.
 
 pub(crate) mod aborted_read;
 pub(crate) mod ack_offset_implausible;

@@ -1,4 +1,5 @@
-//! nonmonotonic-poll: one consumer steps back without having asked to. In a group it may follow from a rebalance: counted.
+//! nonmonotonic-poll: a consumer goes back to an earlier offset without a seek. In a consumer group a rebalance can
+//! cause this, so it is only counted.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::{Name, PollMode};

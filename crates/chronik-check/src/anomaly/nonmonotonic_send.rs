@@ -1,6 +1,7 @@
-//! nonmonotonic-send: one producer in one partition, and a later send has the lower offset.
+//! nonmonotonic-send: of two sends by one producer to one partition, the later has the lower offset.
 //!
-//! A producer that is not idempotent and tries twice may overtake itself: counted, unless the earlier send had been acknowledged.
+//! Retries of a non-idempotent producer may reorder its sends; this is only counted, unless the earlier send had been
+//! acknowledged.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::Value;

@@ -1,9 +1,9 @@
-//! offset-hole: an offset without a record, where the contract says that there is none.
+//! offset-hole: an offset has no record, although the contract forbids such holes.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Gap, Partition};
 
-/// A reader passed the gap, nobody saw a record in it, and no acknowledgement explains it.
+/// Reports a gap that a reader passed, in which no reader saw a record, and that no acknowledgement explains.
 pub(crate) fn judge(findings: &mut Findings, partition: &mut Partition, gap: &Gap) {
     let from = gap.offsets.start.max(partition.log_start());
     if from >= gap.offsets.end {

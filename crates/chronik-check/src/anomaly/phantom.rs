@@ -1,4 +1,4 @@
-//! phantom: a record of this run that nobody ever sent there.
+//! phantom: a record of this run is read from a partition to which no producer sent it.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Run, Writer};

@@ -1,4 +1,4 @@
-//! poll-skip: a consumer passed offsets without the records that others saw there. In a group: counted.
+//! poll-skip: a consumer skipped offsets at which other readers saw records. In a consumer group this is only counted.
 
 use super::offset_hole;
 use crate::contract::Contract;
@@ -6,7 +6,7 @@ use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::PollMode;
 use crate::state::{Gap, Partition};
 
-/// Decides each gap below `upto`: skipped, or a hole of the log, or a loss that another rule reports.
+/// Classifies each gap below `upto` as a skip, a hole in the log, or a loss that another rule reports.
 pub(crate) fn judge_gaps(
     findings: &mut Findings,
     partition: &mut Partition,
@@ -26,12 +26,12 @@ pub(crate) fn judge_gaps(
 
 fn judge_gap(findings: &mut Findings, partition: &mut Partition, contract: Contract, gap: &Gap) {
     let from = gap.offsets.start.max(partition.log_start());
-    // In transactional logs markers take offsets and aborted records are hidden by right.
+    // In transactional logs, markers occupy offsets and aborted records are legitimately hidden.
     if from >= gap.offsets.end || partition.transactional {
         return;
     }
     let seen = match gap.mode {
-        // What every final read misses is lost, and reported so.
+        // Records that every final read misses are lost, and are reported as such.
         PollMode::Final => &partition.final_offsets,
         PollMode::Assign | PollMode::Group => &partition.observed_offsets,
     };

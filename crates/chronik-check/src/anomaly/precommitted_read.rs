@@ -1,4 +1,4 @@
-//! precommitted-read: a reader of committed records sees one before its transaction asked to commit.
+//! precommitted-read: a read-committed consumer sees a record before its transaction's commit was requested.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::{Name, Value};

@@ -4,7 +4,7 @@ use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::Value;
 use crate::state::{Partition, Send, Writer};
 
-/// Within one writer the producer's own order says the same with more right.
+/// Skips pairs from one writer, for which the producer's own order is the more specific check.
 pub(crate) fn judge(
     findings: &mut Findings,
     partition: &Partition,

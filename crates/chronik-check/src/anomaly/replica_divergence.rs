@@ -4,10 +4,10 @@ use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::LogDigest;
 use crate::state::{Partition, ReplicaDigest};
 
-/// Offsets whose digests are kept for comparison.
+/// Maximum number of offsets whose digests are kept for comparison.
 const MAX_OFFSETS: usize = 4_096;
 
-/// Replicas remembered for each offset.
+/// Maximum number of replicas tracked per offset.
 const MAX_REPLICAS: usize = 16;
 
 pub(crate) fn judge(
@@ -21,7 +21,7 @@ pub(crate) fn judge(
         for other in known.iter() {
             let committed = *offset < other.commit.min(told.commit);
             let pair = (other.node.min(told.node), other.node.max(told.node));
-            // Digests are chained: after the first difference all others follow.
+            // Digests are chained: after the first difference, all later ones differ too.
             if committed
                 && other.node != told.node
                 && other.digest != *digest

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Epochs or terms remembered for each partition or group.
 const MAX_TERMS: usize = 1_024;
 
-/// Which node led which term of which group, by anybody's account, and on which line.
+/// The leader of each term of each Raft group, as reported by any node, and the history line of the report.
 pub(crate) type Leaders = FxHashMap<Name, BTreeMap<u64, (u32, u64)>>;
 
 pub(crate) fn judge_ack(
@@ -40,7 +40,7 @@ pub(crate) fn judge_leader(
     view: LeaderView,
     line: u64,
 ) {
-    // Node 0 is how Raft says that nobody leads.
+    // Leader id 0 means that there is no leader.
     if view.leader == 0 {
         return;
     }

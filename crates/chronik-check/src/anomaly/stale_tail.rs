@@ -1,7 +1,7 @@
-//! stale-tail: the end of a log is told lower than it had been told before the question was asked.
+//! stale-tail: a reported log end offset is lower than one reported before the request began.
 //!
-//! Chronik confirms its leadership before it answers ListOffsets, so there it is an error.
-//! Kafka does not, and a fetch's high watermark may lag by right: a warning.
+//! Chronik confirms its leadership before it answers ListOffsets, so for Chronik this is an error. Kafka does not, and
+//! a fetch's high watermark may legitimately lag: those are warnings.
 
 use crate::contract::Contract;
 use crate::finding::{Anomaly, Finding, Findings};

@@ -1,9 +1,9 @@
-//! torn-txn: readers of committed records see a part of a transaction and pass the rest.
+//! torn-txn: read_committed consumers see part of a transaction and skip the rest.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Writer};
 
-/// One write of the transaction that readers passed without seeing it.
+/// Reports one write of the transaction that consumers read past without seeing it.
 pub(crate) fn report(
     findings: &mut Findings,
     partition: &Partition,

@@ -1,4 +1,4 @@
-//! What the transaction rules share: who wrote what in which transaction, who saw it, how it ended.
+//! State shared by the transaction rules: each transaction's writes, its readers and its outcome.
 
 use super::{aborted_read, g1c, precommitted_read, torn_txn};
 use crate::finding::{Anomaly, Finding, Findings};
@@ -35,7 +35,7 @@ struct Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Open,
-    /// Asked to commit or to abort on this line; the answer is out or unclear.
+    /// A commit or abort was requested on this line; the response is pending or indeterminate.
     Ending {
         commit: bool,
         line: u64,
@@ -86,7 +86,7 @@ impl Transactions {
         }
     }
 
-    /// Somebody read a run; `reader` is the transaction in which it was consumed.
+    /// Records that a consumer read a run; `reader` is the transaction in which it was consumed.
     pub(crate) fn read(
         &mut self,
         findings: &mut Findings,
@@ -162,7 +162,7 @@ impl Transactions {
         }
     }
 
-    /// The answer to an end; `None` while it leaves the transaction open.
+    /// Handles the response to a commit or abort; returns `None` if the transaction stays undecided.
     pub(crate) fn end(&mut self, line: u64, op: u64, outcome: Outcome) -> Option<Ended> {
         let transaction = self.ends.remove(&op)?;
         let entry = self.transactions.get_mut(&transaction)?;
@@ -172,7 +172,7 @@ impl Transactions {
         entry.state = match (commit, outcome) {
             (_, Outcome::Info) => return None,
             (true, Outcome::Ok) => State::Committed { line },
-            // A commit refused for good is an abort.
+            // A definitively rejected commit is an abort.
             (true, Outcome::Fail) | (false, Outcome::Ok) => State::Aborted,
             (false, Outcome::Fail) => return None,
         };
@@ -183,7 +183,7 @@ impl Transactions {
         })
     }
 
-    /// Online, the older half of the ended transactions is judged and forgotten when there are many.
+    /// In online mode, checks and drops the older half of the ended transactions when there are many.
     pub(crate) fn forget_old(
         &mut self,
         partitions: &[Partition],
@@ -234,7 +234,7 @@ impl Transactions {
 }
 
 impl Entry {
-    /// All of its records are shown, or none of them.
+    /// Checks that either all of the transaction's records are visible or none is.
     fn judge_whole(
         &self,
         partitions: &[Partition],
@@ -289,7 +289,7 @@ impl Entry {
     }
 }
 
-/// Committed, and nothing of it is shown: lost like any acknowledged record.
+/// Reports a committed transaction with no visible records as lost, like any acknowledged record.
 fn report_lost(
     findings: &mut Findings,
     partition: &Partition,

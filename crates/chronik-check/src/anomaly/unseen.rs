@@ -1,4 +1,4 @@
-//! unseen: acknowledged, in the log by its end, but the final read did not get there in its time.
+//! unseen: a record is acknowledged and below the log end offset, but the final read timed out before reaching it.
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Writer};

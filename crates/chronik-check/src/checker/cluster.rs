@@ -1,4 +1,4 @@
-//! What the cluster says about itself: commits, log ends, leaders, digests, transaction ends.
+//! Events in which the cluster reports its own state: commits, log end offsets, leaders, digests, transaction outcomes.
 
 use super::{Checker, HistoryFault, OpenOp};
 use crate::anomaly::transaction::Ended;
@@ -100,7 +100,7 @@ impl Checker {
         Ok(())
     }
 
-    /// A committed write must survive, an aborted one must not be shown.
+    /// A committed write must survive; an aborted one must not be visible.
     fn finish_writes(&mut self, line: u64, ended: Ended) {
         for (writer_id, seq, count) in ended.writes {
             let writer = &mut self.writers[writer_id as usize];

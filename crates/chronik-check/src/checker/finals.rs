@@ -1,4 +1,4 @@
-//! The last word after the heal: everything acknowledged must be in the final log.
+//! The final check after the cluster heals: every acknowledged record must be in the final log.
 
 use super::Checker;
 use crate::anomaly::{dirty_then_lost, final_lost, unseen};
@@ -10,7 +10,7 @@ use std::ops::Range;
 /// What became of a record that the final read did not deliver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// Deleted on purpose, or nobody can tell.
+    /// Deleted on purpose, or impossible to determine.
     Excused,
     Lost {
         offset: Option<u64>,
@@ -64,7 +64,7 @@ fn judge_writer(findings: &mut Findings, partitions: &[Partition], id: u32, writ
         }
     }
     if writer.transactional {
-        // What readers of uncommitted records saw may be aborted by right.
+        // Records seen by read_uncommitted consumers may legitimately have been aborted.
         return;
     }
     for read in writer.read.iter() {
@@ -86,7 +86,7 @@ fn judge_writer(findings: &mut Findings, partitions: &[Partition], id: u32, writ
     }
 }
 
-/// Cuts sequences at the borders of the sends that are still known.
+/// Splits a sequence range at the boundaries of the sends that are still tracked.
 fn by_send(writer: &Writer, seqs: Range<u64>) -> Vec<Range<u64>> {
     let mut parts = Vec::new();
     let mut from = seqs.start;
@@ -121,7 +121,8 @@ fn fate_of<'a>(
     Some((partition, bounds, fate))
 }
 
-/// Online the offset is forgotten, and some acknowledgements have none: the order of the writer's sequences stands in for it.
+/// Online mode forgets the offset, and some acknowledgements have none, so the order of the writer's sequences is used
+/// instead.
 fn fate_without_offset(bounds: FinalBounds, writer: &Writer, seq: u64) -> Fate {
     let first_seen = writer
         .final_read

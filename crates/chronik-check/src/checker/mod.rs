@@ -16,24 +16,24 @@ use crate::state::{NOBODY, Partition, ReadPosition, Writer};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Offsets behind the frontier that the online checker still knows record by record.
+/// Number of offsets behind the read frontier that the online checker still tracks per record.
 const WINDOW_OFFSETS: u64 = 16_384;
 
-/// Settling in steps, a part of the window each, keeps its cost out of every single poll.
+/// Settling a fraction of the window at a time avoids paying its cost on every poll.
 const SETTLE_STEPS_PER_WINDOW: u64 = 16;
 
-/// Sends of one writer, and acknowledged batches of one partition, that may be undecided at once, online.
+/// Maximum undecided sends per writer, and acknowledged batches per partition, in online mode.
 const MAX_UNDECIDED_SENDS: usize = 1 << 18;
 
-/// Beyond so many remembered sends of a writer its oldest unanswered ones are forgotten, online:
-/// they may still appear, but no longer have an order to keep.
+/// In online mode, once a writer has more tracked sends than this, its oldest unanswered ones are dropped: they may
+/// still appear, but their order is no longer checked.
 const MAX_UNANSWERED_SENDS: usize = 1 << 10;
 
-/// Takes a history event by event and reports every broken promise.
+/// Consumes a history event by event and reports every violated guarantee.
 #[derive(Debug)]
 pub struct Checker {
     contract: Contract,
-    /// Online, what lies behind the frontier is settled and only digests of it are kept.
+    /// In online mode, records behind the frontier are settled and only their digests are kept.
     forgets: bool,
     window_offsets: u64,
     last_time_ns: u64,
@@ -51,21 +51,21 @@ pub struct Checker {
     events: u64,
 }
 
-/// What the checker can say at the end.
+/// The checker's final result.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// With evidence, at most some hundreds of each class.
+    /// Findings with their evidence, at most a few hundred per class.
     pub findings: Vec<Finding>,
     /// How often each class was found.
     pub totals: BTreeMap<Anomaly, u64>,
-    /// What is allowed and still worth a number: duplicates of a producer that is not idempotent, and the like.
+    /// Counts of permitted anomalies, such as duplicates from a non-idempotent producer.
     pub counted: BTreeMap<Anomaly, u64>,
     /// Why a clean report may not be a proof.
     pub incomplete: BTreeSet<Incomplete>,
     pub events: u64,
 }
 
-/// What the checker could not look at.
+/// A reason why the check is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Incomplete {
     #[error(
@@ -89,7 +89,7 @@ pub enum HistoryFault {
     ValueReused { line: u64, value: Value },
 }
 
-/// An operation between its two events.
+/// An operation that was invoked and has not ended yet.
 #[derive(Clone, Debug)]
 enum OpenOp {
     Send { writer: u32, seq: u64 },
@@ -106,13 +106,13 @@ impl Checker {
         Checker::new(contract, false, u64::MAX)
     }
 
-    /// Settles what readers have passed and forgets it: memory in proportion to what is in flight.
+    /// Settles and forgets records that consumers have passed: memory is proportional to what is in flight.
     pub fn online(contract: Contract) -> Checker {
         Checker::online_with_window(contract, WINDOW_OFFSETS)
     }
 
-    /// As [`Checker::online`], with so many offsets of each partition known record by record behind the frontier.
-    /// Acknowledgements and slow readers that come later than that are compared with digests only.
+    /// Like [`Checker::online`], with the given number of offsets per partition tracked per record behind the frontier.
+    /// Acknowledgements and slow consumers that lag further are compared with digests only.
     pub fn online_with_window(contract: Contract, window_offsets: u64) -> Checker {
         Checker::new(contract, true, window_offsets)
     }
@@ -195,12 +195,12 @@ impl Checker {
         Ok(())
     }
 
-    /// What was found up to here; the end of the history may add to it, never take away.
+    /// Returns the findings so far; the rest of the history may add findings but never removes any.
     pub fn findings(&self) -> &[Finding] {
         self.findings.list()
     }
 
-    /// Whether a promise is broken already: the moment to freeze the cluster.
+    /// Returns whether a guarantee is already violated, which is the moment to freeze the cluster.
     pub fn has_error(&self) -> bool {
         self.findings.has_error()
     }
@@ -259,7 +259,8 @@ impl Checker {
             })
     }
 
-    /// The writer of a value seen in a partition: one at home there, or one that is at home everywhere.
+    /// Returns the writer of a value seen in a partition: one bound to that partition, or one that writes to any
+    /// partition.
     fn writer_seen(&mut self, partition: u32, value: Value) -> u32 {
         let home = (Some(partition), value.producer, value.incarnation);
         let everywhere = (None, value.producer, value.incarnation);

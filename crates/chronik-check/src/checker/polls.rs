@@ -1,4 +1,4 @@
-//! Polls: who saw what where, compared with what others saw there.
+//! Polls: compares the records that each consumer saw at an offset with what other consumers saw there.
 
 use super::{Checker, OpenOp, SETTLE_STEPS_PER_WINDOW};
 use crate::anomaly::{
@@ -50,7 +50,7 @@ impl Checker {
         }
     }
 
-    /// The consumer chose its partitions anew: earlier positions mean nothing.
+    /// The consumer assigned itself a new set of partitions, which invalidates its earlier positions.
     pub(super) fn assign(&mut self, line: u64, proc: u32, positions: &Positions) {
         self.readers.retain(|(reader, _), _| *reader != proc);
         self.seek(line, proc, positions);
@@ -101,12 +101,12 @@ impl Checker {
         }
     }
 
-    /// Moves the reader's position, and notes what it passed and what it stepped back over.
+    /// Advances the consumer's position, and records the offsets that it passed or moved back over.
     fn follow(&mut self, line: u64, proc: u32, id: u32, poll: &Poll, records: &[Record]) {
         let reader = self.readers.entry((proc, id)).or_default();
         let partition = &mut self.partitions[id as usize];
         if records[0].offset >= partition.settled_below {
-            // What is still known record by record needs no digest.
+            // Offsets that are still tracked per record need no digest.
             reader.blocks = Default::default();
         }
         let mut next = reader.next.unwrap_or(records[0].offset);
@@ -179,7 +179,7 @@ impl Checker {
         }
     }
 
-    /// A run in the part of the log that is known record by record.
+    /// Handles a run in the part of the log that is tracked per record.
     fn see_remembered(&mut self, id: u32, run: Run) {
         let partition = &self.partitions[id as usize];
         let end = run.offset + run.count;
@@ -217,7 +217,7 @@ impl Checker {
         }
     }
 
-    /// Offsets that somebody saw before: it must be the same.
+    /// Handles offsets that were read before: the records must be the same.
     fn compare(&mut self, id: u32, known: Run, run: Run) {
         let expected = known.part(run.offsets());
         let same = expected.writer == run.writer && expected.seq == run.seq;
@@ -242,11 +242,11 @@ impl Checker {
                 &run,
             );
         }
-        // Whatever it is, it was delivered, and nobody shall call it lost.
+        // In any case the record was delivered, so it must not be reported as lost.
         self.writers[run.writer as usize].read.insert(run.seqs());
     }
 
-    /// Offsets that nobody saw before.
+    /// Handles offsets that are read for the first time.
     fn see_first(&mut self, id: u32, run: Run) {
         let partition = &mut self.partitions[id as usize];
         let writer = &mut self.writers[run.writer as usize];
@@ -276,7 +276,7 @@ impl Checker {
         partition.observed.insert(run.offset, run);
     }
 
-    /// A run behind the window: digests stand for the records.
+    /// Handles a run behind the window, where digests replace the records.
     fn see_forgotten(&mut self, proc: u32, id: u32, run: Run) {
         let partition = &self.partitions[id as usize];
         let writer = &mut self.writers[run.writer as usize];
@@ -304,7 +304,7 @@ impl Checker {
         );
     }
 
-    /// A record that is not one of ours here; it takes its offsets all the same.
+    /// Handles a record that does not belong to this run and partition; it still occupies its offsets.
     fn see_nobody(&mut self, line: u64, id: u32, record: &Record) {
         let partition = &mut self.partitions[id as usize];
         corrupt::report(&mut self.findings, partition, id, line, record);

@@ -1,4 +1,4 @@
-//! Sends: what was tried, what was acknowledged, what must never appear.
+//! Sends: which records were attempted, which were acknowledged, and which must never appear.
 
 use super::{Checker, HistoryFault, Incomplete, MAX_UNANSWERED_SENDS, MAX_UNDECIDED_SENDS, OpenOp};
 use crate::anomaly::{aborted_read, ack_offset_implausible, split_brain_ack};
@@ -6,7 +6,7 @@ use crate::classify::{classify, possible_copies};
 use crate::history::{Outcome, SendEnd, SendInvoke};
 use crate::state::{AckHigh, Claim, Send};
 
-/// A partition id that no partition has: the sender does not know it yet.
+/// Placeholder id for a partition that the producer does not know yet.
 const UNKNOWN_PARTITION: u32 = u32::MAX;
 
 impl Checker {
@@ -71,7 +71,7 @@ impl Checker {
         let told_partition = end.partition.as_ref().map(|name| self.partition_id(name));
         let writer = &mut self.writers[id as usize];
         let Some(send) = writer.sends.get_mut(seq) else {
-            // Dropped for lack of room, which the report says.
+            // The send was dropped at the tracking limit, which the report mentions.
             return Ok(());
         };
         send.end_line = line;
@@ -85,7 +85,7 @@ impl Checker {
             send.partition = partition;
         }
         let outcome = match classify(end, self.contract) {
-            // Nobody promised anything.
+            // With acks=0 the broker guarantees nothing.
             Outcome::Ok if send.acks == 0 => Outcome::Info,
             outcome => outcome,
         };
@@ -188,7 +188,7 @@ impl Checker {
             });
         }
         if send.settled {
-            // It was read long ago; only now is it known where it should have been.
+            // The record was read long ago; its acknowledged offset is known only now.
             ack_offset_implausible::judge_place(&mut self.findings, partition, id, value, send);
             if self.forgets {
                 writer.sends.remove(seq);

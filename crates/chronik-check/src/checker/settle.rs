@@ -1,4 +1,4 @@
-//! Settling: a stretch of the log that readers have passed is judged in offset order, and online forgotten.
+//! Settling: a range of the log that consumers have passed is checked in offset order and, in online mode, forgotten.
 
 use super::Checker;
 use crate::anomaly::{
@@ -9,9 +9,9 @@ use crate::history::Outcome;
 use crate::state::{Claim, NOBODY, Run, Settled};
 
 impl Checker {
-    /// Judges everything below `upto`, which must never fall.
+    /// Checks everything below `upto`, which must never decrease.
     pub(super) fn settle(&mut self, id: u32, upto: u64) {
-        // A run is forgotten as a whole, so the border moves to its end.
+        // A run is forgotten as a whole, so the boundary moves to its end.
         let mut settled_below = upto;
         while let Some((_, run)) = self.partitions[id as usize].observed.pop_below(upto) {
             settled_below = settled_below.max(run.offset + run.count);
@@ -49,7 +49,7 @@ impl Checker {
         }
     }
 
-    /// An acknowledged record that became nobody's is reported as such, not as lost too.
+    /// An acknowledged record that was read back as unattributable is reported as such, not also as lost.
     fn excuse_claim(&mut self, id: u32, run: Run) {
         let partition = &self.partitions[id as usize];
         for (base, claim) in partition.claims.range(0..run.offset + run.count).rev() {
@@ -63,7 +63,7 @@ impl Checker {
         }
     }
 
-    /// A send that was read.
+    /// Settles a send that was read.
     fn settle_send(&mut self, id: u32, writer_id: u32, seq: u64) {
         let partition = &mut self.partitions[id as usize];
         let writer = &mut self.writers[writer_id as usize];
@@ -137,7 +137,7 @@ impl Checker {
         }
     }
 
-    /// An acknowledged send: either it was read, or it is lost, or nobody looked.
+    /// Settles an acknowledged send: it was read, or it is lost, or no consumer reached its offset.
     fn settle_claim(&mut self, id: u32, offset: u64, claim: Claim) {
         let partition = &self.partitions[id as usize];
         let writer = &mut self.writers[claim.writer as usize];
@@ -158,7 +158,7 @@ impl Checker {
             offset,
         );
         let judged = lost || partition.covered.contains(offset);
-        // The rest of its transaction may still decide about it.
+        // The rest of its transaction may still affect the verdict.
         if self.forgets && judged && !is_in_transaction {
             writer.sends.remove(claim.seq);
         }

@@ -1,4 +1,4 @@
-//! The events of a history, as the recording clients make them and the checker takes them.
+//! The events of a history, produced by the recording clients and consumed by the checker.
 
 use crate::contract::Contract;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub struct Event {
     /// Nanoseconds since the start of the run, monotonic.
     pub time_ns: u64,
-    /// The client task; a new one after a crash, because order is promised only within one.
+    /// The client task; a crash starts a new one, because order is guaranteed only within a task.
     pub proc: u32,
     pub action: Action,
 }
@@ -30,10 +30,10 @@ pub enum Action {
     PollFailed {
         op: u64,
     },
-    /// The consumer takes these partitions by itself, from these positions if it knows them.
+    /// The consumer assigns itself these partitions, at these positions if it knows them.
     Assign(Positions),
     Seek(Positions),
-    /// A group gave these partitions to the consumer.
+    /// A consumer group assigned these partitions to the consumer.
     Assigned {
         group: Name,
         generation: i32,
@@ -65,12 +65,12 @@ pub enum Action {
     /// The end of one partition's final read.
     Final(FinalRead),
     Invariant(Invariant),
-    /// A process ended; a client's end closes its read positions.
+    /// A process exited; a client's exit discards its read positions.
     ProcExit {
         node: Option<u32>,
         expected: bool,
     },
-    /// Anything that only a report shows: faults, metadata, subscriptions.
+    /// An event that appears only in reports: faults, metadata, subscriptions.
     Note,
 }
 
@@ -81,7 +81,7 @@ pub struct Name(Arc<str>);
 /// Positions by partition; `None` where the consumer left it to the broker.
 pub type Positions = Vec<(Name, Option<u64>)>;
 
-/// Who wrote a record: our identity, independent of the wire's.
+/// Identifies the writer of a record, independently of the Kafka producer id and sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Value {
     pub producer: u32,
@@ -89,7 +89,7 @@ pub struct Value {
     pub seq: u64,
 }
 
-/// The wire's identity of a batch: producer id, epoch, base sequence.
+/// A batch's identity in the Kafka protocol: producer id, epoch, base sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wire {
     pub producer_id: i64,
@@ -104,11 +104,11 @@ pub struct RunInfo {
     pub contract: Contract,
 }
 
-/// A batch of `count` records with consecutive sequences leaves for a partition.
+/// A batch of `count` records with consecutive sequences is sent to a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendInvoke {
     pub op: u64,
-    /// `topic/*` when a foreign partitioner chooses.
+    /// `topic/*` when a third-party partitioner chooses the partition.
     pub partition: Name,
     pub value: Value,
     /// Present exactly for idempotent producers.
@@ -121,9 +121,9 @@ pub struct SendInvoke {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendEnd {
     pub op: u64,
-    /// What the client made of it; recomputed from the attempts where they are recorded.
+    /// The outcome as the client saw it; recomputed from the attempts where they are recorded.
     pub outcome: Outcome,
-    /// Where a foreign partitioner put it.
+    /// The partition that a third-party partitioner chose.
     pub partition: Option<Name>,
     pub offset: Option<u64>,
     pub leader_epoch: Option<i32>,
@@ -139,12 +139,12 @@ pub enum Outcome {
     Info,
 }
 
-/// One request of a send: nothing is retried in hiding.
+/// One request of a send; there are no hidden retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attempt {
     pub node: Option<u32>,
     pub result: AttemptResult,
-    /// Only where a retry went out under another identity.
+    /// Set only if a retry was sent under a different identity.
     pub wire: Option<Wire>,
 }
 
@@ -201,7 +201,7 @@ pub struct Poll {
 pub enum PollMode {
     Assign,
     Group,
-    /// Like `assign`, after the heal, to decide what is lost.
+    /// Like `assign`, but after the cluster heals, to determine which records are lost.
     Final,
 }
 
@@ -222,7 +222,7 @@ pub struct Record {
     pub count: u32,
 }
 
-/// What a payload turned out to be; only the first is a record of this run at this place.
+/// The classification of a payload; only the first variant is a record of this run and partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
     Value(Value),
@@ -266,7 +266,7 @@ pub struct Transaction {
     pub commit: bool,
 }
 
-/// Whom one node takes for the leaders of its groups.
+/// One node's view of the leaders of its Raft groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftStatus {
     pub node: u32,
@@ -284,12 +284,12 @@ pub struct LeaderView {
 pub struct LogDigest {
     pub node: u32,
     pub partition: Name,
-    /// The replica vouches for offsets below it.
+    /// The replica considers the offsets below this one committed.
     pub commit: u64,
     pub digests: Vec<(u64, u64)>,
 }
 
-/// How far the final read of a partition went, and what the broker said its log holds.
+/// How far the final read of a partition got, and the log start and end offsets that the broker reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinalRead {
     pub partition: Name,
@@ -354,7 +354,7 @@ impl Value {
 }
 
 impl AttemptResult {
-    /// The word for it in a history line.
+    /// Returns the name of this result in a history line.
     pub fn word(self) -> &'static str {
         match self {
             AttemptResult::Ok => "OK",
@@ -365,7 +365,7 @@ impl AttemptResult {
         }
     }
 
-    /// Reads a word; one that is not known is an error that leaves everything open.
+    /// Parses a result name; an unknown name becomes an error with an indeterminate outcome.
     pub fn from_word(word: &str) -> AttemptResult {
         match word {
             "OK" => AttemptResult::Ok,
@@ -377,7 +377,7 @@ impl AttemptResult {
     }
 }
 
-/// Kafka's own names, beside the numbers of its protocol.
+/// Kafka's error names and their protocol codes.
 const ERRORS: [(KafkaError, &str, i16); 19] = [
     (KafkaError::UnknownServerError, "UNKNOWN_SERVER_ERROR", -1),
     (

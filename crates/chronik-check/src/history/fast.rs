@@ -1,5 +1,5 @@
-//! Reads the lines that make up nearly all of a history (sends and polls, exactly as our own writer writes them)
-//! without a general JSON parser. Whatever looks different in any way is left to the general one.
+//! Parses the lines that make up nearly all of a history (sends and polls, exactly as our own writer formats them)
+//! without a general JSON parser. Any line that differs in any way is left to the general parser.
 
 use super::MAX_RUN_RECORDS;
 use super::event::{
@@ -7,7 +7,8 @@ use super::event::{
     Record, SendEnd, SendInvoke, Value, Wire,
 };
 
-/// The event, or `None` where the general parser has to look: at rarer lines, and at damaged ones, for their faults.
+/// Returns the event, or `None` if the general parser is needed: for rarer lines, and for damaged ones, whose errors it
+/// reports.
 pub(super) fn parse(bytes: &[u8], name: &mut dyn FnMut(&str) -> Name) -> Option<Event> {
     let mut scan = Scanner { rest: bytes };
     scan.literal(b"{\"t\":")?;
@@ -204,7 +205,7 @@ fn run(scan: &mut Scanner<'_>) -> Option<Record> {
     scan.literal(b"[")?;
     let offset = scan.number()?;
     scan.literal(b",")?;
-    // Words for damaged records are rare.
+    // The string markers for damaged records are rare.
     let value = scan.value()?;
     let leader_epoch = if scan.takes(b",") {
         Some(i32::try_from(scan.signed()?).ok()?)
@@ -221,14 +222,14 @@ fn run(scan: &mut Scanner<'_>) -> Option<Record> {
     })
 }
 
-/// The end of a run must be a number too.
+/// The end offset of a run must be representable too.
 const LAST_OFFSET: u64 = i64::MAX as u64 - MAX_RUN_RECORDS as u64;
 
 fn is_run(seq: u64, count: u32) -> bool {
     (1..=MAX_RUN_RECORDS).contains(&count) && seq.checked_add(u64::from(count)).is_some()
 }
 
-/// What is left of a line.
+/// The unparsed remainder of a line.
 struct Scanner<'a> {
     rest: &'a [u8],
 }
@@ -250,7 +251,7 @@ impl<'a> Scanner<'a> {
 
     /// Digits without a leading zero, as JSON has them.
     fn number(&mut self) -> Option<u64> {
-        /// So many digits fit for certain; longer numbers are rare and left to the general parser.
+        /// This many digits always fit; longer numbers are rare and left to the general parser.
         const DIGITS_MAX: usize = 19;
         let mut number = 0u64;
         let mut len = 0;
@@ -356,7 +357,7 @@ mod tests {
         parse(text, &mut |text| Name::from(text))
     }
 
-    /// What the fast way reads must be what the general one reads; what the general one refuses, it must not read.
+    /// The fast parser must agree with the general one, and must not accept a line that the general one rejects.
     fn assert_agreement(text: &[u8]) {
         if let Some(event) = fast(text) {
             let general = line::parse_general(text, &mut |text| Name::from(text));

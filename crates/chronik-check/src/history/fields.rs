@@ -1,4 +1,4 @@
-//! What the fields of a line look like: shapes that serde does not have, and that borrow from the line where they can.
+//! Field types of a line: shapes that serde lacks, and that borrow from the line where they can.
 
 use super::MAX_RUN_RECORDS;
 use super::event::{Content, Name, Positions, Record, Value};
@@ -188,7 +188,7 @@ impl<'de> Deserialize<'de> for RecordLine {
     }
 }
 
-/// What a record holds: three numbers, or a word for what it should not be.
+/// A record's content: three numbers, or a string marker for an invalid record.
 struct ContentLine(Content);
 
 impl<'de> Deserialize<'de> for ContentLine {

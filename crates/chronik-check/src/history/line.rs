@@ -1,4 +1,4 @@
-//! One JSON line against one event: the only place that knows the field names.
+//! Converts between a JSON line and an event; the only place that knows the field names.
 
 use super::event::{
     Action, Attempt, AttemptResult, Commit, CommitEnd, Event, FetchCommittedEnd, FinalRead,
@@ -113,7 +113,7 @@ struct Line<'a> {
     acks: Option<i16>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tx: Option<u64>,
-    /// Signed, because -1 is how Kafka says that it does not know.
+    /// Signed, because Kafka uses -1 for an unknown offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     off: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -302,7 +302,7 @@ impl<'a> Line<'a> {
         });
         let offset = match self.off {
             None | Some(-1) => None,
-            // The end of the batch must be a number too.
+            // The end offset of the batch must be representable too.
             Some(offset) if offset >= 0 && offset <= i64::MAX - i64::from(MAX_RUN_RECORDS) => {
                 Some(offset as u64)
             }

@@ -1,4 +1,4 @@
-//! What a history is made of: events, their canonical JSON lines, a bounded reader and a writer.
+//! The parts of a history: events, their canonical JSON lines, a bounded reader and a writer.
 
 mod event;
 mod fast;
@@ -17,10 +17,10 @@ pub use line::LineFault;
 pub use reader::{ReadError, Reader};
 pub use writer::write_line;
 
-/// Records that one send or one run of a poll may describe; a larger number is a damaged line, not a batch.
+/// Maximum records in one send or one run of a poll; a larger number indicates a damaged line.
 pub const MAX_RUN_RECORDS: u32 = 1 << 20;
 
-/// Bytes of one history line; a poll of a few thousand uncompressed runs fits.
+/// Maximum bytes of one history line; a poll of a few thousand uncompressed runs fits.
 pub const MAX_LINE_BYTES: usize = 8 << 20;
 
 /// The version of the line format that this crate writes and reads.

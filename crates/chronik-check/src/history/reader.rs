@@ -7,7 +7,7 @@ use memchr::memchr;
 use rustc_hash::FxHashSet;
 use std::io::{self, BufRead};
 
-/// Distinct names that are kept for sharing; beyond it a name is copied each time.
+/// Maximum number of interned names; beyond it a name is copied each time.
 const MAX_SHARED_NAMES: usize = 1 << 17;
 
 /// An iterator over the events of a history with their line numbers, counted from 1.
@@ -19,7 +19,7 @@ pub struct Reader<R> {
     names: FxHashSet<Name>,
 }
 
-/// Why a history cannot be read on; each one names its line.
+/// Why reading a history failed; each variant names its line.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("line {line} cannot be read")]
@@ -61,7 +61,7 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// Parses one line, in the input's own buffer where it lies there as a whole.
+    /// Parses one line, in place if the input's buffer holds all of it.
     fn parse_line(&mut self) -> Result<Parsed, ReadError> {
         let line = self.line_number;
         self.line.clear();
@@ -95,7 +95,7 @@ impl<R: BufRead> Reader<R> {
     }
 }
 
-/// What a line turned out to be.
+/// The result of parsing a line.
 enum Parsed {
     Event(Event),
     Empty,

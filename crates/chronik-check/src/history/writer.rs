@@ -1,4 +1,4 @@
-//! Writes events as canonical lines; where the bytes go is the caller's business.
+//! Writes events as canonical lines; the caller decides where the bytes go.
 
 use super::event::Event;
 use super::line;

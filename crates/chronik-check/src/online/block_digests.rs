@@ -32,7 +32,7 @@ impl BlockDigests {
             });
     }
 
-    /// Blocks of a later pass that differ from the first one are told to `differs`.
+    /// Calls `differs` for each block of a later pass that differs from the first pass.
     pub(crate) fn compare(
         &self,
         reader: &mut BlockReader,

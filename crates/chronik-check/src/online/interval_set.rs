@@ -92,7 +92,7 @@ impl IntervalSet {
         missing
     }
 
-    /// Forgets every member below.
+    /// Removes every member below the bound.
     pub fn remove_below(&mut self, bound: u64) {
         let gone = self.intervals.partition_point(|have| have.end <= bound);
         self.intervals.drain(..gone);
@@ -127,7 +127,7 @@ impl IntervalSet {
         self.intervals.is_empty()
     }
 
-    /// How many intervals it takes, which is what the set costs.
+    /// Number of intervals, which determines the set's memory use.
     pub fn interval_count(&self) -> usize {
         self.intervals.len()
     }

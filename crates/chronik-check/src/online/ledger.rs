@@ -1,8 +1,8 @@
-//! Accounts for every record of a load: what was acknowledged must be read, once, in order and unaltered.
+//! Accounts for every record of a load: each acknowledged record must be read exactly once, in order and unaltered.
 //!
-//! The checker of histories knows more and costs more; this one keeps a bit per record that is not settled, so it keeps up
-//! with hundreds of thousands of records a second for a day. A foreign partitioner may scatter a producer's sequence over
-//! partitions: presence is judged over all of them, order within each.
+//! The history checker detects more and costs more; this one keeps one bit per unsettled record, so it keeps up with
+//! hundreds of thousands of records a second for a day. A third-party partitioner may scatter a producer's sequence
+//! over partitions: presence is checked across all of them, order within each.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,10 +10,10 @@ use std::ops::Range;
 use super::SeqSet;
 use crate::history::Value;
 
-/// Evidence kept of each kind; the counts go on.
+/// Maximum examples kept of each kind; counting continues beyond it.
 const EXAMPLES_MAX: usize = 20;
 
-/// What was promised and what was seen.
+/// Tracks the acknowledged records and the records that were read.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     writers: BTreeMap<(u32, u32), Writer>,
@@ -35,7 +35,7 @@ pub struct Tally {
     pub examples: Vec<String>,
 }
 
-/// What the ledger says at the end.
+/// The ledger's final result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LedgerReport {
     pub acknowledged: u64,
@@ -46,14 +46,14 @@ pub struct LedgerReport {
     pub duplicated: Tally,
     /// Read for the first time after a later record of the same writer in the same partition.
     pub reordered: Tally,
-    /// Bytes that are not what the writer's checksum says.
+    /// Records whose bytes do not match the writer's checksum.
     pub corrupt: Tally,
-    /// Read although nobody acknowledged them: allowed for sends without an answer, and worth a number.
+    /// Read but never acknowledged: permitted for sends without a response, so only counted.
     pub unacknowledged: u64,
 }
 
 impl Ledger {
-    /// The cluster promised to keep this record.
+    /// Records that the cluster acknowledged this record.
     pub fn acknowledged(&mut self, value: Value) {
         let writer = self.writer(value);
         if writer.acknowledged.insert(value.seq) {
@@ -61,7 +61,7 @@ impl Ledger {
         }
     }
 
-    /// A reader met this record; offsets of a partition must come in ascending order.
+    /// Records that a consumer read this record; offsets of a partition must come in ascending order.
     pub fn read(&mut self, partition: u32, offset: u64, value: Value) {
         self.report.read += 1;
         let is_new = self.writer(value).read.insert(value.seq);
@@ -78,13 +78,13 @@ impl Ledger {
         *latest = (*latest).max(value.seq);
     }
 
-    /// A reader met bytes that nobody wrote.
+    /// Records that a consumer read bytes that no producer wrote.
     pub fn corrupt(&mut self, partition: u32, offset: u64, fault: &str) {
         let example = format!("partition {partition}, offset {offset}: {fault}");
         self.report.corrupt.add(example);
     }
 
-    /// Stretches of 65,536 records that are not settled yet, over all writers.
+    /// Number of unsettled chunks of 65,536 records, over all writers.
     pub fn open_chunk_count(&self) -> usize {
         let writers = self.writers.values();
         writers
@@ -92,7 +92,7 @@ impl Ledger {
             .sum()
     }
 
-    /// Judges what is there; more may follow.
+    /// Reports on the records so far; more may follow.
     pub fn report(&self) -> LedgerReport {
         let mut report = self.report.clone();
         for ((producer, incarnation), writer) in &self.writers {

@@ -1,4 +1,5 @@
-//! What lets a history be checked while it grows: sets of intervals, and digests of what is no longer kept.
+//! Data structures for checking a history while it grows: interval sets, and digests of records that are no longer
+//! kept.
 
 mod block_digests;
 mod interval_set;

@@ -8,7 +8,7 @@ use super::IntervalSet;
 const CHUNK_BITS: u64 = 1 << 16;
 const CHUNK_WORDS: usize = (CHUNK_BITS / 64) as usize;
 
-/// Complete stretches of 65,536 numbers cost next to nothing; an incomplete one costs 8 KiB.
+/// A complete chunk of 65,536 numbers costs next to nothing; an incomplete one costs 8 KiB.
 #[derive(Clone, Debug, Default)]
 pub struct SeqSet {
     complete: IntervalSet,
@@ -61,12 +61,12 @@ impl SeqSet {
         self.complete.is_empty() && self.open.is_empty()
     }
 
-    /// Stretches that are incomplete, which is what the set costs.
+    /// Number of incomplete chunks, which determines the set's memory use.
     pub fn open_chunk_count(&self) -> usize {
         self.open.len()
     }
 
-    /// Members of this set that the other one lacks, as runs; at most `runs_max` of them, and how many numbers they are in all.
+    /// Returns the members of this set that the other lacks, as at most `runs_max` runs, and their total count.
     pub fn without(&self, other: &SeqSet, runs_max: usize) -> (Vec<Range<u64>>, u64) {
         let mut runs: Vec<Range<u64>> = Vec::new();
         let mut count = 0;

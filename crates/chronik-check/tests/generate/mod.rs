@@ -27,7 +27,7 @@ impl Dice {
     }
 }
 
-/// What a partition's log holds; a transaction marker holds nothing.
+/// One entry of a partition's log; a transaction marker has no value.
 #[derive(Clone, Copy)]
 pub(crate) struct Entry {
     pub(crate) value: Option<Value>,
@@ -80,7 +80,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Runs `steps` random steps of a cluster in which nothing goes wrong that may not.
+    /// Runs `steps` random steps of a cluster that has only permitted failures.
     pub(crate) fn run(seed: u64, steps: usize) -> World {
         let mut world = World::new(seed);
         for _ in 0..steps {
@@ -207,7 +207,7 @@ impl World {
         );
     }
 
-    /// The oldest send of a producer is appended, and sometimes answered.
+    /// Appends a producer's oldest send, and sometimes acknowledges it.
     fn answer(&mut self) {
         let who = self.rng.below(self.producers.len() as u64) as usize;
         let Some(mut flight) = self.producers[who].in_flight.first().copied() else {
@@ -215,7 +215,8 @@ impl World {
         };
         let alone = self.producers[who].in_flight.len() == 1;
         let fate = self.rng.below(100);
-        // A producer that cannot be sure starts a new epoch; with others in flight it would have to fail them too.
+        // After an uncertain outcome a producer starts a new epoch; with other sends in flight it would have to fail
+        // them too.
         if alone && fate < 8 {
             return self.refuse(who);
         }
@@ -322,7 +323,7 @@ impl World {
         self.record(proc, Action::Poll(poll));
     }
 
-    /// Records one by one, without markers and without what is not decided.
+    /// Returns individual records, without markers and without records of undecided transactions.
     pub(crate) fn records(&self, partition: usize, from: u64, most: u64) -> (Vec<Record>, u64) {
         let to = self.stable_end(partition).min(from + most);
         let log = &self.logs[partition];
@@ -382,7 +383,7 @@ impl World {
         poll
     }
 
-    /// Every partition goes to the other member, which resumes at what is committed.
+    /// Assigns every partition to the other member, which resumes at the committed offset.
     fn rebalance(&mut self) {
         self.generation += 1;
         for partition in 0..self.plain {
@@ -443,7 +444,7 @@ impl World {
             return;
         }
         for node in 1..=3 {
-            // A replica that lags vouches for less; what it holds above may differ.
+            // A lagging replica has a lower commit offset; its records above that may differ.
             let (last, commit) = match node {
                 3 => (commit / 2, commit / 2),
                 _ => (commit - 1, commit),
@@ -499,7 +500,7 @@ impl World {
         self.record(producer, Action::TransactionEnd { op, outcome });
     }
 
-    /// Answers everything and lets the tail consumers catch up half of the time.
+    /// Appends and acknowledges every in-flight send.
     fn drain(&mut self) {
         for who in 0..self.producers.len() {
             while let Some(flight) = self.producers[who].in_flight.first().copied() {

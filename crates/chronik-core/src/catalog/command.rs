@@ -1,4 +1,4 @@
-//! The commands that change a catalog, and their bytes in the metadata group's log.
+//! The commands that change the catalog, and their encoding in the metadata log.
 
 use bytes::Bytes;
 
@@ -8,36 +8,36 @@ use crate::wire::{Reader, WireError, Writer};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Gives the cluster its id, once.
+    /// Bootstraps the cluster: sets its id, once.
     Found {
         cluster_id: String,
-        /// Who votes in the metadata group.
+        /// The voters of the metadata group.
         voters: Vec<NodeId>,
-        /// Those of them whose empty data directories were seen. They may come late and are founders all the same.
+        /// The voters whose empty data directories were seen. They may start late and still count as bootstrap voters.
         seen: Vec<(NodeId, [u8; 16])>,
     },
-    /// A node with an empty data directory wants to take part.
+    /// A node with an empty data directory asks to join.
     Admit {
         node: NodeId,
         directory: [u8; 16],
     },
-    /// Tells where a node can be reached; repeated whenever that changes.
+    /// Registers a node's addresses; repeated whenever they change.
     RegisterNode(Node),
     /// `max_partitions` is the proposing node's cap on the cluster's partitions. It is part of the command so that all
-    /// nodes decide alike, whatever their own configuration says.
+    /// nodes reach the same result, regardless of their own configuration.
     CreateTopics {
         topics: Vec<NewTopic>,
         max_partitions: u32,
     },
     DeleteTopics(Vec<TopicId>),
-    /// Brings a topic to `total` partitions; `replicas` places the new ones.
+    /// Grows a topic to `total` partitions; `replicas` is the assignment of the new ones.
     AddPartitions {
         topic: TopicId,
         total: u32,
         replicas: Vec<Vec<NodeId>>,
         max_partitions: u32,
     },
-    /// A value sets a key, none brings back its default.
+    /// A value sets a key; none restores its default.
     SetConfigs {
         topic: TopicId,
         changes: Vec<(String, Option<String>)>,
@@ -46,45 +46,46 @@ pub enum Command {
         count: u32,
     },
     MoveReplicas(Order),
-    /// Said by the leader of the metadata group once the partition's leader has changed its members.
+    /// Proposed by the leader of the metadata group once the partition's leader has completed the membership change.
     FinishMove {
         topic: TopicId,
         partition: u32,
         moved_at: u64,
     },
-    /// The node leaves for good.
+    /// Removes the node permanently.
     RemoveNode(NodeId),
-    /// So many bytes in a second each node sends to replicas on the move; none is no limit.
+    /// Sets the bytes per second that each node may send to replicas being reassigned; none means no limit.
     SetThrottle {
         limit: Option<u64>,
-        /// Refused if another limit is in effect than this one.
+        /// The command is rejected if the current limit differs from this one.
         expected: Option<Option<u64>>,
     },
-    /// The moves of an operation stand still, or go on.
+    /// Pauses or resumes the reassignments of an operation.
     PauseMoves {
         operation: u64,
         is_paused: bool,
     },
-    /// Others vote in the metadata group, if `present` do now.
+    /// Replaces the voters of the metadata group, provided that the current voters are `present`.
     SetMetaVoters {
         present: Vec<NodeId>,
         wanted: Vec<NodeId>,
     },
 }
 
-/// Moves that begin together. Those that were planned for a layout begin only if all of them meet it.
+/// Reassignments that start together. Those planned for a specific assignment start only if all their preconditions
+/// hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Order {
     pub moves: Vec<Move>,
-    /// Set or cleared with them.
+    /// A drain mark that is set or cleared together with the reassignments.
     pub mark: Option<DrainMark>,
-    /// The throttle from then on, if it is another one.
+    /// The new throttle, if it changes.
     pub throttle: Option<Option<u64>>,
-    /// In logs of before partitions had a home: nobody is to know of one that not everybody knows of.
+    /// Set for log entries that predate partition homes: they record no home, so that all nodes keep the same state.
     pub is_homeless: bool,
 }
 
-/// Who shall hold a partition.
+/// The reassignment of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     pub topic: TopicId,
@@ -95,34 +96,34 @@ pub struct Move {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destination {
-    /// The first of them shall lead.
+    /// The target replicas; the first is the preferred leader.
     Nodes(Vec<NodeId>),
-    /// Where it stood still last, before the move that is under way.
+    /// The last stable assignment, before the reassignment in progress.
     Back,
-    /// The same, also if the newest move has arrived.
+    /// The same, even if the latest reassignment has finished.
     Home,
 }
 
-/// What must still be so for a move to begin.
+/// The precondition for a reassignment to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expected {
     Anything,
-    /// The partition is on these nodes, in this order, and does not move.
+    /// The partition is on these nodes, in this order, and is not being reassigned.
     At(Vec<NodeId>),
-    /// No move of it is newer than the one that began with this version of the catalog.
+    /// Its latest reassignment is the one that started at this catalog version.
     Moving {
         since: u64,
     },
 }
 
-/// Whether a node is to be without replicas.
+/// Whether a node is marked to be drained of its replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DrainMark {
     pub node: NodeId,
     pub is_drained: bool,
 }
 
-/// A topic as its creator wants it. Its group uids are given by the catalog.
+/// A topic as requested by its creator. The catalog assigns its Raft group uids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopic {
     pub name: String,
@@ -132,15 +133,15 @@ pub struct NewTopic {
     pub configs: Vec<(String, String)>,
 }
 
-/// Where a proposal came from, so that its proposer knows it again whoever leads and however often it was sent.
+/// Identifies a proposal, so that its proposer recognizes it across leader changes and retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
-    /// One life of a process.
+    /// Identifies one run of a process.
     pub boot: u64,
     pub number: u64,
 }
 
-/// What the log of the metadata group consists of.
+/// An entry of the metadata log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
     pub origin: Origin,
@@ -262,7 +263,7 @@ impl Command {
             other => return Err(input.unknown("command version", other.into())),
         }
         let command = match input.u8()? {
-            // Before late founders were known.
+            // Legacy format from before late bootstrap voters.
             1 => Command::Found {
                 cluster_id: input.text()?,
                 voters: read_replicas(&mut input)?,
@@ -295,7 +296,7 @@ impl Command {
             7 => Command::TakeProducerIds {
                 count: input.u32()?,
             },
-            // Before moves said what they expect.
+            // Legacy format from before reassignment preconditions.
             9 => Command::MoveReplicas(Order {
                 moves: read_all(&mut input, 21, read_bare_move)?,
                 is_homeless: true,
@@ -307,7 +308,7 @@ impl Command {
                 moved_at: input.u64()?,
             },
             11 => Command::RemoveNode(NodeId(input.u64()?)),
-            // Before partitions had a home.
+            // Legacy format from before partition homes.
             12 => Command::MoveReplicas(Order {
                 moves: read_all(&mut input, 22, read_move)?,
                 mark: read_mark(&mut input)?,

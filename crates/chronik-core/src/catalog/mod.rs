@@ -23,38 +23,38 @@ pub use command::{
     Command, Destination, DrainMark, Expected, Move, NewTopic, Order, Origin, Proposal,
 };
 
-/// What the metadata group knows. `version` rises with every applied command.
+/// The cluster metadata. `version` increases with every applied command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Catalog {
     pub version: u64,
-    /// Empty until the cluster is born.
+    /// Empty until the cluster is bootstrapped.
     pub cluster_id: Arc<str>,
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     pub topics: OrdMap<Arc<str>, Arc<Topic>>,
     names: OrdMap<TopicId, Arc<str>>,
     /// Partitions of all topics that are not internal. Derived from `topics`, so that creating a topic scans none.
     user_partitions: usize,
-    /// Who votes in the metadata group.
+    /// The voters of the metadata group.
     pub meta_voters: Vec<NodeId>,
-    /// Nodes that give their replicas away, and get none.
+    /// Nodes that are drained of their replicas and receive no new ones.
     pub drained: OrdSet<NodeId>,
-    /// So many bytes in a second each node sends to replicas on the move; none is no limit.
+    /// Bytes per second that each node may send to replicas being reassigned; none means no limit.
     pub throttle: Option<u64>,
-    /// Operations whose moves stand still, by the version of the catalog in which they began.
+    /// Paused reassignment operations, identified by the catalog version at which they started.
     pub paused: OrdSet<u64>,
-    /// The newest life of each node that ever was here.
+    /// The latest incarnation of each node that was ever a member.
     lives: OrdMap<NodeId, Life>,
     next_uid: u64,
     next_producer_id: i64,
 }
 
-/// One life of a node, from an empty data directory to the next.
+/// One incarnation of a node, from one empty data directory to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Life {
     incarnation: u64,
-    /// Of the data directory; zero for a founder whose directory nobody saw before.
+    /// Id of the data directory; zero for a bootstrap voter whose directory was not seen beforehand.
     directory: [u8; 16],
-    /// The node was removed: it comes back only with an empty directory.
+    /// The node was removed: it can rejoin only with an empty data directory.
     has_ended: bool,
 }
 
@@ -67,7 +67,7 @@ pub enum Ending {
     Replaced,
 }
 
-/// A node as clients and other nodes are told to find it.
+/// A node and the addresses advertised to clients and other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     pub id: NodeId,
@@ -83,40 +83,40 @@ pub struct Node {
 pub struct Topic {
     pub id: TopicId,
     pub name: Arc<str>,
-    /// Kept by the cluster for itself, like `__consumer_offsets`.
+    /// An internal topic, like `__consumer_offsets`.
     pub internal: bool,
     pub partitions: Vec<Partition>,
-    /// What was set on this topic, by Kafka's names; anything else has its default.
+    /// Config overrides of this topic, by Kafka's names; any other key has its default.
     pub configs: OrdMap<Arc<str>, Arc<str>>,
 }
 
-/// One partition's group and the nodes that hold it, the preferred leader first.
+/// One partition's Raft group and its replica nodes, the preferred leader first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
     pub group: GroupUid,
     pub replicas: Vec<NodeId>,
-    /// The voters that it began with: a node that was wiped since then has another number.
+    /// The initial voters; a node that was wiped since then has a different replica id.
     pub born: Vec<ReplicaId>,
-    /// Who held it before the move that is under way; empty when there is none.
+    /// The replica nodes before the reassignment in progress; empty when there is none.
     pub before: Vec<NodeId>,
-    /// Where it stood still last before the newest move; empty if that was never known.
+    /// The last stable assignment before the latest reassignment; empty if it was never recorded.
     pub home: Vec<NodeId>,
-    /// The version of the catalog in which the newest move began.
+    /// The catalog version at which the latest reassignment started.
     pub moved_at: u64,
     /// Nodes whose replicas of this group were destroyed, and how often.
     pub left: Vec<(NodeId, u32)>,
 }
 
-/// What became of a command. The groups to create or destroy are named, so that nobody compares catalogs.
+/// The result of a command. It names the Raft groups to create or destroy, so that callers need not diff catalogs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done,
     Topics(Vec<TopicOutcome>),
-    /// The first id of the block that was taken.
+    /// The first id of the allocated block.
     ProducerIds {
         first: i64,
     },
-    /// The life that a node begins in this cluster.
+    /// The incarnation with which the node joins this cluster.
     Admitted {
         incarnation: u64,
     },
@@ -132,7 +132,7 @@ pub enum TopicOutcome {
         first: usize,
     },
     Deleted(Arc<Topic>),
-    /// One of its partitions is to be held by other nodes, or is held by those that it should be.
+    /// A reassignment of one of its partitions has started or finished.
     Moved(Arc<Topic>),
     Refused(Refused),
 }
@@ -188,11 +188,11 @@ pub enum Refused {
 }
 
 const SNAPSHOT_VERSION: u8 = 5;
-/// Before partitions had a home, and moves a throttle and pauses.
+/// Format from before partition homes, the reassignment throttle and pauses.
 const SNAPSHOT_WITHOUT_HOMES: u8 = 4;
 /// Before nodes could be marked as drained.
 const SNAPSHOT_WITHOUT_DRAINED: u8 = 3;
-/// Before partitions could move.
+/// Format from before partition reassignment.
 const SNAPSHOT_WITHOUT_MOVES: u8 = 2;
 
 impl Default for Catalog {
@@ -242,7 +242,8 @@ impl Catalog {
             .sum()
     }
 
-    /// Whether `added` more partitions fit under the cluster's cap. Internal topics neither count nor are refused.
+    /// Checks whether `added` more partitions fit under the cluster's cap. Internal topics neither count nor are
+    /// rejected.
     pub fn check_partition_cap(
         &self,
         is_internal: bool,
@@ -260,7 +261,7 @@ impl Catalog {
         }
     }
 
-    /// The newest life of a node; one that nobody heard of begins with its first.
+    /// Returns the latest incarnation of a node, or 1 for an unknown node.
     pub fn incarnation(&self, node: NodeId) -> u64 {
         self.lives.get(&node).map_or(1, |life| life.incarnation)
     }
@@ -276,24 +277,24 @@ impl Catalog {
         }
     }
 
-    /// What takes part in Raft groups for a node, as of now.
+    /// Returns the replica id of the node's current incarnation.
     pub fn replica_on(&self, node: NodeId) -> ReplicaId {
         ReplicaId::new(node, self.incarnation(node))
     }
 
-    /// What holds a partition's group on a node, as of now.
+    /// Returns the current replica id of a partition on a node.
     pub fn replica_in(&self, partition: &Partition, node: NodeId) -> ReplicaId {
         self.replica_on(node).again(partition.times_left(node))
     }
 
-    /// Nodes that were let in and do not vote in the metadata group: they learn what it decides.
+    /// Returns the learners of the metadata group: admitted nodes that are not voters.
     pub fn meta_learners(&self) -> impl Iterator<Item = NodeId> {
         let learns = |node: &NodeId| !self.meta_voters.contains(node);
         let is_there = |(node, life): (&NodeId, &Life)| (!life.has_ended).then_some(*node);
         self.lives.iter().filter_map(is_there).filter(learns)
     }
 
-    /// Partitions whose replicas are on their way to other nodes.
+    /// Returns the partitions that are being reassigned.
     pub fn moving(&self) -> impl Iterator<Item = (&Arc<Topic>, usize, &Partition)> {
         let partitions = self.topics.values().flat_map(|topic| {
             let numbered = topic.partitions.iter().enumerate();
@@ -456,7 +457,7 @@ impl Catalog {
         Outcome::Done
     }
 
-    /// A node with an empty directory begins a new life, once however often it asks.
+    /// Starts a new incarnation for a node with an empty data directory; repeated requests are idempotent.
     fn admit(&mut self, node: NodeId, directory: [u8; 16]) -> Outcome {
         let before = self.lives.get(&node);
         let incarnation = match before {
@@ -609,7 +610,7 @@ impl Catalog {
 }
 
 impl Topic {
-    /// What it counts towards the cluster's cap on partitions.
+    /// Number of partitions that count towards the cluster's cap.
     fn user_partitions(&self) -> usize {
         if self.internal {
             0

@@ -1,7 +1,8 @@
-//! How replicas get from node to node, and nodes out of the cluster, as far as everybody has to agree on it.
+//! The replicated state of partition reassignment and node removal.
 //!
-//! A move says who shall hold a partition. Its leader changes the members of the group, one step at a time; once they
-//! are those that were wanted, the move is finished, and only then do the others destroy what they hold.
+//! A reassignment names a partition's target replicas. The partition's leader changes the Raft membership one step at a
+//! time; once it matches the target, the reassignment is finished, and only then do the removed nodes destroy their
+//! replicas.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ impl Partition {
         !self.before.is_empty()
     }
 
-    /// Nodes that are to hold it and did not before.
+    /// Returns the nodes that the reassignment adds.
     pub fn adding(&self) -> Vec<NodeId> {
         match self.is_moving() {
             true => without(&self.replicas, &self.before),
@@ -23,19 +24,19 @@ impl Partition {
         }
     }
 
-    /// Nodes that hold it until the move is finished.
+    /// Returns the nodes that keep a replica only until the reassignment is finished.
     pub fn removing(&self) -> Vec<NodeId> {
         without(&self.before, &self.replicas)
     }
 
-    /// Everybody who holds it now or is about to, those who shall hold it first.
+    /// Returns all nodes that have a replica or are about to get one, the target replicas first.
     pub fn holders(&self) -> Vec<NodeId> {
         let mut holders = self.replicas.clone();
         holders.extend(self.removing());
         holders
     }
 
-    /// Where it goes if the move that is under way is given up.
+    /// Returns the assignment to revert to if the reassignment in progress is cancelled.
     pub fn way_back(&self) -> &[NodeId] {
         match self.home.is_empty() {
             true => &self.before,
@@ -51,20 +52,20 @@ impl Partition {
 }
 
 impl Move {
-    /// It was made for a layout, and is not to meet another one.
+    /// Whether it was planned for a specific assignment and must not be applied to another.
     fn is_planned(&self) -> bool {
         self.expected != Expected::Anything
     }
 }
 
 impl Catalog {
-    /// Whether the moves of an operation stand still.
+    /// Returns whether the partition's reassignment operation is paused.
     pub fn is_paused(&self, partition: &Partition) -> bool {
         partition.is_moving() && self.paused.contains(&partition.moved_at)
     }
 
-    /// Begins moves, marks a node and sets a limit. A plan is one thing: if the layout is another one by now, nothing is
-    /// done.
+    /// Starts reassignments, marks a node and sets the throttle. A plan is atomic: if the assignment has changed in the
+    /// meantime, nothing is applied.
     pub(super) fn move_replicas(&mut self, order: Order) -> Outcome {
         let untouched = self.clone();
         let Order {
@@ -122,7 +123,7 @@ impl Catalog {
         } else if !partition.is_moving() {
             partition.home.clone_from(&partition.replicas);
         }
-        // Whoever may have begun a replica for a move that is given up has to destroy it.
+        // Any node that may have created a replica for the superseded reassignment has to destroy it.
         let mut before = std::mem::take(&mut partition.before);
         let added = without(&partition.replicas, &before);
         before.extend(added);
@@ -144,7 +145,7 @@ impl Catalog {
         Outcome::Done
     }
 
-    /// The moves of an operation stand still or go on, as long as one of them is under way.
+    /// Pauses or resumes the reassignments of an operation, provided that one of them is still in progress.
     pub(super) fn pause_moves(&mut self, operation: u64, is_paused: bool) -> Outcome {
         if !self.is_under_way(operation) {
             return Outcome::Refused(Refused::NoOperation(operation));
@@ -156,7 +157,7 @@ impl Catalog {
         Outcome::Done
     }
 
-    /// Nothing is left of some operations that could stand still.
+    /// Drops the pauses of operations that have no reassignment left.
     pub(super) fn forget_pauses(&mut self) {
         let paused = self.paused.iter().copied();
         let over: Vec<u64> = paused.filter(|id| !self.is_under_way(*id)).collect();
@@ -168,7 +169,7 @@ impl Catalog {
         self.moving().any(|(_, _, partition)| is_part(partition))
     }
 
-    /// The members of the group are those that the move of that version wanted.
+    /// Finishes the reassignment started at that catalog version, once the Raft membership matches its target.
     pub(super) fn finish_move(&mut self, id: TopicId, number: u32, moved_at: u64) -> TopicOutcome {
         let at = number as usize;
         let Some(mut topic) = self.topic_with(id, at) else {
@@ -190,7 +191,7 @@ impl Catalog {
         TopicOutcome::Moved(moved)
     }
 
-    /// A node leaves for good. If it votes in the metadata group, another one does from now on.
+    /// Removes a node permanently. If it is a voter of the metadata group, another node replaces it.
     pub(super) fn remove_node(&mut self, node: NodeId) -> Outcome {
         if !self.nodes.contains_key(&node) {
             return Outcome::Refused(Refused::UnknownNode(node));
@@ -221,7 +222,7 @@ impl Catalog {
         Outcome::Done
     }
 
-    /// The leader of the metadata group takes it there, one step at a time.
+    /// Sets the target voters; the leader of the metadata group changes the membership one step at a time.
     pub(super) fn set_meta_voters(&mut self, present: &[NodeId], wanted: Vec<NodeId>) -> Outcome {
         if self.meta_voters != present {
             return Outcome::Refused(Refused::OtherVoters);
@@ -233,7 +234,7 @@ impl Catalog {
         Outcome::Done
     }
 
-    /// The first of these nodes that is to be without replicas.
+    /// Returns the first of these nodes that is marked as drained.
     pub(super) fn drained_among<'a>(
         &self,
         mut nodes: impl Iterator<Item = &'a NodeId>,
@@ -241,7 +242,7 @@ impl Catalog {
         nodes.find(|node| self.drained.contains(*node)).copied()
     }
 
-    /// Where a partition goes, if it is where it is expected.
+    /// Returns the partition's target replicas, if the precondition holds.
     fn destination(&self, topic: &Topic, wanted: Move) -> Result<Vec<NodeId>, Refused> {
         let partition = &topic.partitions[wanted.partition as usize];
         let (name, number) = (topic.name.clone(), wanted.partition);
@@ -265,7 +266,7 @@ impl Catalog {
         }
         let replicas = match (wanted.to, partition.is_moving()) {
             (Destination::Nodes(nodes), _) => nodes,
-            // Back to where it was, whatever has become of the nodes.
+            // Revert to the previous assignment, regardless of the current state of its nodes.
             (Destination::Back | Destination::Home, true) => {
                 return Ok(partition.way_back().to_vec());
             }

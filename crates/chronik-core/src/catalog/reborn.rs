@@ -1,7 +1,8 @@
-//! A catalog without its cluster: all nodes were lost, and a new cluster begins with what was known.
+//! Restores a catalog into a new cluster after all nodes of the old one were lost.
 //!
-//! One node begins with everything, because only one can: two that began alike would each believe to be the first.
-//! The others come empty, are let in like any new node, and the groups grow to the replicas that they had.
+//! One node starts with all the data, and only one can: two nodes that started the same way would each consider itself
+//! the first. The others start empty and join like any new node, and the Raft groups grow back to the replicas that
+//! they had.
 
 use std::sync::Arc;
 
@@ -10,12 +11,13 @@ use imbl::{OrdMap, OrdSet};
 use super::{Catalog, Life, Partition, Topic};
 use crate::ids::{NodeId, ReplicaId};
 
-/// Producer ids that may have been given out after this catalog was written down: nobody gets one of them again.
+/// Number of producer ids to skip, because they may have been allocated after this catalog was saved and must not be
+/// reused.
 const SKIPPED_PRODUCER_IDS: i64 = 1_000_000;
 
 impl Catalog {
-    /// The catalog of a new cluster of these `nodes`, of which `first` holds everything until the others are there.
-    /// Replicas of nodes that are not among them go to those that are.
+    /// Returns the catalog of a new cluster of these `nodes`, in which `first` holds all data until the others join.
+    /// Replicas of nodes that are not among them are reassigned to those that are.
     #[must_use]
     pub fn reborn(&self, cluster_id: &str, first: NodeId, nodes: &[NodeId]) -> Catalog {
         let version = self.version + 1;
@@ -24,7 +26,7 @@ impl Catalog {
             turn += 1;
             let replicas = places(partition, nodes, turn);
             let is_elsewhere = !replicas.contains(&first);
-            // It goes to where it should be as any partition that moves.
+            // The partition reaches its target replicas through an ordinary reassignment.
             let before = if is_elsewhere {
                 vec![first]
             } else {
@@ -71,7 +73,8 @@ impl Catalog {
     }
 }
 
-/// The nodes that held a partition and are there still, then others in turn until there are as many as before.
+/// Returns the partition's previous nodes that still exist, filled up round-robin with others to the previous
+/// replication factor.
 fn places(partition: &Partition, nodes: &[NodeId], turn: usize) -> Vec<NodeId> {
     let factor = partition.replicas.len().min(nodes.len());
     let held = partition.replicas.iter().copied();

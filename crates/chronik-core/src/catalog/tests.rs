@@ -1,4 +1,4 @@
-//! The catalog's rules, and its bytes there and back.
+//! Tests of the catalog's rules and of its encoding round trips.
 
 use proptest::prelude::*;
 
@@ -208,7 +208,7 @@ fn of_two_plans_for_one_layout_only_one_begins_and_the_other_leaves_no_trace() {
         topic: catalog.topic("alone").unwrap().id,
         ..planned(&catalog, &[4], &[1])
     };
-    // Both were made for the same layout; the second one has a partition to itself, too.
+    // Both plans expect the same assignment; the second also covers a partition that the first does not.
     let first = vec![planned(&catalog, &[4, 2, 3], &[1, 2, 3])];
     let second = vec![alone.clone(), planned(&catalog, &[1, 2, 4], &[1, 2, 3])];
     assert!(matches!(catalog.apply(unmarked(first)), Outcome::Topics(_)));
@@ -240,7 +240,7 @@ fn of_two_plans_for_one_layout_only_one_begins_and_the_other_leaves_no_trace() {
         Outcome::Refused(elsewhere("moved"))
     );
     assert_eq!(catalog.topic("alone"), between.topic("alone"));
-    // What is on its way belongs to whoever ordered it last.
+    // A reassignment in progress belongs to the operation that requested it last.
     let mut back = heading(&catalog, Destination::Back);
     move_to(&mut catalog, &[1, 2, 3]);
     let since = catalog.version;
@@ -282,7 +282,7 @@ fn a_drained_node_gets_nothing_until_it_is_not_drained_any_more() {
     };
     assert_eq!(catalog.apply(more), refused);
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
-    // The node that says where it is after a start is drained still; one that gets its share is not.
+    // A node that registers again after a restart is still drained; one that is refilled is not.
     catalog.apply(Command::RegisterNode(node(4, 1)));
     assert!(catalog.drained.contains(&NodeId(4)));
     let fill = Command::MoveReplicas(Order {
@@ -295,7 +295,7 @@ fn a_drained_node_gets_nothing_until_it_is_not_drained_any_more() {
     });
     assert!(matches!(catalog.apply(fill), Outcome::Topics(_)));
     assert!(catalog.drained.is_empty());
-    // What moves off a drained node may come back to it.
+    // A replica that is moving off a drained node may revert to it.
     catalog.apply(mark(1, true));
     begin(&mut catalog, Destination::Back);
     finish(&mut catalog);
@@ -309,8 +309,8 @@ fn a_drained_node_gets_nothing_until_it_is_not_drained_any_more() {
 fn checkpoints_and_logs_of_earlier_versions_are_read() {
     let catalog = four_nodes();
     let mut old = catalog.encode().to_vec();
-    // Every partition of today has a list for its home, and at the end there is whether there is a throttle, and a list
-    // of paused operations; all of them are empty here.
+    // The current format has a home list per partition and, at the end, a throttle flag and a list of paused
+    // operations; all of them are empty here.
     let configs = &catalog.topic("moved").unwrap().configs;
     let configs: usize = configs
         .iter()
@@ -354,7 +354,7 @@ fn checkpoints_and_logs_of_earlier_versions_are_read() {
     );
 }
 
-/// A node that replays such a move and one that has it in a checkpoint know the same.
+/// A node that replays such a reassignment and one that loads it from a checkpoint have the same state.
 #[test]
 fn what_moved_in_an_earlier_version_has_no_home_but_finds_back() {
     let mut catalog = four_nodes();
@@ -388,7 +388,7 @@ fn what_moved_in_an_earlier_version_has_no_home_but_finds_back() {
 fn what_goes_back_goes_to_where_it_stood_still() {
     let mut catalog = four_nodes();
     move_to(&mut catalog, &[4, 2, 3]);
-    // On its way it is sent elsewhere: it never was where it was sent first.
+    // The reassignment is redirected while in progress, so the partition never reached the first target.
     move_to(&mut catalog, &[1, 4, 3]);
     let mut given_up = catalog.clone();
     begin(&mut given_up, Destination::Back);
@@ -407,14 +407,14 @@ fn what_goes_back_goes_to_where_it_stood_still() {
     ));
     assert_eq!(replicas(&catalog), [1, 2, 3]);
     finish(&mut catalog);
-    // Going back is a move like others: it can be taken back.
+    // A revert is an ordinary reassignment and can itself be reverted.
     begin(&mut catalog, Destination::Home);
     assert_eq!(replicas(&catalog), [1, 4, 3]);
     assert_eq!(
         catalog.apply(unmarked(vec![back.clone()])),
         Outcome::Refused(Refused::NoMove)
     );
-    // It goes to no node that is drained, nor to one that left.
+    // It does not revert to a drained or removed node.
     let mut drained = arrived.clone();
     drained.apply(mark(2, true));
     assert_eq!(
@@ -447,7 +447,7 @@ fn an_operation_is_paused_as_long_as_it_is_under_way() {
     let mut resumed = catalog.clone();
     assert_eq!(resumed.apply(pause(id, false)), Outcome::Done);
     assert!(!resumed.is_paused(&partition(&resumed)));
-    // Whatever ends it ends its pause.
+    // However the operation ends, its pause ends too.
     let mut finished = catalog.clone();
     finish(&mut finished);
     let mut deleted = catalog.clone();
@@ -469,7 +469,7 @@ fn a_throttle_is_set_by_itself_or_with_moves() {
     let set = |limit, expected| Command::SetThrottle { limit, expected };
     catalog.apply(set(Some(1 << 20), None));
     assert_eq!(catalog.throttle, Some(1 << 20));
-    // Whoever saw no limit does not know what he changes.
+    // A caller that expects no limit has a stale view and is rejected.
     let refused = Outcome::Refused(Refused::OtherThrottle);
     assert_eq!(catalog.apply(set(Some(7), Some(None))), refused);
     assert_eq!(catalog.throttle, Some(1 << 20));
@@ -500,7 +500,7 @@ fn a_node_leaves_once_it_holds_nothing_and_comes_back_in_another_life() {
     move_to(&mut catalog, &[4, 2, 3]);
     finish(&mut catalog);
     assert_eq!(catalog.apply(Command::RemoveNode(NodeId(1))), Outcome::Done);
-    // Another node votes instead of it.
+    // Another node replaces it as a voter.
     assert_eq!(catalog.meta_voters, [4, 2, 3].map(NodeId));
     let back = Command::RegisterNode(node(1, 1));
     assert!(matches!(
@@ -541,7 +541,7 @@ fn who_votes_for_the_catalog_is_changed_by_those_who_know_who_does() {
     }
 }
 
-/// Nodes 1 to 3 founded it and hold its only partition.
+/// Nodes 1 to 3 bootstrapped the cluster and hold its only partition.
 fn four_nodes() -> Catalog {
     let mut catalog = Catalog::default();
     let voters = [1, 2, 3].map(NodeId).to_vec();
@@ -590,7 +590,7 @@ fn heading(catalog: &Catalog, to: Destination) -> Move {
     }
 }
 
-/// A move as a plan has it, made for this layout.
+/// A planned reassignment that expects the given current assignment.
 fn planned(catalog: &Catalog, replicas: &[u64], from: &[u64]) -> Move {
     Move {
         expected: Expected::At(from.iter().copied().map(NodeId).collect()),
@@ -728,7 +728,7 @@ fn a_new_cluster_begins_on_one_node_and_grows_to_what_was() {
     assert!(!partitions[0].is_moving());
     assert_eq!(partitions[1].replicas.len(), 2);
     assert_eq!(partitions[2].removing(), [NodeId(1)]);
-    // Every node is admitted into its first life, and the founder into its second one if it was wiped.
+    // Every node joins with incarnation 1, and the first node with incarnation 2 if it was wiped.
     let mut admit = |node| {
         let directory = [7; 16];
         let node = NodeId(node);

@@ -1,12 +1,12 @@
-//! The topic configs that may be set, by Kafka's names: one row per key, and the typed values that the log obeys.
+//! The settable topic configs, by Kafka's names: one row per key, and the typed values that the log uses.
 //!
-//! The keys are those of Apache Kafka 4.3. A key is either obeyed, or accepted without effect, and then its row says why:
-//! a refused value would stop MirrorMaker or an operator's manifest from creating the topic at all.
+//! The keys are those of Apache Kafka 4.3. A key is either honored, or accepted without effect, in which case its row
+//! says why: rejecting the value would stop MirrorMaker or an operator's manifest from creating the topic at all.
 
 use super::Topic;
 use crate::compaction::Cleaning;
 
-/// How a key's value is written.
+/// The type of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Boolean,
@@ -18,14 +18,14 @@ pub enum Kind {
     Double,
 }
 
-/// One key that a topic may carry.
+/// One topic config key.
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
     pub name: &'static str,
     pub kind: Kind,
     pub default: &'static str,
     pub allowed: Allowed,
-    /// What it does here; for accepted keys, why it needs nothing.
+    /// What the key does in Chronik; for keys accepted without effect, why none is needed.
     pub sentence: &'static str,
 }
 
@@ -35,17 +35,17 @@ pub enum Allowed {
         least: i64,
         most: i64,
     },
-    /// Only these words.
+    /// Only these values.
     Words(&'static [&'static str]),
     Any,
 }
 
-/// What the log of a partition obeys.
+/// The effective settings of a partition's log.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LogConfig {
-    /// Old records go; without it, `retention_ms` and `retention_bytes` do nothing.
+    /// Whether old records are deleted; if not, `retention_ms` and `retention_bytes` have no effect.
     pub deletes: bool,
-    /// The newest record of each key stays.
+    /// Set if the log is compacted: the newest record of each key is kept.
     pub compaction: Option<Cleaning>,
     pub retention_ms: Option<u64>,
     pub retention_bytes: Option<u64>,
@@ -412,7 +412,7 @@ pub fn check(name: &str, value: &str) -> Result<(), ConfigRefused> {
     }
 }
 
-/// A warning for an accepted value whose lack of effect matters in an outage.
+/// Returns a warning for an accepted value whose lack of effect matters in an outage.
 pub fn warning(name: &str, value: &str) -> Option<&'static str> {
     (name == "unclean.leader.election.enable" && value.trim().eq_ignore_ascii_case("true")).then_some(
         "unclean.leader.election.enable=true has no effect: a partition without a majority of its replicas stays offline",

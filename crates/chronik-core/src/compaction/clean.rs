@@ -1,25 +1,25 @@
-//! What one pass makes of one batch.
+//! Compaction of a single batch within one pass.
 
 use super::keys::{Full, Keys};
 use super::record::{Record, put_varint, records};
 use crate::partition::batch::{BatchHeader, NO_TIMESTAMP};
 
-/// What a pass knows when it goes over the log.
+/// The inputs of one compaction pass over the log.
 #[derive(Clone, Debug)]
 pub struct Pass {
     pub keys: Keys,
     pub now_ms: i64,
-    /// How long tombstones stay once a pass went over them.
+    /// How long tombstones are retained after a pass first processes them.
     pub delete_retention_ms: i64,
-    /// No member of the group holds a record that a tombstone below this offset hides.
+    /// No replica holds a record that is superseded by a tombstone below this offset.
     pub tombstones_below: i64,
 }
 
-/// What a pass makes of a batch.
+/// The result of compacting a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     pub left: Left,
-    /// When the first tombstone that stays may go.
+    /// When the first retained tombstone may be removed.
     pub tombstones_until_ms: Option<i64>,
 }
 
@@ -34,7 +34,7 @@ pub enum Left {
     Records(BatchHeader, Vec<u8>),
 }
 
-/// Learns where the keys of a batch are. Records that cannot be read are passed over, as they are never dropped.
+/// Records the offset of each key in a batch. Unparsable records are skipped, since they are never dropped.
 pub fn survey(header: &BatchHeader, bytes: &[u8], keys: &mut Keys) -> Result<(), Full> {
     if header.is_control() {
         return Ok(());
@@ -48,10 +48,10 @@ pub fn survey(header: &BatchHeader, bytes: &[u8], keys: &mut Keys) -> Result<(),
 }
 
 impl Pass {
-    /// Decides over the records of a batch, of which `bytes` are what follows its header, uncompressed.
+    /// Decides which records of a batch to keep; `bytes` is the uncompressed data after its header.
     pub fn clean(&self, header: &BatchHeader, bytes: &[u8]) -> Outcome {
         let all: Result<Vec<Record<'_>>, _> = records(header, bytes).collect();
-        // What cannot be read is kept.
+        // Unparsable batches are kept.
         let Some(all) = all.ok().filter(|_| !header.is_control()) else {
             return Outcome {
                 left: Left::AsItIs,
@@ -79,7 +79,7 @@ impl Pass {
 
     fn keeps(&self, header: &BatchHeader, record: &Record<'_>) -> bool {
         let Some(key) = record.key else {
-            // Nothing could ever replace it.
+            // Without a key, no later record could ever replace it.
             return false;
         };
         let offset = header.base_offset.wrapping_add(record.offset_delta);
@@ -91,7 +91,7 @@ impl Pass {
     }
 }
 
-/// What keeps the place of a batch without records: offsets and the producer's sequences.
+/// Returns the header of an empty batch that preserves the offsets and the producer's sequences.
 pub fn without_records(header: &BatchHeader) -> BatchHeader {
     BatchHeader {
         record_count: 0,

@@ -1,10 +1,10 @@
-//! Where the newest record of each key is, in bounded memory.
+//! Maps each key to the offset of its newest record, in bounded memory.
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::hash::Hasher;
 
-/// The newest offset of each key, by 128 bits that stand for the key: keys that share them would be one, which does not
-/// happen by chance, nor on purpose as long as the seed is secret.
+/// The newest offset of each key, indexed by a 128-bit hash of the key. Colliding keys would be treated as one, which
+/// does not happen by chance, nor on purpose as long as the seed is secret.
 #[derive(Clone, Debug)]
 pub struct Keys {
     seed: (u64, u64),
@@ -16,7 +16,7 @@ pub struct Keys {
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     hash: [u64; 2],
-    /// Negative where there is no key.
+    /// Negative for an empty slot.
     offset: i64,
 }
 
@@ -52,12 +52,12 @@ impl Keys {
         self.used == 0
     }
 
-    /// A record of this key is at `offset`. Offsets come in the order of the log.
+    /// Notes that a record with this key is at `offset`. Offsets must come in log order.
     pub fn put(&mut self, key: &[u8], offset: i64) -> Result<(), Full> {
         let hash = self.hash(key);
         let at = self.place(hash);
         if self.slots[at].offset < 0 {
-            // Three quarters: the way to a key stays short.
+            // A load factor of at most three quarters keeps probe sequences short.
             if (self.used + 1) * 4 > self.slots.len() * 3 {
                 self.grow()?;
                 return self.put(key, offset);
@@ -68,7 +68,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Where the newest record of a key is, as far as was looked.
+    /// Returns the offset of the newest record of a key in the part of the log scanned so far.
     pub fn newest(&self, key: &[u8]) -> Option<i64> {
         let slot = self.slots[self.place(self.hash(key))];
         (slot.offset >= 0).then_some(slot.offset)

@@ -1,13 +1,13 @@
-//! Key compaction, as far as it needs no disk: of each key, a log keeps the newest record.
+//! The I/O-free part of key compaction: a log keeps the newest record of each key.
 //!
-//! One *pass* first learns where the newest record of each key is ([`Keys`]), from the pieces of the log that no pass
-//! has seen yet, and then goes over the log from its start ([`Pass::clean`]): a record goes if a newer one of its key is
-//! further on. Offsets never change, and batches keep their place, with fewer records or none.
+//! One *pass* first finds the offset of the newest record of each key ([`Keys`]) in the pieces of the log that no pass
+//! has scanned yet, and then processes the log from its start ([`Pass::clean`]): a record is removed if a newer one
+//! with the same key follows. Offsets never change, and batches keep their position, with fewer records or none.
 //!
-//! A record without a value, a tombstone, hides older ones and has to go itself some time. Its batch gets a *horizon*
-//! when a pass first goes over it, `delete.retention.ms` later; after that, and once no member of the group holds
-//! anything that it hides ([`Pass::tombstones_below`]), it goes. A replica that was given an old record by one member
-//! must find the tombstone on every other one.
+//! A record without a value, a tombstone, supersedes older ones and must eventually be removed too. When a pass first
+//! processes its batch, the batch gets a *delete horizon* `delete.retention.ms` later; the tombstone is removed after
+//! that time, once no replica holds a record that it supersedes ([`Pass::tombstones_below`]). A replica that received
+//! an old record from one member must find the tombstone on every other member.
 
 mod clean;
 mod keys;

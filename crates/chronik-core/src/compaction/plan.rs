@@ -1,45 +1,45 @@
-//! Which partition is worth a pass, and of which part of its log.
+//! Decides which partition is due for a compaction pass, and over which part of its log.
 
-/// A piece of a log that can be cleaned, as one or not at all.
+/// A piece of a log that is compacted as a whole or not at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
     pub first_index: u64,
     pub last_index: u64,
-    /// Behind its last record.
+    /// The offset after its last record.
     pub next_offset: i64,
     pub bytes: u64,
-    /// Of its newest record.
+    /// The timestamp of its newest record.
     pub max_timestamp: i64,
-    /// A pass went over it, and knew its keys.
+    /// Whether a pass has scanned its keys and compacted it.
     pub is_clean: bool,
 }
 
-/// When a topic wants its partitions cleaned.
+/// A topic's settings for when its partitions are compacted.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Cleaning {
-    /// How much of a log may be unclean.
+    /// The fraction of a log that may be dirty.
     pub dirty_ratio: f64,
-    /// Records stay at least so long.
+    /// Minimum time that a record stays uncompacted.
     pub least_lag_ms: u64,
-    /// Records are looked at after this, however few they are.
+    /// Maximum time before dirty records are compacted, however few they are.
     pub most_lag_ms: u64,
     pub delete_retention_ms: i64,
 }
 
-/// A pass that is worth its while.
+/// A compaction pass that is due.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Candidate {
-    /// The first entry that no pass has seen.
+    /// The first entry that no pass has scanned.
     pub dirty_from: u64,
     pub last_index: u64,
-    /// Behind the last record of it.
+    /// The offset after the pass's last record.
     pub next_offset: i64,
-    /// The part of the log that is unclean.
+    /// The fraction of the log that is dirty.
     pub dirty: f64,
 }
 
-/// The next pass over a log, if one is due. `pieces` begin with the start of the log; entries above `committed` are out
-/// of reach.
+/// Returns the next pass over a log, if one is due. `pieces` begin at the log start; entries above `committed` are
+/// excluded.
 pub fn next_pass(
     pieces: &[Piece],
     committed: u64,
@@ -67,7 +67,7 @@ pub fn next_pass(
         dirty,
     };
     if clean == pieces.len() {
-        // Nothing is new, but what hides nothing any more may go.
+        // Nothing is dirty, but tombstones that no longer supersede any record may be removed.
         return may_drop_tombstones.then_some(candidate);
     }
     let oldest = now_ms.saturating_sub_unsigned(cleaning.most_lag_ms);
@@ -77,17 +77,18 @@ pub fn next_pass(
     (dirty >= cleaning.dirty_ratio || is_late).then_some(candidate)
 }
 
-/// What one member of a group said of its log.
+/// One replica's report on the compaction progress of its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Told {
-    /// The members that it knew then.
+    /// The Raft membership that the replica knew at the time.
     pub members_as_of: u64,
-    /// It holds no record below that a newer one below hides.
+    /// Below this offset the replica holds no record that is superseded by a newer one below it.
     pub clean_offset: i64,
 }
 
-/// Below this offset no member holds a record that a tombstone hides: nobody could bring one back. Whoever takes part
-/// must have said so among the same members, because one that was added since may have been given anything.
+/// Returns the offset below which no member holds a record that a tombstone supersedes, so that no replica could
+/// resurrect one. All members must have reported under the same membership, because a member added since then may have
+/// received any record.
 pub fn tombstones_below(
     members: impl Iterator<Item = u64>,
     members_as_of: u64,

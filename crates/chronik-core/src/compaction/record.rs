@@ -1,8 +1,8 @@
-//! The records of an uncompressed batch, one after the other, without copies.
+//! Iterates over the records of an uncompressed batch without copying.
 
 use crate::partition::BatchHeader;
 
-/// One record, as far as compaction looks at it.
+/// The fields of a record that compaction needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     pub attributes: u8,
@@ -10,18 +10,18 @@ pub struct Record<'a> {
     pub offset_delta: i64,
     pub key: Option<&'a [u8]>,
     pub is_tombstone: bool,
-    /// All of it, with its length in front.
+    /// The whole record, including its length prefix.
     pub(super) whole: &'a [u8],
-    /// From the offset's delta on.
+    /// The bytes from the offset delta onward.
     pub(super) after_timestamp: &'a [u8],
 }
 
-/// Bytes that are no records of their batch.
+/// The bytes are not valid records of their batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a record is malformed")]
 pub struct Malformed;
 
-/// The records of a batch, of which `bytes` are what follows its header.
+/// Iterates over the records of a batch; `bytes` is the data after its header.
 pub fn records<'a>(
     header: &BatchHeader,
     bytes: &'a [u8],
@@ -65,7 +65,7 @@ fn read<'a>(rest: &mut &'a [u8]) -> Result<Record<'a>, Malformed> {
     })
 }
 
-/// Bytes with their length in front, which is negative where there are none.
+/// Reads length-prefixed bytes; a negative length means null.
 fn blob<'a>(rest: &mut &'a [u8]) -> Result<Option<&'a [u8]>, Malformed> {
     let Ok(len) = usize::try_from(varint(rest)?) else {
         return Ok(None);

@@ -1,5 +1,5 @@
-//! Whatever is compacted, replicated, replaced and led in whichever order: a replica that has everything has the newest
-//! value of each key, and nothing that was deleted.
+//! In any order of compaction, replication, node replacement and election, a caught-up replica has the newest value of
+//! each key and no deleted key.
 
 use std::collections::BTreeMap;
 
@@ -79,7 +79,7 @@ enum Step {
         entries: usize,
         keys: usize,
     },
-    /// What a node knows of its log reaches the others.
+    /// A node reports its compaction progress to the others.
     Tell {
         from: usize,
     },
@@ -87,7 +87,7 @@ enum Step {
     Replace {
         at: usize,
     },
-    /// The leader is gone for now; who has most leads.
+    /// The leader fails for now; the node with the longest log is elected.
     Elect {
         not: usize,
     },
@@ -110,7 +110,7 @@ fn step() -> impl Strategy<Value = Step> {
 /// An entry as a replica holds it.
 #[derive(Clone, Debug)]
 enum Slot {
-    /// Nothing, where a pass left nothing.
+    /// `None` if compaction removed the whole batch.
     Batch(Option<Vec<u8>>),
     Members([u64; NODES]),
 }
@@ -118,7 +118,7 @@ enum Slot {
 #[derive(Clone, Default)]
 struct Node {
     log: Vec<Slot>,
-    /// Entries that passes went over.
+    /// Number of entries that have been compacted.
     clean: usize,
     told: BTreeMap<u64, Told>,
 }
@@ -128,10 +128,10 @@ struct World {
     ids: [u64; NODES],
     next_id: u64,
     leader: usize,
-    /// All entries as they were appended, and what is behind their last record.
+    /// All entries as they were appended, each with the offset after its last record.
     truth: Vec<(Slot, i64)>,
     now_ms: i64,
-    /// Entries that a majority held once: whoever leads has them.
+    /// Number of entries that a majority once held, and that every leader therefore has.
     promised: usize,
 }
 
@@ -209,7 +209,7 @@ impl World {
             .expect("there are others")
     }
 
-    /// Whoever has most leads, and what it lacks was never acknowledged.
+    /// Elects the node with the longest log; entries that it lacks were never acknowledged.
     fn elect(&mut self, not: usize) {
         if self.leader != not {
             return;
@@ -239,7 +239,7 @@ impl World {
         self.append(slot, of.len() as i64);
     }
 
-    /// The newest list of members in a log, and where it is.
+    /// Returns the latest membership in a log, and its index.
     fn members(&self, node: usize) -> ([u64; NODES], u64) {
         let log = self.nodes[node].log.iter().enumerate().rev();
         let mut lists = log.filter_map(|(index, slot)| match slot {
@@ -297,7 +297,7 @@ impl World {
                 Left::Nothing => *slot = Slot::Batch(None),
                 Left::Records(header, bytes) => {
                     *stored = batch::assemble(&header, &bytes);
-                    // What is left is as it was, timestamps included.
+                    // The remaining records are unchanged, timestamps included.
                     assert!(values(stored).iter().all(|record| before.contains(record)));
                 }
             }

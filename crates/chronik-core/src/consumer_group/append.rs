@@ -1,4 +1,4 @@
-//! What was sent to the log and is not there yet, and what happens when it is.
+//! Tracks in-flight appends to the log, and handles their completion.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ use super::message::{Reply, Ticket, TopicOutcome};
 use super::records::Record;
 use super::static_member::Replacement;
 
-/// Names one append until its outcome is known.
+/// Identifies one append until its outcome is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Token(pub u64);
 
-/// Why records did not get into the log, as far as we know.
+/// Why an append failed, as far as this node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
     #[error("this node does not lead the partition any more")]
@@ -27,7 +27,7 @@ pub enum AppendError {
     Unavailable,
 }
 
-/// Appends on their way.
+/// In-flight appends.
 #[derive(Debug, Default)]
 pub(super) struct Appends {
     last: u64,
@@ -40,16 +40,16 @@ pub(super) struct Pending {
     pub(super) purpose: Purpose,
 }
 
-/// Why something is written.
+/// The reason for an append.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// The leader assigned: everyone who asked may be told.
+    /// The group leader sent the assignment; members waiting in SyncGroup can then be answered.
     Assignment {
         group: String,
         generation: i32,
         assignments: BTreeMap<String, Bytes>,
     },
-    /// A static member came back under another id.
+    /// A static member rejoined with a new member id.
     Replacement(Box<Replacement>),
     /// The last member is gone.
     Emptied {
@@ -70,7 +70,7 @@ pub(super) enum Purpose {
         group: String,
         ticket: Ticket,
     },
-    /// Nobody asked: offsets grew old, or their topic is gone.
+    /// Not caused by a request: offsets expired, or their topic was deleted.
     Tombstones {
         group: String,
     },
@@ -158,7 +158,7 @@ impl Purpose {
         groups.settle(turn, &group_id);
     }
 
-    /// The answer to whoever waits for this append and for nothing else.
+    /// Returns the error response for a request that waits only for this append.
     pub(super) fn refusal(self, error: GroupError) -> Option<(Ticket, Reply)> {
         match self {
             Purpose::Commit { ticket, .. } => Some((ticket, Reply::CommitOffsets(Err(error)))),

@@ -1,4 +1,4 @@
-//! Committing offsets: by members of the current generation, or by anyone while the group has no members.
+//! Offset commits: by members of the current generation, or by any client while the group has no members.
 
 use chronik_fault::Fault;
 
@@ -35,7 +35,7 @@ fn check(groups: &Groups, request: &CommitRequest) -> Result<(), GroupError> {
     if request.group.len() > TEXT_BYTES_MAX {
         return Err(GroupError::InvalidGroupId);
     }
-    // Whoever names a generation of a group we do not know is behind; anyone else may begin it.
+    // A commit that names a generation of an unknown group is stale; any other commit may create the group.
     if groups.get(&request.group).is_none() && request.generation >= 0 {
         return Err(GroupError::IllegalGeneration);
     }
@@ -56,7 +56,7 @@ impl Group {
         }
         let is_completing = matches!(self.phase, Phase::Completing { .. });
         self.member_mut(&request.member.member_id).renew(now_ms);
-        // It knows the new generation but not yet what it may commit for.
+        // The member knows the new generation but not yet its assignment.
         if is_completing {
             Err(GroupError::RebalanceInProgress)
         } else {

@@ -1,4 +1,5 @@
-//! The door of the coordinator: its settings, its events, its actions, and the one function between them.
+//! The interface of the group coordinator: its settings, its events, its actions, and the step function that connects
+//! them.
 
 use chronik_fault::{Fault, Planted};
 
@@ -13,20 +14,20 @@ use super::{commit, delete, describe, expire, fetch, heartbeat, join, leave, syn
 /// The settings of a coordinator; Kafka's defaults unless a comment says why not.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// How long a group that begins waits for further members.
+    /// How long the first rebalance of an empty group waits for more members.
     pub initial_rebalance_delay_ms: u64,
     pub session_timeout_min_ms: i32,
     pub session_timeout_max_ms: i32,
-    /// How long a client may wait for the answer to its very first join.
+    /// How long a client may wait for the response to its first JoinGroup.
     pub new_member_patience_ms: u64,
-    /// Members of one group, those included that were only given an id.
+    /// Maximum members of one group, including pending members that were only given an id.
     pub group_size_max: usize,
-    /// What all members together may make the coordinator remember; one more is told to come back later.
+    /// Maximum memory for all members together; a join beyond it gets a retriable error.
     pub members_bytes_max: usize,
     pub offset_metadata_bytes_max: usize,
     pub offsets_retention_ms: u64,
     pub offsets_check_interval_ms: u64,
-    /// A mistake to make on purpose, where a test wants to see it noticed.
+    /// A deliberately injected bug, for tests that must detect it.
     pub planted: Planted,
 }
 
@@ -36,7 +37,7 @@ pub enum Event {
         ticket: Ticket,
         request: Request,
     },
-    /// Appends end in the order in which they were ordered.
+    /// Appends complete in the order in which they were requested.
     Appended {
         token: Token,
         result: Result<(), AppendError>,
@@ -44,7 +45,7 @@ pub enum Event {
     TopicDeleted {
         topic: String,
     },
-    /// Time went by: due when [`Coordinator::next_deadline_ms`] has come.
+    /// A timer tick, due at [`Coordinator::next_deadline_ms`].
     Tick,
 }
 
@@ -63,8 +64,8 @@ pub enum Action {
 
 /// The groups of one partition of `__consumer_offsets`.
 ///
-/// `now_ms` is in milliseconds since 1970 and must never run backwards; it decides about timeouts and is written
-/// into the records.
+/// `now_ms` is in milliseconds since 1970 and must never run backwards; it drives the timeouts and is written into the
+/// records.
 #[derive(Debug)]
 pub struct Coordinator {
     config: Config,
@@ -74,7 +75,7 @@ pub struct Coordinator {
     next_check_ms: u64,
 }
 
-/// What a verb works with: the time, the log's view, and a place for its orders.
+/// The context of a request handler: the time, the state in the log, and the output buffer for actions.
 pub(super) struct Turn<'a> {
     pub(super) now_ms: u64,
     pub(super) config: &'a Config,
@@ -87,7 +88,7 @@ impl Default for Config {
     fn default() -> Self {
         Config {
             initial_rebalance_delay_ms: 500,
-            // Kafka asks for 6 s, to keep heartbeats rare; ours are cheap, and clients find failures sooner.
+            // Kafka requires 6 s to keep heartbeats rare; ours are cheap, and a lower minimum detects failures sooner.
             session_timeout_min_ms: 1_000,
             session_timeout_max_ms: 1_800_000,
             new_member_patience_ms: 300_000,
@@ -102,7 +103,7 @@ impl Default for Config {
 }
 
 impl Coordinator {
-    /// Takes up where the log left off: stored generations go on, their members have one session to show up.
+    /// Resumes from the log: stored generations continue, and their members have one session timeout to reconnect.
     pub fn load(config: Config, image: Image, now_ms: u64) -> Coordinator {
         let image = match config.planted.is(Fault::CoordinatorForgets) {
             true => Image::default(),
@@ -138,17 +139,17 @@ impl Coordinator {
             .map_or(self.next_check_ms, |due_ms| due_ms.min(self.next_check_ms))
     }
 
-    /// What was written and reported as written: the state to snapshot.
+    /// Returns the state whose appends have completed: the state to snapshot.
     pub fn image(&self) -> &Image {
         &self.image
     }
 
-    /// Orders whose outcome is still awaited. With none, the image stands for the whole log.
+    /// Number of appends whose outcome is pending. When it is zero, the image reflects the whole log.
     pub fn appends_in_flight(&self) -> usize {
         self.appends.len()
     }
 
-    /// Ends the coordinator: everyone who still waits is sent to look for another one.
+    /// Stops the coordinator: every waiting request fails with NOT_COORDINATOR.
     pub fn stop(mut self, out: &mut Vec<Action>) {
         for pending in self.appends.take_all() {
             if let Some((ticket, reply)) = pending.purpose.refusal(GroupError::NotCoordinator) {
@@ -235,7 +236,7 @@ impl Turn<'_> {
         self.out.push(Action::Reply { ticket, reply });
     }
 
-    /// Orders an append; `purpose` says what its outcome means.
+    /// Requests an append; `purpose` determines how its outcome is handled.
     pub(super) fn append(&mut self, records: Vec<Record>, purpose: Purpose) {
         let raw = records.iter().map(Record::encode).collect();
         let token = self.appends.order(records, purpose);

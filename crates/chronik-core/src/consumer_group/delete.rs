@@ -1,4 +1,4 @@
-//! Deleting: a whole group without members, single offsets, or what all groups know about a topic that is gone.
+//! Deletion of an empty group, of single offsets, or of all groups' offsets for a deleted topic.
 
 use std::collections::BTreeSet;
 
@@ -120,7 +120,7 @@ impl Group {
         self.store(turn, records, purpose);
     }
 
-    /// Which topics are off limits because members read them.
+    /// Returns a predicate for the topics whose offsets cannot be deleted because members subscribe to them.
     fn read_topics(&self) -> Result<impl Fn(&str) -> bool + use<>, GroupError> {
         let topics = match self.phase {
             Phase::Deleting => return Err(GroupError::GroupIdNotFound),
@@ -131,7 +131,7 @@ impl Group {
         Ok(move |topic: &str| topics.as_ref().is_none_or(|topics| topics.contains(topic)))
     }
 
-    /// Offsets in the log and on their way there.
+    /// Returns the offsets that are in the log or in flight.
     pub(super) fn known_offsets(&self, turn: &Turn<'_>) -> BTreeSet<(String, i32)> {
         let logged = turn
             .image

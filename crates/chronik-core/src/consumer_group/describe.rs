@@ -1,4 +1,4 @@
-//! Telling operators which groups there are and what they are doing.
+//! ListGroups and DescribeGroups: which groups exist and what state they are in.
 
 use bytes::Bytes;
 

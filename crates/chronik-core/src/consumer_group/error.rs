@@ -1,6 +1,6 @@
-//! Why a coordinator refuses, in the words of Kafka's protocol; only the wire knows the numbers.
+//! The coordinator's errors, named as in the Kafka protocol; only the wire layer knows their codes.
 
-/// The refusals of the group APIs.
+/// The errors of the group APIs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum GroupError {
     #[error("the coordinator still reads its log")]

@@ -1,4 +1,4 @@
-//! Ageing: offsets that nobody needs any more end, and groups of which nothing is left with them.
+//! Expiration of unused offsets, and of groups that have nothing else left.
 
 use super::append::Purpose;
 use super::coordinator::Turn;
@@ -24,7 +24,7 @@ impl Group {
             return Vec::new();
         };
         if self.stores_in_flight > 0 || !self.named.is_empty() {
-            // It is in use: the next check will do.
+            // The group is in use; leave it to the next check.
             return Vec::new();
         }
         let is_unread = self.unread_topics();
@@ -46,7 +46,8 @@ impl Group {
         records
     }
 
-    /// Topics whose offsets may age: all of an empty group, else those no member reads.
+    /// Returns a predicate for the topics whose offsets may expire: all for an empty group, otherwise those that no
+    /// member subscribes to.
     fn unread_topics(&self) -> impl Fn(&str) -> bool + use<> {
         let is_empty = matches!(self.phase, Phase::Empty);
         let read = if matches!(self.phase, Phase::Stable) {
@@ -57,7 +58,7 @@ impl Group {
         move |topic: &str| is_empty || read.as_ref().is_some_and(|read| !read.contains(topic))
     }
 
-    /// An offset ages from the last commit, or from when the group lost its last member if that was later.
+    /// An offset's retention starts at the last commit, or when the group became empty if that was later.
     fn is_over(&self, turn: &Turn<'_>, value: &OffsetValue) -> bool {
         if let Some(expires_at_ms) = value
             .expires_at_ms

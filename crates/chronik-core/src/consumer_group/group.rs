@@ -1,4 +1,4 @@
-//! One group while it lives: its members and where it stands between two generations.
+//! The in-memory state of one group: its members and its rebalance phase.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,17 +23,17 @@ pub(super) struct Group {
     pub(super) members: BTreeMap<String, Member>,
     /// Static members: instance id to the member id that holds it now.
     pub(super) instances: BTreeMap<String, String>,
-    /// Ids given to clients that have yet to join with them (KIP-394), with the end of our patience.
+    /// Pending member ids, given to clients that have yet to join with them (KIP-394), each with its deadline.
     pub(super) named: BTreeMap<String, u64>,
     pub(super) phase: Phase,
     pub(super) phase_since_ms: u64,
-    /// Until when every member must have asked for its assignment.
+    /// The deadline by which every member must have sent SyncGroup.
     pub(super) sync_ends_ms: Option<u64>,
-    /// Offsets on their way to the log, with the number of commits that carry them.
+    /// In-flight offsets, with the number of commits that carry them.
     pub(super) offsets_in_flight: BTreeMap<(String, i32), u32>,
-    /// Appends of any kind on their way.
+    /// Number of in-flight appends of any kind.
     pub(super) stores_in_flight: u32,
-    /// What its members weigh, as counted into the sum of all groups.
+    /// The memory of its members, as counted in the total of all groups.
     pub(super) counted_bytes: usize,
     /// The deadline under which the group is queued.
     pub(super) due_ms: Option<u64>,
@@ -47,16 +47,16 @@ pub(super) enum Phase {
         ends_ms: u64,
         first: Option<FirstRound>,
     },
-    /// All have joined; the leader assigns.
+    /// All members have joined; waiting for the group leader's assignment.
     Completing {
         storing: bool,
     },
     Stable,
-    /// Its end is being written; nothing may change it any more.
+    /// The group's deletion is being written; it can no longer change.
     Deleting,
 }
 
-/// A group that begins waits a little for more members, and again while they keep coming.
+/// The initial rebalance delay: an empty group waits briefly for more members, and again while they keep joining.
 #[derive(Clone, Debug)]
 pub(super) struct FirstRound {
     pub(super) left_ms: u64,
@@ -84,7 +84,7 @@ impl Group {
         }
     }
 
-    /// The group as the log remembers it: the last stored generation goes on as if nothing had happened.
+    /// Restores the group from the log: the last stored generation continues uninterrupted.
     pub(super) fn from_log(id: String, image: &GroupImage, now_ms: u64) -> Group {
         let mut group = Group::new(id, now_ms);
         let Some(logged) = &image.metadata else {
@@ -136,7 +136,7 @@ impl Group {
         self.leader.as_deref() == Some(member_id)
     }
 
-    /// Roughly what it takes to remember its members.
+    /// Returns the approximate memory used by its members.
     pub(super) fn weight_bytes(&self) -> usize {
         let members = self
             .members
@@ -149,12 +149,12 @@ impl Group {
         members.chain(named).sum()
     }
 
-    /// Nothing in memory is worth keeping: what the log says, if anything, says it all.
+    /// Returns whether the group has no in-memory state beyond what the log holds.
     pub(super) fn is_blank(&self) -> bool {
         matches!(self.phase, Phase::Empty) && self.named.is_empty() && self.stores_in_flight == 0
     }
 
-    /// Is this who it says it is? A static member whose name is held by another id was replaced.
+    /// Validates a member's identity. A static member is fenced if another member id holds its instance id.
     pub(super) fn check_member(&self, member: &MemberRef) -> Result<(), GroupError> {
         if matches!(self.phase, Phase::Deleting) {
             return Err(GroupError::CoordinatorNotAvailable);
@@ -188,7 +188,7 @@ impl Group {
         self.members.insert(member_id, member);
     }
 
-    /// Takes a member out and answers whatever it waits for.
+    /// Removes a member and fails its parked requests.
     pub(super) fn remove_member(&mut self, turn: &mut Turn<'_>, member_id: &str) {
         let Some(member) = self.members.remove(member_id) else {
             return;
@@ -212,7 +212,7 @@ impl Group {
         }
     }
 
-    /// Could a member with these protocols work with everyone who is here?
+    /// Returns whether a member with these protocols is compatible with all current members.
     pub(super) fn accepts_protocols(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
         if self.members.is_empty() {
             return !protocol_type.is_empty() && !protocols.is_empty();
@@ -222,7 +222,7 @@ impl Group {
             && protocols.iter().any(|protocol| all_support(&protocol.name))
     }
 
-    /// The protocol most members like best among those all of them know; the first candidate wins a draw.
+    /// Selects the protocol that most members prefer among those that all support; the first candidate wins a tie.
     pub(super) fn elect_protocol(&self) -> Option<String> {
         let candidates: Vec<&str> = (self
             .members
@@ -260,7 +260,8 @@ impl Group {
         self.members.iter().map(entry).collect()
     }
 
-    /// The topics its members read; none if that cannot be told, for it is not a group of consumers.
+    /// Returns the topics that its members subscribe to; none if they cannot be determined because the group does not
+    /// use the consumer protocol.
     pub(super) fn subscribed_topics(&self) -> Option<BTreeSet<String>> {
         if self.protocol_type.as_deref() != Some(subscription::CONSUMER) {
             return None;
@@ -299,7 +300,7 @@ impl Group {
         }
     }
 
-    /// Orders an append on behalf of this group.
+    /// Requests an append on behalf of this group.
     pub(super) fn store(&mut self, turn: &mut Turn<'_>, records: Vec<Record>, purpose: Purpose) {
         self.stores_in_flight += 1;
         turn.append(records, purpose);

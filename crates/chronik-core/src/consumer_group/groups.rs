@@ -1,4 +1,4 @@
-//! All living groups and the order in which they need attention.
+//! All groups in memory, and the order of their deadlines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ pub(super) struct Groups {
     by_id: BTreeMap<String, Group>,
     /// Each group's next deadline, soonest first.
     due: BTreeSet<(u64, String)>,
-    /// The sum of what all members weigh.
+    /// Total memory used by all members.
     members_bytes: usize,
 }
 
@@ -69,8 +69,8 @@ impl Groups {
             .collect()
     }
 
-    /// The tail of every event that touched a group: time takes its due, finished rounds end, and a group of which
-    /// nothing is left is forgotten.
+    /// Runs after every event that touched a group: applies expired timeouts, completes finished rebalance rounds, and
+    /// drops a group that has no state left.
     pub(super) fn settle(&mut self, turn: &mut Turn<'_>, id: &str) {
         let Some(group) = self.by_id.get_mut(id) else {
             return;

@@ -1,4 +1,4 @@
-//! Heartbeats: a member lives on and learns whether it has to join again.
+//! Heartbeats: a member renews its session and learns whether it has to rejoin.
 
 use super::coordinator::Turn;
 use super::error::GroupError;
@@ -28,7 +28,7 @@ impl Group {
         }
         let is_preparing = matches!(self.phase, Phase::Preparing { .. });
         let member = self.member_mut(&request.member.member_id);
-        // The patience with a new member is longer than a session; only its first answer ends it.
+        // A new member's join timeout is longer than a session timeout; only its first JoinGroup response ends it.
         if !member.is_new {
             member.renew(now_ms);
         }

@@ -1,4 +1,4 @@
-//! What the log says about every group: the durable half of a coordinator, rebuilt from records alone.
+//! The durable half of a coordinator: the state of every group, rebuilt from log records alone.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub struct Image {
     groups: BTreeMap<String, GroupImage>,
 }
 
-/// One group as the log knows it. A group that only commits offsets has no metadata.
+/// One group as stored in the log. A group that only commits offsets has no metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupImage {
     pub metadata: Option<GroupMetadata>,
@@ -33,11 +33,11 @@ pub enum RestoreError {
 }
 
 const SNAPSHOT_VERSION: u8 = 1;
-/// A key and the mark of its value take at least this much.
+/// Minimum size of a key plus the presence flag of its value.
 const SNAPSHOT_RECORD_BYTES_MIN: usize = 5;
 
 impl Image {
-    /// Takes the next record of the log, tombstones included.
+    /// Applies the next record of the log, tombstones included.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
         self.apply(Record::decode(key, value)?);
         Ok(())

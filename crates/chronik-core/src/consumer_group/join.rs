@@ -1,4 +1,4 @@
-//! Joining: a member gets an id, is parked until its round ends, or learns the generation that is.
+//! JoinGroup: a member gets an id, is parked until the rebalance round ends, or receives the current generation.
 
 use super::coordinator::Turn;
 use super::error::GroupError;
@@ -59,7 +59,7 @@ fn texts_fit(request: &JoinRequest) -> bool {
     texts.all(|text| text.len() + ID_SUFFIX_BYTES <= TEXT_BYTES_MAX)
 }
 
-/// How much more than now the coordinator will have to remember of this member.
+/// Returns how much additional memory the coordinator will need for this member.
 fn added_bytes(groups: &Groups, request: &JoinRequest) -> usize {
     let known = groups
         .get(&request.group)
@@ -144,9 +144,9 @@ impl Group {
         }
         let knows_all = self.members[&request.member_id].protocols == request.protocols;
         let may_keep_generation = match self.phase {
-            // It may not have received our answer to its join.
+            // The member may have missed the JoinGroup response.
             Phase::Completing { .. } => knows_all,
-            // A leader joins again because it saw something that asks for new assignments.
+            // The group leader rejoins because it saw a change that requires a new assignment.
             Phase::Stable => knows_all && !self.leads(&request.member_id),
             Phase::Empty | Phase::Preparing { .. } | Phase::Deleting => false,
         };
@@ -185,7 +185,7 @@ impl Group {
         self.prepare_unless_preparing(turn);
     }
 
-    /// Lets a join wait for its round. An earlier one of the same member was given up by its client.
+    /// Parks a join until its round ends. An earlier parked join of the same member was abandoned by its client.
     pub(super) fn park_join(&mut self, turn: &mut Turn<'_>, member_id: &str, ticket: Ticket) {
         if let Some(given_up) = self.member_mut(member_id).parked_join.replace(ticket) {
             turn.reply(

@@ -1,4 +1,4 @@
-//! Leaving: members say goodbye, or an operator removes static ones by name.
+//! LeaveGroup: members leave, or an operator removes static members by instance id.
 
 use super::coordinator::Turn;
 use super::error::GroupError;
@@ -43,7 +43,7 @@ impl Group {
             return Ok(());
         }
         let member_id = match &member.instance_id {
-            // An operator knows the name of a static member, not its id of the day.
+            // An operator knows a static member's instance id, not its current member id.
             Some(instance_id) if member.member_id.is_empty() => self
                 .instances
                 .get(instance_id)

@@ -1,4 +1,4 @@
-//! One member of a group: what it offers, what it waits for and until when it counts as alive.
+//! One member of a group: its protocols, its parked requests and its session deadline.
 
 use bytes::Bytes;
 
@@ -16,9 +16,9 @@ pub(super) struct Member {
     pub(super) assignment: Bytes,
     pub(super) parked_join: Option<Ticket>,
     pub(super) parked_sync: Option<Ticket>,
-    /// Asked for its assignment in this generation.
+    /// Whether it has sent SyncGroup in this generation.
     pub(super) has_synced: bool,
-    /// Never got an answer to its first join: its client may be gone without a trace.
+    /// Has not yet received a response to its first join: its client may have disappeared unnoticed.
     pub(super) is_new: bool,
     pub(super) session_ends_ms: u64,
 }
@@ -42,7 +42,7 @@ impl Member {
         }
     }
 
-    /// A member of a generation that the log remembers, alive for one session from now.
+    /// Restores a member of a stored generation, with a session that starts now.
     pub(super) fn from_log(logged: &MemberMetadata, protocol_name: &str, now_ms: u64) -> Member {
         let session_timeout_ms = u64::try_from(logged.session_timeout_ms).unwrap_or(0);
         Member {
@@ -76,14 +76,14 @@ impl Member {
         self.session_ends_ms = now_ms.saturating_add(self.session_timeout_ms);
     }
 
-    /// When the member is to be given up. Whoever waits for an answer of ours is alive, unless it is new: then
-    /// nothing tells a patient client from one that went away.
+    /// Returns when the member expires. A member with a parked request counts as alive, unless it is new: then a
+    /// waiting client cannot be distinguished from one that is gone.
     pub(super) fn gone_at_ms(&self) -> Option<u64> {
         let waits = self.parked_join.is_some() || self.parked_sync.is_some();
         (self.is_new || !waits).then_some(self.session_ends_ms)
     }
 
-    /// Roughly what it takes to remember this member.
+    /// Returns the approximate memory used by this member.
     pub(super) fn weight_bytes(&self) -> usize {
         let protocols = self
             .protocols

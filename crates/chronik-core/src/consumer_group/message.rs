@@ -1,10 +1,10 @@
-//! What clients ask of a coordinator and what it answers: Kafka's fields without its encodings.
+//! The coordinator's requests and responses: Kafka's fields without its encodings.
 
 use bytes::Bytes;
 
 use super::error::GroupError;
 
-/// Names one request until it is answered, exactly once.
+/// Identifies one request until it is answered, exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
@@ -36,7 +36,7 @@ pub enum Reply {
     List(Vec<GroupListing>),
 }
 
-/// A way to divide the work, and what the member says about itself for it. The coordinator never looks inside.
+/// An assignment protocol and the member's metadata for it. The coordinator treats the metadata as opaque.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
     pub name: String,
@@ -48,7 +48,7 @@ pub struct JoinRequest {
     pub group: String,
     /// Empty on the first join.
     pub member_id: String,
-    /// The name of a static member (KIP-345).
+    /// The group instance id of a static member (KIP-345).
     pub instance_id: Option<String>,
     pub client_id: String,
     pub client_host: String,
@@ -60,25 +60,25 @@ pub struct JoinRequest {
     pub protocols: Vec<Protocol>,
     pub first_join: FirstJoin,
     pub stable_leader: StableLeader,
-    /// The random part of a member id, should one be given.
+    /// The random part of the member id, in case one is generated.
     pub fresh_id: u128,
 }
 
 /// How a member without an id gets one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FirstJoin {
-    /// It joins at once; a client that loses the answer leaves a ghost behind (before version 4).
+    /// It joins immediately; a client that loses the response leaves an orphaned member behind (before version 4).
     Admit,
-    /// It is told its id and joins again with it (KIP-394).
+    /// It receives its id and joins again with it (KIP-394).
     NameFirst,
 }
 
-/// What a static leader that comes back to a stable group can be told.
+/// The response for a static group leader that rejoins a stable group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StableLeader {
-    /// That it leads, and that it must not assign (version 9, KIP-814).
+    /// It learns that it is the leader and must skip the assignment (version 9, KIP-814).
     SkipsAssignment,
-    /// Only the id it had before, so that it does not think it leads.
+    /// The leader field holds its previous id, so that it does not act as the leader.
     IsNotTold,
 }
 
@@ -101,7 +101,7 @@ pub struct JoinedMember {
     pub metadata: Bytes,
 }
 
-/// A refused join; `member_id` is the one to come back with, if any.
+/// A rejected join; `member_id` is the id to rejoin with, if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRefused {
     pub error: GroupError,
@@ -115,7 +115,7 @@ pub struct SyncRequest {
     pub generation: i32,
     pub protocol_type: Option<String>,
     pub protocol_name: Option<String>,
-    /// From the leader: what each member shall do.
+    /// Sent by the group leader: each member's assignment.
     pub assignments: Vec<(String, Bytes)>,
 }
 
@@ -133,7 +133,7 @@ pub struct HeartbeatRequest {
     pub generation: i32,
 }
 
-/// How a member names itself; a static one adds the name it keeps over restarts.
+/// Identifies a member; a static one adds its instance id, which survives restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberRef {
     pub member_id: String,
@@ -156,9 +156,9 @@ pub struct LeftMember {
 pub struct CommitRequest {
     pub group: String,
     pub member: MemberRef,
-    /// Negative from a client that does not take part in the group.
+    /// Negative for a client that is not a member of the group.
     pub generation: i32,
-    /// How long the offsets live, for clients that still say so (versions 2 to 4).
+    /// Retention time of the offsets, for clients that still send it (versions 2 to 4).
     pub retention_ms: Option<u64>,
     pub topics: Vec<CommittedTopic>,
 }
@@ -177,7 +177,7 @@ pub struct CommittedPartition {
     pub metadata: String,
 }
 
-/// Per topic and partition, none where it worked.
+/// The error for each partition of a topic; none on success.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicOutcome {
     pub topic: String,
@@ -192,7 +192,7 @@ pub struct FetchRequest {
     pub stability: Stability,
 }
 
-/// Whether an offset may be shown while a newer one is being written (KIP-447).
+/// Whether an offset may be returned while a newer one is being written (KIP-447).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stability {
     Any,

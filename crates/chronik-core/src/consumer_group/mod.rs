@@ -1,12 +1,13 @@
-//! The classic group coordinator: members join, one of them assigns, offsets are kept, and the log remembers it all.
+//! The classic group coordinator: members join, the group leader assigns, offsets are committed, and the log persists
+//! it all.
 //!
-//! One [`Coordinator`] holds the groups of one partition of `__consumer_offsets`. It is built from the [`Image`] that
-//! the partition's records give, takes events and returns actions; no answer that promises durability is given
-//! before the append it stands for was reported back.
+//! One [`Coordinator`] holds the groups of one partition of `__consumer_offsets`. It is built from the [`Image`] of the
+//! partition's records, takes events and returns actions; no response that promises durability is sent before its
+//! append has completed.
 //!
-//! - [`message`]: what clients ask and what they are told.
-//! - [`records`]: the bytes in the log, Kafka's own; [`image`]: what they add up to.
-//! - `group`, `member`: the living state; `rebalance`: how one generation follows another.
+//! - [`message`]: requests and responses.
+//! - [`records`]: the log format, which is Kafka's; [`image`]: the state that the records add up to.
+//! - `group`, `member`: the in-memory state; `rebalance`: how one generation follows another.
 //! - one file per verb: `join`, `sync`, `heartbeat`, `leave`, `commit`, `fetch`, `delete`, `describe`, `expire`.
 
 mod append;

@@ -1,4 +1,5 @@
-//! From one generation to the next: everyone joins again, the leader assigns, and time does not wait for the slow.
+//! Rebalancing from one generation to the next: all members rejoin, the group leader assigns, and slow members time
+//! out.
 
 use super::append::Purpose;
 use super::coordinator::Turn;
@@ -7,7 +8,7 @@ use super::group::{FirstRound, Group, Phase};
 use super::member::Member;
 use super::message::Reply;
 
-/// How soon we look again when nobody has joined: a member's own timeout may be zero.
+/// Minimum delay before the next check when no member has joined, because a member's own timeout may be zero.
 const LOOK_AGAIN_MIN_MS: u64 = 1_000;
 
 impl Group {
@@ -20,7 +21,7 @@ impl Group {
         }
     }
 
-    /// Asks everyone to join again.
+    /// Starts a rebalance: all members must rejoin.
     pub(super) fn prepare(&mut self, turn: &mut Turn<'_>) {
         if matches!(self.phase, Phase::Completing { .. }) {
             self.abandon_assignment(turn, GroupError::RebalanceInProgress);
@@ -46,7 +47,7 @@ impl Group {
         self.enter(phase, turn.now_ms);
     }
 
-    /// Everyone who waits for an assignment of this round is refused.
+    /// Fails every SyncGroup that waits for an assignment of this round.
     pub(super) fn abandon_assignment(&mut self, turn: &mut Turn<'_>, error: GroupError) {
         for member in self.members.values_mut() {
             member.assignment.clear();
@@ -57,7 +58,7 @@ impl Group {
         }
     }
 
-    /// Lets time pass: ends what is over, removes who is gone.
+    /// Applies expired timeouts: removes expired members and ends a round that is over.
     pub(super) fn settle(&mut self, turn: &mut Turn<'_>) {
         let now_ms = turn.now_ms;
         self.named.retain(|_, ends_ms| *ends_ms > now_ms);
@@ -96,7 +97,7 @@ impl Group {
             .unwrap_or(0)
     }
 
-    /// Removes members; a group that had a generation needs another one.
+    /// Removes members; a group that had a generation then rebalances.
     fn remove_all(&mut self, turn: &mut Turn<'_>, is_gone: impl Fn(&Member) -> bool) {
         let gone = self
             .members
@@ -125,7 +126,8 @@ impl Group {
         let Some(first) = first else {
             return is_late || all_joined;
         };
-        // A round that begins does not end because all are here: more may come, and while they do it goes on.
+        // The initial round does not end when all known members have joined: more may come, and it is extended while
+        // they do.
         let delay_ms = first.left_ms.min(turn.config.initial_rebalance_delay_ms);
         if !is_late || !first.member_came || delay_ms == 0 {
             return is_late;
@@ -145,7 +147,7 @@ impl Group {
         } else if self.elect_joined_leader() {
             self.begin_generation(turn);
         } else {
-            // Only static members are left and none has come yet: their sessions will tell.
+            // Only static members are left and none has rejoined yet: wait until they do or their sessions expire.
             let wait_ms = self.rebalance_timeout_ms().max(LOOK_AGAIN_MIN_MS);
             self.phase = Phase::Preparing {
                 ends_ms: turn.now_ms.saturating_add(wait_ms),
@@ -166,7 +168,7 @@ impl Group {
         self.store(turn, vec![record], purpose);
     }
 
-    /// Someone who joined this round must lead it.
+    /// The group leader must be a member that joined this round.
     fn elect_joined_leader(&mut self) -> bool {
         let has_joined = |id: &String| {
             self.members

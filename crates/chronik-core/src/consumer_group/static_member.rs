@@ -1,4 +1,5 @@
-//! Static members (KIP-345): a process that comes back under its name takes over its place, and its twin is fenced.
+//! Static members (KIP-345): a process that rejoins with its instance id takes over the membership, and the old member
+//! id is fenced.
 
 use super::append::Purpose;
 use super::coordinator::Turn;
@@ -7,7 +8,7 @@ use super::group::{Group, Phase};
 use super::member::Member;
 use super::message::{JoinRefused, JoinRequest, Joined, Reply, StableLeader, Ticket};
 
-/// A change of id that is being written while the generation goes on.
+/// A change of member id that is being written while the generation continues.
 #[derive(Debug)]
 pub(super) struct Replacement {
     pub(super) group: String,
@@ -15,14 +16,14 @@ pub(super) struct Replacement {
     ticket: Ticket,
     old_member_id: String,
     new_member_id: String,
-    /// How the place looked before, in case the log refuses.
+    /// The previous member state, restored if the append fails.
     old_member: Member,
     old_leader: Option<String>,
     stable_leader: StableLeader,
 }
 
 impl Group {
-    /// Gives the place of `old_member_id` to `new_member_id`. Who waits under the old id is fenced.
+    /// Replaces `old_member_id` with `new_member_id`. Requests parked under the old id are fenced.
     pub(super) fn replace_static(
         &mut self,
         turn: &mut Turn<'_>,
@@ -82,7 +83,7 @@ impl Group {
         let is_same_round =
             matches!(self.phase, Phase::Stable) && self.generation == replacement.generation;
         if !still_waits || !is_same_round {
-            // A rebalance came in between: its end answers.
+            // A rebalance started in the meantime; its completion answers the join.
             return;
         }
         match error {

@@ -1,14 +1,15 @@
-//! The one look into a member's metadata: which topics a consumer subscribed to.
+//! Parses a consumer's subscribed topics, the only part of member metadata that the coordinator reads.
 //!
-//! Offsets of topics that nobody reads any more may expire or be deleted while the group lives, and only the
-//! members' own words tell which ones these are. Anything unreadable counts as "subscribed to everything".
+//! Offsets of topics that no member subscribes to may expire or be deleted while the group is active, and only the
+//! members' metadata says which topics those are. Unparsable metadata counts as "subscribed to everything".
 
 use std::collections::BTreeSet;
 
 /// The protocol type whose metadata has a format we know.
 pub(super) const CONSUMER: &str = "consumer";
 
-/// Topics of a consumer's subscription: a version, then a counted list of texts; the rest varies by version.
+/// Parses the topics of a consumer's subscription: a version, then a counted list of strings; the rest varies by
+/// version.
 pub(super) fn topics(metadata: &[u8]) -> Option<BTreeSet<String>> {
     let (_version, rest) = metadata.split_first_chunk::<2>()?;
     let (count, mut rest) = rest.split_first_chunk::<4>()?;

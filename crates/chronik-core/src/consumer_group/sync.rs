@@ -1,4 +1,4 @@
-//! Syncing: the leader hands in who does what, and once that is written everyone is told their part.
+//! SyncGroup: the group leader submits the assignment, and once it is written each member receives its part.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +90,7 @@ impl Group {
         error: Option<GroupError>,
     ) {
         if !matches!(self.phase, Phase::Completing { .. }) || self.generation != generation {
-            // Another round has begun meanwhile, and has told everyone so.
+            // Another round has started in the meantime and has already notified the members.
             return;
         }
         if let Some(error) = error {

@@ -1,34 +1,34 @@
-//! The first term of a group belongs to its heir: whoever is elected leads in a later one.
+//! The first term of a Raft group belongs to its initial leader; every elected leader has a later term.
 
 use raft::eraftpb::{Message, MessageType};
 
 use super::Group;
 
-/// The entry that stands for the birth itself, and its term: it is committed on every replica that is born.
+/// Index and term of the group's initial entry, which is committed on every replica created with the group.
 const BIRTH: u64 = 1;
 
 impl Group {
-    /// Leads from birth on, without a vote and without a write that anybody has to wait for.
+    /// Becomes leader of a newly created group, without an election and without waiting for a write.
     ///
-    /// One replica of a group may do so, and once: if it forgot that it led, it would write other entries under the same
-    /// term. Whoever is not sure stands for election instead.
+    /// Only one replica of a group may do so, and only once: if it forgot that it led, it would write different entries
+    /// in the same term. A replica that is not sure must campaign instead.
     pub fn inherit(&mut self) {
         let is_newborn = self.term() == BIRTH && self.last_index() == BIRTH;
         if !is_newborn || self.leadership.leader != 0 || !self.node.raft.promotable() {
             return;
         }
         let raft = &mut self.node.raft;
-        // raft-rs knows one way to lead, by a candidacy for the next term.
+        // In raft-rs the only way to become leader is a candidacy for the next term.
         raft.term = BIRTH - 1;
         raft.become_candidate();
         raft.become_leader();
-        // Nobody stands in this term, so nobody asks who had the vote of it.
+        // No replica campaigns in this term, so its vote is never consulted.
         raft.vote = 0;
         raft.bcast_append();
     }
 }
 
-/// What an heir says first. It may come before the group itself is known.
+/// Returns whether this is an initial leader's first message, which may arrive before the group itself is known.
 pub fn announces_heir(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgAppend
         && message.index == BIRTH

@@ -1,7 +1,7 @@
-//! Learners that are paced: what they lack waits for its turn here, and nobody else waits for it.
+//! Throttled catch-up of learners: their messages queue here without delaying other replicas.
 //!
-//! To Raft such a learner is behind a slow line. One message for it is under way or waits; the leader does not listen
-//! to what would make another one, so that nothing is read for a learner that gets nothing.
+//! To Raft such a learner is behind a slow link. One message for it is in flight or queued; the leader ignores
+//! responses that would trigger another, so that it reads no entries for a learner that cannot be sent any.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -12,15 +12,15 @@ use super::{Action, Group, MAX_IN_FLIGHT};
 #[derive(Default)]
 pub(super) struct CatchUp {
     paced: BTreeSet<u64>,
-    /// In the order in which they were made.
+    /// In the order in which they were created.
     waiting: VecDeque<Message>,
 }
 
-/// Messages for a paced learner that are under way at once.
+/// Maximum in-flight messages to a throttled learner.
 const PACED_IN_FLIGHT: usize = 1;
 
 impl Group {
-    /// From now on what these peers lack waits for [`Group::release`], as long as they only learn.
+    /// Throttles these peers while they are learners: their catch-up messages wait for [`Group::release`].
     pub fn pace(&mut self, peers: &[u64]) {
         let is_same = peers.len() == self.catch_up.paced.len()
             && peers.iter().all(|peer| self.catch_up.paced.contains(peer));
@@ -30,18 +30,18 @@ impl Group {
         }
     }
 
-    /// Whether there is something to release.
+    /// Returns whether a message is waiting to be released.
     pub fn has_waiting(&self) -> bool {
         !self.catch_up.waiting.is_empty()
     }
 
-    /// Whether what a peer lacks waits here.
+    /// Returns whether a catch-up message for this peer is queued.
     pub fn waits_for_release(&self, peer: u64) -> bool {
         let mut waiting = self.catch_up.waiting.iter();
         waiting.any(|message| message.to == peer)
     }
 
-    /// Whether a peer is a member without a vote.
+    /// Returns whether a peer is a learner.
     pub fn learns(&self, peer: u64) -> bool {
         let progress = self.node.raft.prs();
         progress.get(peer).is_some() && !progress.conf().voters().contains(peer)
@@ -52,7 +52,7 @@ impl Group {
         self.catch_up.waiting.pop_front()
     }
 
-    /// Orders to send what does not have to wait.
+    /// Emits a send action for the messages that are not throttled, and queues the rest.
     pub(super) fn send(&mut self, messages: Vec<Message>, out: &mut Vec<Action>) {
         let mut at_once = messages;
         if !self.catch_up.paced.is_empty() {
@@ -65,7 +65,7 @@ impl Group {
         }
     }
 
-    /// What waited for a peer that is not paced any more.
+    /// Sends the queued messages of peers that are no longer throttled.
     pub(super) fn send_freed(&mut self, out: &mut Vec<Action>) {
         if !self.has_waiting() {
             return;
@@ -76,13 +76,13 @@ impl Group {
         self.send(freed.into(), out);
     }
 
-    /// Another leader or another term: what waited is of no use.
+    /// Drops the queued messages, which are obsolete after a change of leader or term.
     pub(super) fn forget_waiting(&mut self) {
         self.catch_up.waiting.clear();
         self.fit_windows();
     }
 
-    /// As few messages under way to paced peers, and as many to others, as there should be.
+    /// Sets each peer's in-flight message limit according to whether it is throttled.
     pub(super) fn fit_windows(&mut self) {
         if !self.is_leader() {
             return;
@@ -97,7 +97,8 @@ impl Group {
         }
     }
 
-    /// Whether a message could do nothing but make another one for a peer for which one waits. It is a sign of life.
+    /// Returns whether a message could only trigger another message for a peer that already has one queued. It still
+    /// marks the peer as active.
     pub(super) fn is_early(&mut self, message: &Message) -> bool {
         let asks_for_more = match message.get_msg_type() {
             MessageType::MsgHeartbeatResponse => true,
@@ -124,7 +125,7 @@ fn is_catch_up(message: &Message) -> bool {
     )
 }
 
-/// The bytes of a message that count: what somebody once wrote.
+/// Returns the bytes of a message that count for throttling: the payloads of its entries.
 pub fn payload_bytes(message: &Message) -> u64 {
     let bytes = message.entries.iter().map(|entry| entry.data.len());
     bytes.sum::<usize>() as u64

@@ -1,7 +1,7 @@
-//! Which replicas keep up, in the eyes of the leader.
+//! The leader's view of the in-sync replicas (ISR).
 //!
-//! A peer is in sync while it is heard of and has what the leader had some time ago: the newest index moves all the
-//! time, so nobody ever equals it. Whoever fell out comes back only after keeping up for a while.
+//! A peer is in sync while it responds and has the entries that the leader had some time ago: the last index moves
+//! constantly, so no peer ever equals it. A peer that left the ISR rejoins only after keeping up for a while.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,19 +10,19 @@ use super::Peer;
 /// When a replica counts as lagging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lag {
-    /// A peer must have what the leader had so many ticks ago, and be heard of since.
+    /// A peer must have the entries that the leader had this many ticks ago, and must have responded since.
     pub most_ticks: u64,
-    /// How long a peer keeps up before it is in sync again.
+    /// How long a peer must keep up before it rejoins the ISR.
     pub return_ticks: u64,
 }
 
-/// The leader's view. It begins with everybody in sync, because a new leader knows nothing against anybody.
+/// The leader's view. All voters start in sync, because a new leader has no evidence that any of them lags.
 #[derive(Debug)]
 pub(super) struct InSync {
     lag: Lag,
     term: u64,
     tick: u64,
-    /// What the last index was, oldest first.
+    /// Samples of the last index, oldest first.
     past: VecDeque<(u64, u64)>,
     peers: BTreeMap<u64, Watched>,
 }
@@ -34,7 +34,7 @@ struct Watched {
     keeps_up_since: u64,
 }
 
-/// Looks into the past that are kept, whatever time they cover.
+/// Number of last-index samples kept, regardless of the time that they cover.
 const SAMPLES: u64 = 8;
 
 impl InSync {
@@ -48,7 +48,7 @@ impl InSync {
         }
     }
 
-    /// One tick of a leader: what it knows of its voters.
+    /// Handles one tick on the leader, given the progress of its voters.
     pub(super) fn tick(&mut self, term: u64, last_index: u64, voters: impl Iterator<Item = Peer>) {
         if self.term != term {
             *self = InSync {
@@ -60,7 +60,7 @@ impl InSync {
         self.sample(last_index);
         let (tick, lag) = (self.tick, self.lag);
         let (since, floor) = *self.past.front().expect("a sample was just taken");
-        // Before that much time has passed there is no past to be behind of.
+        // Until that much time has passed, no sample is old enough to lag behind.
         let floor = if tick - since < lag.most_ticks {
             0
         } else {
@@ -88,7 +88,7 @@ impl InSync {
         self.peers = peers;
     }
 
-    /// How many voters are in sync; before the first tick of a term everybody is.
+    /// Returns the number of in-sync voters; before the first tick of a term, all of them.
     pub(super) fn count(&self, term: u64, voters: usize) -> usize {
         if self.term != term {
             return voters;
@@ -96,7 +96,7 @@ impl InSync {
         self.peers.values().filter(|peer| peer.is_in_sync).count()
     }
 
-    /// Nobody lags, and nobody has to show that it keeps up again.
+    /// Returns whether all voters are in sync, with none lagging or waiting to rejoin the ISR.
     pub(super) fn is_complete(&self) -> bool {
         self.peers.values().all(|peer| peer.is_in_sync)
     }

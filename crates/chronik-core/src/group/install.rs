@@ -1,7 +1,7 @@
-//! A snapshot: what a replica needs that can no longer get all entries.
+//! Raft snapshots, for a replica that can no longer get all the entries that it needs.
 //!
-//! It stands for the log up to its trim point, but its members (and what its owner adds) may be newer than that:
-//! they are as of an index up to which the receiver then skips what entries say about them.
+//! A snapshot replaces the log up to its trim point, but its membership (and the state that its owner adds) may be
+//! newer: they are as of an index up to which the receiver then skips the entries that change them.
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
@@ -10,13 +10,14 @@ use super::members::Members;
 use super::storage::Trim;
 use crate::wire::{Reader, WireError, Writer};
 
-/// What is installed, and written as one record that kills all earlier entries, also those above its trim point.
+/// A snapshot to install. It is written as one record that invalidates all earlier entries, including those above its
+/// trim point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Install {
     pub trim: Trim,
     pub members: Members,
     pub members_as_of: u64,
-    /// What the group's owner keeps beside the log.
+    /// The state that the group's owner keeps in addition to the log.
     pub state: Bytes,
 }
 
@@ -72,7 +73,7 @@ impl Install {
         snapshot
     }
 
-    /// Refuses a snapshot whose two halves do not belong together.
+    /// Rejects a snapshot whose data and metadata disagree.
     pub(super) fn from_raft(snapshot: &Snapshot) -> Option<Install> {
         let install = Install::decode(&snapshot.data).ok()?;
         let metadata = snapshot.get_metadata();

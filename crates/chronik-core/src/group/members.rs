@@ -1,4 +1,4 @@
-//! Who takes part in a group, and how that changes.
+//! The membership of a Raft group, and membership changes.
 
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
@@ -17,7 +17,7 @@ pub struct Members {
     pub auto_leave: bool,
 }
 
-/// One wish about one replica.
+/// One requested membership change for one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     Voter(u64),
@@ -60,7 +60,7 @@ impl Members {
         self.is_voter(replica) || self.learners.contains(&replica)
     }
 
-    /// Whether those for which `has` holds are a majority, or two of them in a joint state.
+    /// Returns whether the voters for which `has` holds are a majority, of both sets in a joint state.
     pub fn is_majority(&self, has: impl Fn(u64) -> bool) -> bool {
         let most = |voters: &[u64]| {
             let count = voters.iter().filter(|voter| has(**voter)).count();
@@ -150,7 +150,8 @@ impl Members {
     }
 }
 
-/// One change is made at once, several through a joint state that the leader leaves by itself.
+/// Builds the proposal: a single change applies directly, several go through a joint state that the leader leaves
+/// automatically.
 pub(super) fn proposal(changes: &[Change]) -> ConfChangeV2 {
     let single = |change: &Change| {
         let (kind, replica) = match *change {
@@ -169,7 +170,7 @@ pub(super) fn proposal(changes: &[Change]) -> ConfChangeV2 {
     proposal
 }
 
-/// What a committed entry changes.
+/// Parses the membership change of a committed entry.
 pub(super) fn committed(data: &[u8]) -> ConfChangeV2 {
     ConfChangeV2::parse_from_bytes(data).expect("the leader parsed this entry before it took it")
 }

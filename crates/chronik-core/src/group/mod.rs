@@ -1,8 +1,8 @@
-//! One Raft group: messages and proposals in, orders out, and no promise before its bytes are durable.
+//! One Raft group: it takes messages and proposals, emits actions, and acknowledges nothing before it is durable.
 //!
-//! raft-rs decides; this module feeds it in the asynchronous way: a ready is *accepted* within one call, and
-//! *persisted* when [`Group::persisted`] reports its number. Between the two nothing leaves that promises
-//! durability. The rules behind the order of steps in [`Group::drain`] are in the architecture notes.
+//! raft-rs makes the decisions; this module drives it asynchronously: a ready is *accepted* within one call, and
+//! *persisted* when [`Group::persisted`] reports its number. Between the two, no message that promises durability is
+//! sent. The rules behind the order of steps in [`Group::drain`] are in the architecture notes.
 
 mod birth;
 mod catch_up;
@@ -44,43 +44,43 @@ pub use transfer::TransferRefused;
 pub use validate::InvalidMessage;
 pub(crate) use validate::MAX_POSITION;
 
-/// What a group is built from: its place in the cluster and what its owner is.
+/// The settings of a Raft group: its identity in the cluster and the kind of its owner.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub uid: GroupUid,
     /// This replica, in one incarnation: never a plain node id.
     pub replica: u64,
-    /// Different in every life of the process.
+    /// Different for every run of the process.
     pub boot: u64,
     /// Ticks without a leader before this replica campaigns; different on every voter of the group, because equal
     /// values collide for ever.
     pub election_ticks: usize,
     pub heartbeat_ticks: usize,
-    /// A state group applies its entries; a data group's entries are records that nobody applies.
+    /// A state group applies its entries; a data group's entries are records, which are never applied.
     pub applies_entries: bool,
     pub lag: Lag,
-    /// A mistake to make on purpose, where a test wants to see it noticed.
+    /// A deliberately injected bug, for tests that must detect it.
     pub planted: Planted,
 }
 
-/// Who leads, as far as this replica knows. `term` and `leader` change as a pair.
+/// The leader, as far as this replica knows. `term` and `leader` change as a pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     pub term: u64,
-    /// 0 when nobody is known to lead.
+    /// 0 when no leader is known.
     pub leader: u64,
 }
 
-/// An order to the owner of the I/O, to be obeyed in sequence.
+/// An action for the owner of the I/O, to be executed in order.
 #[derive(Debug)]
 pub enum Action {
-    /// Another pair of term and leader is known.
+    /// The known term or leader changed.
     Leadership(Leadership),
     /// Send now: these messages promise nothing that is not durable.
     Send(Vec<Message>),
     /// Make this durable, then report `number`.
     Persist(Persist),
-    /// Write down who takes part, behind everything that was to be persisted so far. Nobody waits for it.
+    /// Write the membership to the log, after everything that was to be persisted so far. Nothing waits for this write.
     Members { as_of: u64, members: Members },
     /// The commit index moved.
     Committed { index: u64 },
@@ -97,31 +97,31 @@ pub enum Action {
 #[derive(Debug)]
 pub struct Persist {
     pub number: u64,
-    /// Stands before everything else in the log, and kills all earlier entries.
+    /// Written before everything else, and invalidates all earlier entries.
     pub install: Option<Install>,
-    /// Stands before the entries in the log, in the same frame.
+    /// Written before the entries, in the same frame.
     pub hard_state: Option<HardState>,
     pub entries: Vec<Entry>,
 }
 
-/// Entries that a peer needs and memory no longer has.
+/// Entries that a peer needs and that are no longer in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch {
     pub id: u64,
     /// The first index wanted, and the one after the last.
     pub low: u64,
     pub high: u64,
-    /// Fewer entries are welcome, at least one.
+    /// Size limit: fewer entries may be returned, but at least one.
     pub max_bytes: u64,
 }
 
-/// How far a peer is, in the eyes of the leader.
+/// A peer's replication progress, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub replica: u64,
-    /// Its log is known to be the leader's up to here, durably.
+    /// Its log is known to match the leader's durably up to this index.
     pub matched: u64,
-    /// It was heard of in this election timeout.
+    /// Whether it has responded within the current election timeout.
     pub is_active: bool,
 }
 
@@ -142,11 +142,11 @@ pub struct Group {
     applies_entries: bool,
     leadership: Leadership,
     committed: u64,
-    /// The commit index that went to all others last.
+    /// The commit index last broadcast to all peers.
     told: u64,
-    /// What the entries up to here say about members is in effect.
+    /// Membership changes up to this index are in effect.
     members_as_of: u64,
-    /// Readies whose bytes are on their way, with the messages that wait for them.
+    /// Readies that are being written, with the messages that wait for them.
     unpersisted: VecDeque<Unpersisted>,
     /// A commit index that is not worth a write of its own: it goes with the next one.
     unwritten: Option<HardState>,
@@ -170,7 +170,7 @@ const MAX_IN_FLIGHT: usize = 64;
 const STATE_VERSION: u8 = 1;
 
 impl Group {
-    /// Builds a replica from its storage alone.
+    /// Builds a replica from its stored state alone.
     pub fn new(settings: &Settings, stored: Stored) -> Group {
         let applied = match settings.applies_entries {
             true => stored.applied.max(stored.trim.index),
@@ -191,7 +191,7 @@ impl Group {
             pre_vote: !settings.planted.is(Fault::NoPreVote),
             max_uncommitted_size: raft::NO_LIMIT,
             max_committed_size_per_ready: raft::NO_LIMIT,
-            // The next proposal says it, or `tell_commit`.
+            // The next proposal carries the commit index, or `tell_commit` sends it.
             skip_bcast_commit: !settings.applies_entries,
             ..Config::default()
         };
@@ -240,12 +240,12 @@ impl Group {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// It asked for votes in a term of its own: standing again would begin another one.
+    /// Returns whether this replica has requested votes in its own term; campaigning again would start another term.
     pub fn is_candidate(&self) -> bool {
         self.node.raft.state == StateRole::Candidate
     }
 
-    /// Its vote of this term went to another replica.
+    /// Returns whether this replica voted for another replica in this term.
     pub fn backs_another(&self) -> bool {
         let vote = self.node.raft.vote;
         vote != 0 && vote != self.replica()
@@ -259,7 +259,7 @@ impl Group {
         self.node.raft.raft_log.last_index()
     }
 
-    /// The last entry that was ordered to be written.
+    /// Returns the index of the last entry submitted for writing.
     pub fn stored_last_index(&self) -> u64 {
         self.node.store().stored_last_index()
     }
@@ -268,8 +268,8 @@ impl Group {
         self.committed
     }
 
-    /// Term, vote and commit index as of all orders that were given. Who writes it himself makes the commit index as
-    /// durable as what stands behind it in the log.
+    /// Returns the term, vote and commit index as of all actions emitted so far. A caller that writes it makes the
+    /// commit index as durable as whatever follows it in the log.
     pub fn hard_state(&self) -> HardState {
         HardState {
             commit: self.committed,
@@ -285,17 +285,18 @@ impl Group {
         Members::from_raft(self.node.store().conf_state())
     }
 
-    /// What the entries up to here say about members is in effect.
+    /// Returns the index up to which membership changes are in effect.
     pub fn members_as_of(&self) -> u64 {
         self.members_as_of
     }
 
-    /// A group of one voter needs nobody's time: it leads as soon as it exists.
+    /// Returns whether this replica is the only member and voter; such a group needs no ticks and has a leader as soon
+    /// as it exists.
     pub fn is_alone(&self) -> bool {
         self.wins_alone() && self.node.raft.prs().iter().count() == 1
     }
 
-    /// How far each peer is, by replica; empty unless this replica leads.
+    /// Returns each peer's progress, sorted by replica; empty unless this replica is the leader.
     pub fn peers(&self) -> Vec<Peer> {
         if !self.is_leader() {
             return Vec::new();
@@ -312,8 +313,9 @@ impl Group {
         peers
     }
 
-    /// Whether this replica may answer for the group: it leads, and its owner was told of everything that was ever
-    /// committed. Raft itself knows a moment earlier, when what readers may see is still as of before.
+    /// Returns whether this replica may serve requests for the group: it is the leader, and its owner has been notified
+    /// of everything ever committed. Raft itself knows this a moment earlier, when the state visible to readers is
+    /// still stale.
     pub fn serves(&self) -> bool {
         self.is_leader() && self.term_of(self.committed) == Some(self.term())
     }
@@ -335,20 +337,21 @@ impl Group {
         self.node.raft.raft_log.persisted
     }
 
-    /// How many voters keep up, this one included; for the leader to know.
+    /// Returns the number of in-sync voters, this one included; meaningful only on the leader.
     pub fn in_sync_count(&self) -> usize {
         let voters = self.node.raft.prs().conf().voters().ids().len();
         self.in_sync.count(self.term(), voters)
     }
 
-    /// Whether a voter keeps up, in the eyes of the leader.
+    /// Returns whether a voter is in the ISR, as seen by the leader.
     pub fn is_in_sync(&self, replica: u64) -> bool {
         self.in_sync.contains(self.term(), replica)
     }
 
     /// The last entry that at least `count` voters hold durably, as far as the leader knows.
     pub fn held_by(&self, count: usize) -> u64 {
-        // That it is committed does not say it: the majority then may have been of fewer voters than there are now.
+        // The commit index cannot answer this: the majority that committed an entry may have had fewer voters than
+        // there are now.
         let voters = self.node.raft.prs().conf().voters().ids();
         let progress = self.node.raft.prs();
         let mut matched: Vec<u64> = voters
@@ -359,7 +362,7 @@ impl Group {
         matched.get(count - 1).copied().unwrap_or(0)
     }
 
-    /// Whether a proposal would be taken now.
+    /// Returns whether a proposal would be accepted now.
     pub fn readiness(&self) -> Result<(), ProposeRefused> {
         if !self.is_leader() {
             return Err(ProposeRefused::NotLeader);
@@ -396,14 +399,14 @@ impl Group {
         Ok(first)
     }
 
-    /// The commit index, if this replica leads and nothing has told it to the others yet.
+    /// Returns the commit index, if this replica is the leader and has not broadcast it yet.
     pub fn untold_commit(&self) -> Option<u64> {
         let committed = self.node.raft.raft_log.committed;
         let tells = self.is_leader() && !self.applies_entries && !self.is_alone();
         (tells && committed > self.told).then_some(committed)
     }
 
-    /// Tells the others what is committed, unless a proposal told them of this index.
+    /// Broadcasts the commit index, unless a proposal already carried this index.
     pub fn tell_commit(&mut self, index: u64) {
         if self.told < index
             && let Some(committed) = self.untold_commit()
@@ -413,7 +416,7 @@ impl Group {
         }
     }
 
-    /// Proposes other members: a single change directly, several through a joint state.
+    /// Proposes a membership change: a single change directly, several through a joint state.
     pub fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRefused> {
         match self.readiness() {
             Ok(()) => {}
@@ -454,16 +457,17 @@ impl Group {
         }
         let from = message.from;
         if asks_for_vote(message.get_msg_type()) && message.term > self.term() {
-            // Whoever wants to be elected leads no longer: its own lease does not stand in its way.
+            // A replica that requests votes is no longer the leader, so its own lease must not block it.
             self.suspect(from);
         }
-        // An error means that the sender is no member, or that there is nobody to forward to.
+        // An error means that the sender is not a member, or that there is no leader to forward to.
         let _ = self.node.step(message);
         self.clamp_progress(from);
         Ok(())
     }
 
-    /// Whether somebody asks for a vote whose log lacks entries that are in this one: it is refused.
+    /// Returns whether this is a vote request from a candidate whose log is behind this one, which is therefore
+    /// rejected.
     pub fn has_more_than(&self, message: &Message) -> bool {
         let log = &self.node.raft.raft_log;
         asks_for_vote(message.get_msg_type()) && !log.is_up_to_date(message.index, message.log_term)
@@ -476,7 +480,7 @@ impl Group {
         }
         self.reads.tick();
         let raft = &mut self.node.raft;
-        // A learner never campaigns, so raft-rs would let it name a lost leader for ever.
+        // A learner never campaigns, so raft-rs would let it report a lost leader forever.
         if !raft.promotable() && raft.pass_election_timeout() {
             raft.leader_id = 0;
         }
@@ -485,8 +489,8 @@ impl Group {
         }
     }
 
-    /// Nothing happens here, and those it hears of are there, says who watches nodes: a leader whose members all have
-    /// everything, or a follower that has a leader. Time may pass more slowly for it.
+    /// Returns whether the group is quiescent: it is idle and the failure detector reports its peers alive. That is a
+    /// leader whose members all have every entry, or a follower that has a leader. It may then be ticked less often.
     pub fn rests(&self, is_there: impl Fn(u64) -> bool) -> bool {
         let raft = &self.node.raft;
         if !self.reads.are_done() {
@@ -509,23 +513,23 @@ impl Group {
         }
     }
 
-    /// Stands for election if it may.
+    /// Starts an election if this replica is eligible.
     pub fn campaign(&mut self) {
         if self.node.raft.promotable() && !self.is_leader() && self.may_campaign() {
-            // An error means that the group cannot be led from here now, which the next tick finds out as well.
+            // An error means that this replica cannot become leader now, which the next tick also detects.
             let _ = self.node.campaign();
         }
     }
 
-    /// The node of this leader is dead, says who watches nodes: its lease no longer forbids an election.
+    /// The failure detector reports this leader's node dead: its lease no longer blocks an election.
     pub fn suspect(&mut self, leader: u64) {
         if !self.is_leader() && self.node.raft.leader_id == leader {
             self.node.raft.leader_id = 0;
         }
     }
 
-    /// This leader hears too few others to commit anything, says who watches nodes: whoever waits learns it now, and
-    /// not when Raft's own count of active peers comes around.
+    /// Steps down because the failure detector sees too few live peers to commit anything. Waiting requests learn it
+    /// now instead of at Raft's next quorum check.
     pub fn abdicate(&mut self) {
         if self.is_leader() && !self.wins_alone() {
             let term = self.term();
@@ -543,8 +547,8 @@ impl Group {
         self.node.report_unreachable(peer);
     }
 
-    /// This peer takes messages again, says who watches nodes: if any were lost, it gets what it lacks now, and learns who
-    /// leads. Else it would wait for the next heartbeat.
+    /// The failure detector reports this peer reachable again: if messages were lost, it gets the missing entries and
+    /// learns the leader now instead of at the next heartbeat.
     pub fn greet(&mut self, peer: u64) {
         if !self.is_leader() {
             return;
@@ -556,7 +560,8 @@ impl Group {
         }
     }
 
-    /// The node of this peer is dead, says who watches nodes: proposals no longer wait until it takes over.
+    /// The failure detector reports this peer's node dead: a leadership transfer to it is aborted, so that proposals no
+    /// longer wait for it.
     pub fn bury(&mut self, peer: u64) {
         if self.node.raft.lead_transferee == Some(peer) {
             self.node.raft.abort_leader_transfer();
@@ -564,7 +569,7 @@ impl Group {
         self.unreachable(peer);
     }
 
-    /// What became of a snapshot that was sent: nothing else goes to that peer before this is known.
+    /// Reports the outcome of sending a snapshot; nothing else is sent to that peer until then.
     pub fn snapshot_sent(&mut self, peer: u64, has_arrived: bool) {
         let status = match has_arrived {
             true => SnapshotStatus::Finish,
@@ -574,9 +579,9 @@ impl Group {
         self.clamp_progress(peer);
     }
 
-    /// A snapshot after which the log continues with the entry behind `index`: a data group's trim point, or the index
-    /// that the state of a state group is as of. None if the log was trimmed since that state was made, or while another
-    /// snapshot is being installed: it is not applied before it is durable.
+    /// Builds a snapshot after which the log continues with the entry after `index`: a data group's trim point, or the
+    /// index of a state group's state. Returns none if the log was trimmed since that state was captured, or while
+    /// another snapshot is being installed, because that one is not applied until it is durable.
     pub fn snapshot(&self, index: u64, state: Bytes) -> Option<Install> {
         if self.installing.is_some() {
             return None;
@@ -621,7 +626,7 @@ impl Group {
         self.node.mut_store().end_loan();
     }
 
-    /// Applied entries need not be kept in memory; the owner says so once they are.
+    /// The owner reports that entries are applied, so that they need not be kept in memory.
     pub fn applied(&mut self, index: u64) {
         self.node.advance_apply_to(index);
     }
@@ -635,7 +640,7 @@ impl Group {
         self.node.mut_store().trim_to(trim);
     }
 
-    /// Up to where entries may be trimmed.
+    /// Returns the highest index up to which entries may be trimmed.
     pub fn trimmable(&self) -> u64 {
         self.node.raft.raft_log.applied
     }
@@ -665,7 +670,7 @@ impl Group {
         self.node.mut_store().evict(index.min(evictable));
     }
 
-    /// Everything that storage must remember, as of all orders that were given.
+    /// Returns everything that storage must remember, as of all actions emitted so far.
     pub fn stored(&self) -> Stored {
         let view = self.node.store();
         let tail = match self.applies_entries {
@@ -695,7 +700,7 @@ impl Group {
         }
     }
 
-    /// What [`Group::encode`] wrote.
+    /// Decodes what [`Group::encode`] wrote.
     pub fn decode_terms(input: &mut Reader<'_>) -> Result<Vec<TermStart>, WireError> {
         match input.u8()? {
             STATE_VERSION => {}
@@ -730,14 +735,14 @@ impl Group {
         self.in_sync.tick(term, last_index, voters.iter().map(peer));
     }
 
-    /// Nobody else's vote is needed.
+    /// Returns whether this replica's own vote is a majority.
     fn wins_alone(&self) -> bool {
         let voters = self.node.raft.prs().conf().voters();
         voters.contains(self.replica()) && voters.ids().iter().all(|voter| voter == self.replica())
     }
 
-    /// raft-rs wins an election without a message where one vote is enough, and then expects every entry to be
-    /// durable; and it reads the log below a snapshot that is still on its way to the disk.
+    /// raft-rs wins an election without a message when one vote is enough, and then expects every entry to be durable;
+    /// it also reads the log below a snapshot that is still being written to disk.
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         self.installing.is_none() && (!self.wins_alone() || log.persisted == log.last_index())
@@ -766,7 +771,7 @@ impl Group {
     }
 }
 
-/// Somebody asks for a vote.
+/// Returns whether this is a vote or pre-vote request.
 pub fn asks_for_vote(kind: MessageType) -> bool {
     matches!(
         kind,
@@ -774,7 +779,7 @@ pub fn asks_for_vote(kind: MessageType) -> bool {
     )
 }
 
-/// Nobody applies records: what is committed counts as applied, up to an entry that changes members.
+/// Records are never applied, so committed entries count as applied, up to the next membership change.
 fn applied_records(stored: &Stored) -> u64 {
     let commit = stored.commit(0);
     let next_change = stored

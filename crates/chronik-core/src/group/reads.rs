@@ -1,16 +1,16 @@
-//! Linearizable reads: which commit index a read must wait for, confirmed by a majority.
+//! Linearizable reads (ReadIndex): the commit index that a read must wait for, confirmed by a majority.
 //!
-//! All reads that are asked for while one round is on its way share the next one, so the state is of fixed size
-//! whatever is asked.
+//! All reads requested while one round is in flight share the next round, so the state has a fixed size for any number
+//! of reads.
 
 use crate::wire::{Reader, Writer};
 
 /// Rounds in which reads are confirmed, one at a time.
 #[derive(Debug)]
 pub(super) struct Reads {
-    /// Part of every context: an answer to an earlier life of this replica would be too old.
+    /// Part of every context: a response meant for an earlier run of this replica would be stale.
     boot: u64,
-    /// The round that a read asked for now belongs to.
+    /// The round that a read requested now belongs to.
     next_round: u64,
     is_wanted: bool,
     asked: Option<Asked>,
@@ -28,7 +28,7 @@ struct Asked {
     is_lost: bool,
 }
 
-/// Without an answer for so long, a round counts as lost.
+/// A round counts as lost after this many ticks without a response.
 const LOST_AFTER_TICKS: u32 = 2;
 
 impl Reads {
@@ -48,7 +48,7 @@ impl Reads {
         self.next_round
     }
 
-    /// Whether a round should start now, or once more.
+    /// Returns whether a round should be started or retried now.
     pub(super) fn are_due(&self) -> bool {
         match &self.asked {
             Some(asked) => asked.is_lost,
@@ -56,7 +56,7 @@ impl Reads {
         }
     }
 
-    /// The context to ask raft-rs with.
+    /// Returns the context for the ReadIndex request to raft-rs.
     pub(super) fn ask(&mut self) -> Vec<u8> {
         self.contexts += 1;
         let context = self.contexts;
@@ -78,7 +78,7 @@ impl Reads {
         out.finish().to_vec()
     }
 
-    /// Somebody else leads, or nobody: whoever was asked has forgotten it.
+    /// The leader changed or is unknown, so the round in flight is lost.
     pub(super) fn forgotten(&mut self) {
         if let Some(asked) = &mut self.asked {
             asked.is_lost = true;
@@ -92,7 +92,7 @@ impl Reads {
         }
     }
 
-    /// No round is on its way that would have to be asked for again.
+    /// Returns whether there is no round in flight that might need a retry.
     pub(super) fn are_done(&self) -> bool {
         self.asked.is_none()
     }
@@ -108,7 +108,7 @@ impl Reads {
         }
     }
 
-    /// The round that is answered now that `committed` is.
+    /// Returns the confirmed round and its index, once `committed` has reached that index.
     pub(super) fn answered(&mut self, committed: u64) -> Option<(u64, u64)> {
         self.confirmed.take_if(|(_, index)| *index <= committed)
     }

@@ -1,4 +1,4 @@
-//! What Raft wants, turned into orders: acceptance, durability, commitment.
+//! Turns raft-rs readies into actions: acceptance, durability, commitment.
 
 use raft::StateRole;
 use raft::eraftpb::{self, Entry};
@@ -9,7 +9,7 @@ use super::{
 };
 
 impl Group {
-    /// Everything up to this number is durable.
+    /// Reports that all readies up to this number are durable.
     pub fn persisted(&mut self, number: u64, out: &mut Vec<Action>) {
         while let Some(ready) = self
             .unpersisted
@@ -26,7 +26,7 @@ impl Group {
         }
     }
 
-    /// The same tail after every event: turns what Raft wants into orders.
+    /// Runs after every event: turns Raft's pending output into actions.
     pub fn drain(&mut self, out: &mut Vec<Action>) {
         loop {
             self.confirm_reads();
@@ -51,7 +51,7 @@ impl Group {
         }
     }
 
-    /// Starts a round of reads. A leader that has not committed in its term yet forgets whatever it is asked: rounds wait
+    /// Starts a ReadIndex round. A leader that has not yet committed in its term drops such requests, so rounds wait
     /// here until it has.
     fn confirm_reads(&mut self) {
         if self.reads.are_due() && self.node.raft.commit_to_current_term() {
@@ -59,7 +59,7 @@ impl Group {
         }
     }
 
-    /// One ready, from acceptance to what may leave now. No I/O happens between `ready` and `advance`.
+    /// Accepts one ready and emits the messages that may be sent now. No I/O happens between `ready` and `advance`.
     fn accept_ready(&mut self, out: &mut Vec<Action>) {
         let mut ready = self.node.ready();
         let number = ready.number();
@@ -81,7 +81,7 @@ impl Group {
         }
         self.note_leadership(out);
         if turns_term {
-            // A single voter with learners wins inside `campaign`: its appends wait for its term.
+            // A single voter with learners wins inside `campaign`: its appends wait until its term is durable.
             after_persist.splice(0..0, at_once.drain(..));
         }
         if self.planted.is(Fault::AckBeforeSync) {
@@ -111,7 +111,7 @@ impl Group {
                 entries,
             }));
         } else if let Some(last) = self.unpersisted.back_mut() {
-            // A ready without bytes may acknowledge entries of one that is still on its way.
+            // A ready with nothing to write may acknowledge entries of one that is still being written.
             last.messages.append(&mut after_persist);
         } else {
             self.send(after_persist, out);
@@ -135,8 +135,8 @@ impl Group {
         Some(install)
     }
 
-    /// A commit index alone is not worth a record: a leader tells it again. But an entry that changes members must
-    /// not be acknowledged by a replica that could forget that the change before it is committed.
+    /// A commit index alone is not worth a record, because the leader sends it again. But a replica must not
+    /// acknowledge a membership change if it could forget that the previous change is committed.
     fn hard_state_to_write(&mut self) -> Option<HardState> {
         let mut hard_state = self.unwritten.take();
         if self.planted.is(Fault::VoteNotPersisted)
@@ -153,7 +153,7 @@ impl Group {
         };
         for entry in committed.iter_mut().filter(|entry| changes_members(entry)) {
             self.change_committed(entry, out);
-            // To the owner of a state it is an entry without content.
+            // The owner of a state group sees it as an empty entry.
             *entry = Entry {
                 index: entry.index,
                 term: entry.term,
@@ -173,7 +173,7 @@ impl Group {
             return;
         }
         self.members_as_of = entry.index;
-        // Refused by every replica alike, as all of them make the same changes in the same order.
+        // Every replica rejects it alike, because all of them apply the same changes in the same order.
         let Ok(conf_state) = self
             .node
             .apply_conf_change(&members::committed(&entry.data))
@@ -189,7 +189,8 @@ impl Group {
         });
     }
 
-    /// A leader that is no voter any more would go on for ever, and raft-rs 0.7 panics at its next commit.
+    /// Steps down if this leader is no longer a voter: it would otherwise lead forever, and raft-rs 0.7 panics at its
+    /// next commit.
     fn leave_if_removed(&mut self) {
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Leader && !raft.promotable() {

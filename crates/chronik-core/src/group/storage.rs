@@ -1,8 +1,8 @@
-//! What raft-rs sees as its storage: the boundaries and terms of the log, and its newest entries.
+//! The storage that raft-rs sees: the boundaries and terms of the log, and its newest entries.
 //!
-//! Raft's records are on disk and stay there. A data group's older entries are handed out *light* (index and term,
-//! no bytes), because nobody applies them; a state group keeps every entry that is not applied. What a follower needs
-//! and memory no longer has is asked of the owner, and Raft comes back for it.
+//! Raft's records are on disk and stay there. A data group's older entries are returned *light* (index and term, no
+//! payload), because they are never applied; a state group keeps every entry that is not applied. Entries that a
+//! follower needs and that are no longer in memory are requested from the owner, and Raft retries once they arrive.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -13,7 +13,7 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use super::stored::{HardState, Stored, changes_members};
 use super::{Fetch, Install};
 
-/// Everything up to this entry is gone.
+/// The trim point: all entries up to this one are deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trim {
     pub index: u64,
@@ -35,12 +35,12 @@ pub(super) struct View {
     terms: Vec<TermStart>,
     /// The newest entries, without a gap up to `last_index`.
     tail: VecDeque<Entry>,
-    /// The entries of a data group that change its members: the only ones whose bytes are asked for out of turn.
+    /// A data group's membership change entries: the only ones whose payload is requested out of order.
     changes: BTreeMap<u64, Entry>,
     serves_light_entries: bool,
-    /// Raft reads through a shared reference, so what it lacked is noted behind it.
+    /// Raft reads through a shared reference, so its misses are recorded with interior mutability.
     wants: RefCell<Wants>,
-    /// Entries that were fetched, for the moment in which Raft comes back for them.
+    /// Fetched entries, held only while Raft retries its read.
     fetched: Vec<Entry>,
 }
 
@@ -52,16 +52,16 @@ struct Wants {
     offered: Option<Install>,
 }
 
-/// Entries that are being fetched, and who asked for them.
+/// Entries that are being fetched, and the requests that wait for them.
 struct Wanted {
     fetch: Fetch,
     is_ordered: bool,
     contexts: Vec<GetEntriesContext>,
 }
 
-/// Peers that wait for the same entries; more of them ask again with their next heartbeat.
+/// Maximum peers that wait for the same entries; any others retry with their next heartbeat.
 const MAX_WAITING_FOR_A_FETCH: usize = 8;
-/// Different places that peers may read at once.
+/// Maximum number of log positions that are fetched for peers at once.
 const MAX_FETCHES: usize = 8;
 
 impl View {
@@ -101,12 +101,12 @@ impl View {
         self.wants.get_mut().offered = None;
     }
 
-    /// The entries above `index` that change members.
+    /// Returns the membership change entries above `index`.
     pub(super) fn changes_after(&self, index: u64) -> impl Iterator<Item = &Entry> {
         self.changes.range(index + 1..).map(|(_, entry)| entry)
     }
 
-    /// The log begins anew where a snapshot ends.
+    /// Resets the log to start where a snapshot ends.
     pub(super) fn install(&mut self, install: &Install) {
         self.trim = install.trim;
         self.last_index = install.trim.index;
@@ -117,7 +117,7 @@ impl View {
         self.forget_wants();
     }
 
-    /// The fetches that Raft came to want since the last call.
+    /// Returns the fetches that Raft has requested since the last call.
     pub(super) fn take_fetches(&mut self) -> Vec<Fetch> {
         let wants = self.wants.get_mut();
         let new = wants.fetches.iter_mut().filter(|wanted| !wanted.is_ordered);
@@ -128,13 +128,13 @@ impl View {
         .collect()
     }
 
-    /// Lends fetched entries to Raft; returns what it must be called back with. None if nobody waits any more, or nothing could
-    /// be read: then the peer's next answer to a heartbeat has Raft ask again.
+    /// Lends fetched entries to Raft; returns the contexts to call it back with. None if no request waits any more, or
+    /// nothing could be read: then the peer's next heartbeat response makes Raft retry.
     pub(super) fn lend(&mut self, id: u64, entries: Vec<Entry>) -> Option<Vec<GetEntriesContext>> {
         let fetches = &mut self.wants.get_mut().fetches;
         let at = fetches.iter().position(|wanted| wanted.fetch.id == id)?;
         let wanted = fetches.swap_remove(at);
-        // Raft would ask again at once, and a disk that cannot be read would keep everybody busy.
+        // Raft would retry at once, and an unreadable disk would cause a busy loop.
         if entries.is_empty() {
             return None;
         }
@@ -151,7 +151,7 @@ impl View {
         self.fetched = Vec::new();
     }
 
-    /// Another leader or another log: what was on its way is of no use.
+    /// Drops pending fetches and snapshots, which are obsolete after a change of leader or log.
     pub(super) fn forget_wants(&mut self) {
         let wants = self.wants.get_mut();
         wants.fetches.clear();
@@ -192,7 +192,7 @@ impl View {
         self.hard_state = hard_state;
     }
 
-    /// Takes new entries, which replace all from their first index on.
+    /// Appends new entries, replacing all existing ones from their first index on.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else {
             return;

@@ -1,4 +1,4 @@
-//! What storage remembers of a group, and how it follows from the records in the order of writing.
+//! The stored state of a Raft group, and how it is rebuilt from the records in write order.
 
 use bytes::Bytes;
 use raft::eraftpb::{self, Entry, EntryType};
@@ -8,27 +8,27 @@ use super::members::Members;
 use super::storage::{TermStart, Trim};
 use crate::wire::{Reader, WireError, Writer};
 
-/// What storage remembers of a group: [`Stored::new`] for one that is just born, [`Stored::empty`] for a replica
-/// that joins one.
+/// The stored state of a Raft group: [`Stored::new`] for a newly created one, [`Stored::empty`] for a replica that
+/// joins one.
 #[derive(Clone, Debug)]
 pub struct Stored {
     pub hard_state: HardState,
     pub members: Members,
-    /// `members` hold what entries up to here say about them.
+    /// `members` reflects the membership changes up to this index.
     pub members_as_of: u64,
     pub trim: Trim,
     pub last_index: u64,
     /// Where terms begin, from the trim point on.
     pub terms: Vec<TermStart>,
-    /// Up to where entries are applied; a data group finds that out itself.
+    /// The applied index; a data group derives it itself.
     pub applied: u64,
     /// The last entries of a state group, from `applied + 1` on; empty for a data group.
     pub tail: Vec<Entry>,
-    /// The entries of a data group that change its members, from `members_as_of + 1` on.
+    /// A data group's membership change entries, from `members_as_of + 1` on.
     pub changes: Vec<Entry>,
 }
 
-/// The part of Raft's state that must never go back.
+/// The part of Raft's state that must never regress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     pub term: u64,
@@ -37,7 +37,7 @@ pub struct HardState {
 }
 
 impl Stored {
-    /// A group that begins now: as if trimmed at index 1, so that its voters are part of its birth.
+    /// A newly created group: it starts as if trimmed at index 1, so that its voters are part of its initial state.
     pub fn new(voters: Vec<u64>) -> Stored {
         Stored {
             hard_state: HardState {
@@ -51,12 +51,12 @@ impl Stored {
         }
     }
 
-    /// A replica that knows nothing: it is a member of nothing until a leader sends it a snapshot.
+    /// An empty replica: it has no membership until a leader sends it a snapshot.
     pub fn empty() -> Stored {
         Stored::trimmed_at(Trim { index: 0, term: 0 })
     }
 
-    /// The next entry in the order of writing: it replaces the same index and everything above it.
+    /// Replays the next entry in write order: it replaces the entry at its index and all later ones.
     pub fn entry(&mut self, entry: &Entry) {
         self.terms.retain(|start| start.index < entry.index);
         self.changes.retain(|change| change.index < entry.index);
@@ -83,14 +83,14 @@ impl Stored {
         self.tail.push(entry.clone());
     }
 
-    /// Members that were in effect once everything up to `as_of` was applied.
+    /// Replays the membership that was in effect once everything up to `as_of` was applied.
     pub fn members(&mut self, as_of: u64, members: Members) {
         self.members = members;
         self.members_as_of = as_of;
         self.changes.retain(|change| change.index > as_of);
     }
 
-    /// A snapshot kills all earlier entries, also those above its trim point.
+    /// Replays a snapshot, which invalidates all earlier entries, including those above its trim point.
     pub fn install(&mut self, install: &Install) {
         *self = Stored {
             hard_state: self.hard_state,
@@ -161,10 +161,10 @@ impl Stored {
         })
     }
 
-    /// Where the commit index may stand: not below what is trimmed, not above what is there.
+    /// Returns the initial commit index: not below the trim point, not above the last index.
     ///
-    /// What changed members was committed. A removed replica that forgot this could neither lead nor tell those who
-    /// still need its vote that they do not.
+    /// An applied membership change was committed. A removed replica that forgot this could neither lead nor tell the
+    /// replicas that still need its vote that they no longer do.
     pub(super) fn commit(&self, applied: u64) -> u64 {
         self.hard_state
             .commit
@@ -229,7 +229,7 @@ impl HardState {
     }
 }
 
-/// Whether an entry is about the group itself and not its owner's.
+/// Returns whether an entry is a membership change rather than the owner's data.
 pub fn changes_members(entry: &Entry) -> bool {
     entry.get_entry_type() != EntryType::EntryNormal
 }

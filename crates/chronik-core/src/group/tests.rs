@@ -1,4 +1,4 @@
-//! A group of one voter: when it leads, what it writes, and what it may promise.
+//! Tests of a group with one voter: when it leads, what it writes, and what it may acknowledge.
 
 use bytes::Bytes;
 
@@ -18,7 +18,7 @@ const SETTINGS: Settings = Settings {
     planted: Planted::NOTHING,
 };
 
-/// Obeys at once and in order, like a disk without delay.
+/// Executes actions immediately and in order, like a disk with no latency.
 fn obey(group: &mut Group, stored: &mut Stored) -> Vec<String> {
     let mut trace = Vec::new();
     loop {
@@ -149,7 +149,7 @@ fn a_leader_serves_once_its_owner_was_told_what_is_committed() {
     obey(&mut group, &mut stored);
     group.propose([payload("kept")]).expect("it leads");
     obey(&mut group, &mut stored);
-    // What was committed is not on disk, so the next life learns it anew.
+    // The commit index is not on disk, so the replica relearns it after a restart.
     stored.hard_state.commit = 2;
     let mut group = Group::new(&SETTINGS, stored.clone());
     group.campaign();
@@ -268,7 +268,7 @@ fn a_follower_believes_its_leader_that_it_wants_to_be_elected_again() {
         .unwrap();
     assert_eq!(group.node.raft.leader_id, 2);
     sent(&mut group);
-    // What its leader still has of a lease keeps others away, but not itself.
+    // The leader's remaining lease blocks other candidates, but not the leader itself.
     group
         .step(message(MessageType::MsgRequestPreVote, 3, 6))
         .unwrap();
@@ -381,13 +381,13 @@ fn message(kind: MessageType, from: u64, term: u64) -> Message {
     message.to = SETTINGS.replica;
     message.from = from;
     message.term = term;
-    // Whoever asks for votes has every entry.
+    // The candidate has every entry.
     message.index = 1;
     message.log_term = 1;
     message
 }
 
-/// What it sends now, on a disk without delay.
+/// Returns the message types that the group sends now, on a disk with no latency.
 fn sent(group: &mut Group) -> Vec<MessageType> {
     let mut actions = Vec::new();
     group.drain(&mut actions);

@@ -1,8 +1,8 @@
-//! Handing leadership over. Proposals wait meanwhile: at most one election timeout, then raft-rs gives it up.
+//! Leadership transfer. Proposals wait meanwhile, for at most one election timeout; then raft-rs aborts the transfer.
 
 use super::Group;
 
-/// Why leadership was not handed over.
+/// Why a leadership transfer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferRefused {
     #[error("this replica does not lead the group")]

@@ -10,7 +10,7 @@ use super::{Group, Install};
 
 /// No real history of elections leads beyond this term, so a replica does not jump past it.
 const MAX_PLAUSIBLE_TERM: u64 = 1 << 30;
-/// From a term near that one, elections must still be possible.
+/// Elections must still be possible from a term near that limit.
 const MAX_TERM_STEP: u64 = 1 << 16;
 /// A term is also a Kafka leader epoch, an `i32`.
 const MAX_TERM: u64 = i32::MAX as u64 - MAX_TERM_STEP;
@@ -101,7 +101,7 @@ impl Group {
     }
 
     fn validate_from_leader(&self, message: &Message) -> Result<(), InvalidMessage> {
-        // A deposed leader is only told the current term.
+        // A deposed leader only gets a response with the current term.
         if message.term < self.term() {
             return Ok(());
         }

@@ -60,7 +60,7 @@ const CONTROL: i16 = 1 << 5;
 const DELETE_HORIZON: i16 = 1 << 6;
 
 impl BatchHeader {
-    /// Reads the header at the start of `bytes`, and checks only that a batch of this length is there.
+    /// Reads the header at the start of `bytes`, and checks only that they hold a batch of the declared length.
     pub fn read(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         if bytes.len() < HEADER_LEN {
             return Err(BatchError::Short(bytes.len()));
@@ -126,7 +126,7 @@ impl BatchHeader {
         Ok(header)
     }
 
-    /// The bytes of the whole batch.
+    /// Returns the size of the whole batch in bytes.
     #[expect(clippy::len_without_is_empty, reason = "a batch is never empty")]
     pub fn len(&self) -> usize {
         self.batch_length as usize + LENGTH_PREFIX
@@ -172,12 +172,13 @@ impl BatchHeader {
         self.attributes & CONTROL != 0
     }
 
-    /// From when on its tombstones may go, in milliseconds; compaction wrote it where the base timestamp was.
+    /// Returns the time in milliseconds from which its tombstones may be removed; compaction stores it in the base
+    /// timestamp.
     pub fn delete_horizon_ms(&self) -> Option<i64> {
         (self.attributes & DELETE_HORIZON != 0).then_some(self.base_timestamp)
     }
 
-    /// The same with a horizon; deltas of timestamps count from it.
+    /// Returns this header with a delete horizon; timestamp deltas are relative to it.
     pub fn with_delete_horizon(&self, horizon_ms: i64) -> BatchHeader {
         BatchHeader {
             attributes: self.attributes | DELETE_HORIZON,
@@ -191,7 +192,7 @@ impl BatchHeader {
     }
 }
 
-/// Writes the place in the log that the leader gave to a batch.
+/// Writes the base offset and leader epoch that the leader assigned to a batch.
 pub fn place(batch: &mut [u8], base_offset: i64, leader_epoch: i32) {
     batch[0..8].copy_from_slice(&base_offset.to_be_bytes());
     batch[12..16].copy_from_slice(&leader_epoch.to_be_bytes());
@@ -220,7 +221,7 @@ pub fn assemble(header: &BatchHeader, records: &[u8]) -> Vec<u8> {
     batch
 }
 
-/// Gives all records of a batch the leader's time.
+/// Stamps all records of a batch with the leader's time (LogAppendTime).
 pub fn stamp(batch: &mut [u8], now_ms: i64) {
     set_max_timestamp(batch, LOG_APPEND_TIME, now_ms);
 }
@@ -238,7 +239,7 @@ fn set_max_timestamp(batch: &mut [u8], timestamp_type: i16, max_timestamp: i64) 
     batch[17..21].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// The headers of the batches that stand one after the other in `bytes`; stops with an error at the first bad one.
+/// Iterates over the consecutive batches in `bytes` with their headers; stops with an error at the first invalid one.
 pub fn each(bytes: &[u8]) -> impl Iterator<Item = Result<(BatchHeader, &[u8]), BatchError>> {
     let mut rest = bytes;
     std::iter::from_fn(move || {

@@ -1,17 +1,17 @@
-//! Entries without records: orders that every replica of a partition carries out once they are committed.
+//! Control entries: commands without records that every replica of a partition applies once they are committed.
 //!
-//! A batch begins with its offset, which is never negative. That tells the two apart without another column on disk.
+//! A batch begins with its offset, which is never negative. That distinguishes the two without another column on disk.
 
 use bytes::Bytes;
 
 use crate::wire::{Reader, WireError, Writer};
 
-/// An order to all replicas of a partition.
+/// A command for all replicas of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control {
-    /// Records below `offset` are gone.
+    /// Deletes the records below `offset`.
     Trim { offset: i64 },
-    /// `state` stands for all records below `offset`, which are gone.
+    /// Deletes the records below `offset` and replaces them with `state`.
     Keep { offset: i64, state: Bytes },
     /// Forgets idle producers. Unlike the others it takes effect when it is appended, like the batches around it.
     ExpireProducers(Expiry),
@@ -27,14 +27,14 @@ pub struct Expiry {
     pub cutoff_ms: i64,
 }
 
-/// Where a batch has its offset.
+/// Marks a control entry, in the position where a batch has its offset.
 const MARK: i64 = -1;
 const TRIM: u8 = 1;
 const KEEP: u8 = 2;
 const EXPIRE_PRODUCERS: u8 = 3;
 
 impl Control {
-    /// Whether an entry's bytes are an order and not batches.
+    /// Returns whether an entry's bytes are a control entry rather than batches.
     pub fn is(data: &[u8]) -> bool {
         data.starts_with(&MARK.to_le_bytes())
     }

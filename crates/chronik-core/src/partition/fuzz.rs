@@ -74,7 +74,7 @@ fn win_election(replica: &mut Replica<()>) {
     }
 }
 
-/// Drains the replica with a disk that has no delay.
+/// Drains the replica with a disk that has no latency.
 fn persist(replica: &mut Replica<()>) {
     loop {
         let mut orders = Vec::new();

@@ -11,7 +11,7 @@ use crate::wire::{Reader, WireError, Writer};
 
 /// The state that a leader needs for the next append, and every replica for its own reads.
 ///
-/// What entries teach that are not committed yet can be taken back: see [`Log::truncate`].
+/// The effects of uncommitted entries can be rolled back: see [`Log::truncate`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     start_offset: i64,
@@ -21,9 +21,9 @@ pub struct Log {
     high_watermark: i64,
     epochs: Vec<EpochStart>,
     producers: Producers,
-    /// Entries up to here say nothing new about producers: a snapshot brought it all.
+    /// Entries up to this index do not update producer state: a snapshot already included them.
     producers_as_of: u64,
-    /// What stands for all records below an offset.
+    /// The state that replaces all records below an offset.
     kept: Option<(i64, Bytes)>,
     /// Entries that are appended and not yet committed.
     uncommitted: VecDeque<Appending>,
@@ -39,7 +39,7 @@ struct Appending {
     end_offset: i64,
     began_epoch: bool,
     undo: Vec<Undo>,
-    /// What is to be carried out once it is committed.
+    /// The control command to apply once the entry is committed.
     control: Option<Control>,
 }
 
@@ -50,20 +50,20 @@ struct Recorded {
     undo: Option<Undo>,
 }
 
-/// A leader epoch (its Raft term) and the first offset that it could give.
+/// A leader epoch (its Raft term) and its start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochStart {
     pub epoch: i32,
     pub offset: i64,
 }
 
-/// Where a batch went.
+/// The position assigned to a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Appended {
     At {
         base_offset: i64,
     },
-    /// It is in the log already; its answer waits until `last_offset` is committed.
+    /// It is a duplicate of a batch in the log; the response waits until `last_offset` is committed.
     Before(Seen),
 }
 
@@ -86,7 +86,7 @@ impl Log {
         self.end_offset
     }
 
-    /// Consumers see what lies below.
+    /// Consumers see the records below this offset.
     pub fn high_watermark(&self) -> i64 {
         self.high_watermark
     }
@@ -100,7 +100,7 @@ impl Log {
         &self.producers
     }
 
-    /// The state that stands for all records below its offset, if there is one.
+    /// Returns the state that replaces all records below its offset, if there is one.
     pub fn kept(&self) -> Option<&(i64, Bytes)> {
         self.kept.as_ref()
     }
@@ -113,14 +113,14 @@ impl Log {
         }
     }
 
-    /// Where a batch goes that is new.
+    /// Returns the position for a batch that is not a duplicate.
     pub(super) fn place_at_end(&self) -> Appended {
         Appended::At {
             base_offset: self.end_offset,
         }
     }
 
-    /// Takes note of a batch in the log; `batch` carries the offset that it was given.
+    /// Records a batch as appended; `batch` carries its assigned offset.
     pub fn record(&mut self, batch: &BatchHeader) {
         assert_eq!(
             batch.base_offset, self.end_offset,
@@ -156,8 +156,8 @@ impl Log {
         self.push(entry);
     }
 
-    /// Takes note of an entry as the group accepted it: of a peer's, or of one that was recorded here before it was
-    /// proposed. One that differs from what is here replaces it and all that follow.
+    /// Registers an entry that the Raft group accepted: one from a peer, or one that was recorded here before it was
+    /// proposed. A conflicting entry replaces the existing one and all that follow.
     pub fn entry(&mut self, index: u64, epoch: i32, data: &[u8]) {
         let at = self
             .uncommitted
@@ -185,7 +185,7 @@ impl Log {
         let batches = if control.is_some() { &[] } else { data };
         for batch in batch::each(batches) {
             let (header, _) = batch.expect("the leader checked what it proposed");
-            // Compaction leaves gaps: what was in them is not sent to anybody any more.
+            // Compaction leaves gaps: the records that were in them are no longer replicated.
             assert!(
                 header.base_offset >= self.end_offset,
                 "a log has no overlap"
@@ -205,7 +205,7 @@ impl Log {
         });
     }
 
-    /// Entries from `index` on are replaced: all that they taught is forgotten.
+    /// Discards the entries from `index` on and rolls back all their effects.
     pub fn truncate(&mut self, index: u64) {
         assert!(
             self.recorded.is_empty(),
@@ -240,7 +240,7 @@ impl Log {
         )
     }
 
-    /// Whether an entry replaces one that is here.
+    /// Returns whether an entry conflicts with, and so replaces, an existing one.
     pub fn replaces(&self, index: u64, epoch: i32) -> bool {
         let at = self
             .uncommitted
@@ -249,7 +249,7 @@ impl Log {
         known.is_some_and(|known| known.index != index || known.epoch != epoch)
     }
 
-    /// A planted fault: replaced entries would leave their producers behind.
+    /// An injected fault: replaced entries leave their producer state behind.
     pub(super) fn keep_producers(&mut self, index: u64) {
         let replaced = self
             .uncommitted
@@ -258,14 +258,14 @@ impl Log {
         replaced.for_each(|entry| entry.undo.clear());
     }
 
-    /// A planted fault.
+    /// An injected fault.
     pub(super) fn forget_producers(&mut self) {
         self.keep_producers(0);
         self.recorded.iter_mut().for_each(|batch| batch.undo = None);
         self.producers = Producers::default();
     }
 
-    /// A planted fault: the newest entry takes an offset more than it has records.
+    /// An injected fault: the newest entry takes one more offset than it has records.
     pub(super) fn lose_an_offset(&mut self) {
         self.end_offset += 1;
         if let Some(newest) = self.uncommitted.back_mut() {
@@ -278,7 +278,7 @@ impl Log {
         self.begin_epoch(epoch);
     }
 
-    /// Moves the high watermark to the end of the last entry at or below `index`; says whether it moved.
+    /// Moves the high watermark to the end of the last entry at or below `index`; returns whether it moved.
     pub fn committed(&mut self, index: u64) -> bool {
         let before = self.high_watermark;
         while let Some(entry) = self.uncommitted.pop_front_if(|entry| entry.index <= index) {
@@ -294,7 +294,7 @@ impl Log {
         self.high_watermark > before
     }
 
-    /// Records below `offset` are gone, for readers at once.
+    /// Advances the log start offset to `offset`; readers see the effect immediately.
     pub fn trim(&mut self, offset: i64) {
         assert!(
             offset <= self.high_watermark,
@@ -311,7 +311,7 @@ impl Log {
         }
     }
 
-    /// Entries that end before `offset` are gone, and their records with them.
+    /// Drops the entries that end before `offset`, and their records with them.
     pub fn trim_entries(&mut self, offset: i64) {
         self.first_entry_offset = self.first_entry_offset.max(offset);
         self.trim(offset);
@@ -332,7 +332,7 @@ impl Log {
         match (after.checked_sub(1), self.epochs.get(after)) {
             // Beyond the newest epoch nothing is known.
             (_, None) => None,
-            // Older than all that is kept: everything of it is gone.
+            // The epoch is older than all retained ones: all its records are deleted.
             (None, Some(_)) => Some((epoch, self.start_offset)),
             (Some(at), Some(next)) => Some((self.epochs[at].epoch, next.offset)),
         }
@@ -344,7 +344,7 @@ impl Log {
         Some(self.epochs[after.checked_sub(1)?].epoch)
     }
 
-    /// What a replica needs that gets no entries before the trim point: the state as of commit index `as_of`.
+    /// Encodes the state as of commit index `as_of`, for a replica that cannot get the entries before the trim point.
     pub fn snapshot(&self, as_of: u64) -> Bytes {
         let mut producers = self.producers.clone();
         let uncommitted = self.uncommitted.iter().rev();
@@ -386,8 +386,8 @@ impl Log {
         Ok(log)
     }
 
-    /// The log of a partition whose records are all gone: it goes on at `end_offset`. Who wrote them is forgotten, too:
-    /// a batch that is sent again would be taken for one that is there.
+    /// Returns the log of a partition that lost all its records: it continues at `end_offset`. Producer state is
+    /// dropped too, or a resent batch would be treated as a duplicate of one in the log.
     pub fn without_records(end_offset: i64, last_epoch: Option<i32>, kept: Option<Bytes>) -> Log {
         let epoch = last_epoch.map(|epoch| EpochStart { epoch, offset: 0 });
         Log {
@@ -436,7 +436,7 @@ impl Log {
         })
     }
 
-    /// An order that is committed. After a snapshot some come a second time, older than what it brought.
+    /// Applies a committed control entry. After a snapshot some are replayed that are older than the snapshot's state.
     fn carry_out(&mut self, control: Control) {
         let offset = control.offset();
         if let Control::Keep { offset, state } = control
@@ -456,7 +456,7 @@ impl Log {
         self.uncommitted.push_back(entry);
     }
 
-    /// Says whether an epoch began.
+    /// Returns whether a new epoch began.
     fn begin_epoch(&mut self, epoch: i32) -> bool {
         let newest = self.epochs.last().map_or(-1, |start| start.epoch);
         assert!(epoch >= newest, "epochs never fall along a log");

@@ -8,7 +8,7 @@ use super::batch::BatchHeader;
 use super::control::Expiry;
 use crate::wire::{Reader, WireError, Writer};
 
-/// Per producer the last batches, as many as a client may have in flight.
+/// Number of recent batches remembered per producer: as many as a client may have in flight.
 const REMEMBERED_BATCHES: usize = 5;
 /// Beyond this many producers the quarter that wrote longest ago is forgotten.
 const MAX_PRODUCERS: usize = 16_384;
@@ -46,7 +46,7 @@ pub struct Seen {
     pub max_timestamp: i64,
 }
 
-/// How to take a batch or an expiry back, if its entry is replaced.
+/// How to roll back a batch or an expiry if its entry is replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Undo {
     /// Unused for an expiry.
@@ -56,22 +56,22 @@ pub(super) struct Undo {
     evicted: Vec<(i64, Producer)>,
 }
 
-/// What was known of the producer.
+/// The producer's previous state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Before {
     /// Nothing, or an older epoch.
     Other(Option<Producer>),
-    /// The same but the newest batch; this one made room for it.
+    /// The same state without the newest batch, plus the batch that it evicted.
     Same { oldest: Option<Seen> },
     /// The entry is an expiry, and these were the time marks.
     Marks(Vec<TimeMark>),
 }
 
-/// What a batch is to a partition.
+/// Whether a batch is new to a partition or a duplicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     New,
-    /// It was appended before: the answer is that of the first time.
+    /// It was appended before: the response is that of the original.
     Duplicate(Seen),
 }
 
@@ -88,7 +88,8 @@ pub enum SequenceRefused {
 }
 
 impl Producers {
-    /// Judges a batch against everything appended so far. Batches without a producer id are always new.
+    /// Checks a batch's sequence and epoch against everything appended so far. Batches without a producer id are always
+    /// new.
     pub fn judge(&self, batch: &BatchHeader) -> Result<Verdict, SequenceRefused> {
         if !batch.is_idempotent() {
             return Ok(Verdict::New);
@@ -114,7 +115,7 @@ impl Producers {
         producer.judge(batch.base_sequence, last_sequence(batch))
     }
 
-    /// Takes note of a batch that is in the log at `base_offset`. None if it teaches nothing.
+    /// Records a batch that is in the log at `base_offset`. Returns none if it changes no producer state.
     pub(super) fn remember(&mut self, batch: &BatchHeader, base_offset: i64) -> Option<Undo> {
         if !batch.is_idempotent() {
             return None;
@@ -207,7 +208,7 @@ impl Producers {
         }
     }
 
-    /// Takes the newest batch or expiry back, as if it had never been there.
+    /// Rolls back the newest batch or expiry.
     pub(super) fn undo(&mut self, undo: Undo) {
         self.by_id.extend(undo.evicted);
         match undo.before {
@@ -400,7 +401,7 @@ fn decode_marks(input: &mut Reader<'_>) -> Result<Vec<TimeMark>, WireError> {
         .collect()
 }
 
-/// Sequences count from 0 to `i32::MAX` and begin anew.
+/// Sequences count from 0 to `i32::MAX` and then wrap around.
 fn following(sequence: i32) -> i32 {
     if sequence == i32::MAX {
         0

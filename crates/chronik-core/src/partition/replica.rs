@@ -1,8 +1,8 @@
-//! A partition on one node: a data group and the log that its entries make.
+//! A partition replica on one node: a data group and the log built from its entries.
 //!
-//! Batches go in with a ticket and their offsets come back once a majority holds them durably. The leader gives
+//! Batches go in with a ticket and their offsets come back once a majority holds them durably. The leader assigns
 //! offsets and epochs before it proposes, so that all replicas are byte-identical; every replica derives the rest,
-//! producers included, from the entries that its group accepts, and forgets it again when entries are replaced.
+//! producer state included, from the entries that its Raft group accepts, and rolls it back when entries are replaced.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,43 +20,43 @@ use crate::group::{
 };
 use crate::wire::Writer;
 
-/// When whoever sent a batch wants to hear of it.
+/// When the producer of a batch is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
     /// Once it is durable here; another leader may drop it.
     Leader,
-    /// Once it is in the log for ever and so many replicas hold it durably.
+    /// Once it is committed and the given number of replicas hold it durably.
     All { least_replicas: usize },
 }
 
-/// What became of a batch or of an order.
+/// The result of a batch or a control entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It is in the log for ever.
+    /// It is committed.
     Appended { base_offset: i64 },
     /// It is durable on the leader, and nothing more is promised.
     Written { base_offset: i64 },
-    /// The order is carried out here, and will be everywhere.
+    /// The control entry is applied on this replica, and will be on all others.
     Done,
-    /// It was not proposed: fewer replicas keep up than have to hold it.
+    /// It was not proposed: the ISR is smaller than the required number of replicas.
     NotEnoughReplicas,
     /// It is not in the log and never was proposed.
     Refused(Refused),
     /// It was not proposed: this replica does not lead, or not in the epoch that the sender expected.
     NotLeader(Leadership),
-    /// It was proposed, and whoever leads now decides its fate.
+    /// It was proposed, but leadership changed: the new leader decides whether it commits.
     Unknown,
 }
 
-/// What the owner of the I/O has to do, in this order. A ticket is whatever the owner knows a waiting client by.
+/// An action for the owner of the I/O, to be executed in order. A ticket is the owner's handle for a waiting client.
 #[derive(Debug)]
 pub enum Order<T> {
-    /// Everything but what the replica keeps for itself: commitment.
+    /// Any action of the Raft group except commit notifications, which the replica handles itself.
     Group(Action),
     Answer(T, Answer),
-    /// Readers may see the records below.
+    /// Consumers may see the records below this offset.
     HighWatermark(i64),
-    /// Records below this offset are gone, on all replicas alike: what holds only such may be trimmed in storage.
+    /// Records below this offset are deleted on all replicas: storage that holds only such records may be trimmed.
     LogStart(i64),
 }
 
@@ -64,14 +64,14 @@ pub enum Order<T> {
 pub struct Replica<T> {
     group: Group,
     log: Log,
-    /// Batches that no place was given to yet. They wait here while leadership is handed over.
+    /// Batches that have no offset yet. They wait here during a leadership transfer.
     arrived: VecDeque<Arrived<T>>,
-    /// What was proposed, in the order of the log, by how many replicas have to hold it: whoever asks for more than there
-    /// are holds nobody up who is content with fewer.
+    /// Proposals in log order, keyed by the number of replicas required, so that a request for more replicas than are
+    /// available does not block requests that need fewer.
     proposed: BTreeMap<usize, VecDeque<Proposed<T>>>,
-    /// The same, for those who only wait for this replica's disk.
+    /// The same, for requests that wait only for this replica's disk.
     written: VecDeque<Proposed<T>>,
-    /// Repeated batches whose first time is not committed yet.
+    /// Duplicate batches whose original is not committed yet.
     repeated: Vec<Repeated<T>>,
     actions: Vec<Action>,
     planted: Planted,
@@ -128,13 +128,13 @@ impl<T> Replica<T> {
         &self.log
     }
 
-    /// How many batches wait for leadership to be handed over, given up or confirmed.
+    /// Returns the number of batches that wait for leadership to be transferred, lost or confirmed.
     pub fn parked(&self) -> usize {
         self.arrived.len()
     }
 
-    /// Takes a checked batch; its place is given when the replica is drained. With `expected_epoch`, it is proposed
-    /// in that leader epoch or not at all.
+    /// Queues a validated batch; its offset is assigned when the replica is drained. With `expected_epoch`, it is
+    /// proposed in that leader epoch or not at all.
     pub fn produce(
         &mut self,
         ticket: T,
@@ -151,7 +151,7 @@ impl<T> Replica<T> {
         });
     }
 
-    /// Takes an order to all replicas; its offset is one below which everything is committed.
+    /// Queues a control entry for all replicas; everything below its offset must be committed.
     pub fn order(&mut self, ticket: T, control: Control, expected_epoch: Option<i32>) {
         let what = What::Control(control);
         self.arrived.push_back(Arrived {
@@ -253,7 +253,7 @@ impl<T> Replica<T> {
         }
     }
 
-    /// The same tail after every event: batches get their places, and what Raft wants becomes orders.
+    /// Runs after every event: assigns offsets to batches, and turns Raft's pending output into actions.
     pub fn drain(&mut self, out: &mut Vec<Order<T>>) {
         self.propose_arrived(out);
         loop {
@@ -270,7 +270,7 @@ impl<T> Replica<T> {
         }
     }
 
-    /// Everything that storage must remember, as of all orders that were given.
+    /// Encodes everything that storage must remember, as of all actions emitted so far.
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::new();
         out.u8(super::restore::VERSION);
@@ -279,7 +279,7 @@ impl<T> Replica<T> {
         out.finish()
     }
 
-    /// What another replica would need to begin here; none as long as this one knows nothing of the group.
+    /// Returns a snapshot from which another replica can start; none while this replica has no state of the group.
     pub fn snapshot(&self) -> Option<Install> {
         let state = self.log.snapshot(self.group.committed());
         self.group.snapshot(self.group.trim().index, state)
@@ -291,7 +291,8 @@ impl<T> Replica<T> {
         }
         match self.group.readiness() {
             Ok(()) => {}
-            // At most one election timeout, then it has happened, or it or the leadership is given up.
+            // This lasts at most one election timeout: then it has completed, or the transfer or the leadership is
+            // given up.
             Err(ProposeRefused::Transferring | ProposeRefused::NotReady) => return,
             Err(ProposeRefused::NotLeader) => {
                 let refused = Answer::NotLeader(self.group.leadership());
@@ -352,7 +353,7 @@ impl<T> Replica<T> {
         assert_eq!(proposed, Ok(first), "a group that is ready proposes");
     }
 
-    /// Judging and placing are one step, so that a repeated batch cannot slip in between.
+    /// Duplicate detection and offset assignment are one step, so that a duplicate cannot slip in between.
     fn place(
         &mut self,
         index: u64,
@@ -424,7 +425,7 @@ impl<T> Replica<T> {
         actions
     }
 
-    /// What the group accepted is what the log consists of.
+    /// Updates the log with the snapshot and entries that the Raft group accepted.
     fn accepted(&mut self, persist: &Persist) {
         if let Some(install) = &persist.install {
             self.log = Log::installed(&install.state)
@@ -461,7 +462,7 @@ impl<T> Replica<T> {
         self.answer_repeated(out);
     }
 
-    /// What is committed and held by as many replicas as whoever waits asks for.
+    /// Acknowledges proposals that are committed and held by the number of replicas that their request requires.
     fn answer_proposed(&mut self, out: &mut Vec<Order<T>>) {
         let committed = self.group.committed();
         for (least_replicas, waiting) in &mut self.proposed {
@@ -487,7 +488,8 @@ impl<T> Replica<T> {
         out.extend(answered.map(Repeated::answer));
     }
 
-    /// Another term or leader: proposed batches may still be committed by others, so their fate is unknown.
+    /// Handles a change of term or leader: another leader may still commit the proposed batches, so their outcome is
+    /// unknown.
     fn leadership_changed(&mut self, out: &mut Vec<Order<T>>) {
         let proposed = std::mem::take(&mut self.proposed).into_values().flatten();
         let proposed = proposed.chain(self.written.drain(..));

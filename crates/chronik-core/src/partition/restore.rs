@@ -1,4 +1,4 @@
-//! From what is on disk to a replica: a checkpoint, then every record after it in the order of writing.
+//! Rebuilds a replica from disk: a checkpoint, then every later record in write order.
 
 use chronik_fault::{Fault, Planted};
 use raft::eraftpb::Entry;
@@ -18,17 +18,17 @@ pub struct Restore {
 pub(super) const VERSION: u8 = 1;
 
 impl Restore {
-    /// A group that begins with these voters.
+    /// A newly created Raft group with these voters.
     pub fn born(voters: Vec<u64>) -> Restore {
         Restore::from_parts(Stored::new(voters), Log::default())
     }
 
-    /// A replica that joins a group and knows nothing of it.
+    /// An empty replica that joins an existing Raft group.
     pub fn joining() -> Restore {
         Restore::from_parts(Stored::empty(), Log::default())
     }
 
-    /// What [`Replica::encode`] wrote for a checkpoint.
+    /// Decodes a checkpoint written by [`Replica::encode`].
     pub fn decode(state: &[u8]) -> Result<Restore, WireError> {
         let mut input = Reader::new(state);
         match input.u8()? {
@@ -75,14 +75,14 @@ impl Restore {
         Ok(())
     }
 
-    /// Entries up to `trim` are gone, which only committed ones can be; the next one begins at `offset`.
+    /// Replays a trim up to `trim`, which implies that those entries were committed; the next one begins at `offset`.
     pub fn trim(&mut self, trim: Trim, offset: i64) {
         self.stored.trim(trim);
         self.log.committed(trim.index);
         self.log.trim_entries(offset);
     }
 
-    /// What is known of the group so far.
+    /// Returns the Raft group's state as replayed so far.
     pub fn stored(&self) -> &Stored {
         &self.stored
     }

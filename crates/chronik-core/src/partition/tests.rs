@@ -244,7 +244,7 @@ fn a_log_without_records_goes_on_where_they_ended() {
     );
     assert_eq!(installed.kept(), log.kept());
     assert_eq!(installed.epoch_end(6), Some((6, 40)));
-    // What was confirmed before is gone: sent again it is new.
+    // A previously acknowledged batch is gone, so resending it appends it as new.
     let mut batch = header(5, 0, 17, 1);
     batch.leader_epoch = 7;
     let again = append(&mut log, batch).unwrap();

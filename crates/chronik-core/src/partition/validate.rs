@@ -29,7 +29,7 @@ pub(super) fn validate(group: &Group, log: &Log, message: &Message) -> Result<()
     end_offset.map(drop).ok_or(InvalidMessage::Payload)
 }
 
-/// The end offset and the newest epoch of the log below `index`, including what `log` has not been told yet.
+/// Returns the end offset and the newest epoch of the log below `index`, including entries not yet applied to `log`.
 fn end_before(group: &Group, log: &Log, index: u64) -> (i64, i32) {
     let (snapshot, undrained) = group.undrained();
     let installed = snapshot.and_then(|install| Log::installed(&install.state).ok());

@@ -1,15 +1,15 @@
-//! The next step from the members that a group has to those that it should have.
+//! Plans the next step from a Raft group's current membership to its target.
 //!
-//! A replica learns first, and votes only once it has caught up; whom it replaces leaves in the same step, through a
-//! joint state, so that the group never has fewer voters that can be reached.
+//! A replica starts as a learner and becomes a voter only once it has caught up; the voter that it replaces leaves in
+//! the same step, through a joint state, so that the number of reachable voters never drops.
 
 use crate::catalog::Catalog;
 use crate::group::{Change, Members, Peer};
 use crate::ids::{GroupUid, NodeId};
 
-/// The changes to propose now; none if the group is as it should be or must wait. `wanted` are the voters that
-/// should be, `learners` those that should only learn, `peers` what the leader knows of the present members,
-/// `committed` how far the leader is.
+/// Returns the changes to propose now; none if the group is at its target or must wait. `wanted` are the target voters,
+/// `learners` the target learners, `peers` the leader's view of the current members, `committed` the leader's commit
+/// index.
 pub fn next_step(
     members: &Members,
     wanted: &[u64],
@@ -22,7 +22,7 @@ pub fn next_step(
     }
     let is_ready = |replica: u64| {
         let peer = peers.iter().find(|peer| peer.replica == replica);
-        // One that never answered counts as active at first, and lacks little of a short log.
+        // A peer that never responded counts as active at first, and is not far behind in a short log.
         peer.is_some_and(|peer| {
             peer.is_active && peer.matched > 0 && peer.matched + MOST_BEHIND >= committed
         })
@@ -33,7 +33,7 @@ pub fn next_step(
         .filter(learns)
         .find(|replica| is_ready(**replica));
     let leaving = members.voters.iter().find(|voter| !wanted.contains(voter));
-    // Who can vote does not wait for others that are still to learn, and may never come.
+    // A caught-up learner is promoted without waiting for other learners, which may never catch up.
     if let Some(ready) = ready {
         let leaves = leaving.map(|leaving| Change::Remove(*leaving));
         return Some([Change::Voter(*ready)].into_iter().chain(leaves).collect());
@@ -44,7 +44,7 @@ pub fn next_step(
         return Some(vec![Change::Learner(*replica)]);
     }
     match leaving {
-        // Nobody leaves before those who stay can vote.
+        // No voter is removed until all target replicas are voters.
         _ if wanted
             .iter()
             .any(|replica| members.learners.contains(replica)) =>
@@ -62,8 +62,8 @@ pub fn next_step(
     }
 }
 
-/// The voters and learners that a group should have while its move stands still: those that it has. `present` is the
-/// number that the same node has now, which is another one if it was wiped.
+/// Returns the target voters and learners of a group whose reassignment is paused: its current ones. `present` maps a
+/// replica id to the same node's current id, which differs if the node was wiped.
 pub fn as_they_are(members: &Members, present: impl Fn(u64) -> u64) -> (Vec<u64>, Vec<u64>) {
     let voters: Vec<u64> = members.voters.iter().copied().map(&present).collect();
     let learners = members.learners.iter().copied().map(&present);

@@ -1,4 +1,4 @@
-//! Pure planners: from what is to what should be next, for somebody else to carry out.
+//! Pure planners: they compute the next step from the current state, and the caller executes it.
 
 pub mod membership;
 pub mod placement;

@@ -1,22 +1,22 @@
-//! Where replicas of new partitions go, and who of them should lead.
+//! Replica placement and preferred leaders for new partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::Catalog;
 use crate::ids::NodeId;
 
-/// What a node carries already.
+/// A node's current load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Load {
     leads: usize,
     holds: usize,
 }
 
-/// Places `partitions` with `factor` replicas each, the preferred leader first. Leaders and replicas are spread
-/// evenly over the nodes with all that is there, and replicas of one partition over as many racks as there are.
-/// Nodes that are away, and founders that were never seen, hold replicas only where there are too few others, and lead
-/// nothing: they find what they should hold when they come. Drained nodes get nothing. None if there are fewer nodes than
-/// replicas.
+/// Places `partitions` with `factor` replicas each, the preferred leader first. Leaders and replicas are spread evenly
+/// over the nodes, counting existing partitions, and replicas of one partition over as many racks as possible.
+/// Unreachable nodes, and bootstrap voters that were never seen, get replicas only if there are too few other nodes,
+/// and lead nothing: they discover their replicas when they come up. Drained nodes get nothing. Returns none if there
+/// are fewer nodes than replicas.
 pub fn place(
     catalog: &Catalog,
     is_away: impl Fn(&NodeId) -> bool,
@@ -26,7 +26,8 @@ pub fn place(
     Placer::new(catalog).place(is_away, partitions, factor)
 }
 
-/// Places the topics of one request: it counts the catalog once, and each topic counts for the next.
+/// Places the topics of one request: it counts the catalog's load once, and each placed topic adds to the load for the
+/// next.
 pub struct Placer<'catalog> {
     catalog: &'catalog Catalog,
     loads: BTreeMap<NodeId, Load>,

@@ -1,7 +1,7 @@
-//! Which replicas should be elsewhere, and who should lead: as few moves as possible, the same for the same layout.
+//! Plans replica reassignments and preferred leaders: as few moves as possible, and deterministic for a given layout.
 //!
-//! A replica that moves is copied, so plans move only what a goal needs. Who leads is the order of the replicas alone,
-//! and costs nothing but an election.
+//! A reassigned replica must be copied, so plans move only what a goal needs. The preferred leader is determined by the
+//! order of the replicas alone, and changing it costs only an election.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,17 +11,17 @@ use crate::ids::{GroupUid, NodeId};
 /// What a plan is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// Every node holds its share, and leads its share.
+    /// Balances both replicas and leaders across the nodes.
     Balance,
-    /// Every node leads its share; nothing is copied.
+    /// Balances leaders only; no data is copied.
     Leaders,
-    /// A node holds nothing any more.
+    /// Moves all replicas off a node.
     Drain(NodeId),
-    /// A node that holds too little gets its share; nothing else moves.
+    /// Moves replicas to an underloaded node until it has its share; no other replicas move.
     Fill(NodeId),
 }
 
-/// Where everything is.
+/// The current replica assignment of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     /// Nodes that may get replicas, with their racks.
@@ -36,11 +36,11 @@ pub struct Placed {
     /// Partitions of one topic are kept apart where that costs nothing.
     pub topic: usize,
     pub replicas: Vec<NodeId>,
-    /// It moves already: it counts as being where it goes, and stays out of the plan.
+    /// Already being reassigned: it counts as being on its target nodes, and is left out of the plan.
     pub is_moving: bool,
 }
 
-/// A partition that other nodes should hold, or another one should lead.
+/// A change of a partition's replicas or preferred leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     pub group: GroupUid,
@@ -71,7 +71,7 @@ impl Change {
 }
 
 impl Layout {
-    /// What the catalog says, on the nodes that may get something.
+    /// Builds the layout from the catalog, with the nodes that may receive replicas.
     pub fn of(catalog: &Catalog, may_get: impl Fn(NodeId) -> bool) -> Layout {
         let nodes = catalog.nodes.values().filter(|node| may_get(node.id));
         let topics = catalog.topics.values().enumerate();
@@ -89,7 +89,7 @@ impl Layout {
         }
     }
 
-    /// How many replicas each node holds, and how many partitions it should lead.
+    /// Returns each node's number of replicas and of preferred leaderships.
     pub fn shares(&self) -> BTreeMap<NodeId, (usize, usize)> {
         let mut shares: BTreeMap<NodeId, (usize, usize)> =
             self.nodes.keys().map(|node| (*node, (0, 0))).collect();
@@ -142,7 +142,7 @@ pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, Impossible> {
     Ok(draft.changes(layout))
 }
 
-/// A layout that changes, with the figures that decide what is next.
+/// A layout being modified, with the counts that decide the next move.
 struct Draft<'a> {
     nodes: &'a BTreeMap<NodeId, Option<String>>,
     partitions: Vec<Placed>,
@@ -168,7 +168,7 @@ impl<'a> Draft<'a> {
         draft
     }
 
-    /// Replicas that share a rack go to one that has none, as long as there is one.
+    /// Moves replicas that share a rack to a rack without one, as long as such a rack exists.
     fn spread_over_racks(&mut self) {
         for at in 0..self.partitions.len() {
             while let Some((source, target)) = self.rack_repair(at) {
@@ -201,7 +201,8 @@ impl<'a> Draft<'a> {
         Some((*source, target))
     }
 
-    /// From the fullest to the emptiest, until no node holds two more than another that could take one.
+    /// Moves replicas from the fullest node to the emptiest, until no node holds two more than another that could take
+    /// one.
     fn even_out(&mut self, is_target: impl Fn(NodeId) -> bool) {
         while let Some((at, source, target)) = self.next_even(&is_target) {
             self.replace(at, source, target);
@@ -218,7 +219,7 @@ impl<'a> Draft<'a> {
             let targets = targets.iter();
             targets.map(move |target| (*source, *target))
         });
-        // A difference of one may be kept: moving it would only turn it around.
+        // A difference of one is acceptable: a move would only reverse it.
         let mut uneven: Vec<(NodeId, NodeId)> = pairs
             .filter(|(source, target)| self.holds[source] >= self.holds[target] + 2)
             .collect();
@@ -230,8 +231,8 @@ impl<'a> Draft<'a> {
         })
     }
 
-    /// The partition that goes from one node to another at the least harm: its topic crowds the source most, and its
-    /// leader stays.
+    /// Returns the best partition to move between two nodes: one whose topic is most concentrated on the source, and
+    /// whose leader stays.
     fn best_to_move(&self, source: NodeId, target: NodeId) -> Option<usize> {
         let crowds = |topic: usize, node: NodeId| {
             let count = self.of_topic.get(&(topic, node)).copied().unwrap_or(0);
@@ -292,7 +293,8 @@ impl<'a> Draft<'a> {
         free.min_by_key(|target| (usize::MAX - racks_with(*target), self.load(*target)))
     }
 
-    /// Leading goes from the node that leads most to one that leads two less, if need be by others in between.
+    /// Moves leaderships from the node with the most to one with at least two fewer, through intermediate nodes if
+    /// necessary.
     fn even_out_leaders(&mut self) {
         while let Some(path) = self.leader_path() {
             for (at, next) in path {
@@ -319,7 +321,7 @@ impl<'a> Draft<'a> {
         })
     }
 
-    /// For each node that leads and each that could instead, one partition with which it would be so.
+    /// For each pair of a leader node and a node that could take over, returns one partition that allows it.
     fn leader_edges(&self) -> BTreeMap<NodeId, BTreeMap<NodeId, usize>> {
         let mut edges: BTreeMap<NodeId, BTreeMap<NodeId, usize>> = BTreeMap::new();
         for (at, placed) in self.partitions.iter().enumerate() {
@@ -361,7 +363,7 @@ impl<'a> Draft<'a> {
         self.nodes.contains_key(&node)
     }
 
-    /// How many failure domains hold something: each rack is one, and each node that is in none.
+    /// Returns the number of failure domains that hold a replica: each rack is one, and so is each node without a rack.
     fn racks(&self, replicas: &[NodeId]) -> usize {
         let mut racks = BTreeSet::new();
         let mut alone = 0;
@@ -387,7 +389,8 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// The partitions whose leaders change, and to whom, on the shortest way from `source` to an end.
+/// Returns the partitions whose leaders change, with their new leaders, on the shortest path from `source` to an end
+/// node.
 fn shortest(
     edges: &BTreeMap<NodeId, BTreeMap<NodeId, usize>>,
     source: NodeId,

@@ -1,4 +1,4 @@
-//! Producers: idempotent ones that try again until they know, and plain ones that try once.
+//! Simulated producers: idempotent ones that retry until they know the outcome, and plain ones that try once.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use chronik_core::partition::batch::{self, BatchHeader, HEADER_LEN};
 use chronik_core::partition::{Acks, Answer};
 
-/// Whom an answer is for.
+/// Identifies the request that a response belongs to.
 pub(crate) type Ticket = u64;
 
 use crate::coverage::Coverage;
@@ -17,17 +17,17 @@ use crate::truth::BatchName;
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) group: usize,
-    /// Negative for one without sequences.
+    /// Negative for a non-idempotent producer.
     producer: i64,
     acks: Acks,
     most_in_flight: usize,
     is_known: bool,
     next_sequence: i32,
-    /// From the oldest batch that is not acknowledged on.
+    /// The batches from the oldest unacknowledged one on.
     window: VecDeque<Batch>,
-    /// The node that it believes to lead.
+    /// The node that the client believes to be the leader.
     target: usize,
-    /// When what is on its way counts as lost.
+    /// When in-flight requests time out.
     patience_ends: u64,
 }
 
@@ -41,7 +41,7 @@ struct Batch {
     attempts: u32,
 }
 
-/// A batch on its way to a node.
+/// A batch in flight to a node.
 #[derive(Debug)]
 pub(crate) struct Sent {
     pub(crate) ticket: Ticket,
@@ -55,13 +55,13 @@ pub(crate) struct Sent {
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     pub(crate) all: Vec<Client>,
-    /// Whom an answer is for.
+    /// The client and batch that each response belongs to.
     tickets: BTreeMap<Ticket, (usize, BatchName)>,
-    /// How many replicas were asked to hold what is on its way.
+    /// Number of replicas required to hold each in-flight batch.
     pub(crate) asked: BTreeMap<Ticket, usize>,
     next_ticket: Ticket,
     next_payload: u64,
-    /// No new batches: only what is not acknowledged yet.
+    /// Clients create no new batches and only resend unacknowledged ones.
     pub(crate) is_closing: bool,
 }
 
@@ -97,7 +97,7 @@ impl Clients {
         !self.all.iter().any(waits)
     }
 
-    /// A client's turn: it may write something new, and sends all that is not on its way.
+    /// Runs one client step: it may create a new batch, and sends every batch that is not in flight.
     pub(crate) fn act(
         &mut self,
         client: usize,
@@ -149,13 +149,13 @@ impl Clients {
             });
         }
         if who.producer < 0 {
-            // It never tries again, whatever became of the batch.
+            // It never retries, whatever happened to the batch.
             who.window.clear();
         }
         sent
     }
 
-    /// A batch of one record that somebody sends by hand, as the only producer.
+    /// Creates a single-record batch that is sent manually, from the only producer.
     pub(crate) fn by_hand(&mut self, target: usize, sequence: i32) -> Sent {
         if self.all.is_empty() {
             self.add(0, true, 0, Acks::All { least_replicas: 1 });
@@ -185,12 +185,13 @@ impl Clients {
         }
     }
 
-    /// What a ticket stands for.
+    /// Returns the batch that a ticket belongs to.
     pub(crate) fn name(&self, ticket: Ticket) -> BatchName {
         self.tickets[&ticket].1
     }
 
-    /// How many replicas must hold a batch before its client is told, unless it may have been told before.
+    /// Returns how many replicas must hold a batch before it is acknowledged, unless it may have been acknowledged
+    /// before.
     pub(crate) fn least_replicas(&self, ticket: Ticket) -> Option<usize> {
         let (client, name) = self.tickets.get(&ticket)?;
         let is_first = self.all[*client].attempts(*name) == 1;
@@ -236,7 +237,7 @@ impl Clients {
 }
 
 impl Client {
-    /// A partition that does not know the producer takes any first sequence: nothing overtakes the first batch.
+    /// A partition that does not know the producer accepts any first sequence, so no batch may overtake the first one.
     fn room(&self) -> usize {
         match self.is_known {
             true => self.most_in_flight,
@@ -289,7 +290,8 @@ impl Client {
             batch.is_acknowledged = true;
             batch.is_sent = true;
         }
-        // As many as the log remembers may be open, counted from the oldest: what follows it is open as well.
+        // At most as many batches as the log remembers may be outstanding, counted from the oldest unacknowledged one:
+        // all later ones count too.
         while self
             .window
             .pop_front_if(|batch| batch.is_acknowledged)

@@ -1,5 +1,5 @@
-//! A node's log as the write-ahead log keeps it: frames, one on its way at a time, in segments that are recycled,
-//! and a checkpoint. What is not synced may be lost, and what a restart finds may not be synced.
+//! Models a node's write-ahead log: frames, one in flight at a time, in segments that are recycled, plus a checkpoint.
+//! Unsynced data may be lost, and data found after a restart may be unsynced.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,18 +12,18 @@ use crate::machine::Restoring;
 use crate::mutants::Mutant;
 use crate::rng::Rng;
 
-/// What a replica has written down, of one group.
+/// A WAL record written by one group's replica.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
     pub(crate) group: usize,
-    /// One incarnation of a replica: records of an earlier one are dead.
+    /// The replica's incarnation: records of an earlier one are obsolete.
     pub(crate) replica: u64,
     pub(crate) what: What,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum What {
-    /// No voters: the replica joins a group that exists.
+    /// An empty voter list means that the replica joins an existing group.
     Create(Vec<u64>),
     Destroy,
     HardState(HardState),
@@ -33,7 +33,7 @@ pub(crate) enum What {
     Trim(Trim, i64),
 }
 
-/// Whom to tell once a frame is durable.
+/// The notification to deliver once a frame is durable.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Notice {
     Ready {
@@ -56,17 +56,17 @@ struct Frame {
     is_durable: bool,
 }
 
-/// What the disk holds of one replica: the part that readers see.
+/// One replica's data on disk, as readers see it.
 #[derive(Debug, Default)]
 pub(crate) struct Rows {
     pub(crate) replica: u64,
     pub(crate) trim: Trim,
     /// From `trim.index + 1` on, with the frame that holds them.
     entries: VecDeque<(Entry, u64)>,
-    /// Newest that is durable.
+    /// The latest durable hard state.
     pub(crate) hard_state: HardState,
     durable_trim: u64,
-    /// What an installed snapshot replaces, until it is durable itself.
+    /// The rows that an installed snapshot replaces, kept until the snapshot is durable.
     replaced: Option<Box<Rows>>,
     /// The newest trim that was submitted, and where the first kept entry begins.
     trim_submitted: (Trim, i64),
@@ -78,7 +78,7 @@ struct Checkpoint {
     states: Vec<State>,
 }
 
-/// One replica in a checkpoint: what it says of itself, and its trim, which the log knows earlier than it does.
+/// One replica in a checkpoint: its serialized state, and its trim point, which the log learns before the replica does.
 #[derive(Debug)]
 struct State {
     group: usize,
@@ -96,24 +96,24 @@ pub(crate) struct Disk {
     queued: Vec<Record>,
     queued_notices: Vec<Notice>,
     in_flight: Option<(Frame, Vec<Notice>)>,
-    /// The frame that takes what is queued now.
+    /// LSN of the frame that will hold the currently queued records.
     next_lsn: u64,
     durable_lsn: u64,
     checkpoint: Checkpoint,
     checkpoint_pending: Option<Checkpoint>,
     pub(crate) rows: BTreeMap<usize, Rows>,
-    /// No write ends before this time.
+    /// No write completes before this time.
     pub(crate) stalled_until: u64,
     /// No write begins before this time.
     pub(crate) full_until: u64,
 }
 
-/// How a process ends.
+/// How a process crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
     /// The kernel keeps what was written, synced or not.
     Kill,
-    /// Only what is synced is sure to stay.
+    /// Only synced data is guaranteed to survive.
     PowerCut,
 }
 
@@ -139,7 +139,7 @@ impl Disk {
         self.queued_notices.extend(notice);
     }
 
-    /// Begins to write what is queued; says whether it did.
+    /// Starts writing the queued records; returns whether it did.
     pub(crate) fn start(&mut self) -> bool {
         if self.in_flight.is_some() || (self.queued.is_empty() && self.queued_notices.is_empty()) {
             return false;
@@ -158,7 +158,7 @@ impl Disk {
         self.in_flight.is_none() && self.queued.is_empty()
     }
 
-    /// The frame on its way is synced.
+    /// Completes the fsync of the in-flight frame.
     pub(crate) fn synced(
         &mut self,
         mutant: Option<Mutant>,
@@ -182,12 +182,12 @@ impl Disk {
         notices
     }
 
-    /// Whether a frame ends where the submitted records end, as a checkpoint must.
+    /// Whether the submitted records end at a frame boundary, as a checkpoint requires.
     pub(crate) fn is_cut(&self) -> bool {
         self.queued.is_empty()
     }
 
-    /// States as of everything that was submitted.
+    /// Starts a checkpoint with states that reflect everything submitted so far.
     pub(crate) fn begin_checkpoint(&mut self, states: Vec<(usize, u64, Bytes)>) {
         let lsn = self.next_lsn - 1;
         let state = |(group, replica, bytes): (usize, u64, Bytes)| {
@@ -236,7 +236,7 @@ impl Disk {
         self.rows = self.read_rows();
     }
 
-    /// What a restart finds. First it syncs what it is going to trust.
+    /// Returns the state recovered at restart. First syncs the frames that it is going to trust.
     pub(crate) fn recover(&mut self, mutant: Option<Mutant>) -> BTreeMap<usize, (u64, Restoring)> {
         if mutant != Some(Mutant::UnsyncedFrameTrusted) {
             let frames = self.segments.iter_mut().flatten();
@@ -269,14 +269,14 @@ impl Disk {
         restored
     }
 
-    /// Up to where the checkpoint holds what a state group applied.
+    /// Returns a state group's applied index as recorded in the checkpoint.
     pub(crate) fn applied_in_checkpoint(&self, group: usize, replica: u64) -> u64 {
         let of_replica = |state: &&State| state.group == group && state.replica == replica;
         let state = self.checkpoint.states.iter().find(of_replica);
         state.map_or(0, |state| state.restore().stored().applied)
     }
 
-    /// Whether an entry is on this disk for good.
+    /// Whether an entry is durable on this disk.
     pub(crate) fn holds(&self, group: usize, replica: u64, index: u64, term: u64) -> bool {
         let Some(rows) = self.rows.get(&group).filter(|rows| rows.replica == replica) else {
             return false;
@@ -284,12 +284,12 @@ impl Disk {
         rows.holds(index, self.durable_lsn, |entry| entry.term == term)
     }
 
-    /// Whether everything of a replica up to `index` is on this disk for good.
+    /// Whether all of a replica's entries up to `index` are durable on this disk.
     pub(crate) fn is_durable_to(&self, group: usize, index: u64) -> bool {
         let Some(rows) = self.rows.get(&group) else {
             return false;
         };
-        // Frames are in order, so the newest row of them decides.
+        // Frames are synced in order, so checking the newest row is enough.
         rows.holds(index, self.durable_lsn, |_| true)
     }
 
@@ -330,7 +330,7 @@ impl Disk {
         }
     }
 
-    /// A segment goes when all its rows are dead as of the checkpoint, which holds the rest of it.
+    /// Recycles a segment once all its rows are obsolete as of the checkpoint, which covers the rest of its contents.
     fn recycle(&mut self, mutant: Option<Mutant>, coverage: &mut Coverage) {
         let active = self.segments.pop_back().expect("one segment is active");
         let before = self.segments.len();
@@ -340,7 +340,7 @@ impl Disk {
             let mut records = frame.records.iter();
             match frame.lsn <= checkpoint.lsn {
                 true => records.any(|record| checkpoint.needs(record, frame.lsn)),
-                // It has no row, but a vote that the checkpoint is too old for.
+                // The frame has no row, but it may hold a vote that is newer than the checkpoint.
                 false if forgets_votes => records.any(|record| !record.is_vote()),
                 false => true,
             }
@@ -351,7 +351,7 @@ impl Disk {
         self.segments.push_back(active);
     }
 
-    /// What the segments and the checkpoint say, as a reader would see it after a restart.
+    /// Rebuilds the rows from the segments and the checkpoint, as a reader would see them after a restart.
     fn read_rows(&self) -> BTreeMap<usize, Rows> {
         let mut rows: BTreeMap<usize, Rows> = BTreeMap::new();
         let mut ends = BTreeMap::new();
@@ -401,7 +401,7 @@ impl Record {
 }
 
 impl Checkpoint {
-    /// Whether a row was alive as of this checkpoint.
+    /// Whether a row was live as of this checkpoint.
     fn needs(&self, record: &Record, lsn: u64) -> bool {
         let What::Entry(entry) = &record.what else {
             return false;
@@ -429,7 +429,7 @@ impl State {
 }
 
 impl Rows {
-    /// Entries from `low` on that are durable, a few of them.
+    /// Returns a few durable entries from `low` on.
     pub(crate) fn read(&self, low: u64, high: u64, most: usize) -> Vec<Entry> {
         let Some(skipped) = low.checked_sub(self.trim.index + 1) else {
             return Vec::new();
@@ -454,7 +454,7 @@ impl Rows {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// The process knows that the trim is on disk.
+    /// Applies a trim that the process knows to be durable.
     pub(crate) fn trim_to(&mut self, trim: Trim) {
         while self.trim.index < trim.index && self.entries.pop_front().is_some() {
             self.trim.index += 1;
@@ -534,7 +534,7 @@ impl Rows {
     }
 }
 
-/// The rows that a checkpoint's state says are alive.
+/// Returns the rows that are live according to a checkpoint's state.
 fn covered_entries(
     frames: &[&Frame],
     group: usize,

@@ -1,4 +1,4 @@
-//! What a node hosts: a partition, or a state machine as the metadata group is one.
+//! The replicas that a node hosts: a partition, or a state machine like the metadata group.
 
 use std::collections::VecDeque;
 
@@ -24,18 +24,18 @@ pub(crate) enum Machine {
     State(Box<State>),
 }
 
-/// The state: which commands were applied, in one number.
+/// The state machine: a hash of the applied commands.
 pub(crate) struct State {
     group: Group,
     applied: u64,
     hash: u64,
     arrived: Vec<(Ticket, Bytes)>,
     waiting: VecDeque<(u64, Ticket)>,
-    /// What was applied since somebody looked.
+    /// What was applied since the last check.
     pub(crate) news: Vec<(u64, u64)>,
 }
 
-/// A replica that is being read from its disk.
+/// A replica that is being recovered from its disk.
 pub(crate) enum Restoring {
     Records(Box<Restore>),
     State {
@@ -83,7 +83,7 @@ impl Machine {
         }
     }
 
-    /// An order to all replicas; a state has none.
+    /// Proposes a control command to all replicas; a state machine has none.
     pub(crate) fn order(&mut self, ticket: Ticket, control: Control) {
         if let Machine::Records(replica) = self {
             replica.order(ticket, control, None);
@@ -183,7 +183,7 @@ impl Machine {
         }
     }
 
-    /// What an operator may ask for at any time.
+    /// Takes a snapshot, which an operator may request at any time.
     pub(crate) fn snapshot(&self) -> Option<Install> {
         match self {
             Machine::Records(replica) => replica.snapshot(),

@@ -1,7 +1,7 @@
-//! The deterministic simulator: clusters of replicas under faults, every step checked, every run given by a seed.
+//! The deterministic simulator: clusters of replicas under faults, every step checked, every run determined by a seed.
 //!
-//! `CHRONIK_SIM_SEEDS` says how many seeds a run tries, `CHRONIK_SIM_FROM` where it begins. Many seeds want the
-//! profile `simulation`: optimized, with every assertion.
+//! `CHRONIK_SIM_SEEDS` sets how many seeds a run tries, `CHRONIK_SIM_FROM` the first seed. For many seeds use the
+//! profile `simulation`: optimized, with all assertions enabled.
 
 mod clients;
 mod coverage;
@@ -63,7 +63,7 @@ fn the_same_seed_tells_the_same_story() {
     }
 }
 
-/// Each script is one story; its indented lines are what happens.
+/// Each script is one scenario; its indented lines are the expected output.
 macro_rules! stories {
     ($($name:ident),* $(,)?) => {
         $(#[test] fn $name() { script::check(include_str!(concat!("scripts/", stringify!($name), ".txt"))); })*
@@ -87,7 +87,7 @@ stories![
     a_hand_over_to_a_dead_node_ends,
 ];
 
-/// Seeds that once found something.
+/// Seeds that once found a bug.
 #[test]
 fn pinned_seeds_stay_sound() {
     for (seed, found) in seeds::PINNED {
@@ -97,7 +97,7 @@ fn pinned_seeds_stay_sound() {
     }
 }
 
-/// Each planted fault must be noticed. Without optimization this takes long: `cargo xtask sim --mutants` runs it.
+/// Every injected bug must be detected. This is slow without optimization: `cargo xtask sim --mutants` runs it.
 #[test]
 #[ignore = "minutes without optimization"]
 fn every_planted_fault_is_noticed() {

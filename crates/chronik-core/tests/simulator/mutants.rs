@@ -1,21 +1,21 @@
-//! The faults that are planted to show that the simulator would notice them.
+//! Bugs that are injected to show that the simulator would detect them.
 
 use chronik_fault::{Fault, Planted};
 
-/// One mistake, in the core or in the disk that it relies on.
+/// One injected bug, in the core or in the disk that it relies on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutant {
     Core(Fault),
     /// A segment is recycled although it holds the newest vote of an idle group.
     NewestVoteRecycled,
-    /// A replica whose birth was not on disk leads again without being elected.
+    /// A replica whose creation was not durable assumes initial leadership again without an election.
     InheritsTwice,
     /// A frame that was written and never synced is trusted after a restart.
     UnsyncedFrameTrusted,
 }
 
 impl Mutant {
-    /// What it plants into the core; nothing if it is one of the disk.
+    /// Returns the fault to inject into the core; none for a disk bug.
     pub(crate) fn planted(self) -> Planted {
         match self {
             Mutant::Core(fault) => Planted::new(fault),

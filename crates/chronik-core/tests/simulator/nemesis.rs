@@ -1,4 +1,4 @@
-//! What a seed decides: how the cluster is built, what goes wrong, and what its operator does meanwhile.
+//! Everything a seed determines: the cluster's configuration, the injected faults, and concurrent operator actions.
 
 use chronik_core::group::{Change, Members};
 use chronik_core::partition::{Acks, Control};
@@ -11,10 +11,10 @@ use crate::network::Weather;
 use crate::rng::Rng;
 use crate::world::{Event, World, slot};
 
-/// Nobody waits for what operators order.
+/// Ticket for operator commands, whose responses are ignored.
 pub(crate) const OPERATOR: Ticket = 0;
 
-/// The choices of a run that do not change.
+/// The fixed parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
@@ -29,19 +29,19 @@ pub(crate) struct Plan {
     pub(crate) cached_entries: u64,
     pub(crate) client_us: (u64, u64),
     pub(crate) client_loss: u64,
-    /// Replicas that must hold a batch before its client is told.
+    /// Number of replicas that must hold a batch before it is acknowledged.
     pub(crate) least_replicas: usize,
     pub(crate) nemesis_us: (u64, u64),
-    /// Things go wrong and operators are busy.
+    /// Enables fault injection and operator actions.
     pub(crate) is_rough: bool,
-    /// Operators make learners wait, too.
+    /// Operators also throttle learners.
     pub(crate) is_paced: bool,
-    /// Groups are led from birth on.
+    /// Groups start with an initial leader, without an election.
     pub(crate) has_heirs: bool,
 }
 
 impl Plan {
-    /// Every seed is another cluster in another weather.
+    /// Every seed gives a different cluster under different network conditions.
     pub(crate) fn random(seed: u64) -> Plan {
         let mut rng = Rng::new(seed.wrapping_mul(0x517c_c1b7_2722_0a95));
         let weathers = [
@@ -84,7 +84,7 @@ impl Plan {
         }
     }
 
-    /// A cluster in which nothing happens by itself but time.
+    /// A cluster without faults or background activity, in which only time advances.
     pub(crate) fn quiet(nodes: usize, voters: usize) -> Plan {
         Plan {
             seed: 0,
@@ -110,12 +110,12 @@ impl Plan {
         }
     }
 
-    /// The replicas that a group is born with.
+    /// Returns a group's initial replicas.
     pub(crate) fn founders(&self) -> Vec<u64> {
         (1..=self.voters as u64).collect()
     }
 
-    /// The node that leads a new group.
+    /// Returns the initial leader of a new group.
     pub(crate) fn heir(&self, group: usize) -> usize {
         group % self.voters
     }
@@ -144,7 +144,8 @@ impl World {
         }
     }
 
-    /// The first leader may lose its power before it has written anything, while others go on with what it sent.
+    /// The initial leader may lose power before it has written anything, while the followers continue with what it
+    /// sent.
     pub(crate) fn endanger_an_heir(&mut self) {
         let mut fate = Rng::new(self.plan.seed);
         let heir = self.plan.heir(0);
@@ -155,7 +156,7 @@ impl World {
         self.at(crash, Event::Crash(heir, Crash::PowerCut));
     }
 
-    /// Something goes wrong.
+    /// Injects a random fault.
     pub(crate) fn nemesis(&mut self) {
         if !self.plan.is_rough {
             return;
@@ -207,7 +208,7 @@ impl World {
                 self.network.weather.duplicated = 100;
             }
             _ => {
-                // All at once, as after a power cut of the room.
+                // All at once, as in a data center power failure.
                 for node in 0..nodes {
                     if self.rng.below(3) > 0 {
                         self.crash_for_a_while(node, Crash::PowerCut);
@@ -217,7 +218,7 @@ impl World {
         }
     }
 
-    /// A snapshot replaces a log: a good moment for a crash.
+    /// May schedule a crash while a snapshot replaces a log, which is a critical moment.
     pub(crate) fn tempt(&mut self, node: usize) {
         if self.plan.is_rough && self.rng.below(6) == 0 {
             let how = match self.rng.below(2) {
@@ -229,7 +230,7 @@ impl World {
         }
     }
 
-    /// What operators, retention and the node's own watchers do.
+    /// Performs a random action of an operator, retention or the node's own monitoring.
     pub(crate) fn operate(&mut self) {
         if !self.plan.is_rough {
             return;
@@ -265,7 +266,7 @@ impl World {
         }
     }
 
-    /// Another throttle for replicas on the move, a pause, or the end of either.
+    /// Changes the reassignment throttle, pauses catch-up, or lifts either.
     fn pace(&mut self, group: usize) {
         let limits = [None, Some(0), Some(200), Some(20_000)];
         let limit = *self.rng.pick(&limits).expect("there are limits");
@@ -282,7 +283,7 @@ impl World {
         }
     }
 
-    /// Retention, or somebody whose state stands for old records.
+    /// Trims the log, as retention does, or as a component does whose state replaces old records.
     fn shorten(&mut self, group: usize) {
         let Some(leader) = self.leader(group) else {
             return;
@@ -302,7 +303,7 @@ impl World {
         self.with_now(leader, group, |replica| replica.order(OPERATOR, control));
     }
 
-    /// A leader more often than not.
+    /// Picks a node to fail; more often than not a leader.
     fn victim(&mut self) -> usize {
         let any = self.rng.below(self.nodes.len() as u64) as usize;
         match self.rng.below(2) {
@@ -313,7 +314,7 @@ impl World {
 
     pub(crate) fn crash_for_a_while(&mut self, node: usize, how: Crash) {
         if !self.nodes[node].is_up {
-            // The room's power fails while the process is down: what the kernel kept is gone.
+            // Power fails while the process is down: the page cache is lost.
             if how == Crash::PowerCut {
                 self.crash(node, how);
             }
@@ -363,7 +364,7 @@ impl World {
         });
     }
 
-    /// A leader whose node hears no majority gives up; now and then one that is mistaken does.
+    /// A leader whose node cannot reach a majority steps down; occasionally one does so by mistake.
     fn abdicate_if_alone(&mut self, node: usize, group: usize) {
         let members = self.nodes[node].hosted[&group].replica.group().members();
         let answers = |replica: u64| {
@@ -390,7 +391,7 @@ impl World {
         self.coverage.transfers += u64::from(begun.is_some_and(|begun| begun.is_ok()));
     }
 
-    /// A change of members, as a mover of replicas would make it.
+    /// Makes a membership change, as a reassignment would.
     fn change(&mut self, group: usize) {
         let Some(leader) = self.leader(group) else {
             return;
@@ -428,14 +429,14 @@ impl World {
         self.with_now(leader, group, |replica| replica.change_members(&changes));
     }
 
-    /// A replica that is no member yet; if there is none, one is created for the next time.
+    /// Returns a replica that is not yet a member; if there is none, creates one for next time.
     fn newcomer(&mut self, group: usize, members: &Members) -> Option<u64> {
         for node in 0..self.nodes.len() {
             match self.nodes[node].hosted.get(&group) {
                 Some(hosted) => {
                     let id = hosted.id;
                     let is_new = !members.contains(id) && !self.truths[group].removed.contains(&id);
-                    // A replica is on disk before it is a member.
+                    // A replica must be durable before it becomes a member.
                     if is_new && self.nodes[node].disk.is_idle() {
                         return Some(id);
                     }
@@ -450,7 +451,7 @@ impl World {
         None
     }
 
-    /// Destroys replicas that are members no more, once every member knows it for good.
+    /// Destroys removed replicas once the removal is durable on every member.
     fn sweep(&mut self, group: usize) {
         let (_, members) = self.truths[group].members.clone();
         let knows = |replica: &u64| {

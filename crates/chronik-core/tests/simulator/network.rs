@@ -1,4 +1,4 @@
-//! The wires between nodes: two lanes per direction, ordered like a stream, with all that can happen to a stream.
+//! The simulated network: two lanes per direction, each ordered like a stream and subject to a stream's faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,18 +7,18 @@ use chronik_core::group::eraftpb::{Message, MessageType};
 use crate::coverage::Coverage;
 use crate::rng::Rng;
 
-/// How bad the network is, in parts of a thousand messages.
+/// Network fault rates, per thousand messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Weather {
     pub(crate) lost: u64,
     pub(crate) duplicated: u64,
-    /// A stream is opened anew while the old one still has messages: they arrive later.
+    /// A stream is reopened while the old one still has messages in flight, which then arrive late.
     pub(crate) overtaken: u64,
     pub(crate) least_delay_us: u64,
     pub(crate) most_delay_us: u64,
 }
 
-/// What is sent apart, so that a large append never delays a heartbeat.
+/// Separate streams, so that a large append never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
     Control,
@@ -28,7 +28,7 @@ enum Lane {
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     pub(crate) weather: Weather,
-    /// Directions in which nothing passes.
+    /// Directions in which all messages are dropped.
     cuts: BTreeSet<(usize, usize)>,
     /// When the newest message of a lane arrives.
     last_arrival: BTreeMap<(usize, usize, Lane), u64>,
@@ -42,7 +42,7 @@ impl Network {
         }
     }
 
-    /// When copies of a message arrive; never, if the list is empty.
+    /// Returns the arrival time of each copy of a message; empty if it is lost.
     pub(crate) fn send(
         &mut self,
         now: u64,

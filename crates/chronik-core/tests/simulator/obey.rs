@@ -1,4 +1,4 @@
-//! Obeys what replicas order, in their order, and checks every promise in the moment in which it is made.
+//! Executes the replicas' actions in order, and checks every guarantee at the moment it is given.
 
 use chronik_core::group::eraftpb::{Message, MessageType};
 use chronik_core::group::{Action, Leadership, Persist};
@@ -11,11 +11,11 @@ use crate::machine::{Machine, STATE_GROUP};
 use crate::nemesis::OPERATOR;
 use crate::world::{Event, World, slot};
 
-/// What the server waits for a proposal that says it.
+/// How long the server waits for a proposal to carry the commit index.
 const TELL_AFTER_US: u64 = 5_000;
 
 impl World {
-    /// Everything that follows from what a replica was told.
+    /// Executes all actions that result from a replica's inputs.
     pub(crate) fn settle(&mut self, node: usize, group: usize) {
         let Some(hosted) = self.nodes[node].hosted.get_mut(&group) else {
             return;
@@ -28,7 +28,7 @@ impl World {
         self.note_untold(node, group);
     }
 
-    /// Followers learn what is committed, if no proposal says it in time.
+    /// Schedules sending the commit index to followers, in case no proposal carries it in time.
     fn note_untold(&mut self, node: usize, group: usize) {
         let life = self.nodes[node].life;
         let Some(hosted) = self.nodes[node].hosted.get_mut(&group) else {
@@ -241,13 +241,13 @@ impl World {
         }
     }
 
-    /// What leaves must be true on disk already.
+    /// Checks that what an outgoing message claims is already durable.
     fn check_promise(&mut self, node: usize, group: usize, message: &Message) {
         let disk = &self.nodes[node].disk;
         let rows = &disk.rows[&group];
         let term = self.nodes[node].hosted[&group].replica.group().term();
         match message.get_msg_type() {
-            // One of an earlier term may speak of entries that were replaced meanwhile.
+            // A response from an earlier term may refer to entries that have since been replaced.
             MessageType::MsgAppendResponse if !message.reject && message.term == term => {
                 assert!(
                     disk.is_durable_to(group, message.index),
@@ -377,7 +377,7 @@ impl World {
         self.check_durable(node, group, &new);
     }
 
-    /// What becomes committed is on the disks of a majority, in the eyes of the disks.
+    /// Checks against the disks themselves that newly committed entries are durable on a majority.
     fn check_durable(&mut self, node: usize, group: usize, new: &[(u64, u64)]) {
         for &(index, term) in new {
             self.coverage.commits += 1;
@@ -386,7 +386,7 @@ impl World {
                 let disk = &self.nodes[slot(replica)].disk;
                 disk.holds(group, replica, index, term)
             };
-            // A change that is committed in the same moment is in effect for what follows.
+            // A membership change committed in the same step applies to the entries after it.
             let hosted = &self.nodes[node].hosted[&group];
             let mut members = hosted.members_before.iter().chain([&hosted.members]);
             assert!(
@@ -438,7 +438,7 @@ impl World {
             .tell(|| format!("{} may read as of {index}", node + 1));
     }
 
-    /// As many replicas hold it as the client asked for, in the eyes of their disks.
+    /// Checks against the disks that as many replicas hold the batch as the client required.
     fn check_held(&self, group: usize, ticket: Ticket, base_offset: i64) {
         let Some(least) = self.clients.least_replicas(ticket) else {
             return;
@@ -447,7 +447,7 @@ impl World {
         let Some((index, term)) = truth.place_of(base_offset) else {
             return;
         };
-        // Whoever was a member when it was written may have gone since then.
+        // A replica that was a member when the batch was written may have been removed since.
         if truth.members.0 > index {
             return;
         }

@@ -31,7 +31,7 @@ impl Rng {
         low + self.below(high - low + 1)
     }
 
-    /// True in `parts` of a thousand cases.
+    /// Returns true with a probability of `parts` per thousand.
     pub(crate) fn per_mille(&mut self, parts: u64) -> bool {
         parts > 0 && self.below(1000) < parts
     }

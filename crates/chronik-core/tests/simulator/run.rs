@@ -1,4 +1,4 @@
-//! One seed from its beginning to the point where everything has healed, and many seeds side by side.
+//! Runs one seed from its start until the cluster has healed, and many seeds in parallel.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,12 +14,12 @@ use crate::nemesis::Plan;
 use crate::trace::Trace;
 use crate::world::World;
 
-/// Events of a seed before it may heal.
+/// Number of events in a run before faults are healed.
 pub(crate) const STEPS: u64 = 20_000;
-/// Events within which a cluster without faults must have agreed.
+/// Maximum number of events that a fault-free cluster may take to converge.
 const STEPS_TO_HEAL: u64 = 60_000;
 
-/// A seed that broke something.
+/// A seed that violated an invariant.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) seed: u64,
@@ -27,7 +27,7 @@ pub(crate) struct Failure {
     pub(crate) reason: String,
 }
 
-/// What many seeds came to.
+/// The combined result of many seeds.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) seeds: u64,
@@ -35,7 +35,7 @@ pub(crate) struct Outcome {
     pub(crate) failures: Vec<Failure>,
 }
 
-/// Runs one seed; panics are what it found.
+/// Runs one seed; a panic is reported as a failure.
 pub(crate) fn run(seed: u64, trace: Trace, mutant: Option<Mutant>) -> Result<World, Failure> {
     let mut world = None;
     let ran = quietly(|| {
@@ -51,7 +51,7 @@ pub(crate) fn run(seed: u64, trace: Trace, mutant: Option<Mutant>) -> Result<Wor
     }
 }
 
-/// Runs seeds on two threads until one fails, if `stops` says so, or all are through.
+/// Runs seeds on two threads until all are done or, if `stops` is set, one fails.
 pub(crate) fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
     mutant: Option<Mutant>,
@@ -85,7 +85,7 @@ pub(crate) fn run_all(
 }
 
 impl World {
-    /// Everything is repaired; after a while all replicas must agree and every producer know.
+    /// Heals all faults; all replicas must then converge and every producer must learn its outcomes.
     fn heal(&mut self) {
         self.plan.is_rough = false;
         self.plan.client_loss = 0;
@@ -133,7 +133,7 @@ impl World {
         !members.is_joint() && everyone.copied().all(is_there)
     }
 
-    /// All replicas made the same log of the same entries.
+    /// Checks that all replicas built the same log from the same entries.
     fn compare(&self) {
         for group in 0..self.plan.groups {
             let members = &self.truths[group].members.1;
@@ -199,7 +199,7 @@ thread_local! {
     static PLACE: Cell<String> = const { Cell::new(String::new()) };
 }
 
-/// Runs something whose panics are results and not noise.
+/// Runs a closure and returns its panic as an error instead of printing it.
 fn quietly(act: impl FnOnce()) -> Result<(), String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

@@ -1,6 +1,6 @@
-//! Plays a script: one command a line, and what happens must be the indented lines below it.
+//! Runs a script: one command per line, with the expected output in the indented lines below it.
 //!
-//! Nodes are numbered from 1. Nothing happens by itself: messages take 1 ms, a sync 0.5 ms, a tick 10 ms.
+//! Nodes are numbered from 1. Nothing happens spontaneously: messages take 1 ms, a sync 0.5 ms, a tick 10 ms.
 
 use std::fmt::Write as _;
 
@@ -102,7 +102,7 @@ fn cut(world: &mut World, what: &str) {
     }
 }
 
-/// A stalled disk goes on.
+/// Resumes a stalled disk.
 fn flow(world: &mut World, node: usize) {
     world.nodes[node].disk.stalled_until = 0;
     let life = world.nodes[node].life;
@@ -111,7 +111,7 @@ fn flow(world: &mut World, node: usize) {
     }
 }
 
-/// To the named node, or to the next one.
+/// Transfers leadership to the named node, or to the next one.
 fn step_down(world: &mut World, leader: usize, to: Option<&str>) {
     let members = world.nodes[leader].hosted[&0].replica.group().members();
     let me = replica_on(world, leader);
@@ -147,7 +147,8 @@ fn change(world: &mut World, words: &[&str]) {
     }
 }
 
-/// `pace 1 4`: what node 4 lacks waits on node 1 until it is released. `pace 1`: nobody has to wait.
+/// `pace 1 4`: node 1 holds back the entries that node 4 lacks until they are released. `pace 1`: no replica is
+/// throttled.
 fn pace(world: &mut World, words: &[&str]) {
     let paced = words[1..].iter().map(|word| node(Some(word)));
     let paced: Vec<u64> = paced.map(|node| replica_on(world, node)).collect();

@@ -1,8 +1,8 @@
-//! Seeds that found a mistake, and what it was. They run with every test.
+//! Seeds that found a bug, and what it was. They run with every test run.
 //!
-//! A change of what seeds decide gives each of them another story; a story worth keeping for ever is a script.
+//! Changing what seeds decide changes the run of each; a scenario worth keeping permanently belongs in a script.
 
-/// The seed, and the promise that it saw broken.
+/// The seed, and the invariant that it saw violated.
 pub(crate) const PINNED: &[(u64, &str)] = &[
     (
         158,

@@ -2,12 +2,12 @@
 
 use std::fmt::Write as _;
 
-/// The story of one run.
+/// The trace of one run.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     hash: u64,
     text: Option<String>,
-    /// Only what people want to read in a script.
+    /// Only the human-readable lines shown in a script.
     told: Option<String>,
 }
 
@@ -20,7 +20,7 @@ impl Trace {
         }
     }
 
-    /// Keeps what [`Trace::tell`] is told.
+    /// Keeps the lines passed to [`Trace::tell`].
     pub(crate) fn telling() -> Trace {
         Trace {
             told: Some(String::new()),
@@ -50,7 +50,7 @@ impl Trace {
         }
     }
 
-    /// A line for a script's reader.
+    /// Records a line of script output.
     pub(crate) fn tell(&mut self, line: impl FnOnce() -> String) {
         if let Some(told) = &mut self.told {
             writeln!(told, "  {}", line()).expect("a string takes everything");

@@ -1,4 +1,4 @@
-//! What must hold, checked at every step against one history that all replicas share.
+//! The invariants, checked at every step against one history that all replicas share.
 
 use std::collections::BTreeMap;
 
@@ -17,20 +17,20 @@ pub(crate) struct Truth {
     is_state: bool,
     /// The state after each applied entry.
     states: BTreeMap<u64, u64>,
-    /// Every entry that any replica ever had: what it holds and the term before it.
+    /// Every entry that any replica ever had: its content and the previous entry's term.
     entries: BTreeMap<(u64, u64), (u64, u64)>,
     leaders: BTreeMap<u64, u64>,
-    /// Who got the vote of a replica in a term.
+    /// The candidate that each replica voted for in each term.
     votes: BTreeMap<(u64, u64), u64>,
-    /// Where a batch of an idempotent producer is, by producer and first sequence.
+    /// Offset of each idempotent batch, by producer and first sequence.
     batches: BTreeMap<(i64, i32), i64>,
     next_sequence: BTreeMap<i64, i32>,
-    /// Where a batch without a producer is, by its payload.
+    /// Offset of each non-idempotent batch, by payload.
     plain: BTreeMap<u64, i64>,
-    /// The newest committed members, and as of which index.
+    /// The latest committed membership and its index.
     pub(crate) members: (u64, Members),
     pub(crate) removed: Vec<u64>,
-    /// Where the log begins by order, and the newest state that stands for older records.
+    /// The log start offset set by control commands, and the latest state that replaces older records.
     pub(crate) start_offset: i64,
     pub(crate) kept: Option<(i64, Bytes)>,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Truth {
 struct Committed {
     term: u64,
     content: u64,
-    /// The term of the first replica that knew.
+    /// The term of the first replica that saw it committed.
     known_in: u64,
     end_offset: i64,
 }
@@ -64,7 +64,7 @@ impl Truth {
         self.committed.len() as u64 + 1
     }
 
-    /// The offset after an entry that is committed.
+    /// Returns the offset after a committed entry.
     pub(crate) fn end_offset(&self, index: u64) -> i64 {
         let at = (index as usize).checked_sub(2);
         at.map_or(0, |at| self.committed[at].end_offset)
@@ -79,7 +79,7 @@ impl Truth {
         Some((at as u64 + 2, entry.term))
     }
 
-    /// Log matching: the same index and term mean the same content and the same past.
+    /// Log matching: the same index and term imply the same content and the same preceding entries.
     pub(crate) fn appended(&mut self, entry: &Entry, previous_term: u64) {
         let content = content(entry);
         let known = self
@@ -105,7 +105,8 @@ impl Truth {
     ) {
         let leader = *self.leaders.entry(term).or_insert(replica);
         assert_eq!(leader, replica, "one leader per term: term {term} has two");
-        // What is committed is known in terms that never fall, so the last one of an earlier term decides.
+        // The terms in which entries became known as committed never decrease, so checking the last one from an earlier
+        // term is enough.
         let earlier = self
             .committed
             .partition_point(|entry| entry.known_in < term);
@@ -128,7 +129,8 @@ impl Truth {
         );
     }
 
-    /// State machine safety: what one replica knows to be committed, all of them agree on. Says whether it is new.
+    /// State machine safety: all replicas agree on an entry that any of them knows to be committed. Returns whether it
+    /// is newly committed.
     pub(crate) fn commits(&mut self, entry: &Entry, known_in: u64) -> bool {
         let content = content(entry);
         let at = (entry.index - 2) as usize;
@@ -164,7 +166,7 @@ impl Truth {
         true
     }
 
-    /// What is acknowledged is committed, at the offset that was told.
+    /// An acknowledged batch is committed, at the offset that the client was given.
     pub(crate) fn acknowledged(&self, name: BatchName, base_offset: i64) {
         let place = match name {
             BatchName::Idempotent { producer, sequence } => self.batches.get(&(producer, sequence)),

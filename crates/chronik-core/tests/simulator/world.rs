@@ -1,4 +1,4 @@
-//! The world: nodes, wires, clients and time, in one loop that a seed decides.
+//! The simulated world: nodes, network, clients and time, in one event loop determined by a seed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -41,16 +41,16 @@ pub(crate) struct World {
 
 pub(crate) struct Node {
     pub(crate) is_up: bool,
-    /// Counts the lives of the process.
+    /// Incarnation of the process, incremented on restart.
     pub(crate) life: u64,
     pub(crate) tick_us: u64,
     pub(crate) disk: Disk,
-    /// Of what paced learners get from here.
+    /// Limits catch-up traffic from this node to throttled learners.
     pub(crate) throttle: Throttle,
     pub(crate) hosted: BTreeMap<usize, Hosted>,
-    /// Replicas that were ever created here, for the next incarnation's number.
+    /// Number of replicas ever created on this node, used to number the next incarnation.
     pub(crate) incarnations: u64,
-    /// Groups whose replicas were destroyed here, as their catalog knows.
+    /// Groups whose replicas were destroyed on this node, as the catalog would record.
     left: BTreeSet<usize>,
 }
 
@@ -58,15 +58,15 @@ pub(crate) struct Node {
 pub(crate) struct Hosted {
     pub(crate) id: u64,
     pub(crate) replica: Machine,
-    /// Up to here its commits were compared with the truth.
+    /// Its commits have been checked against the shared history up to this index.
     pub(crate) seen_commit: u64,
     pub(crate) high_watermark: i64,
     pub(crate) members: Members,
-    /// Those that were in effect until the last event.
+    /// The memberships that were in effect until the last event.
     pub(crate) members_before: Vec<Members>,
-    /// Rounds of reads, and the least index that they may be answered with.
+    /// Pending read rounds, each with the lowest index that it may be answered with.
     pub(crate) reads: VecDeque<(u64, u64)>,
-    /// It will tell its followers what is committed.
+    /// A commit notification to its followers is scheduled.
     pub(crate) tells: bool,
 }
 
@@ -111,10 +111,10 @@ pub(crate) enum Event {
     Operator,
 }
 
-/// Replica numbers of one slot are this far apart.
+/// Distance between the ids of successive replicas on one node.
 const INCARNATION: u64 = 100;
 
-/// The node that a replica lives on.
+/// Returns the node that hosts a replica.
 pub(crate) fn slot(replica: u64) -> usize {
     ((replica - 1) % INCARNATION) as usize
 }
@@ -141,7 +141,7 @@ impl World {
         world
     }
 
-    /// One event. Every check is made on the way; what fails panics.
+    /// Processes one event, running all checks along the way; a failed check panics.
     pub(crate) fn step(&mut self) {
         let Reverse((at, _, place)) = self.queue.pop().expect("clocks never stop");
         self.now = at;
@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    /// Lets time pass.
+    /// Processes events until the given time.
     pub(crate) fn run_until(&mut self, time: u64) {
         while self
             .queue
@@ -228,7 +228,7 @@ impl World {
         self.queue.push(Reverse((time, self.scheduled, place)));
     }
 
-    /// Lets a replica do something, and then everything that follows from it.
+    /// Runs `act` on a replica, then executes all resulting actions.
     pub(crate) fn with<T>(
         &mut self,
         node: usize,
@@ -243,7 +243,7 @@ impl World {
         Some(result)
     }
 
-    /// The same, in whatever life the node is.
+    /// The same, in the node's current incarnation.
     pub(crate) fn with_now<T>(
         &mut self,
         node: usize,
@@ -286,7 +286,7 @@ impl World {
         self.bear_again(node);
     }
 
-    /// What was born here and is not on the disk: the catalog says it once more.
+    /// Recreates initial replicas whose creation did not reach the disk, as the catalog would.
     fn bear_again(&mut self, node: usize) {
         let is_founder = node < self.plan.voters;
         for group in (0..self.plan.groups).filter(|_| is_founder) {
@@ -412,7 +412,7 @@ impl World {
         self.start_write(node);
     }
 
-    /// Asks for a linearizable read: it must see everything that is committed now.
+    /// Requests a linearizable read: it must see everything that is committed now.
     pub(crate) fn read(&mut self, node: usize, group: usize) {
         let floor = self.truths[group].committed();
         let Some(hosted) = self.nodes[node].hosted.get_mut(&group) else {
@@ -423,7 +423,7 @@ impl World {
         self.settle(node, group);
     }
 
-    /// The node that leads a group, in the eyes of the leader itself.
+    /// Returns the node that considers itself the group's leader.
     pub(crate) fn leader(&self, group: usize) -> Option<usize> {
         let leads = |node: &&Node| {
             let hosted = node.hosted.get(&group);
@@ -525,7 +525,7 @@ impl World {
         }
     }
 
-    /// Sends a paced learner what has waited longest; says whether there was anything.
+    /// Sends the longest-waiting message to a throttled learner; returns whether there was one.
     pub(crate) fn release(&mut self, node: usize, group: usize) -> bool {
         let Node {
             hosted, throttle, ..
@@ -623,7 +623,7 @@ impl World {
         let voters = self.nodes[target].hosted[&group].members.voters.len();
         let acks = match acks {
             Acks::Leader => Acks::Leader,
-            // Nobody asks for more replicas than there are.
+            // Clients never require more replicas than exist.
             Acks::All { least_replicas } => {
                 let least_replicas = least_replicas.min(voters);
                 self.clients.asked.insert(ticket, least_replicas);

@@ -7,7 +7,7 @@ use super::tool::{install_once, require, run};
 use crate::error::LocalError;
 use crate::paths::target_dir;
 
-/// `group:artifact:version`, without anything transitive left out.
+/// `group:artifact:version`; no transitive dependency is excluded.
 pub type Coordinate<'a> = (&'a str, &'a str, &'a str);
 
 /// Copies the artifacts and everything they need at run time; returns the class path `dir/*`.
@@ -44,7 +44,7 @@ pub fn compile(name: &str, sources: &[PathBuf], class_path: &str) -> Result<Path
     Ok(classes)
 }
 
-/// Java 17 and Maven, or the command that installs them.
+/// Checks for Java 17 and Maven; the error names the command that installs them.
 pub fn require_java() -> Result<(), LocalError> {
     const NEXT_STEP: &str = "apt-get install -y openjdk-17-jdk-headless maven";
     require("java", NEXT_STEP)?;

@@ -1,4 +1,5 @@
-//! Programs of other people that tests need: found, or installed into the build directory by a pinned version.
+//! Third-party programs that tests need: found on the machine, or installed into the build directory at a pinned
+//! version.
 
 pub mod maven;
 pub mod schemathesis;

@@ -1,24 +1,24 @@
-//! Schemathesis: asks an HTTP API what its own document says that it takes, and much that it does not.
+//! Schemathesis: sends an HTTP API requests that its OpenAPI document allows, and many that it does not.
 
 use std::process::Command;
 
 use super::{run, venv};
 use crate::error::LocalError;
 
-/// Everything that it needs, in versions that do not change by themselves.
+/// Its requirements, at pinned versions.
 const REQUIREMENTS: &str = "\
 hypothesis==6.170.17
 jsonschema_rs==0.60.3
 schemathesis==4.32.5
 ";
-/// An answer of the server's own fault, or one that is not as the document says.
+/// Fails on a server error, or on a response that does not conform to the document.
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
 response_schema_conformance,allow_header_conformance";
-/// Some questions wait for other nodes.
+/// Some requests wait for other nodes.
 const REQUEST_SECONDS: &str = "20";
 
-/// Tries every operation of the document at `url` with so many questions, but for those whose path fits
-/// `passed_over`. What it found wrong is the error.
+/// Tests every operation of the document at `url` with this many requests, except those whose path matches
+/// `passed_over`. Findings are returned as the error.
 pub fn try_api(
     url: &str,
     questions: u32,
@@ -28,7 +28,7 @@ pub fn try_api(
     let python = venv::python("schemathesis", REQUIREMENTS)?;
     let program = python.with_file_name("st");
     let mut schemathesis = Command::new(&program);
-    // It writes where it stands.
+    // It writes files into its working directory.
     schemathesis.current_dir(program.parent().expect("the folder of a program"));
     schemathesis
         .env("NO_COLOR", "1")

@@ -26,7 +26,7 @@ pub fn require(tool: &'static str, next_step: &'static str) -> Result<(), LocalE
     }
 }
 
-/// Runs a command to its end; a failure carries everything it said.
+/// Runs a command to completion; on failure the error carries all its output.
 pub fn run(what: &str, command: &mut Command) -> Result<String, LocalError> {
     let output = command
         .stdin(Stdio::null())

@@ -1,4 +1,4 @@
-//! A topic, created on any node.
+//! Creates a topic through any node.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use super::ask_within;
 /// No creation takes longer, not even of thousands of partitions on a busy machine.
 const BOUND: Duration = Duration::from_secs(30);
 
-/// Creates a topic and returns Kafka's error number; 0 is none.
+/// Creates a topic and returns the Kafka error code; 0 means success.
 pub fn create_topic(
     address: SocketAddr,
     name: &str,

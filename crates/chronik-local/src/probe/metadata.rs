@@ -1,4 +1,4 @@
-//! What a node says of its cluster: brokers, topics, and who leads which partition.
+//! A node's Metadata response: brokers, topics and partition leaders.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ pub struct Broker {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
     pub name: String,
-    /// Kafka's error number; 0 is none.
+    /// Kafka error code; 0 means no error.
     pub error: i16,
     pub partitions: Vec<Partition>,
 }
@@ -32,18 +32,18 @@ pub struct Topic {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
     pub index: i32,
-    /// Kafka's error number; 0 is none.
+    /// Kafka error code; 0 means no error.
     pub error: i16,
-    /// None while nobody leads.
+    /// None while there is no leader.
     pub leader: Option<i32>,
     pub replicas: Vec<i32>,
     pub in_sync: Vec<i32>,
 }
 
-/// Asks for all topics, or for those that are named; asking creates none.
+/// Requests metadata for all topics or the named ones, without auto-creating any.
 pub fn metadata(address: SocketAddr, topics: Option<&[&str]>) -> io::Result<Metadata> {
     const METADATA: u16 = 3;
-    /// The oldest version that says not to create topics.
+    /// The oldest version that can disable topic auto-creation.
     const VERSION: u16 = 4;
     let mut body = Vec::new();
     match topics {
@@ -114,7 +114,7 @@ fn partition(reader: &mut Reader<'_>) -> Option<Partition> {
     })
 }
 
-/// -1 stands for nobody.
+/// -1 means no node.
 fn known(id: i32) -> Option<i32> {
     (id >= 0).then_some(id)
 }
@@ -141,7 +141,7 @@ impl Reader<'_> {
         self.take().map(i32::from_be_bytes)
     }
 
-    /// Text; nothing where there is none.
+    /// Reads a string; null becomes empty.
     fn text(&mut self) -> Option<String> {
         let len = usize::try_from(self.i16()?).unwrap_or(0);
         let (taken, rest) = self.0.split_at_checked(len)?;

@@ -1,4 +1,4 @@
-//! Makes frames of what is waiting, writes and syncs them.
+//! Packs queued tasks into frames, writes them and fsyncs them.
 
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
@@ -23,7 +23,7 @@ struct Frame<T> {
 }
 
 impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
-    /// Writes one frame of what is waiting; `false` if there is no space for a segment.
+    /// Writes one frame of queued tasks; returns `false` if there is no disk space for a segment.
     pub(super) fn write_frame(&mut self) -> Result<bool, WalError> {
         let mut frame = self.fill_frame()?;
         if frame.records == 0 && frame.done.is_empty() {

@@ -1,6 +1,5 @@
-//! The WAL thread: one loop that turns everything queued into a frame, writes it, syncs it
-//! and says so. One write is in flight at a time, so nothing but the newest frame can be
-//! torn.
+//! The WAL thread: one loop that turns everything queued into a frame, writes it, fsyncs it and notifies the owner. One
+//! write is in flight at a time, so only the newest frame can be torn.
 
 mod frames;
 mod upkeep;
@@ -38,7 +37,7 @@ pub(crate) enum Command<T> {
     Submit(Vec<Task<T>>),
     Checkpoint(Vec<(GroupUid, Bytes)>),
     Rewrite(RewriteOrder),
-    /// The helper has something to report.
+    /// The helper thread has a report.
     Wake,
     Close,
 }
@@ -90,7 +89,7 @@ pub(crate) struct Appender<T, S> {
     pub(crate) state: LoopState<T>,
 }
 
-/// What only the loop itself knows.
+/// State that is private to the loop.
 pub(crate) struct LoopState<T> {
     buffer: AlignedBuffer,
     work: VecDeque<Work<T>>,
@@ -99,11 +98,11 @@ pub(crate) struct LoopState<T> {
     backlog: VecDeque<Job>,
     closing: bool,
     defrag_runs: bool,
-    /// Segments that could not be copied: what is alive in them stays where it is.
+    /// Segments that could not be copied: their live entries stay in place.
     unreadable: BTreeSet<u32>,
-    /// Begins with the next checkpoint, once no copy is made.
+    /// Queued rewrites; each starts at the next checkpoint at which no copy is running.
     rewrites: VecDeque<RewriteOrder>,
-    /// The one that is being carried out.
+    /// The group whose rewrite is in progress.
     rewriting: Option<GroupUid>,
     last_frame_bytes: usize,
     linger_pause: u32,
@@ -153,7 +152,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
 
     fn append_until_closed(&mut self) -> Result<(), WalError> {
         loop {
-            // In this order: a wake-up that is taken here announces a report that is there.
+            // The order matters: the report that a wake-up announces is already queued when the wake-up is received.
             self.drain_commands();
             self.take_reports()?;
             self.hand_out_jobs();
@@ -173,7 +172,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
 
     fn wait_for_command(&mut self) {
         if self.counters.is_closing() {
-            // What was submitted before is in the queue by now.
+            // Everything submitted before the close is in the queue by now.
             self.drain_commands();
             self.state.closing = true;
             return;
@@ -226,7 +225,8 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         }
     }
 
-    /// Waits a moment for company, if recent frames were tiny and waiting has paid lately.
+    /// Waits briefly for more tasks to share the group commit, if recent frames were tiny and waiting has paid off
+    /// lately.
     fn linger(&mut self) {
         let tiny = self.state.last_frame_bytes.max(self.state.work_bytes) < TINY_FRAME_BYTES;
         if !tiny || self.state.closing || self.options.linger_max.is_zero() {
@@ -252,8 +252,8 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         }
     }
 
-    /// The disk is full. Submits stay in the queue until it refuses, and the helper goes on
-    /// working; `false` if the log is being closed, which a full queue keeps out of the commands.
+    /// Waits while the disk is full. Submissions stay in the queue until it rejects more, and the helper keeps working.
+    /// Returns `false` if the log is closing; a full queue would keep the close command out.
     fn wait_for_space(&mut self) -> Result<bool, WalError> {
         self.hand_out_jobs();
         if self.state.closing || self.counters.is_closing() {
@@ -269,7 +269,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         Ok(true)
     }
 
-    /// Lets the helper finish what it was asked to do, and passes on what it says.
+    /// Lets the helper finish its jobs, and forwards its reports.
     fn end_helper(mut self) {
         self.state.backlog.push_back(Job::Stop);
         while !self.helper.is_finished() {

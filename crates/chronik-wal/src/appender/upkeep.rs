@@ -1,4 +1,4 @@
-//! What the WAL thread does besides frames: rolls, orders for the helper and its reports.
+//! The WAL thread's work besides frames: segment rolls, jobs for the helper thread, and its reports.
 
 use std::fs::File;
 use std::io;
@@ -29,7 +29,7 @@ use crate::segment::{Layout, Segment, SegmentHeader, bytes_to_hold};
 use crate::stats::Counters;
 
 impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
-    /// Makes a spare segment the active one; `false` if none can be had.
+    /// Makes a spare segment the active one; returns `false` if none is available.
     pub(super) fn roll(&mut self) -> Result<bool, WalError> {
         let number = self.active.segment.short_number() + 1;
         let segment_bytes = self.next_segment_bytes();
@@ -71,8 +71,8 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         needed.max(self.options.segment_bytes)
     }
 
-    /// A spare segment, or a new one. The last spare is a reserve: what it holds after the
-    /// disk is full is for trimming, so it is taken only then.
+    /// Takes a spare segment or creates a new one. The last spare is a reserve that leaves space for trimming once the
+    /// disk is full, so it is taken only then.
     fn take_segment(&mut self, number: u32) -> Result<Option<(u32, File)>, WalError> {
         let entered = if self.spares.len() > 1 {
             self.enter_spare(number)
@@ -131,7 +131,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         self.hand_out_jobs();
     }
 
-    /// Everything before it in the queue is durable now, and nothing after it was touched.
+    /// Takes a checkpoint. Everything before it in the queue is durable now, and nothing after it has been touched.
     pub(super) fn checkpoint(&mut self) {
         let Some(Work::Checkpoint(states)) = self.state.work.pop_front() else {
             return;
@@ -163,8 +163,8 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         self.hand_out_jobs();
     }
 
-    /// Rewrites what the owner ordered, of what this checkpoint covers. Whatever a copy was made of is not scanned again
-    /// after a restart: both stay apart.
+    /// Starts a rewrite that the owner requested, limited to what this checkpoint covers. The sources of such a copy
+    /// are not scanned again after a restart, so the two stay separate.
     fn rewrite(&mut self, lsn: u64) {
         while !self.state.defrag_runs
             && let Some(order) = self.state.rewrites.pop_front()
@@ -208,7 +208,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
             .sparse_segments(live_percent, limit, is_readable);
         if sparse.is_empty() && !self.counters.is_disk_full() {
             // The ballast may be too small: for a segment from before the size was reduced, or for a large checkpoint.
-            // Such a copy is made only if twice its length is free, or the helper would take the disk to be full.
+            // Such a copy is made only if twice its length is free; otherwise the helper would consider the disk full.
             let limit = CopyLimit {
                 sources: 1,
                 live_bytes: u64::MAX,
@@ -225,7 +225,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         self.copy(&sparse, live, None);
     }
 
-    /// Has the helper copy what is alive in these segments.
+    /// Asks the helper to copy the live entries of these segments.
     fn copy(
         &mut self,
         segments: &[u32],
@@ -259,7 +259,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
 
     pub(super) fn hand_out_jobs(&mut self) {
         while let Some(job) = self.state.backlog.pop_front() {
-            // The helper reports what it does, and that wakes this thread to try again.
+            // The helper's next report wakes this thread to retry.
             if let Some(job) = self.jobs.hand_over(job) {
                 return self.state.backlog.push_front(job);
             }
@@ -274,7 +274,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
     }
 
     pub(super) fn take_report(&mut self, report: Report) -> Result<(), WalError> {
-        // Only a checkpoint lets dead segments go and starts the next copy.
+        // Only a checkpoint releases dead segments and starts the next copy.
         if matches!(
             report,
             Report::Sealed { .. } | Report::Moved { .. } | Report::DefragAbandoned { .. }
@@ -384,8 +384,8 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
     }
 }
 
-/// Makes a spare file, or a new one, the segment `number`: header, sync, then the name, so
-/// that every file in the log's directory has a valid header.
+/// Turns a spare file, or a new one, into segment `number`: writes the header, fsyncs, then renames, so that every file
+/// in the log's directory has a valid header.
 pub(crate) fn enter_log(
     layout: &Layout,
     options: &Options,

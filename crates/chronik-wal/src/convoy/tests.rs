@@ -1,4 +1,4 @@
-//! Those who are ahead wait, those who are far away do not, and nobody waits for who is gone.
+//! Tests that members that are ahead wait, and that distant or departed members are not waited for.
 
 use super::*;
 
@@ -22,7 +22,7 @@ fn row(place: u64) -> Row {
     }
 }
 
-/// Rows at every tenth place from `start` on.
+/// Rows at every tenth position from `start` on.
 fn rows(start: u64) -> Vec<Row> {
     (0..100).map(|step| row(start + 10 * step)).collect()
 }

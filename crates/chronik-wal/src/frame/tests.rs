@@ -1,4 +1,4 @@
-//! Frames and records go through bytes unchanged, and nothing else comes out of bytes.
+//! Tests that frames and records round-trip unchanged, and that other bytes do not decode.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -110,7 +110,7 @@ proptest! {
         bytes.extend_from_slice(&body);
         let header = FrameHeader { lsn: 1, records, body_bytes: u32::try_from(body.len()).expect("short") };
         header.write(SALT, &mut bytes);
-        // Only that it returns is of interest.
+        // Only checks that it returns.
         let _ = read(&bytes);
     }
 }

@@ -1,4 +1,4 @@
-//! Rows, spans and what is asked of them, without files.
+//! Tests rows, spans and queries on them, without files.
 
 use super::*;
 use crate::jobs::Jobs;
@@ -32,7 +32,7 @@ fn row(index: u64, segment: u64) -> Row {
     }
 }
 
-/// Entries 1..=10 in the sealed segment 1, 11..=20 in the young segment 2.
+/// Entries 1..=10 in the sealed segment 1, 11..=20 in the unsealed segment 2.
 fn half_sealed() -> Index {
     let mut index = Index::default();
     index.reset(GROUP, Trim::default());

@@ -33,7 +33,7 @@ fn a_copy_must_fit_together_with_its_index_file() {
     let ledger = sparse_ledger();
     assert_eq!(sources(&ledger, 25_000), [1, 2]);
     assert_eq!(sources(&ledger, 21_000), [1]);
-    // A segment that does not fit keeps no other from being copied.
+    // A segment that does not fit does not prevent others from being copied.
     assert_eq!(sources(&ledger, 11_000), [2]);
     assert!(sources(&ledger, 10_000).is_empty());
 }

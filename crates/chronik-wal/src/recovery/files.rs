@@ -1,4 +1,4 @@
-//! Which files a log consists of, and what their first pages say.
+//! Lists a log's files and reads their headers.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -13,7 +13,7 @@ use crate::options::Options;
 use crate::sealed::Directory;
 use crate::segment::{Layout, SegmentHeader, rows_path};
 
-/// A segment file as it is found.
+/// A segment file as found on disk.
 pub(super) struct Found {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
@@ -57,7 +57,7 @@ fn list_directory(directory: &Path, options: &Options) -> Result<Vec<Found>, Ope
         let path = entry.map_err(failed)?.path();
         match path.extension().and_then(|extension| extension.to_str()) {
             Some("seg") => found.push(look_at_segment(path, options)?),
-            // What a stopped process was making.
+            // Unfinished files left by the previous process.
             Some("tmp" | "part") => remove_if_there(&path).map_err(failed)?,
             Some("idx") if !path.with_extension("seg").exists() => {
                 remove_if_there(&path).map_err(failed)?

@@ -1,4 +1,4 @@
-//! A door for fuzzers.
+//! Entry points for fuzzers.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::record::{GroupUid, Kind, Record, Row};
 use crate::scan::Scan;
 use crate::segment::SegmentHeader;
 
-/// So many records of a script fit into a block, whatever it says of them.
+/// This many records of a script always fit into a block, whatever their contents.
 const RECORDS_PER_FRAME: usize = 4;
 
 /// Recovers one segment from arbitrary bytes, as a fuzz target: it must neither panic nor
@@ -52,14 +52,14 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
     replay.new_segment(&found, u64::MAX, false, 0);
     let mut events = Vec::new();
     if let Ok(end) = replay.replay_frames(&mut scan, header.number, header.first_lsn, &mut events) {
-        // The result is of no interest, only that it comes.
+        // Only checks that it returns.
         let _ = scan.valid_header_after(end.position, end.next_lsn);
     }
     visitor.0
 }
 
-/// The same behind the checksums, which no fuzzer guesses: writes a sound segment as the script says, then damages it.
-/// Three bytes say where and how, and every eight after them are a record.
+/// The same, but gets past the checksums, which no fuzzer guesses: writes a valid segment as the script describes, then
+/// damages it. The first three bytes say where and how, and every eight after them are a record.
 #[doc(hidden)]
 pub fn fuzz_script(script: &[u8]) -> usize {
     let Some((&[high, low, flipped], script)) = script.split_first_chunk() else {
@@ -75,7 +75,7 @@ pub fn fuzz_script(script: &[u8]) -> usize {
 }
 
 fn record_of(&[kind, group, term, index, offset, count, flags, len]: &[u8; 8]) -> Option<Record> {
-    // Numbers lie at both ends of what they can be.
+    // Numbers lie at both ends of their range.
     let number = |byte: u8| i64::from(byte.cast_signed()).cast_unsigned();
     let body = Bytes::from(vec![len; len.into()]);
     Some(Record {
@@ -88,7 +88,7 @@ fn record_of(&[kind, group, term, index, offset, count, flags, len]: &[u8; 8]) -
     })
 }
 
-/// A sound segment with one frame in each block.
+/// Builds a valid segment with one frame in each block.
 fn segment_of(first_lsn: u64, frames: &[Vec<Record>]) -> Vec<u8> {
     let header = SegmentHeader {
         node_uuid: [0; 16],
@@ -120,7 +120,7 @@ fn segment_of(first_lsn: u64, frames: &[Vec<Record>]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    //! Valid frames with arbitrary columns: checksums keep chance out, not a strange writer.
+    //! Tests valid frames with arbitrary columns: checksums catch random damage, but not a misbehaving writer.
 
     use proptest::prelude::*;
 
@@ -166,7 +166,7 @@ mod tests {
             frames in proptest::collection::vec(proptest::collection::vec(record(), 1..6), 1..20),
             first_lsn in prop_oneof![Just(1_u64), any::<u64>()],
         ) {
-            // Only that it returns is of interest.
+            // Only checks that it returns.
             fuzz_segment(&segment_of(first_lsn, &frames));
         }
     }

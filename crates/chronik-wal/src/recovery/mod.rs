@@ -1,8 +1,8 @@
-//! From the files of a stopped process to a log that can be started.
+//! Recovers a startable log from the files of a stopped process.
 //!
-//! The checkpoint says what every group was as of some lsn. Sealed segments up to there are
-//! known from their index files, the others are read frame by frame; what is newer than the
-//! checkpoint is shown to the owner. In the end every group must have all its entries.
+//! The checkpoint gives every group's state as of some lsn. Sealed segments up to there are loaded from their index
+//! files, the others are scanned frame by frame; entries newer than the checkpoint are passed to the owner. At the end,
+//! every group must have all its entries.
 
 mod files;
 mod fuzz;
@@ -31,27 +31,26 @@ use self::start::Parts;
 
 pub use self::fuzz::{fuzz_script, fuzz_segment};
 
-/// What the owner of the records contributes to recovery.
+/// Callbacks through which the owner of the records takes part in recovery.
 pub trait Visitor {
-    /// A group as the checkpoint has it, before any entry is shown.
+    /// Called for each group in the checkpoint, before any entry.
     fn checkpointed(&mut self, group: &RecoveredGroup) {
         let _ = group;
     }
 
-    /// A snapshot that was installed after the checkpoint: it kills the group's entries
-    /// seen so far.
+    /// Called for a snapshot that was installed after the checkpoint: it discards the group's entries seen so far.
     fn installed(&mut self, group: GroupUid, trim: Trim, stored: &[u8]) {
         let _ = (group, trim, stored);
     }
 
-    /// A group that was destroyed after the checkpoint: nothing that was shown of it counts any
-    /// more. It may be created again, as another replica.
+    /// Called for a group that was destroyed after the checkpoint: everything reported for it so far is void. It may be
+    /// created again, as another replica.
     fn destroyed(&mut self, group: GroupUid) {
         let _ = group;
     }
 
-    /// An entry after the checkpoint, in the order of writing; a later one of the same
-    /// index replaces it and all above it. A refusal becomes an error with its position.
+    /// Called for each entry after the checkpoint, in write order; a later one of the same index replaces it and all
+    /// above it. A rejection becomes an error with the entry's position.
     fn entry(&mut self, group: GroupUid, row: &Row, stored: &[u8]) -> Result<(), String>;
 }
 
@@ -92,7 +91,7 @@ impl RecoveredGroup {
     }
 }
 
-/// A log that was read but does not run yet.
+/// A log that has been recovered but not yet started.
 #[derive(Debug)]
 pub struct Recovered {
     /// All groups, by uid.
@@ -101,7 +100,7 @@ pub struct Recovered {
     pub checkpoint_lsn: u64,
     /// The last frame that is on disk.
     pub durable_lsn: u64,
-    /// Bytes of a torn last frame that were cut.
+    /// Bytes of a torn last frame that were truncated.
     pub torn_bytes: u64,
     /// Whether frames will bypass the page cache.
     pub direct_io: bool,

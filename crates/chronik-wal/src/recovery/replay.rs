@@ -1,4 +1,4 @@
-//! Replays the files of a log in the order of writing.
+//! Replays the files of a log in write order.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -61,7 +61,7 @@ impl<'a> Replay<'a> {
         let mut index = Index::default();
         for (uid, state) in checkpoint.groups {
             visitor.checkpointed(&RecoveredGroup::of(uid, &state));
-            // Everything that is trimmed by now may be found again, and settled then.
+            // Already trimmed entries may be found again; the trim point is applied afterwards.
             index.reset(uid, Trim::default());
             ledger.add_group(uid, state);
         }
@@ -93,7 +93,7 @@ impl<'a> Replay<'a> {
         while let Some(found) = log.next() {
             self.check_chain(&found, previous)?;
             let number = found.header.number;
-            // Sources that are recycled already were older than this one.
+            // Sources that have already been recycled were older than this segment.
             self.place_moved_before(number, &mut moved);
             let moved = moved.remove(&number);
             let covered = |next: &Found| next.header.first_lsn <= self.checkpoint_lsn + 1;
@@ -189,7 +189,7 @@ impl<'a> Replay<'a> {
         segment
     }
 
-    /// Registers sorted segments; their places stand for the segments they came from.
+    /// Registers sorted segments; their places substitute for the segments they were copied from.
     fn add_sorted(&mut self, sorted: Vec<Found>) -> BTreeMap<u32, Vec<(u32, Place)>> {
         let mut newest: HashMap<(u32, GroupUid), u32> = HashMap::new();
         let mut moved: BTreeMap<u32, Vec<(u32, Place)>> = BTreeMap::new();
@@ -202,7 +202,7 @@ impl<'a> Replay<'a> {
             self.next_sorted = (number & !SORTED_BIT) + 1;
             for place in &directory.places {
                 let places = moved.entry(place.source).or_default();
-                // What was copied twice is complete in the newer copy.
+                // If entries were copied twice, the newer copy is complete.
                 if newest.insert((place.source, place.group), number) != Some(number) {
                     places.retain(|(_, older)| older.group != place.group);
                 }
@@ -229,7 +229,7 @@ impl<'a> Replay<'a> {
         let number = found.header.number;
         self.new_segment(found, directory.last_lsn, true, found.header.segment_bytes);
         let moved = moved.unwrap_or_default();
-        // A group whose entries were copied is where they were copied to; the others are here still.
+        // A group whose entries were copied is read from the copy; the others are still in this segment.
         for place in &directory.places {
             if !moved.iter().any(|(_, copy)| copy.group == place.group) {
                 self.place(number, place);
@@ -263,7 +263,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Makes the index file of a segment that lost it, or never got one before the stop.
+    /// Rebuilds the index file of a segment that lost it, or never got one before the process stopped.
     fn seal_again(&mut self, found: &Found) -> Result<Directory, OpenError> {
         let SegmentHeader {
             number,
@@ -288,7 +288,7 @@ impl<'a> Replay<'a> {
         self.end = Some((found.path.clone(), end.position));
         let last_lsn = end.next_lsn - 1;
         let sealed = SealedRows::from_events(number, last_lsn, &mut events);
-        // Not before everything is known to fit together: damage must not be sealed.
+        // Written only once the whole log is known to be consistent: damage must not be sealed.
         let rows = sealed.encode(number, salt, first_lsn, last_lsn);
         self.lost_rows.push((rows_path(&found.path), rows));
         Ok(Directory {
@@ -399,7 +399,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Of a frame that the checkpoint covers only the places of entries are of interest.
+    /// For a frame that the checkpoint covers, only the entries' locations are needed.
     fn place_covered(&mut self, segment: u32, row: &Row, view: &RecordView<'_>) {
         let group = view.header.group;
         if !self.ledger.contains(group) {
@@ -419,8 +419,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// All frames up to the checkpoint are placed: now it says where each log begins and ends. What replaced an entry
-    /// may be trimmed and gone already, while the entry itself is still found.
+    /// Once all frames up to the checkpoint are placed, applies the checkpoint's start and end of each log. An entry
+    /// may still be found although the entry that replaced it is already trimmed and gone.
     fn settle(&mut self) {
         if std::mem::replace(&mut self.settled, true) {
             return;
@@ -466,8 +466,8 @@ fn seal_event(row: &Row, view: &RecordView<'_>) -> Option<(GroupUid, SealEvent)>
 
 fn open_for_scan(path: &Path, direct: bool) -> io::Result<File> {
     let cached = open_write(path, false)?;
-    // A process that was killed between write and sync leaves frames in a volatile cache:
-    // whatever is read now must survive a power cut that comes after it is acknowledged.
+    // A process that was killed between write and fsync leaves frames in a volatile cache: whatever is read now must
+    // survive a power failure after it is acknowledged.
     cached.sync_data()?;
     drop_cache(&cached)?;
     if direct {

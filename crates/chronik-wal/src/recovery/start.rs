@@ -28,7 +28,7 @@ use crate::stats::Counters;
 use crate::writer::Writer;
 
 impl Recovered {
-    /// Where the entries are.
+    /// Returns the index of entry locations.
     pub fn index(&self) -> &Index {
         &self.index
     }
@@ -110,7 +110,7 @@ impl Recovered {
     }
 }
 
-/// What [`Recovered::start`] needs and nobody else should see.
+/// Internal state that only [`Recovered::start`] needs.
 #[derive(Debug)]
 pub(super) struct Parts {
     pub(super) options: Options,
@@ -118,7 +118,7 @@ pub(super) struct Parts {
     pub(super) ledger: Ledger,
     pub(super) pool: Pool,
     pub(super) spares: Vec<PathBuf>,
-    /// Segments without an index file, in order; the newest may go on.
+    /// Segments without an index file, in order; the newest may become the active one again.
     pub(super) unsealed: Vec<Unsealed>,
     pub(super) next_number: u32,
     pub(super) next_sorted: u32,
@@ -211,7 +211,7 @@ fn reopen(newest: Unsealed, direct: bool) -> Result<Active, OpenError> {
     } = newest;
     let file = open_write(segment.path(), direct)
         .map_err(|source| io_error("open", segment.path(), source))?;
-    // It goes on: what comes behind is not final any more.
+    // The segment is active again, so the bytes after this position are no longer final.
     segment.grew_to(position);
     Ok(Active {
         segment,

@@ -1,4 +1,4 @@
-//! An index file says what a careful reader of the segment would say.
+//! Tests that an index file matches what a scan of the segment would find.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -25,7 +25,7 @@ fn row(index: u64, term: u64) -> Row {
     }
 }
 
-/// Entries of a group always follow on one another, or go back.
+/// A group's entries either continue consecutively or go back to an earlier index.
 fn events() -> impl Strategy<Value = Vec<(GroupUid, SealEvent)>> {
     proptest::collection::vec((0..3_u64, 0..6_u64, 0..12_u8), 0..120).prop_map(|choices| {
         let mut next: BTreeMap<u64, u64> = BTreeMap::new();

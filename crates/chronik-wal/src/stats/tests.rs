@@ -1,4 +1,4 @@
-//! Quantiles are within a quarter of the truth.
+//! Tests that quantiles are within a quarter of the true value.
 
 use super::*;
 

@@ -1,6 +1,6 @@
-//! Reading ahead: while a client works through an answer, the disk would have nothing to do. One that goes through the log
-//! window by window will get as far with its next request as it did with the last. This only loads windows, so a wrong
-//! guess costs a read and changes no answer.
+//! Prefetching: while a client processes a response, the disk would be idle. A client that reads the log window by
+//! window will advance as far with its next request as it did with the last. This only loads windows, so a wrong guess
+//! costs a read and changes no response.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -20,16 +20,17 @@ pub(crate) struct Pace {
 #[derive(Debug)]
 pub struct ReadAhead {
     windows: Arc<Windows>,
-    /// A client that does not take its answer must not keep a segment from being used again.
+    /// A client that does not consume its response must not keep a segment from being reused.
     segment: Weak<Segment>,
     visit: u64,
-    /// The client's groups go on in these. What is to be read begins at their end.
+    /// The windows in which the client's groups continue. Prefetching begins at their end.
     unfinished: Range<Place>,
     count: usize,
 }
 
 impl Pace {
-    /// Notes a request's visit. `stops` are the positions in their segments up to which its groups were read.
+    /// Records a request's visit to the cache. `stops` are the positions in their segments up to which its groups were
+    /// read.
     pub(crate) fn step<'a>(
         &mut self,
         windows: &Arc<Windows>,
@@ -50,8 +51,8 @@ impl Pace {
         })
     }
 
-    /// By how many windows the client got on, if it left out none and has them all to itself. Several readers keep the
-    /// disk busy anyway, and would take each other's windows before they were used.
+    /// Returns by how many windows the client advanced, if it skipped none and is the only reader. Several readers keep
+    /// the disk busy anyway, and would evict each other's windows before they were used.
     fn advance(&mut self, visit: &Visit<'_>) -> Option<usize> {
         let is_alone = std::mem::replace(&mut self.visit, visit.number) + 1 == visit.number;
         let before = std::mem::replace(&mut self.front, visit.places.last().copied())?;
@@ -63,14 +64,14 @@ impl Pace {
 }
 
 impl ReadAhead {
-    /// Call it where blocking is allowed, and when the answer has let go of its windows.
+    /// Runs the prefetch. Call it where blocking is allowed, after the response has released its windows.
     pub fn run(self) {
         let windows = &self.windows;
         let is_alone = windows.visits.load(Ordering::Relaxed) == self.visit;
         let Some(segment) = self.segment.upgrade().filter(|_| is_alone) else {
             return;
         };
-        // What cannot be read is told when it is asked for.
+        // A read error is reported when the data is requested.
         let Ok(file) = segment
             .window_file(windows.direct)
             .and_then(|file| file.metadata())

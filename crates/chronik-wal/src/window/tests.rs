@@ -1,4 +1,5 @@
-//! Pieces are what the file holds, memory is bounded and comes back, and what may still change is not kept.
+//! Tests that pieces match the file, that memory is bounded and reclaimed, and that bytes that may still change are not
+//! cached.
 
 use std::io::Write;
 use std::os::unix::fs::FileExt;
@@ -10,7 +11,7 @@ use super::*;
 use crate::jobs::Jobs;
 use crate::open_files::OpenFiles;
 
-/// Blocks of a segment whose bytes tell where they are.
+/// Creates a segment whose bytes encode their own position.
 fn segment_of(blocks: usize) -> (Segment, NamedTempFile, Vec<u8>) {
     let mut bytes = vec![0; blocks * BLOCK_BYTES];
     for (place, word) in bytes.chunks_exact_mut(8).enumerate() {
@@ -54,7 +55,7 @@ fn neighbours_share_one_read() {
         bytes[2_090_000..2_110_000],
         "a piece of two windows"
     );
-    // What is in memory does not ask the file again.
+    // Cached bytes are not read from the file again.
     file.as_file().set_len(0).expect("truncated");
     assert_eq!(
         get(&windows, &segment, 900_000, 950_000).unwrap(),
@@ -107,7 +108,7 @@ fn a_window_that_is_awaited_makes_no_room_for_another() {
     for start in [0, WINDOW] {
         get(&windows, &segment, start, start + 100).unwrap();
     }
-    // The window that was left alone for longest is needed last, and must not be read again.
+    // The least recently used window is needed last, and must not be read again.
     file.as_file().write_all_at(&[0; 100], 0).expect("written");
     let starts = [2 * WINDOW, 3 * WINDOW, 0];
     let pieces = starts.map(|start| (&segment, start..start + 100));
@@ -129,7 +130,7 @@ fn without_neighbours_pieces_are_read_alone() {
     let served = served.count();
     // The one window that is left serves a seventh of them.
     assert!(served < 400 / 4, "{served} windows were loaded for nothing");
-    // Neighbours that come back are noticed.
+    // The cache notices when reads become adjacent again.
     let piece = 64 << 10;
     let regained = (0..PIECES_PER_PROBE as u64 * 32).filter(|turn| {
         let start = turn * piece % (7 * WINDOW);
@@ -164,7 +165,7 @@ fn direct_reads_give_the_same_bytes() {
     );
 }
 
-/// Somebody who reads a sealed segment of eight windows.
+/// A client that reads a sealed segment of eight windows.
 struct Client {
     windows: Arc<Windows>,
     segment: Arc<Segment>,

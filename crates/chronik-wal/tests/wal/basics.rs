@@ -1,4 +1,4 @@
-//! The plain ways of the data: append, read, reopen, seal, checkpoint, recycle, move.
+//! Tests the basic data paths: append, read, reopen, seal, checkpoint, recycle, move.
 
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
@@ -64,7 +64,7 @@ fn what_is_written_behind_a_window_is_read_too() {
         let mut log = Log::open(&options).expect("an empty directory");
         log.append(vec![create(7), entry(7, 1, 1, 0, "before")]);
         log.close();
-        // The segment goes on after a restart, so what lies behind its end is not final.
+        // The segment stays active after a restart, so the bytes after its end are not final.
         let mut log = Log::open(&options).expect("what was written");
         for index in 2..6 {
             let count = log.read_all(7).len() as u64;
@@ -161,7 +161,7 @@ fn sealed_segments_are_read_through_their_index_files() {
     let log = Log::open(&options).expect("what was written");
     assert_eq!(log.read_all(1).len(), 100);
     assert_eq!(log.read_all(2).len(), 100);
-    // Only what is newer than the checkpoint is shown again.
+    // Only entries newer than the checkpoint are replayed.
     assert_eq!(log.seen.entries.len(), 0);
     log.close();
 }
@@ -207,7 +207,7 @@ fn a_client_gets_what_it_asks_for_whether_it_goes_on_or_jumps() {
     };
     let mut log = Log::open(&options).expect("an empty directory");
     log.append(vec![create(1), create(2)]);
-    // Stretches of small and of large entries: the mean size says little, and some lie in two windows.
+    // Runs of small and of large entries: the mean size says little, and some entries span two windows.
     let len_of = |offset: u64| [30, 9_000, 40_000][offset as usize / 50 % 3];
     let body = |offset: u64| vec![offset as u8; len_of(offset)];
     for first in (0..ENTRIES).step_by(10) {
@@ -256,7 +256,7 @@ fn the_pool_is_filled_again_when_frames_are_small_again() {
     for index in 1..=130 {
         log.append(next(index, 300 << 10));
     }
-    // No notice tells of a spare.
+    // There is no notice for a new spare, so poll.
     let deadline = Instant::now() + PATIENCE;
     let mut patiently = (131..).take_while(|_| Instant::now() < deadline);
     assert!(patiently.any(|index| {
@@ -425,7 +425,7 @@ fn records_that_do_not_fit_their_group_stop_the_log() {
             records: vec![create(3)],
             token: 0,
         }]);
-        // The thread may still be on its way out, but it takes nothing any more.
+        // The thread may still be exiting, but it accepts nothing any more.
         if let Err(refused) = refused {
             assert_eq!(refused.reason, RefusedReason::Stopped);
         }
@@ -539,7 +539,7 @@ fn an_installed_snapshot_kills_sealed_entries_above_it() {
     for index in 1..=20 {
         log.append(vec![entry(1, index, 1, index - 1, vec![1; 9000])]);
     }
-    // A reader keeps the dead segments from going away with the checkpoint.
+    // A reader keeps the dead segments from being recycled at the checkpoint.
     let reader = log.index.plan(1, From::Index(1), usize::MAX);
     let install = Record {
         index: 5,
@@ -573,7 +573,7 @@ fn a_destroyed_group_leaves_nothing_to_its_successor() {
     log.append(vec![create(1)]);
     log.close();
     let log = Log::open(&options).expect("what was written");
-    // The owner was shown the old state, so it has to hear that it is of no use.
+    // The owner was given the old state, so it must be notified that this state is void.
     assert_eq!(log.seen.checkpointed.len(), 1);
     assert_eq!(log.seen.destroyed, [1]);
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Whatever bits flip in whatever file, a read gives the right data or an error, and damage is reported.
+//! Tests that after any bit flips in any file, a read returns the correct data or an error, and damage is reported.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -28,7 +28,7 @@ fn options(dir: &Path) -> Options {
     Options {
         pool_segments: 0,
         io: IoMode::Buffered,
-        // Without windows every read sees the file as it is now.
+        // Without the block cache every read sees the file as it is now.
         read_bytes: 0,
         ..tiny_options(dir)
     }
@@ -57,7 +57,7 @@ fn filled_log(dir: &Path) -> Log {
     log
 }
 
-/// Copies the first sealed entries of a group into a sorted segment; returns how far that came.
+/// Copies the first sealed entries of a group into a sorted segment; returns the last index copied.
 fn rewrite(log: &mut Log, group: GroupUid) -> Option<u64> {
     let order = RewriteOrder {
         group,

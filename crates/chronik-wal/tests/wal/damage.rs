@@ -1,4 +1,4 @@
-//! Torn ends are cut, damage anywhere else is refused, and a wrong record is never shown.
+//! Tests that a torn tail is truncated, damage anywhere else is rejected, and a wrong record is never returned.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -88,7 +88,7 @@ fn damage_before_a_roll_is_refused() {
     fs::remove_file(segment(dir.path(), 1).with_extension("idx")).expect("it was sealed");
     let path = segment(dir.path(), 1);
     let mut bytes = fs::read(&path).expect("the segment");
-    // The last frame of a segment that another one follows is not the torn end.
+    // The last frame of a segment that has a successor cannot be a torn tail.
     bytes[12 * BLOCK + 500] ^= 1;
     fs::write(&path, bytes).expect("the segment can be written");
     assert!(
@@ -104,8 +104,8 @@ fn a_missing_segment_is_refused() {
         assert!(segment(dir.path(), 4).exists() || segment(dir.path(), 3).exists());
         fs::remove_file(segment(dir.path(), gone)).expect("it is there");
         let cut = entries_of(dir.path());
-        // Without a checkpoint nothing proves that a last segment was there, but then it is
-        // as if the disk had lost it with its name, which the file system was told to keep.
+        // Without a checkpoint nothing proves that a last segment existed, but losing it means that the disk lost a
+        // file whose directory entry was fsynced.
         if gone < 3 {
             assert!(
                 matches!(cut, Err(OpenError::Corrupt { .. })),
@@ -236,8 +236,7 @@ fn a_cut_log_goes_on_where_it_was_cut() {
     log.close();
 }
 
-/// A segment in which the last frame was never synced: each of its sectors is either there
-/// or still what it was before.
+/// Builds a segment whose last frame was never synced: each of its sectors has either the new or the old contents.
 fn lose_sectors(
     before: &[u8],
     after: &[u8],
@@ -246,8 +245,8 @@ fn lose_sectors(
 ) -> Vec<u8> {
     let mut disk = before.to_vec();
     for (sector, start) in frame.step_by(512).enumerate() {
-        // Records of the last frame have two sectors each: they stay or go together, or the
-        // checksum of their bytes would give them away without the salt.
+        // Records of the last frame have two sectors each, which are kept or lost together; otherwise the checksum
+        // would detect the loss even without the salt.
         if kept[sector / 2 % kept.len()] {
             disk[start..start + 512].copy_from_slice(&after[start..start + 512]);
         }

@@ -1,4 +1,4 @@
-//! A process that is killed in the middle of everything must find all it acknowledged.
+//! Tests that a process killed at any point recovers everything it acknowledged.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -13,8 +13,8 @@ const DIRECTORY: &str = "CHRONIK_WAL_TEST_DIRECTORY";
 const GROUPS: u64 = 3;
 const ROUNDS: usize = 12;
 
-/// The child: appends for ever and says what is durable. Without a directory it is nobody's
-/// child and has nothing to do.
+/// The child process: appends forever and prints what is durable. Without a directory it was not started as a child and
+/// does nothing.
 #[test]
 #[expect(
     clippy::disallowed_methods,
@@ -90,7 +90,7 @@ fn nothing_acknowledged_is_lost_by_a_kill() {
     assert!(acknowledged > ROUNDS as u64 * 5);
 }
 
-/// Lets a child acknowledge `lines` appends, kills it, and returns the last index it said.
+/// Lets a child acknowledge `lines` appends, kills it, and returns the last index it printed.
 fn run_child_and_kill(dir: &Path, lines: usize) -> u64 {
     let this = std::env::current_exe().expect("a test has a program");
     let mut child = Command::new(this)

@@ -1,5 +1,5 @@
-//! Random histories against a model that fits on a screen: whatever the log's files go
-//! through, it must say what the model says.
+//! Tests random histories against a model that fits on a screen: whatever happens to the log's files, the log must
+//! agree with the model.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +22,7 @@ enum Step {
         entries: usize,
         bytes: usize,
     },
-    /// Entries again from an earlier index on, in a higher term.
+    /// Overwrites entries from an earlier index on, in a higher term.
     Supersede {
         group: usize,
         back: u64,
@@ -47,7 +47,7 @@ enum Step {
     },
     WaitForSeals,
     Reopen,
-    /// Goes on with a copy of the files, as a killed process leaves them.
+    /// Continues with a copy of the files, as a killed process would leave them.
     Crash,
 }
 
@@ -96,7 +96,7 @@ impl ModelGroup {
 struct World {
     dir: TempDir,
     options: Options,
-    /// Gone only while it is opened again.
+    /// `None` only while the log is being reopened.
     log: Option<Log>,
     groups: BTreeMap<u64, ModelGroup>,
     next_uid: u64,
@@ -326,7 +326,7 @@ impl World {
         }
     }
 
-    /// What recovery said about the groups; only right after an open.
+    /// Compares the recovered groups with the model; valid only right after an open.
     fn compare_recovered(&self) {
         let log = self.log.as_ref().expect("it is open");
         let uids: Vec<_> = log.groups.keys().collect();
@@ -352,15 +352,15 @@ fn copy_files(source: &Path, target: &Path) {
     let mut paths: Vec<_> = entries
         .map(|entry| entry.expect("it can be read").path())
         .collect();
-    // Index files before their segments: a sorted segment goes away in the other order, and
-    // no moment of the source has one without its index file.
+    // Copy index files before their segments: a sorted segment is deleted in the opposite order, and the source never
+    // has one without its index file.
     paths.sort();
     for path in paths {
         let copy = target.join(path.file_name().expect("entries have names"));
         if path.is_dir() {
             copy_files(&path, &copy);
         } else if let Err(error) = fs::copy(&path, &copy) {
-            // What goes away meanwhile was not needed any more.
+            // A file that was deleted meanwhile was no longer needed.
             assert_eq!(error.kind(), ErrorKind::NotFound, "{}", path.display());
         }
     }

@@ -1,4 +1,5 @@
-//! What an owner leaves of sealed entries is what is read, at the same indexes and offsets, whatever else happens.
+//! Tests that reads return what a rewrite left of sealed entries, at the same indexes and offsets, whatever else
+//! happens.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a group holds, by index; none where nothing is left.
+/// A group's expected contents, by index; `None` for an erased entry.
 #[derive(Default)]
 struct Expected {
     trimmed: u64,
@@ -117,7 +118,7 @@ impl Run {
         };
         let before = self.log.rewritten.len();
         self.log.writer.rewrite(order).expect("the queue has room");
-        // A copy that is on its way comes first, and then it takes another checkpoint.
+        // A running copy finishes first, and the rewrite then needs another checkpoint.
         while self.log.rewritten.len() == before {
             self.log.checkpoint(vec![]);
         }
@@ -178,7 +179,7 @@ impl Run {
                 .map(|(index, body)| (*index, body.as_deref().unwrap_or_default()))
                 .collect();
             assert_eq!(found, wanted, "group {group}");
-            // From every offset on, the next bytes that are left are found, however little is asked for.
+            // A read from any offset finds the next remaining entry, however small its limit.
             for index in expected.bodies.keys() {
                 let next = expected
                     .bodies

@@ -1,4 +1,4 @@
-//! What size costs: many groups come back in little memory, and a long log is read from the disk once.
+//! Tests at scale: many groups are recovered in little memory, and a long log is read from the disk only once.
 
 use bytes::Bytes;
 use chronik_wal::{From, Kind, Options, Record};
@@ -80,7 +80,7 @@ fn a_group_that_fills_its_segments_is_read_once() {
     log.close();
 }
 
-/// What this thread has got from files.
+/// Bytes that this thread has read from files.
 fn read_bytes() -> u64 {
     let io = std::fs::read_to_string("/proc/thread-self/io").expect("Linux says it");
     let count = io.lines().find_map(|line| line.strip_prefix("rchar: "));

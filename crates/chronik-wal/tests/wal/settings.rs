@@ -45,7 +45,7 @@ fn segments_and_spares_of_another_size_are_read_and_never_reused() {
             log.append(vec![create(1)]);
         }
         assert_holds(&log, first, last);
-        // Everything of the previous size is recycled, and the pool is used after that.
+        // All segments of the previous size are recycled, and the pool is used after that.
         let index = append(&mut log, 50, 12_000);
         let place = Trim {
             index,

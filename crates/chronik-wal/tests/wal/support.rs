@@ -1,4 +1,4 @@
-//! An owner of a log that does what a shard does, and a directory that goes away.
+//! Test support: a log owner that behaves like a shard, and a temporary directory.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
@@ -13,7 +13,7 @@ use chronik_wal::{
 
 pub(crate) const NODE: [u8; 16] = *b"a node for tests";
 
-/// Longer than anything here takes; only a hang gets there.
+/// Timeout that only a hang reaches.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) fn tiny_options(dir: &Path) -> Options {
@@ -65,7 +65,7 @@ pub(crate) fn trim(group: GroupUid, trim: Trim) -> Record {
     }
 }
 
-/// What recovery showed.
+/// What recovery reported to its visitor.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) entries: Vec<(GroupUid, Row, Vec<u8>)>,
@@ -101,7 +101,7 @@ pub(crate) struct Log {
     pub(crate) checkpoints: u64,
     pub(crate) recycled: u64,
     pub(crate) moved: u64,
-    /// How far each rewrite came, in their order.
+    /// Progress of each rewrite, in order.
     pub(crate) rewritten: Vec<Option<u64>>,
     pub(crate) damaged: Vec<String>,
     pub(crate) failed: Option<String>,
@@ -122,7 +122,7 @@ impl Log {
             .collect();
         let (sink, notices) = sync_channel(4096);
         let (writer, reader, index) = recovered.start(move |notice| {
-            // After the test nobody listens any more.
+            // The receiver is gone once the test ends.
             let _ = sink.send(notice);
         })?;
         Ok(Self {
@@ -168,7 +168,7 @@ impl Log {
         }
     }
 
-    /// Handles notices until `enough` says so.
+    /// Handles notices until `enough` returns true.
     pub(crate) fn wait(&mut self, enough: impl Fn(&Self) -> bool) {
         while !enough(self) && self.failed.is_none() {
             let notice = self
@@ -179,7 +179,7 @@ impl Log {
         }
     }
 
-    /// The log must not have stopped; most tests have no reason to expect it.
+    /// Asserts that the log has not failed, which most tests do not expect.
     pub(crate) fn expect_alive(&self) {
         assert_eq!(self.failed, None);
     }
@@ -197,7 +197,7 @@ impl Log {
         token
     }
 
-    /// Makes records durable, and applies to the index what is not an entry.
+    /// Makes records durable, and applies the non-entry records to the index.
     pub(crate) fn append(&mut self, records: Vec<Record>) {
         let others: Vec<_> = records
             .iter()

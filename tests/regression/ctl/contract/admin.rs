@@ -1,4 +1,4 @@
-//! The operators' door of a cluster that is made up: the same answers as gRPC and as HTTP.
+//! The admin listener of a fake cluster, with the same responses over gRPC and HTTP.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,13 +22,13 @@ use super::play::CLUSTER;
 use super::world::{NODES, THEN_MS, World};
 use super::{placement, snapshots};
 
-/// A question as it came.
+/// A request as received.
 pub(super) enum Question {
     Grpc(Bytes),
     Http(Value),
 }
 
-/// An answer, for both ways.
+/// A response in both encodings.
 pub(super) struct Said {
     grpc: Vec<u8>,
     json: String,
@@ -45,7 +45,7 @@ pub(super) async fn serve(world: Arc<World>, node: u64, listener: TcpListener) {
         tokio::spawn(async move {
             let service = service_fn(move |request| answer(world.clone(), node, request));
             let builder = auto::Builder::new(TokioExecutor::new());
-            // Whoever hangs up has heard enough.
+            // A client disconnect is not an error.
             _ = builder
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
@@ -112,7 +112,7 @@ fn say(world: &World, node: u64, method: &Method, question: &Question) -> Outcom
     }
 }
 
-/// An order: refused on another cluster, and noted if it is more than a trial.
+/// Handles a mutating request: rejected if it expects another cluster, and recorded unless it is a dry run.
 pub(super) fn order(
     world: &World,
     name: &str,
@@ -371,7 +371,7 @@ fn change_member(world: &World, request: ChangeMemberRequest) -> Outcome {
                 AdminError::new(Code::NotFound, "there is no node 9").hint("chronikctl node list")
             );
         }
-        // It votes already, which makes these orders easy to verify.
+        // The node is already a voter, which makes these requests easy to verify.
         _ => &[1, 2, 3],
     };
     let before: &[u64] = match request.change.as_str() {
@@ -464,7 +464,7 @@ pub(super) fn unknown(name: &str) -> AdminError {
     AdminError::new(Code::Internal, format!("{name} is not made up yet"))
 }
 
-/// A query as an object: what reads as JSON is that, everything else is text.
+/// Converts a query string to an object: values that parse as JSON are JSON, all others are strings.
 fn fields(query: &str) -> Value {
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     let fields = pairs.map(|(name, text)| {

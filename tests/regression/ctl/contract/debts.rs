@@ -1,32 +1,32 @@
-//! What every command owes, by what it says of itself.
+//! The contract that every command must meet, derived from the command's own description.
 //!
-//! | if it | then it owes |
+//! | if it | then it must have |
 //! |---|---|
-//! | is there | an answer for people, and a file that shows it |
-//! | answers a kind | the same in JSON, which fits the published schema |
-//! | asks a cluster | exit 3 where nobody answers, 11 where another cluster answers than the one that is pinned |
-//! | is there | an error in JSON for a flag that does not exist, also if `-o json` stands behind it |
-//! | wants names | a line with a wrong one, which fails and says what was wrong |
-//! | changes a cluster | a plan with `--dry-run`; exit 4 without a terminal and when somebody says no, or does not type the name of a protected context; 11 in contexts that are protected or read-only; nothing is changed in any of these. What was done is in the journal as it was typed |
-//! | expects a state | a line with a state that has passed, and exit 12 |
+//! | exists | human-readable output, and a golden file that shows it |
+//! | declares an output kind | the same in JSON, conforming to the published schema |
+//! | contacts a cluster | exit 3 if no node responds, 11 if the responding cluster is not the pinned one |
+//! | exists | a JSON error for an unknown flag, even if `-o json` comes after it |
+//! | takes names | a command line with a wrong name, which fails and says what was wrong |
+//! | changes a cluster | a plan with `--dry-run`; exit 4 without a terminal and when the operator declines, or does not type the name of a protected context; 11 in protected or read-only contexts; nothing is changed in any of these. Executed commands are in the journal as typed |
+//! | expects a state | a command line with a stale state, and exit 12 |
 
 use serde_json::Value;
 
 use super::play::{Person, Scene, Stage};
 
-/// Orders that carry what they were planned for: each is refused once that has passed.
+/// Commands that carry the state they were planned for: each is rejected once that state is stale.
 const EXPECTS_A_STATE: [&str; 4] = [
     "raft step-down",
     "raft transfer",
     "rebalance apply",
     "topic delete",
 ];
-/// Words that only this machine knows make no difference to a cluster.
+/// The monitoring command, which has its own exit codes and output format.
 const MONITOR: &str = "check";
-/// Records are no plan: they are sent as they come.
+/// Producing has no plan: records are sent as they are read.
 const DATA: &str = "produce";
 
-/// What one command still owes.
+/// Returns the contract violations of one command.
 pub(super) fn unpaid(stage: &Stage, command: &Value, scenes: &[Scene]) -> Vec<String> {
     let debtor = Debtor {
         stage,
@@ -68,7 +68,7 @@ impl Debtor<'_> {
         if !first.line.starts_with(&format!("chronikctl {}", self.path)) {
             faults.push(format!("the first line is `{}`", first.line));
         }
-        // That there is nothing is told on standard error.
+        // An empty result is reported on standard error.
         let says_something = !first.stdout.is_empty() || !first.stderr.is_empty();
         if first.code != 0 || !says_something || first.line.contains(" -o ") {
             faults.push(format!(
@@ -97,7 +97,7 @@ impl Debtor<'_> {
         json.filter_map(|scene| self.misfit(scene)).collect()
     }
 
-    /// What an answer in JSON does not share with its published schema.
+    /// Returns how JSON output violates its published schema.
     fn misfit(&self, scene: &Scene) -> Option<String> {
         let line = &scene.line;
         let Some(json) = parse(&scene.stdout) else {
@@ -152,7 +152,7 @@ impl Debtor<'_> {
         self.failed(&scene, "another cluster answers", code, "WRONG_CLUSTER")
     }
 
-    /// Without consent nothing is changed, and the exit code says why.
+    /// Without confirmation nothing is changed, and the exit code says why.
     fn asks_first(&self, first: &Scene) -> Vec<String> {
         let mut faults = Vec::new();
         let with_consent = first.line.clone();
@@ -186,7 +186,7 @@ impl Debtor<'_> {
         if told != Some((bare.clone(), format!("exit {}", first.code))) {
             faults.push(format!("the journal says {told:?} of `{bare}`"));
         }
-        // A protected context wants its own name.
+        // A protected context requires its own name as confirmation.
         for (typed, is_enough) in [("y\n", false), ("test\n", false), ("guarded\n", true)] {
             let line = format!("{bare} -c guarded");
             let asked = self.stage.play_for(&line, Person::Types(typed));
@@ -203,7 +203,7 @@ impl Debtor<'_> {
         faults
     }
 
-    /// What was typed last and how it ended.
+    /// Returns the most recent command line in the journal and its outcome.
     fn newest_in_the_journal(&self) -> Option<(String, String)> {
         let journal = parse(&self.stage.play("chronikctl journal -o json").stdout)?;
         let newest = journal["data"]["entries"].as_array()?.last()?.clone();
@@ -214,7 +214,7 @@ impl Debtor<'_> {
         Some((typed.collect::<Vec<_>>().join(" "), outcome))
     }
 
-    /// The same line in another context, in JSON where there is such a form.
+    /// Runs the same command line in another context, with JSON output if the command has it.
     fn in_context(&self, context: &str, line: &str) -> Scene {
         let form = match self.path {
             MONITOR => "-f json",
@@ -241,7 +241,7 @@ impl Debtor<'_> {
         self.command["impact"] != "read"
     }
 
-    /// Whether what is typed behind it can be wrong.
+    /// Whether the command takes names that can be wrong.
     fn wants_names(&self) -> bool {
         const FREE: [&str; 9] = [
             "api",

@@ -1,4 +1,4 @@
-//! The clients' door of a cluster that is made up: the few requests that the tool sends.
+//! The Kafka listener of a fake cluster, serving the few requests that the tool sends.
 
 use std::io;
 use std::sync::Arc;
@@ -61,11 +61,11 @@ const INVALID_PARTITIONS: i16 = 37;
 const INVALID_ASSIGNMENT: i16 = 39;
 const INVALID_CONFIG: i16 = 40;
 const NOT_LEADER: i16 = 6;
-/// A topic that is promised, and never seen.
+/// A topic whose creation succeeds but that never appears.
 const GHOST: &str = "ghost";
-/// A topic that is there, although nobody says so in time.
+/// A topic that is created although the request times out.
 const SLOW: &str = "slow";
-/// The only group, and how far it is in both partitions of `orders`.
+/// The only consumer group, and its committed offsets in both partitions of `orders`.
 const GROUP: &str = "billing";
 const COMMITTED: [i64; 2] = [50, 0];
 
@@ -73,7 +73,7 @@ pub(super) async fn serve(world: Arc<World>, node: u64, listener: TcpListener) {
     while let Ok((stream, _)) = listener.accept().await {
         if world.answers(node) {
             let world = world.clone();
-            // Whoever hangs up has heard enough.
+            // A client disconnect is not an error.
             tokio::spawn(async move { _ = converse(&world, node, stream).await });
         }
     }
@@ -126,7 +126,7 @@ fn answer(world: &World, node: u64, frame: Bytes) -> BytesMut {
     }
 }
 
-/// A request, as the node that was asked has it.
+/// A request as received by one node.
 struct Heard<'a> {
     world: &'a World,
     node: u64,
@@ -174,7 +174,7 @@ fn partitions(topic: &str) -> impl Iterator<Item = &'static Partition> {
         .filter(move |partition| partition.topic == topic)
 }
 
-/// A partition that exists still.
+/// Finds a partition that still exists.
 fn find(world: &World, topic: &str, number: i32) -> Option<&'static Partition> {
     let mut known = partitions(topic).filter(|partition| !world.is_gone(partition.topic));
     known.find(|partition| partition.number as i32 == number)
@@ -259,7 +259,7 @@ fn produce(world: &World, node: u64, request: ProduceRequest) -> ProduceResponse
     ProduceResponse::default().with_responses(topics)
 }
 
-/// Two records of `orders/1`, and none of others.
+/// Returns two records for `orders/1`, and none for other partitions.
 fn fetch(world: &World, _: u64, request: FetchRequest) -> FetchResponse {
     let topics = request.topics.into_iter().map(|topic| {
         let answers = topic.partitions.iter().map(|asked| {
@@ -316,7 +316,7 @@ fn list_offsets(world: &World, _: u64, request: ListOffsetsRequest) -> ListOffse
                 -2 if is_moved && known.group == 1024 => 60,
                 -2 => known.start,
                 -1 => known.end,
-                // The first record after any moment.
+                // The first record after any timestamp.
                 _ => known.start + 20,
             });
             ListOffsetsPartitionResponse::default()
@@ -410,7 +410,7 @@ fn alter_configs(
     IncrementalAlterConfigsResponse::default().with_responses(responses)
 }
 
-/// A partition that a new topic was given.
+/// The name of the change recorded for each partition of a new topic.
 fn added_to(topic: &str) -> String {
     format!("a partition of {topic}")
 }

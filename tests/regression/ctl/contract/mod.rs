@@ -1,8 +1,8 @@
-//! Every command against a cluster that is made up: what it prints, in which form, and how it ends.
+//! Every command against a fake cluster: its output, its output formats, and its exit code.
 //!
-//! `golden/<command>.txt` holds lines that are typed, each with what comes of it; `CHRONIK_BLESS=1` writes them anew, for
-//! somebody who reads the difference. Which commands there are is asked of the tool itself, and what each of them owes
-//! follows from what it says of itself: see [`debts`]. A command without its file, or with a debt, fails.
+//! `golden/<command>.txt` holds command lines, each with its result; `CHRONIK_BLESS=1` regenerates them so that the
+//! diff can be reviewed. The list of commands comes from the tool itself, and each command's contract follows from its
+//! own description: see [`debts`]. A command fails if it has no golden file or violates its contract.
 
 mod admin;
 mod debts;
@@ -24,9 +24,9 @@ use serde_json::Value;
 
 use play::Stage;
 
-/// Lines are typed on so many stages at once.
+/// Number of test environments that run command lines concurrently.
 const STAGES: usize = 3;
-/// Said by a file of a command that is shown elsewhere, because it needs real processes.
+/// Prefix of a golden file whose command is tested elsewhere, because it needs real processes.
 const ELSEWHERE: &str = "# See ";
 
 #[test]
@@ -55,7 +55,7 @@ fn every_command_prints_what_it_should_and_ends_as_it_should() {
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// What is wrong with one command.
+/// Returns the failures of one command.
 fn examine(command: &Value) -> Vec<String> {
     let path = command["path"].as_str().expect("a path");
     let file = golden(path);
@@ -70,7 +70,7 @@ fn examine(command: &Value) -> Vec<String> {
     let mut present = String::new();
     for line in text::preparations(&expected) {
         let prepared = stage.play(line);
-        // A bundle of a cluster that is hurt has gaps.
+        // A bundle of a degraded cluster has gaps.
         if !matches!(prepared.code, 0 | 1) {
             faults.push(format!("{path}: {prepared:?}"));
         }
@@ -88,7 +88,7 @@ fn examine(command: &Value) -> Vec<String> {
     faults
 }
 
-/// The test that is named there exists, and types the command.
+/// Checks that the referenced test exists and runs the command.
 fn shown_elsewhere(path: &str, elsewhere: &str) -> Vec<String> {
     let place = elsewhere
         .lines()
@@ -106,7 +106,7 @@ fn shown_elsewhere(path: &str, elsewhere: &str) -> Vec<String> {
     }
 }
 
-/// Files of commands that do not exist.
+/// Finds golden files for commands that do not exist.
 fn strays(commands: &[Value]) -> Vec<String> {
     let paths = commands.iter().map(|command| command["path"].as_str());
     let known: BTreeSet<PathBuf> = paths.map(|path| golden(path.expect("a path"))).collect();

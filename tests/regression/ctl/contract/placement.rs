@@ -1,4 +1,4 @@
-//! Where replicas of a cluster that is made up should be, and the one operation that is under way there.
+//! Replica placement in a fake cluster, and its one in-progress operation.
 
 use chronik_admin::v1::{
     ApplyRequest, Move, MoveCheck, MoveState, NodeRemoved, NodeShare, Operation, OperationList,
@@ -130,7 +130,7 @@ fn operations(world: &World, request: OperationsRequest) -> Outcome {
     })
 }
 
-/// An order about the one operation that is under way.
+/// Handles a mutating request for the one in-progress operation.
 fn order_about(
     world: &World,
     name: &str,

@@ -1,4 +1,4 @@
-//! A stage: two clusters that are made up, a folder of a user who knows them, and the tool.
+//! The test environment: two fake clusters, a home directory with contexts for them, and the tool.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -21,39 +21,39 @@ use super::world::{Doors, Health, World};
 use super::{admin, kafka};
 use crate::support::{TestDir, chronikctl, server, test_dir};
 
-/// Where lines are typed.
+/// The environment in which command lines run.
 pub(super) struct Stage {
     dir: TestDir,
     whole: Arc<World>,
     hurt: Arc<World>,
-    /// What is different in every run, with its name.
+    /// Values that differ in every run, with their placeholders.
     names: BTreeMap<String, String>,
     _runtime: Runtime,
 }
 
-/// A line that was typed, and what came of it.
+/// A command line and its result.
 #[derive(Clone, Debug)]
 pub(super) struct Scene {
     pub(super) line: String,
     pub(super) code: i32,
     pub(super) stdout: String,
     pub(super) stderr: String,
-    /// What was changed in a cluster, by the names of the methods.
+    /// Changes made to a cluster, as method names.
     pub(super) changes: Vec<String>,
 }
 
-/// Whom a question is asked.
+/// How confirmation prompts are answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Person {
     /// There is no terminal.
     Absent,
-    /// Somebody sits at one, and types this.
+    /// An operator at a terminal types this.
     Types(&'static str),
 }
 
 /// The cluster that all contexts but one are pinned to.
 pub(super) const CLUSTER: &str = "made-up-cluster";
-/// Nobody listens there, and no test is given this port.
+/// An address with no listener, on a port that no test is assigned.
 const NOWHERE: &str = "127.0.0.9:1";
 /// What `produce` reads.
 const INPUT: &str = "first\nsecond\n";
@@ -81,12 +81,12 @@ impl Stage {
         stage
     }
 
-    /// Types a line where there is no terminal.
+    /// Runs a command line without a terminal.
     pub(super) fn play(&self, line: &str) -> Scene {
         self.play_for(line, Person::Absent)
     }
 
-    /// Types a line. What stands after a bar is how many lines of the answer are kept.
+    /// Runs a command line. The part after a pipe gives the number of output lines to keep.
     pub(super) fn play_for(&self, line: &str, person: Person) -> Scene {
         self.whole.reset();
         self.hurt.reset();
@@ -123,7 +123,7 @@ impl Stage {
         }
     }
 
-    /// A scene as a golden file tells it.
+    /// Formats a command line and its result as in a golden file.
     pub(super) fn told(&self, scene: &Scene) -> String {
         let mut told = format!("{}{}\n", text::PROMPT, scene.line);
         told.push_str(&text::settled(&scene.stdout, &self.names));
@@ -149,7 +149,7 @@ impl Stage {
         command
     }
 
-    /// Contexts, and files that lines name.
+    /// Writes the contexts, and the files that command lines refer to.
     fn furnish(&self) {
         let path = |name: &str| self.dir.path().join(name);
         fs::create_dir_all(path(".config/chronik")).expect("a folder");
@@ -180,7 +180,7 @@ impl Stage {
         }
         fs::write(path(".config/chronik/config.toml"), text).expect("contexts");
         fs::write(path("input.txt"), INPUT).expect("input");
-        // One is for another layout, of the other everything is there.
+        // One plan is for another layout; the other is already fully applied.
         let plan = |from: [u64; 2], to: [u64; 2]| {
             serde_json::json!({
                 "kind": "PlacementPlan", "v": 1,
@@ -210,7 +210,7 @@ impl Stage {
     }
 }
 
-/// Opens the doors of one cluster.
+/// Starts the listeners of one cluster.
 fn perform(runtime: &Runtime, health: Health, names: &mut BTreeMap<String, String>) -> Arc<World> {
     let _guard = runtime.enter();
     let word = match health {
@@ -245,7 +245,7 @@ fn perform(runtime: &Runtime, health: Health, names: &mut BTreeMap<String, Strin
     for (node, admin, kafka, slow) in listeners {
         runtime.spawn(admin::serve(world.clone(), node, admin));
         runtime.spawn(kafka::serve(world.clone(), node, kafka));
-        // Whoever connects there hears nothing.
+        // This listener accepts connections and never responds.
         runtime.spawn(async move {
             let mut held = Vec::new();
             while let Ok((stream, _)) = slow.accept().await {
@@ -256,7 +256,7 @@ fn perform(runtime: &Runtime, health: Health, names: &mut BTreeMap<String, Strin
     world
 }
 
-/// Gives a command its standard input and standard error: a terminal if somebody sits there.
+/// Sets a command's standard input and standard error: a terminal if an operator is simulated.
 fn sit_down(command: &mut Command, person: Person, err: &std::path::Path) -> Option<OwnedFd> {
     if person == Person::Absent {
         command.stdin(Stdio::null());
@@ -270,7 +270,7 @@ fn sit_down(command: &mut Command, person: Person, err: &std::path::Path) -> Opt
     let name = name.into_string().expect("text");
     let terminal = || {
         let mut options = OpenOptions::new();
-        // It is nobody's controlling terminal, whoever runs the tests.
+        // It must not become a controlling terminal, however the tests are started.
         let flags = OFlags::NOCTTY.bits().cast_signed();
         options.read(true).write(true).custom_flags(flags);
         options.open(&name).expect("the other end")
@@ -279,13 +279,13 @@ fn sit_down(command: &mut Command, person: Person, err: &std::path::Path) -> Opt
     Some(master)
 }
 
-/// Types an answer, and hears what is said until the other side hangs up.
+/// Types an answer, and reads the output until the other side closes the terminal.
 fn converse(terminal: OwnedFd, person: Person) -> std::thread::JoinHandle<String> {
     let Person::Types(answer) = person else {
         unreachable!("nobody sits there");
     };
     std::thread::spawn(move || {
-        // A terminal keeps what is typed before anybody asks.
+        // A terminal buffers input that is typed before the prompt.
         rustix::io::write(&terminal, answer.as_bytes()).expect("a terminal takes it");
         let mut heard = Vec::new();
         let mut buffer = [0; 4096];

@@ -1,4 +1,4 @@
-//! Snapshots of a cluster that is made up: each node that answers keeps one of its whole state.
+//! Snapshots of a fake cluster: each reachable node has one of its whole state.
 
 use chronik_admin::v1::{
     SnapshotCheck, SnapshotChunk, SnapshotContent, SnapshotCreateRequest, SnapshotDeleteRequest,
@@ -11,9 +11,9 @@ use super::admin::{Outcome, Question, find, order, said, unknown};
 use super::play::CLUSTER;
 use super::world::{NODES, World};
 
-/// When they were begun, which is so late that their age does not change while this is read.
+/// Their start time, far enough in the future that their reported age does not change.
 const ID: u64 = 4_102_444_800_000;
-/// What is in the file, and its checksum.
+/// The file's contents and checksum.
 const BYTES: &[u8] = b"made up";
 const SHA256: &str = "48168fa99cb7e014e77dbf4af79fc5b2a50caac8e820883ea7326f88bc713ac9";
 

@@ -1,25 +1,25 @@
-//! Golden files: lines that are typed, and what is the same in every run.
+//! Golden files: command lines, and output normalized to be the same in every run.
 
 use std::collections::BTreeMap;
 
-/// What stands in front of a line that is typed.
+/// Prefix of a command line.
 pub(super) const PROMPT: &str = "$ ";
 
-/// What stands in front of a line that only prepares others.
+/// Prefix of a setup command line.
 pub(super) const FIRST: &str = "# First: ";
 
-/// The lines that are typed before all others, and not shown.
+/// Returns the setup command lines, which run first and whose output is not shown.
 pub(super) fn preparations(golden: &str) -> impl Iterator<Item = &str> {
     golden.lines().filter_map(|line| line.strip_prefix(FIRST))
 }
 
-/// The lines that are typed in a golden file.
+/// Returns the command lines of a golden file.
 pub(super) fn typed(golden: &str) -> Vec<String> {
     let lines = golden.lines().filter_map(|line| line.strip_prefix(PROMPT));
     lines.map(str::to_owned).collect()
 }
 
-/// The words of a line; those between apostrophes are one.
+/// Splits a line into words; text in single quotes is one word.
 pub(super) fn words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -38,7 +38,7 @@ pub(super) fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// The first line that is another one.
+/// Describes the first line that differs.
 pub(super) fn difference(expected: &str, present: &str) -> Option<String> {
     if expected == present {
         return None;
@@ -62,8 +62,8 @@ pub(super) fn difference(expected: &str, present: &str) -> Option<String> {
     }
 }
 
-/// Text without what differs from run to run: ports and folders by their names, times of now, ids that were just made,
-/// and spans that were measured.
+/// Replaces what differs from run to run with placeholders: ports, directories, current timestamps, newly generated
+/// ids, and measured durations.
 pub(super) fn settled(text: &str, names: &BTreeMap<String, String>) -> String {
     let mut settled = text.to_owned();
     for (present, name) in names {
@@ -76,12 +76,12 @@ pub(super) fn settled(text: &str, names: &BTreeMap<String, String>) -> String {
     lines.collect()
 }
 
-/// Times that are made up lie in other years.
+/// Fake timestamps are in other years.
 fn is_now(time: &str) -> bool {
     !["2025-", "2100-"].iter().any(|year| time.starts_with(year))
 }
 
-/// Replaces what has a shape: `#` stands for a digit, `x` for a hexadecimal one.
+/// Replaces text that matches a pattern: `#` stands for a digit, `x` for a hexadecimal one.
 fn replace_shape(text: &str, shape: &str, name: &str, is_meant: impl Fn(&str) -> bool) -> String {
     let fits = |candidate: &str| {
         candidate.len() == shape.len()
@@ -111,7 +111,7 @@ fn replace_shape(text: &str, shape: &str, name: &str, is_meant: impl Fn(&str) ->
     replaced
 }
 
-/// How long something took that was timed just now, and how much is left of times once they are compressed.
+/// Masks measured durations, and sizes that depend on how well timestamps compress.
 fn spans(line: &str) -> String {
     if line.starts_with("    \"bytes\": ") {
         return "    \"bytes\": SIZE,".to_owned();

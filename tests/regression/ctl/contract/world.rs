@@ -1,6 +1,6 @@
-//! Two clusters that are made up. One is whole; of the other, node 3 is dead, `orders/1` has no leader, and node 2 lags.
+//! Two fake clusters. One is healthy; in the other, node 3 is dead, `orders/1` has no leader, and node 2 lags.
 //!
-//! Both have the topics `orders` (two partitions), `audit` (led by another node than its first) and `scratch`, and the
+//! Both have the topics `orders` (two partitions), `audit` (not led by its preferred leader) and `scratch`, and the
 //! consumer group `billing`.
 
 use std::collections::BTreeSet;
@@ -20,12 +20,12 @@ pub(super) enum Health {
     Hurt,
 }
 
-/// Where one node is reached.
+/// The addresses of one node.
 #[derive(Clone, Debug)]
 pub(super) struct Doors {
     pub(super) admin: String,
     pub(super) kafka: String,
-    /// Somebody listens there who never answers.
+    /// A listener that never responds.
     pub(super) slow: String,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct World {
     changes: Mutex<Vec<String>>,
 }
 
-/// A moment in another year than this one.
+/// A timestamp outside the current year.
 pub(super) const THEN_MS: u64 = 1_764_331_200_000;
 pub(super) const NODES: [u64; 3] = [1, 2, 3];
 pub(super) const DEAD: u64 = 3;
@@ -89,12 +89,12 @@ impl World {
         }
     }
 
-    /// Everything is as it was at first.
+    /// Restores the initial state.
     pub(super) fn reset(&self) {
         self.lock().clear();
     }
 
-    /// Something was changed.
+    /// Records a change.
     pub(super) fn change(&self, method: &str) {
         self.lock().push(method.to_owned());
     }
@@ -132,7 +132,7 @@ impl World {
         &self.doors[node as usize - 1]
     }
 
-    /// Who leads, after what was changed.
+    /// Returns the leader, given the recorded changes.
     pub(super) fn leader(&self, partition: &Partition) -> Option<u64> {
         let is_moved = self.has_changed("Raft.StepDown") || self.has_changed("Raft.Transfer");
         match (partition.topic, partition.number) {
@@ -214,7 +214,7 @@ impl World {
         }
     }
 
-    /// Who belongs to it.
+    /// Returns the cluster's members.
     pub(super) fn members(&self) -> Vec<u64> {
         let is_gone = |node: &u64| *node == 3 && self.has_changed("Placement.RemoveNode");
         NODES.into_iter().filter(|node| !is_gone(node)).collect()
@@ -281,7 +281,7 @@ impl World {
         }
     }
 
-    /// Every group as all its nodes see it.
+    /// Returns every Raft group as all its nodes see it.
     pub(super) fn groups(&self) -> Vec<RaftGroup> {
         let meta = Partition {
             topic: "meta",
@@ -303,7 +303,7 @@ impl World {
         topic == "scratch" && self.has_changed("DeleteTopics")
     }
 
-    /// Who shall vote in a partition, after what was changed.
+    /// Returns a partition's intended voters, given the recorded changes.
     pub(super) fn voters(&self, partition: &Partition) -> Vec<u64> {
         let mut voters = partition.replicas.to_vec();
         let has_left = self.has_changed("Placement.RemoveNode");
@@ -425,7 +425,7 @@ impl World {
         }
     }
 
-    /// Topics that there are, by their names.
+    /// Returns the names of the existing topics.
     pub(super) fn topics(&self) -> BTreeSet<&'static str> {
         let names = PARTITIONS.iter().map(|partition| partition.topic);
         names.filter(|topic| !self.is_gone(topic)).collect()

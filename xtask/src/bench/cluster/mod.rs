@@ -1,4 +1,5 @@
-//! Three Chronik nodes next to three Apache Kafka nodes: every record on all of them, one cluster at a time, in turn.
+//! Three Chronik nodes versus three Apache Kafka nodes: every record replicated to all three, one cluster at a time,
+//! alternating.
 
 mod steady;
 
@@ -22,7 +23,7 @@ const CHRONIK: Contender = Contender {
     kind: Kind::Chronik,
     nodes: 3,
 };
-/// What replication is measured against.
+/// The baseline for the cost of replication.
 const ALONE: Contender = Contender {
     kind: Kind::Chronik,
     nodes: 1,
@@ -31,7 +32,7 @@ const ALONE: Contender = Contender {
 const THROUGHPUT_MIN: f64 = 2.0;
 /// Chronik's p99 over Kafka's at the same rate, at 1 KiB and 16 partitions.
 const P99_MAX: f64 = 0.5;
-/// The bytes that all replicas take per second, over what one node alone takes.
+/// Bytes per second appended on all replicas together, over that of a single node.
 const REPLICATED_MIN: f64 = 0.8;
 
 #[derive(Args)]
@@ -47,7 +48,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     let cells = options.rounds.cells(&usual_cells());
     let ground = options.rounds.ground()?;
     let entrants = entrants(&cells);
-    // Three nodes that only watch each other would already cost the others something.
+    // Even an idle cluster's failure detection would take resources from the others.
     let teams: Vec<&[Entrant]> = entrants.iter().map(std::slice::from_ref).collect();
     let entries = rounds::run(&options.rounds, &ground, &teams, &store, |_, _| Ok(()))?;
     let steady = steady::run(options, &ground, &entries, &cells, &store)?;
@@ -70,7 +71,7 @@ fn usual_cells() -> Vec<Cell> {
         .collect()
 }
 
-/// A single node takes part only where its rate is asked for.
+/// The single node takes part only in the cell where its rate is needed.
 fn entrants(cells: &[Cell]) -> Vec<Entrant> {
     let of = |contender, cells: Vec<Cell>| Entrant { contender, cells };
     let alone = cells
@@ -110,7 +111,7 @@ fn rate(entries: &[Entry], contender: Contender, cell: Cell) -> f64 {
     })
 }
 
-/// Says as well where the generator would end if the brokers cost it nothing, because all share the same cores.
+/// Also reports the generator's ceiling if the brokers cost nothing, because all share the same cores.
 fn throughput(entries: &[Entry]) -> Result<Check, XtaskError> {
     let cores = std::thread::available_parallelism()
         .map_err(XtaskError::file("count", "the cores of this machine"))?;

@@ -1,4 +1,5 @@
-//! Latency at a rate that both clusters can bear: half of the slower one's maximum, sent by chronik-bench's open loop.
+//! Latency at a rate that both clusters can sustain: half of the slower one's maximum, sent by chronik-bench's open
+//! loop.
 
 use std::path::PathBuf;
 
@@ -21,10 +22,10 @@ const WARM_UP_SECONDS: u64 = 5;
 #[derive(Clone, Args)]
 #[group(skip)]
 pub(crate) struct Options {
-    /// Length of each window at a fixed rate, in seconds; 0 leaves the fixed rates out
+    /// Length of each fixed-rate window, in seconds; 0 skips the fixed-rate runs
     #[arg(long, default_value_t = 30)]
     steady_seconds: u64,
-    /// A chronik-bench to load with instead of this checkout's
+    /// A chronik-bench binary to use instead of this checkout's
     #[arg(long)]
     loader: Option<PathBuf>,
 }
@@ -36,7 +37,7 @@ pub(crate) struct Steady {
     contender: Contender,
     round: u32,
     cell: Cell,
-    /// Records that were meant to be sent per second.
+    /// Target rate in records per second.
     rate: u64,
     seconds: u64,
     achieved_per_second: f64,
@@ -46,7 +47,7 @@ pub(crate) struct Steady {
     max_ms: f64,
     failed: u64,
     broker_cpu_seconds_per_gigabyte: f64,
-    /// What speaks against the measurement; empty is good.
+    /// Reasons to distrust the measurement; empty if there are none.
     doubts: Vec<String>,
 }
 
@@ -89,7 +90,7 @@ pub(super) fn run(
     Ok(found)
 }
 
-/// All windows of one life of a contender, which is not lived if all of them are stored.
+/// Measures all windows in one run of a contender's cluster, which is not started if all of them are stored.
 fn measure_all(
     windows: Vec<Window>,
     ground: &Ground,
@@ -138,7 +139,7 @@ impl Window {
         )
     }
 
-    /// Another rate or length is another measurement.
+    /// Returns the stored result, unless its rate or length differs.
     fn stored(&self, store: &Store) -> Result<Option<Steady>, XtaskError> {
         let stored: Option<Steady> = store.read(&self.file_name())?;
         Ok(stored.filter(|found| found.rate == self.rate && found.seconds == self.seconds))
@@ -157,7 +158,7 @@ impl Window {
             self.seconds,
             self.file_name(),
         );
-        // What a build or the other cluster left to be written would stop every sync in the window.
+        // Dirty pages left by a build or the other cluster would stall every fsync in the window.
         rustix::fs::sync();
         let result = loader.load(&arguments, &store.dir().join("loads"))?;
         self.parse(&result, store.commit())

@@ -1,4 +1,4 @@
-//! Hosts of their own for the nodes, made by chronik-chaos, which also cuts them off.
+//! A separate simulated host for each node, created by chronik-chaos, which also injects network partitions.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -11,7 +11,7 @@ use crate::step;
 
 const TOOL: &str = "chronik-chaos hosts";
 
-/// Dropping it ends the hosts; what still runs on them loses its network.
+/// Dropping it destroys the hosts; whatever still runs on them loses its network.
 pub(super) struct Hosts {
     maker: Child,
     input: ChildStdin,
@@ -58,12 +58,12 @@ impl Hosts {
         })
     }
 
-    /// Moves the calling thread to where clients are.
+    /// Moves the calling thread to the clients' host.
     pub(super) fn enter(&self) -> Outcome {
         Ok(self.clients.enter()?)
     }
 
-    /// The node with the number 1 comes first.
+    /// Node 1 comes first.
     pub(super) fn nodes(&self) -> &[Host] {
         &self.nodes
     }
@@ -72,7 +72,7 @@ impl Hosts {
         self.say(&format!("cut {node}"))
     }
 
-    /// From the other nodes; clients still reach it.
+    /// Isolates a node from the other nodes; clients still reach it.
     pub(super) fn isolate(&mut self, node: usize) -> Outcome {
         self.say(&format!("isolate {node}"))
     }
@@ -98,13 +98,13 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        // It may have ended already, and nobody is left to tell.
+        // It may have exited already, and there is no caller to report an error to.
         let _ = self.maker.kill();
         let _ = self.maker.wait();
     }
 }
 
-/// An empty line if the program has ended.
+/// Reads one line; fails if the program has exited.
 fn read(output: &mut impl BufRead) -> Result<String, XtaskError> {
     let mut line = String::new();
     output

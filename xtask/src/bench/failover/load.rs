@@ -1,4 +1,4 @@
-//! A foreign producer under a steady load, told of faults and asked for its pauses.
+//! A third-party producer under a steady load, which is notified of faults and reports its pauses.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -18,7 +18,7 @@ use crate::error::XtaskError;
 const RATE: u32 = 100;
 /// Longer than any client waits before it gives up.
 const WORD_BOUND: Duration = Duration::from_secs(150);
-/// Lines that wait to be read; drivers say little.
+/// Maximum number of queued output lines; drivers print little.
 const LINES: usize = 4096;
 
 /// A client library with its default settings.
@@ -37,9 +37,9 @@ pub(super) struct Load {
 
 /// What the driver saw.
 pub(super) struct Outcome {
-    /// Of the partition with the longest one.
+    /// The longest pause of any partition.
     pub(super) longest_gap_ms: f64,
-    /// Records that were given up.
+    /// Number of records that the producer gave up on.
     pub(super) failed: u64,
 }
 
@@ -104,7 +104,7 @@ impl Load {
         Ok(Self { driver, lines })
     }
 
-    /// Waits for a word, passing over what else the driver says.
+    /// Waits for the driver to print this word, skipping other output.
     pub(super) fn await_word(&mut self, word: &str) -> Result<(), XtaskError> {
         while self.line(word)? != word {}
         Ok(())
@@ -147,7 +147,7 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        // It may have ended already, and nobody is left to tell.
+        // It may have exited already, and there is no caller to report an error to.
         let _ = self.driver.kill();
         let _ = self.driver.wait();
     }

@@ -1,18 +1,18 @@
-//! Where a client should read: its leader sends it to a replica in its own rack.
+//! Selects the preferred read replica: the leader redirects a client to a replica in the client's rack.
 
 use chronik_core::catalog::Partition;
 use chronik_core::ids::NodeId;
 
 use crate::broker::View;
 
-/// Another node that the leader `own` would send a client of this rack to; none if it may as well stay.
+/// Returns the node to which the leader `own` redirects a client of this rack; `None` if the client should stay.
 pub(super) fn replica(
     view: &View,
     partition: &Partition,
     own: NodeId,
     rack: &str,
 ) -> Option<NodeId> {
-    // Only the leader sends anybody anywhere, or two replicas could send a client to and fro.
+    // Only the leader redirects; otherwise two replicas could send a client back and forth.
     if view.leader(partition.group).node != Some(own) || is_in(view, own, rack) {
         return None;
     }

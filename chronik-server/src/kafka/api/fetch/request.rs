@@ -12,7 +12,7 @@ pub(in crate::kafka) struct FetchRequest {
     pub(super) read_committed: bool,
     pub(super) session_id: i32,
     pub(super) session_epoch: i32,
-    /// Where the client is, if it says so.
+    /// The client's rack, if it sent one.
     pub(super) rack: Option<Box<str>>,
     pub(super) topics: Vec<FetchTopic>,
 }
@@ -23,7 +23,7 @@ pub(super) struct FetchTopic {
     pub(super) partitions: Vec<FetchPartition>,
 }
 
-/// Topics are named until version 12 and identified from then on.
+/// Topics are identified by name up to version 12 and by id after that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum TopicKey {
     Name(Box<str>),

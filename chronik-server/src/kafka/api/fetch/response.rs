@@ -9,9 +9,9 @@ use crate::kafka::header::Header;
 use crate::kafka::response::{Response, begin};
 use crate::kafka::wire::WireWriter;
 
-/// What a partition's row takes without its records.
+/// Size of a partition's row without its records.
 const ROW_BYTES: usize = 64;
-/// The one who was asked is as good as any other.
+/// The client should keep fetching from this node.
 const NO_PREFERRED_REPLICA: i32 = -1;
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct PartitionAnswer {
     /// Whole batches in the order of their offsets.
     pub(super) records: Vec<Bytes>,
     pub(super) leader: Option<LeaderHint>,
-    /// Another replica that is nearer to the client.
+    /// The preferred read replica, which is closer to the client.
     pub(super) preferred: Option<i32>,
 }
 
@@ -47,7 +47,7 @@ impl PartitionAnswer {
         }
     }
 
-    /// Nothing from here: another replica is nearer.
+    /// An empty result that redirects the client to a closer replica.
     pub(super) fn elsewhere(index: i32, preferred: i32) -> Self {
         PartitionAnswer {
             preferred: Some(preferred),
@@ -120,7 +120,7 @@ fn write_partition(out: &mut Skeleton, version: i16, read_committed: bool, row: 
     if version >= 11 {
         fields.i32(row.preferred.unwrap_or(NO_PREFERRED_REPLICA));
     }
-    // Zero length where there is nothing: null would be a protocol error for librdkafka.
+    // Write length zero if there are no records: null would be a protocol error for librdkafka.
     fields.count(row.record_bytes());
     out.chain(row.records);
     match row.leader {

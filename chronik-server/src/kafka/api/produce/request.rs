@@ -23,7 +23,7 @@ pub(super) struct TopicData {
 #[derive(Debug)]
 pub(super) struct PartitionData {
     pub(super) index: i32,
-    /// Nobody else refers to these bytes: they may be patched in place.
+    /// These bytes are not shared, so they may be patched in place.
     pub(super) records: Option<BytesMut>,
 }
 

@@ -6,7 +6,7 @@ use crate::kafka::header::Header;
 use crate::kafka::response::{Response, begin};
 use crate::kafka::wire::WireWriter;
 
-/// What a partition's row takes without a message.
+/// Size of a partition's row without an error message.
 const ROW_BYTES: usize = 64;
 
 #[derive(Debug)]
@@ -80,7 +80,7 @@ fn write_partition(out: &mut WireWriter, version: i16, row: &PartitionAnswer) {
     if version >= 8 {
         out.count(row.bad_records.len());
         for position in &row.bad_records {
-            // The message below is that of them all.
+            // The partition's error message below covers all of them.
             out.i32(*position).nullable_text(None).no_tags();
         }
         out.nullable_text(row.message.as_deref());

@@ -1,4 +1,5 @@
-//! The bytes of keys and values: big-endian numbers, i16 lengths before texts, i32 lengths before blobs, -1 for none.
+//! Encoding of keys and values: big-endian numbers, i16 lengths before strings, i32 lengths before byte arrays, -1 for
+//! null.
 
 use bytes::Bytes;
 
@@ -11,7 +12,7 @@ const GROUP_KEY: i16 = 2;
 const OFFSET_VALUE_EXPIRING: i16 = 1;
 const OFFSET_VALUE: i16 = 3;
 const GROUP_VALUE: i16 = 3;
-/// What a member takes at least: three texts, two numbers, two blobs.
+/// Minimum encoded size of a member: three strings, two numbers, two byte arrays.
 const MEMBER_BYTES_MIN: usize = 2 + 2 + 2 + 4 + 4 + 4;
 
 pub(super) enum Key {

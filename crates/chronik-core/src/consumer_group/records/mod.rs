@@ -6,10 +6,10 @@ mod codec;
 #[cfg(test)]
 mod tests;
 
-/// The longest text a record can hold: its length is a positive i16.
+/// The longest string a record can hold: its length is a positive i16.
 pub const TEXT_BYTES_MAX: usize = i16::MAX as usize;
 
-/// One fact about a group, or with no value the end of that fact.
+/// A committed offset or a group's metadata; without a value it is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
     Offset {
@@ -43,7 +43,7 @@ pub struct OffsetValue {
     pub leader_epoch: i32,
     pub metadata: String,
     pub committed_at_ms: i64,
-    /// Only for clients that say how long an offset shall live.
+    /// Only for clients that send a retention time.
     pub expires_at_ms: Option<i64>,
 }
 

@@ -11,7 +11,7 @@ use crate::consumer_group::message::*;
 use crate::consumer_group::records::Record;
 use crate::consumer_group::{Action, AppendError, Config, Coordinator, Event, Token};
 
-/// What a client or the log does next. Numbers choose among what there is, so that most steps make sense.
+/// The next step of a client or the log. Numbers index into the existing state, so that most steps are meaningful.
 #[derive(Clone, Debug)]
 enum Step {
     Join {
@@ -131,7 +131,7 @@ struct World {
     /// The log: what was appended, and the image of that.
     logged: Image,
     ids_given: u128,
-    /// Ids that clients heard of, per group.
+    /// Member ids that clients have received, per group.
     ids: BTreeMap<String, Vec<String>>,
     generations: BTreeMap<String, i32>,
 }
@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    /// Clients remember their ids; the leader of a generation is told of every member, and there is one leader.
+    /// Clients remember their ids; only the generation's one leader receives the member list.
     fn learn(&mut self, reply: &Reply) {
         let id = match reply {
             Reply::Join(Ok(joined)) => {
@@ -250,7 +250,7 @@ impl World {
         self.now_ms = until_ms;
     }
 
-    /// Another node takes over: what is open is refused, and only the log counts.
+    /// Another node takes over: pending requests are rejected, and only the log's state survives.
     fn restart(&mut self) {
         let image = Image::restore(&self.logged.snapshot()).expect("our own snapshot");
         assert_eq!(image, self.logged);

@@ -5,7 +5,7 @@ mod script;
 
 use script::check;
 
-/// Each script is one story; its indented lines are what the coordinator answers.
+/// Each script is one scenario; its indented lines are the coordinator's responses.
 macro_rules! stories {
     ($($name:ident),* $(,)?) => {
         $(#[test] fn $name() { check(include_str!(concat!("scripts/", stringify!($name), ".txt"))); })*

@@ -1,7 +1,7 @@
-//! Plays a script: commands go to a coordinator, and what it answers must be the indented lines below them.
+//! Plays a script: commands go to a coordinator, and its responses must match the indented lines below them.
 //!
 //! Generated member ids are shortened to their stem and a number: the first one for client `a` is `a-1`. Appends
-//! succeed at once unless the script says `hold`; then `append ok` or `append not-leader` ends the oldest.
+//! succeed at once unless the script says `hold`; then `append ok` or `append not-leader` completes the oldest.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
@@ -110,7 +110,7 @@ impl Player {
         self.coordinator = Coordinator::load(self.config.clone(), Image::default(), self.now_ms);
     }
 
-    /// Ticks whenever the coordinator wants to, until the given time.
+    /// Ticks at each of the coordinator's deadlines, until the given time.
     fn pass_time(&mut self, until_ms: u64) {
         while self.coordinator.next_deadline_ms() <= until_ms {
             self.now_ms = self.now_ms.max(self.coordinator.next_deadline_ms());

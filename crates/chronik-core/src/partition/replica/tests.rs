@@ -8,7 +8,7 @@ use crate::group::Lag;
 use crate::partition::Restore;
 
 const VOTERS: [u64; 3] = [1, 2, 3];
-/// Rounds in which everybody says all there is to say. Whoever needs more says the same again and again.
+/// Maximum message rounds until all replicas are quiet; needing more indicates a message loop.
 const ROUNDS: usize = 100;
 
 struct Three {
@@ -60,7 +60,7 @@ impl Three {
         self.replicas[0].produce(ticket, header, bytes, Acks::All { least_replicas }, epoch);
     }
 
-    /// Until the first `up` replicas have nothing more to say. Disks are fast, but nothing can be read from them.
+    /// Exchanges messages until the first `up` replicas are quiet. Writes complete at once, but disk reads fail.
     fn talk(&mut self, up: usize) {
         for _ in 0..ROUNDS {
             let mut messages = Vec::new();
@@ -104,7 +104,7 @@ fn who_waits_for_all_replicas_holds_nobody_up() {
     three.produce(1, 3);
     three.talk(2);
     assert_eq!(three.answers, []);
-    // The operator is content with two from now on.
+    // The operator lowers the required number of replicas to two.
     three.produce(2, 2);
     three.talk(2);
     assert_eq!(three.answers, [(2, Answer::Appended { base_offset: 1 })]);

@@ -1,4 +1,4 @@
-//! Plans are balanced, and lead where they should.
+//! Tests that plans are balanced and reach their goal.
 
 mod moves;
 
@@ -33,7 +33,7 @@ fn nobody(_: &NodeId) -> bool {
     false
 }
 
-/// How many groups each node leads when these are gone, and everybody else stands in turn.
+/// Returns how many groups each node leads when the nodes in `gone` are down and the others campaign in priority order.
 fn leaders_without(gone: &[NodeId], placed: &[Vec<NodeId>]) -> Vec<usize> {
     let mut leads = BTreeMap::new();
     for (number, replicas) in (0..).zip(placed) {
@@ -126,7 +126,7 @@ proptest! {
     }
 }
 
-/// All changes at once, without the joint state between.
+/// Applies all changes at once, skipping the joint configuration.
 fn make(members: &mut Members, changes: &[Change]) {
     for change in changes {
         let (Change::Voter(replica) | Change::Learner(replica) | Change::Remove(replica)) = *change;
@@ -148,7 +148,7 @@ fn what_stands_still_keeps_its_members_and_takes_a_wiped_one_back() {
         membership::as_they_are(&members, |replica| replica),
         (vec![1, 2, 3], vec![4])
     );
-    // Node 2 was wiped, and its new replica learns already.
+    // Node 2 was wiped, and its new replica is already a learner.
     members.learners.push(102);
     let present = |replica| if replica == 2 { 102 } else { replica };
     let wanted = (vec![1, 102, 3], vec![4]);
@@ -306,7 +306,7 @@ mod rebalance {
             }
             let above: usize = before.iter().map(|holds| holds.saturating_sub(most)).sum();
             let below: usize = before.iter().map(|holds| least.saturating_sub(*holds)).sum();
-            // Nobody can do with less: what is too much has to go, and what is missing has to come.
+            // No plan can copy less: surplus replicas must be removed and missing ones added.
             prop_assert_eq!(copies(&changes), above.max(below));
             prop_assert_eq!(plan(&layout.after(&changes), Goal::Balance).unwrap(), vec![]);
         }
@@ -340,7 +340,7 @@ mod rebalance {
         fn leaders_are_evened_out_without_a_copy(layout in layouts()) {
             let layout = Layout {
                 partitions: layout.partitions.into_iter().map(|mut placed| {
-                    // Everybody may lead everything: then nothing is in the way of an even share.
+                    // Every node may lead every partition, so nothing prevents an even share.
                     let missing = layout.nodes.keys().filter(|node| !placed.replicas.contains(node));
                     let missing: Vec<NodeId> = missing.copied().collect();
                     placed.replicas.extend(missing);

@@ -1,4 +1,5 @@
-//! Moves as a whole, in any order of orders: what the catalog wants, what leaders do about it, and what becomes of it.
+//! Tests whole reassignments under any sequence of commands: the catalog's target, the leaders' steps toward it, and
+//! the outcome.
 
 use std::collections::BTreeMap;
 
@@ -15,41 +16,41 @@ use crate::plan::membership;
 const TOPIC: TopicId = TopicId([7; 16]);
 const NODES: u64 = 5;
 const PARTITIONS: usize = 3;
-/// Entries of every log, which does not grow.
+/// Number of entries in every log; logs do not grow.
 const ENTRIES: u64 = 1000;
-/// What a learner may lack when it becomes a voter.
+/// Maximum lag of a learner when it is promoted to voter.
 const MOST_BEHIND: u64 = 64;
 
-/// What somebody orders, or what happens by itself.
+/// An operator command, or a step that the cluster takes by itself.
 #[derive(Clone, Debug)]
 enum Step {
-    /// These nodes, unless the partition moves.
+    /// Reassigns the partition to these nodes, unless it is already being reassigned.
     Move(usize, Vec<u64>),
     Pause(usize, bool),
     Cancel(usize),
     RollBack(usize),
-    /// A leader takes a step, if it may.
+    /// The leader takes one reconciliation step, if allowed.
     Reconcile(usize),
-    /// The learners of a group get so many entries, if they may.
+    /// The learners of a group receive this many entries, if allowed.
     Copy(usize, u64),
-    /// What has arrived is finished.
+    /// Completes the reassignments that have reached their target.
     Finish,
 }
 
-/// A partition's group, with nodes as its replicas.
+/// A partition's Raft group, with node ids as replica ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Group {
     members: Members,
-    /// Entries that a node has; one that is no member has none.
+    /// Number of entries that each node has; a non-member has none.
     has: BTreeMap<u64, u64>,
 }
 
 struct World {
     catalog: Catalog,
     groups: Vec<Group>,
-    /// Where each partition stood still, the oldest place first.
+    /// Each partition's past settled assignments, oldest first.
     stood: Vec<Vec<Vec<NodeId>>>,
-    /// Groups as they were when their moves were paused.
+    /// The groups as they were when their reassignments were paused.
     frozen: BTreeMap<usize, Group>,
 }
 
@@ -91,7 +92,7 @@ impl World {
         self.partition(at).moved_at
     }
 
-    /// All partitions whose newest move this is go somewhere.
+    /// Sends all partitions whose latest reassignment is `operation` to the given destination.
     fn send(&mut self, operation: u64, to: &Destination) -> Outcome {
         let part = |at: &usize| self.operation(*at) == operation;
         let is_cancel = *to == Destination::Back;
@@ -142,7 +143,7 @@ impl World {
         self.check_frozen();
     }
 
-    /// Everything of an operation goes back to where it stood before, half-way or arrived.
+    /// Rolls every partition of an operation back to its previous assignment, whether in progress or complete.
     fn roll_back(&mut self, operation: u64) {
         if operation == 0 {
             return;
@@ -234,7 +235,7 @@ impl World {
         self.stood[at].push(place);
     }
 
-    /// What is paused stays as it was in the moment of the pause.
+    /// Checks that a paused group has not changed since it was paused.
     fn check_frozen(&mut self) {
         for at in 0..PARTITIONS {
             match self.catalog.is_paused(self.partition(at)) {
@@ -248,7 +249,7 @@ impl World {
         }
     }
 
-    /// Everything goes on until nothing moves any more.
+    /// Resumes everything and runs until no reassignment is left.
     fn settle(&mut self) {
         for _ in 0..200 {
             for at in 0..PARTITIONS {
@@ -305,7 +306,7 @@ fn half_an_operation_is_rolled_back_as_a_whole() {
     };
     world.catalog.apply(Command::MoveReplicas(order));
     let operation = world.operation(0);
-    // The first partition arrives, the second is half-way: one of its two replicas has been replaced.
+    // The first partition completes, the second is half-way: one of its two replicas has been replaced.
     for _ in 0..6 {
         world.take(Step::Copy(0, ENTRIES));
         world.take(Step::Reconcile(0));
@@ -324,7 +325,7 @@ fn half_an_operation_is_rolled_back_as_a_whole() {
     for (at, place) in before.iter().enumerate() {
         assert_eq!(world.partition(at).replicas, *place);
     }
-    // Nothing of that operation is left to go back.
+    // Nothing of that operation is left to roll back.
     let again = world.send(operation, &Destination::Home);
     assert_eq!(again, Outcome::Topics(Vec::new()));
 }
