@@ -435,7 +435,7 @@ fn clocks(facts: &Facts) -> Entry {
 fn processors(facts: &Facts) -> Entry {
     let name = "processors are not taken away";
     let Some(taken) = facts.processors_taken else {
-        return entry(name, Light::Skipped, "nobody counts it".to_owned());
+        return entry(name, Light::Skipped, "not measured".to_owned());
     };
     let detail = format!(
         "other guests of the host had {:.1} % of their time",

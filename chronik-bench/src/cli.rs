@@ -29,8 +29,8 @@ Example: one load from two hosts, with one result
   load2$ chronik-bench agent --listen 10.0.0.2:9500
   here$  chronik-bench -b broker:9092 --rate 200k --agents 10.0.0.1:9500,10.0.0.2:9500
 
-Whoever reaches the port can make this host load any cluster as hard as it can.
-There is no password: listen only where nobody else is.
+Any client that reaches the port can make this host load any cluster as hard as it can.
+There is no password: listen only on a trusted network.
 An agent reads no files for others, and writes below --out only.";
 
 #[derive(Debug, Subcommand)]
@@ -358,7 +358,7 @@ pub(crate) struct VerifyArguments {
     pub(crate) properties: Vec<String>,
     /// Maximum time without a record before giving up
     #[arg(long, value_parser = units::duration, default_value = "30s")]
-    pub(crate) patience: Duration,
+    pub(crate) max_wait: Duration,
 }
 
 #[derive(Debug, Args)]

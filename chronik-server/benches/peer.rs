@@ -19,7 +19,8 @@ use chronik_core::group::eraftpb::{Entry, Message, MessageType};
 use chronik_core::ids::NodeId;
 use chronik_server::metrics::Metrics;
 use chronik_server::peer::{
-    self, Belonging, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options, Peers, Refused,
+    self, ClusterIdentity, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options, Peers,
+    Refused,
 };
 use clap::Parser;
 use futures_util::FutureExt;
@@ -105,7 +106,7 @@ struct Node {
     peers: Peers,
     runtime: Runtime,
     _stop: watch::Sender<bool>,
-    _belonging: watch::Sender<Belonging>,
+    _belonging: watch::Sender<ClusterIdentity>,
 }
 
 /// Counts the bytes of entries and discards them.
@@ -137,7 +138,7 @@ impl Node {
             .unwrap();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (belonging, belongs) = watch::channel(Belonging::default());
+        let (belonging, belongs) = watch::channel(ClusterIdentity::default());
         let (peers, transport) = peer::new(Options {
             node: NodeId(id),
             boot: id,

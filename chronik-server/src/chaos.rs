@@ -11,11 +11,11 @@ pub struct Orders {
     pub clock_offset_file: Option<std::path::PathBuf>,
 }
 
-pub(crate) use door::clock_offset_ms;
-pub use door::obey;
+pub(crate) use hooks::clock_offset_ms;
+pub use hooks::obey;
 
 #[cfg(feature = "chaos")]
-mod door {
+mod hooks {
     use std::path::PathBuf;
     use std::sync::OnceLock;
 
@@ -48,7 +48,7 @@ mod door {
 }
 
 #[cfg(not(feature = "chaos"))]
-mod door {
+mod hooks {
     use chronik_fault::{Planted, UnknownFault};
 
     use super::Orders;

@@ -10,9 +10,9 @@ use tokio::sync::watch;
 use tracing::error;
 
 use crate::broker::Broker;
-use crate::neighbours::{MemberStatus, Reply, Request, RollbackVerdict};
 use crate::peer::Peers;
 use crate::raft::{Health, LostEntries};
+use crate::rpc::{MemberStatus, Reply, Request, RollbackVerdict};
 
 /// Why this process must stop acting as its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,7 +20,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, warn};
 
 use crate::limits::{GUARD_BEAT, GUARD_LOOK};
-use sockets::Door;
+use sockets::KafkaSockets;
 
 /// The command-line arguments of the watchdog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ pub fn keep(ward: Ward) -> io::Result<()> {
             Heard::Nothing => silence.lasts(begun.elapsed()),
         }
         if silence.0 >= ward.silence {
-            Door::of(ward)?.shut()?;
+            KafkaSockets::of(ward)?.shut()?;
         }
     }
 }

@@ -4,11 +4,9 @@
 
 mod accept;
 pub mod admin;
-mod aside;
-mod birth;
+mod bootstrap;
 pub mod broker;
 pub mod chaos;
-mod citizen;
 pub mod clock;
 pub mod config;
 pub mod data_dir;
@@ -18,9 +16,11 @@ pub mod kafka;
 pub mod limits;
 pub mod logging;
 pub mod metrics;
-pub mod neighbours;
 pub mod peer;
+mod peer_runtime;
 mod raft;
 pub mod records;
+mod registration;
+pub mod rpc;
 pub mod server;
 pub mod snapshots;

@@ -13,7 +13,7 @@ use chronik_server::data_dir::DataDirError;
 use chronik_server::guard::{self, Ward};
 use chronik_server::metrics::{self, Metrics};
 use chronik_server::server::{self, Exit, ServerError};
-use chronik_server::snapshots::restore::{self, Wish};
+use chronik_server::snapshots::restore::{self, RestoreRequest};
 use chronik_server::{chaos, limits, logging};
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
@@ -131,7 +131,7 @@ fn check(sources: Sources) -> ExitCode {
 }
 
 /// Prints the result or the error as one JSON object, for both programs and people.
-fn restore(loaded: &Loaded, wish: &Wish) -> ExitCode {
+fn restore(loaded: &Loaded, wish: &RestoreRequest) -> ExitCode {
     match restore::run(&loaded.config, wish) {
         Ok(restoration) => print(&format!("{}\n", json!(restoration))),
         Err(refused) => {

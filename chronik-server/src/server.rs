@@ -16,21 +16,21 @@ use tokio::task::JoinSet;
 use tracing::{debug, error, info, warn};
 
 use crate::admin::{self, About, Desk, Readiness};
-use crate::aside::Aside;
-use crate::birth::{self, Birth, IdInUse};
+use crate::bootstrap::{self, Bootstrapper, IdInUse};
 use crate::broker::{self, Broker, coordinator};
-use crate::citizen::Citizen;
 use crate::config::{Config, Endpoint, IoMode, Loaded, Setting};
 use crate::data_dir::{DataDir, DataDirError, Identity};
 use crate::fencing::{FenceMonitor, Fenced};
 use crate::guard::Guard;
-use crate::kafka::{self, Door};
+use crate::kafka::{self, KafkaContext};
 use crate::limits::{self, ConnectionCaps};
 use crate::logging::LogControl;
 use crate::metrics::Metrics;
-use crate::neighbours::{Directory, Neighbours, Standing};
-use crate::peer::{self, Belonging, Member, Peers, Transport};
-use crate::raft::{self, Belong, Health, MetaBirth, News, SyncWatch};
+use crate::peer::{self, ClusterIdentity, Member, Peers, Transport};
+use crate::peer_runtime::PeerRuntime;
+use crate::raft::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatch};
+use crate::registration::Registration;
+use crate::rpc::{BootstrapState, Directory, PeerRequestHandler};
 use crate::snapshots::{self, Restored, Sources};
 
 #[derive(Debug, thiserror::Error)]
@@ -84,15 +84,15 @@ pub async fn run(
         config, settings, ..
     } = loaded;
     let caps = ConnectionCaps::establish(&config);
-    let doors = Doors::bind(&config).await?;
+    let listeners = Listeners::bind(&config).await?;
     let mut signals = Signals::new().map_err(ServerError::System)?;
     let (stop, stopping) = watch::channel(false);
     let (readiness, ready) = watch::channel(Readiness::starting());
     // These run until the very end: the admin API reports that the node is stopping, and peer messages are still
     // received.
     let mut side = JoinSet::new();
-    let aside = Aside::start().map_err(ServerError::System)?;
-    let about = about(&config, settings, &doors.addresses);
+    let peer_runtime = PeerRuntime::start().map_err(ServerError::System)?;
+    let about = about(&config, settings, &listeners.addresses);
     let desk = Arc::new(Desk::new(about, metrics.clone(), ready.clone(), log));
     let state = admin::State {
         metrics: metrics.clone(),
@@ -100,33 +100,33 @@ pub async fn run(
         desk: desk.clone(),
     };
     side.spawn(admin::serve(
-        doors.admin,
+        listeners.admin,
         caps.admin,
         state,
         std::future::pending(),
     ));
-    if let Some(guard) = guard(&config, &doors.addresses) {
-        aside.spawn(guard.beat());
+    if let Some(guard) = guard(&config, &listeners.addresses) {
+        peer_runtime.spawn(guard.beat());
     }
 
     let (data_dir, identity) = DataDir::open(&config)?;
     let data_dir = Arc::new(data_dir);
-    let (outside, transport) = Outside::new(&config, &identity, caps, &metrics);
+    let (peer_context, transport) = PeerContext::new(&config, &identity, caps, &metrics);
     let (closing, closed) = watch::channel(false);
-    aside.spawn(transport.run(doors.peer, outside.neighbours.clone(), closed));
+    peer_runtime.spawn(transport.run(listeners.peer, peer_context.request_handler.clone(), closed));
     let started = tokio::select! {
-        started = recover(&config, planted, &identity, &outside, metrics.clone()) => started?,
+        started = recover(&config, planted, &identity, &peer_context, metrics.clone()) => started?,
         () = signals.next() => {
             info!("stopped while starting: nothing was served yet");
             return Ok(Exit::Stop);
         }
     };
     let shard = started.shard.clone();
-    let addresses = doors.addresses;
+    let addresses = listeners.addresses;
     let broker = Broker::new(
-        broker_settings(&config, &addresses, outside.boot),
+        broker_settings(&config, &addresses, peer_context.boot),
         started.shard,
-        outside.peers.clone(),
+        peer_context.peers.clone(),
         started.view,
         started.leader_changes,
         started.reader,
@@ -144,22 +144,24 @@ pub async fn run(
     desk.open(
         shard.clone(),
         broker.clone(),
-        outside.peers.clone(),
+        peer_context.peers.clone(),
         groups.clone(),
         snapshots,
     );
     let watch = desk.clone().watch(stopping.clone());
-    outside.neighbours.open(shard.clone(), broker.clone(), desk);
+    peer_context
+        .request_handler
+        .open(shard.clone(), broker.clone(), desk);
     let bootstrap = kafka_address(&config, &addresses);
     let (waiting_for, waits_for) = watch::channel(None);
     let (stop_clients, clients_stopping) = watch::channel(false);
     let (exit, exit_wanted) = oneshot::channel();
-    let life = Life {
+    let life = NodeLifecycle {
         config: config.clone(),
         identity,
         data_dir,
         addresses,
-        outside,
+        peer_context,
         broker: broker.clone(),
         shard: shard.clone(),
         news: started.news,
@@ -176,21 +178,21 @@ pub async fn run(
         }
     };
     let log_dir = config.node.data_dir.clone();
-    let door = Arc::new(Door::new(
+    let kafka_context = Arc::new(KafkaContext::new(
         broker,
         groups,
         log_dir,
         limits::kafka(&config, caps),
         metrics,
     ));
-    let mut rooms = JoinSet::new();
-    rooms.spawn(life.run(exit, stopping.clone()));
-    rooms.spawn(coordinators.run(stopping.clone()));
-    rooms.spawn(watch);
-    rooms.spawn(maker.run(stopping.clone()));
-    rooms.spawn(async move {
+    let mut services = JoinSet::new();
+    services.spawn(life.run(exit, stopping.clone()));
+    services.spawn(coordinators.run(stopping.clone()));
+    services.spawn(watch);
+    services.spawn(maker.run(stopping.clone()));
+    services.spawn(async move {
         let mut stopping = stopping;
-        kafka::listener::serve(doors.kafka, door, clients_stopping).await;
+        kafka::listener::serve(listeners.kafka, kafka_context, clients_stopping).await;
         // A decommissioned node keeps running without its Kafka listener.
         _ = stopping.wait_for(|stopping| *stopping).await;
     });
@@ -208,7 +210,7 @@ pub async fn run(
             info!("stopping: others lead, then clients are answered; a second signal stops at once");
             Ok(Exit::Stop)
         }
-        Some(ended) = rooms.join_next() => {
+        Some(ended) = services.join_next() => {
             error!(?ended, "a room of the node ended by itself: the node stops");
             Err(ServerError::Ended)
         }
@@ -221,7 +223,10 @@ pub async fn run(
         }
         stop_clients.send_replace(true);
         stop.send_replace(true);
-        _ = tokio::time::timeout(DRAIN, async { while rooms.join_next().await.is_some() {} }).await;
+        _ = tokio::time::timeout(DRAIN, async {
+            while services.join_next().await.is_some() {}
+        })
+        .await;
         shard.stop().await;
         _ = tokio::task::spawn_blocking(move || started.thread.join()).await;
         closing.send_replace(true);
@@ -249,16 +254,16 @@ fn guard(config: &Config, listening: &Addresses) -> Option<Guard> {
 }
 
 /// This node's handles for communicating with the other nodes.
-struct Outside {
+struct PeerContext {
     boot: u64,
     peers: Peers,
-    neighbours: Arc<Neighbours>,
-    belonging: watch::Sender<Belonging>,
-    standing: watch::Sender<Standing>,
+    request_handler: Arc<PeerRequestHandler>,
+    belonging: watch::Sender<ClusterIdentity>,
+    standing: watch::Sender<BootstrapState>,
     sync_watch: Arc<SyncWatch>,
 }
 
-impl Outside {
+impl PeerContext {
     fn new(
         config: &Config,
         identity: &Identity,
@@ -268,7 +273,7 @@ impl Outside {
         // Unique for every start of the process.
         let boot = uuid::Uuid::new_v4().as_u64_pair().0;
         let standing = watch::Sender::new(standing_of(identity));
-        let belonging = watch::Sender::new(Belonging {
+        let belonging = watch::Sender::new(ClusterIdentity {
             cluster_id: cluster_of(identity),
             incarnation: identity.incarnation,
         });
@@ -291,37 +296,37 @@ impl Outside {
         };
         let (peers, transport) = peer::new(options);
         peers.set_members(configured(config));
-        let hash = birth::peers_hash(config);
-        let neighbours = Neighbours::new(standing.subscribe(), hash, metrics.clone());
-        let outside = Outside {
+        let hash = bootstrap::peers_hash(config);
+        let request_handler = PeerRequestHandler::new(standing.subscribe(), hash, metrics.clone());
+        let peer_context = PeerContext {
             boot,
             peers,
-            neighbours: Arc::new(neighbours),
+            request_handler: Arc::new(request_handler),
             belonging,
             standing,
             sync_watch,
         };
-        (outside, transport)
+        (peer_context, transport)
     }
 }
 
 /// The node's lifecycle: bootstrapping or joining its cluster, then running as a member.
-struct Life {
+struct NodeLifecycle {
     config: Config,
     identity: Identity,
     data_dir: Arc<DataDir>,
     addresses: Addresses,
-    outside: Outside,
+    peer_context: PeerContext,
     broker: Broker,
     shard: raft::ShardHandle,
-    news: mpsc::Receiver<News>,
+    news: mpsc::Receiver<NodeUpdate>,
     health: watch::Receiver<Health>,
     waiting_for: watch::Sender<Option<String>>,
     /// Closes the Kafka listener and its connections.
     stop_clients: watch::Sender<bool>,
 }
 
-impl Life {
+impl NodeLifecycle {
     /// Runs until the node stops. Requests shutdown through `exit` if this process may not act as its node.
     async fn run(
         self,
@@ -342,7 +347,7 @@ impl Life {
         let monitor = FenceMonitor {
             incarnation: identity.incarnation,
             broker: self.broker.clone(),
-            peers: self.outside.peers.clone(),
+            peers: self.peer_context.peers.clone(),
             health: self.health,
             waiting_for: self.waiting_for.clone(),
         };
@@ -361,19 +366,19 @@ impl Life {
             std::future::pending().await
         };
         self.shard.belong(belong(&self.config, &identity));
-        let citizen = Citizen {
+        let registration = Registration {
             node: this_node(&self.config, &identity, &self.addresses),
             identity,
             data_dir: self.data_dir,
             configured: configured(&self.config),
             broker: self.broker,
-            peers: self.outside.peers,
+            peers: self.peer_context.peers,
             news: self.news,
-            belonging: self.outside.belonging,
-            standing: self.outside.standing,
+            belonging: self.peer_context.belonging,
+            standing: self.peer_context.standing,
         };
         tokio::select! {
-            () = citizen.run(stopping) => {}
+            () = registration.run(stopping) => {}
             () = fence => {}
         }
     }
@@ -383,11 +388,11 @@ impl Life {
         if self.identity.incarnation > 0 {
             return Ok(self.identity.clone());
         }
-        let birth = Birth {
+        let birth = Bootstrapper {
             config: &self.config,
-            peers: &self.outside.peers,
-            boot: self.outside.boot,
-            standing: &self.outside.standing,
+            peers: &self.peer_context.peers,
+            boot: self.peer_context.boot,
+            standing: &self.peer_context.standing,
             waiting_for: &self.waiting_for,
         };
         let identity = birth.belong(self.identity.clone()).await;
@@ -396,12 +401,14 @@ impl Life {
         let write = move || data_dir.belongs(&written);
         let wrote = tokio::task::spawn_blocking(write).await;
         wrote.expect("writing does not panic")?;
-        self.outside.belonging.send_replace(Belonging {
+        self.peer_context.belonging.send_replace(ClusterIdentity {
             cluster_id: cluster_of(&identity),
             incarnation: identity.incarnation,
         });
         if !identity.cluster_id.is_empty() {
-            self.outside.standing.send_replace(standing_of(&identity));
+            self.peer_context
+                .standing
+                .send_replace(standing_of(&identity));
         }
         self.waiting_for.send_replace(None);
         Ok(identity)
@@ -420,15 +427,15 @@ async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
 }
 
 /// Returns this node's identity in the Raft groups of its cluster.
-fn belong(config: &Config, identity: &Identity) -> Belong {
+fn belong(config: &Config, identity: &Identity) -> Membership {
     let founders = identity.founders.iter().map(|id| NodeId((*id).into()));
     let known = [Some(&identity.cluster_id), config.cluster.id.as_ref()];
     let cluster_id = known.into_iter().flatten().find(|id| !id.is_empty());
-    Belong {
+    Membership {
         replica: ReplicaId::new(NodeId(config.node.id.into()), identity.incarnation),
         meta: match identity.founders.is_empty() {
-            true => MetaBirth::Joined,
-            false => MetaBirth::Founded {
+            true => MetaBootstrap::Joined,
+            false => MetaBootstrap::Founded {
                 founders: founders.collect(),
                 seen: seen(identity),
             },
@@ -439,13 +446,13 @@ fn belong(config: &Config, identity: &Identity) -> Belong {
     }
 }
 
-fn standing_of(identity: &Identity) -> Standing {
+fn standing_of(identity: &Identity) -> BootstrapState {
     match cluster_of(identity) {
-        Some(cluster_id) => Standing::Member { cluster_id },
-        None if identity.incarnation > 0 => Standing::Founding {
+        Some(cluster_id) => BootstrapState::Member { cluster_id },
+        None if identity.incarnation > 0 => BootstrapState::Founding {
             seen: seen(identity),
         },
-        None => Standing::Empty {
+        None => BootstrapState::Empty {
             directory: identity.node_uuid,
         },
     }
@@ -471,7 +478,7 @@ fn configured(config: &Config) -> Vec<Member> {
 }
 
 /// The three bound listeners.
-struct Doors {
+struct Listeners {
     kafka: TcpListener,
     peer: TcpListener,
     admin: TcpListener,
@@ -485,8 +492,8 @@ struct Addresses {
     admin: SocketAddr,
 }
 
-impl Doors {
-    async fn bind(config: &Config) -> Result<Doors, ServerError> {
+impl Listeners {
+    async fn bind(config: &Config) -> Result<Listeners, ServerError> {
         let kafka = bind("kafka.listen", &config.kafka.listen).await?;
         bound_send_buffers(&kafka, config.kafka.send_buffer_bytes.in_memory());
         let peer = bind("peer.listen", &config.peer.listen).await?;
@@ -498,7 +505,7 @@ impl Doors {
             admin: address(&admin)?,
         };
         info!(kafka = %addresses.kafka, peer = %addresses.peer, admin = %addresses.admin, "listening");
-        Ok(Doors {
+        Ok(Listeners {
             kafka,
             peer,
             admin,
@@ -559,16 +566,16 @@ async fn recover(
     config: &Config,
     planted: Planted,
     identity: &Identity,
-    outside: &Outside,
+    peer_context: &PeerContext,
     metrics: Arc<Metrics>,
 ) -> Result<raft::Started, ServerError> {
     let start = raft::Start {
         log: log_options(config, planted, identity),
         planted,
         node: NodeId(config.node.id.into()),
-        boot: outside.boot,
-        peers: outside.peers.clone(),
-        sync_watch: outside.sync_watch.clone(),
+        boot: peer_context.boot,
+        peers: peer_context.peers.clone(),
+        sync_watch: peer_context.sync_watch.clone(),
         lag_max: config.replica.lag_max_time,
         tick: config.raft.tick,
         gather_max: config.wal.gather_max,

@@ -8,8 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_core::group::eraftpb::{Entry, Message, MessageType};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_local::{ChronikOptions, Doors, Node, probe, wait};
-use chronik_server::peer::{self, Belonging, GroupMessage, Inbox, Lane, Liveness, Member, Peers};
+use chronik_local::{ChronikOptions, Listeners, Node, probe, wait};
+use chronik_server::peer::{
+    self, ClusterIdentity, GroupMessage, Inbox, Lane, Liveness, Member, Peers,
+};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -22,10 +24,10 @@ const VICTIM: NodeId = NodeId(1);
 #[test]
 fn invalid_raft_messages_are_dropped_and_counted() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let doors = [(); 3].map(|()| Doors::free().unwrap());
+    let listeners = [(); 3].map(|()| Listeners::free().unwrap());
     let options = ChronikOptions::new(env!("CARGO_BIN_EXE_chronik-server"), dir.path());
     let options = options.with("cluster.bootstrap", "all");
-    let mut cluster = options.cluster_at(&doors).unwrap();
+    let mut cluster = options.cluster_at(&listeners).unwrap();
     cluster.start().unwrap();
     cluster.node_mut(3).stop().unwrap();
 
@@ -62,7 +64,7 @@ fn invalid_raft_messages_are_dropped_and_counted() {
     for (message, count) in invalid.into_iter().zip(1..) {
         let (_stop, stopping) = watch::channel(false);
         let sender = ReplicaId(message.from).node();
-        let mut peers = runtime.block_on(connect(sender, doors[0], stopping));
+        let mut peers = runtime.block_on(connect(sender, listeners[0], stopping));
         let group = GroupUid::META.0;
         let sent = peers.send(VICTIM, Lane::Control, GroupMessage { group, message });
         sent.unwrap();
@@ -77,7 +79,7 @@ fn invalid_raft_messages_are_dropped_and_counted() {
     cluster.node_mut(3).begin().unwrap();
     cluster.node_mut(1).stop().unwrap();
     cluster.node_mut(1).begin().unwrap();
-    let status = probe::http_ok(doors[0].admin, "/v1/node/status").unwrap();
+    let status = probe::http_ok(listeners[0].admin, "/v1/node/status").unwrap();
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     assert_eq!(status["incarnation"], 1, "{status}");
     cluster.stop().unwrap();
@@ -92,11 +94,11 @@ fn dropped(node: &Node) -> u64 {
 }
 
 /// The real transport under a claimed node id, connected to the victim.
-async fn connect(node: NodeId, victim: Doors, stopping: watch::Receiver<bool>) -> Peers {
+async fn connect(node: NodeId, victim: Listeners, stopping: watch::Receiver<bool>) -> Peers {
     let (peers, transport) = peer::new(peer::Options {
         node,
         boot: 7,
-        belonging: watch::channel(Belonging::default()).1,
+        belonging: watch::channel(ClusterIdentity::default()).1,
         wal_ok: Arc::new(|| true),
         ping: Duration::from_millis(200),
         suspect_after: BOUND,

@@ -31,7 +31,7 @@ enum Noun {
 /// The environment variable that the script from [`write_script`] sets to request completions.
 const VARIABLE: &str = "CHRONIKCTL_COMPLETE";
 /// Timeout for fetching completion candidates.
-const PATIENCE: Duration = Duration::from_millis(800);
+const MAX_WAIT: Duration = Duration::from_millis(800);
 /// Flags that select the cluster.
 const CLUSTER_FLAGS: [&str; 5] = ["-c", "--context", "--admin", "-s", "--server"];
 
@@ -111,13 +111,13 @@ fn names(noun: Noun) -> Result<Vec<String>, Failure> {
     let cli = cli.map_err(|error| Failure::usage(error.to_string()))?;
     let mut settings = Settings::new(&cli.global, &environment)?;
     settings.bounds = Bounds {
-        connect: PATIENCE,
-        call: PATIENCE,
+        connect: MAX_WAIT,
+        call: MAX_WAIT,
     };
     let session = Session::new(settings);
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::usage(error.to_string()))?;
-    let asked = runtime.block_on(async { timeout(PATIENCE, ask(&session, noun)).await });
+    let asked = runtime.block_on(async { timeout(MAX_WAIT, ask(&session, noun)).await });
     runtime.shutdown_background();
     asked.unwrap_or_else(|_| Ok(Vec::new()))
 }

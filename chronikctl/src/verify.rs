@@ -93,7 +93,7 @@ pub(crate) fn what_is_missing(
         return Some(format!("it has {}", plural(present as u64, "partition")));
     }
     let number = leaderless?.partition_index;
-    Some(format!("nobody leads partition {number} yet"))
+    Some(format!("partition {number} has no leader yet"))
 }
 
 #[cfg(test)]
@@ -114,7 +114,11 @@ mod tests {
         assert_eq!(missing(&[1, 2], Some(2)), None);
         assert_eq!(missing(&[1, 2], None), None);
         assert_eq!(missing(&[1], Some(2)).unwrap(), "it has 1 partition");
-        assert!(missing(&[1, -1], None).unwrap().starts_with("nobody leads"));
+        assert!(
+            missing(&[1, -1], None)
+                .unwrap()
+                .ends_with("has no leader yet")
+        );
         let unknown = topic(&[]).with_error_code(3);
         assert_eq!(
             what_is_missing(&unknown, None).unwrap(),

@@ -492,7 +492,7 @@ impl Three {
 
     /// Waits until all members of all Raft groups are voters, and every node knows it.
     fn await_settled(&self) {
-        let admin = self.node(1).admin_address().expect("an admin door");
+        let admin = self.node(1).admin_address().expect("an admin listener");
         wait::until("settled groups", CHANGE_BOUND, || {
             let status: Value =
                 serde_json::from_str(&probe::http_ok(admin, "/v1/raft/status")?).ok()?;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use chronik_local::{ChronikOptions, Doors, probe, wait};
+use chronik_local::{ChronikOptions, Listeners, probe, wait};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{ApiVersionsRequest, BrokerId, FetchRequest, TopicName};
 
@@ -140,11 +140,11 @@ fn idle_admin_connections_do_not_block_probes() {
 #[test]
 fn a_node_with_1024_descriptors_survives_1100_idle_clients() {
     allow_files(4_000);
-    let (dir, doors) = (test_dir(), Doors::free().unwrap());
+    let (dir, listeners) = (test_dir(), Listeners::free().unwrap());
     let mut launch = ChronikOptions::new(server(), dir.path())
         .with("wal.segment_size", "8MiB")
         .with("wal.pool_segments", "1")
-        .launch(doors)
+        .launch(listeners)
         .unwrap();
     let script = "ulimit -Sn 256 && ulimit -Hn 1024 && exec \"$0\" \"$@\"";
     let shell = ["-c".into(), script.into(), launch.program.clone().into()];
@@ -152,21 +152,21 @@ fn a_node_with_1024_descriptors_survives_1100_idle_clients() {
     launch.program = "sh".into();
     let mut process = launch.spawn().unwrap();
     wait::until("readiness", BOUND, || {
-        probe::http_ok(doors.admin, "/readyz")
+        probe::http_ok(listeners.admin, "/readyz")
     })
     .unwrap();
-    let mut wire = Wire::connect_to(doors.kafka);
+    let mut wire = Wire::connect_to(listeners.kafka);
     assert_eq!(try_create(&mut wire, TOPIC, 1), 0);
 
     let connect =
         |address| (0..1_100).map(move |_| TcpStream::connect_timeout(&address, BOUND).unwrap());
-    let _idle: Vec<_> = doors.all().into_iter().flat_map(connect).collect();
+    let _idle: Vec<_> = listeners.all().into_iter().flat_map(connect).collect();
     // New segments need descriptors. The connection that was in use is not among those that are closed.
     for _ in 0..20 {
         assert_eq!(try_produce(&mut wire, TOPIC, 0, &"x".repeat(1_000_000)), 0);
     }
-    assert_served(doors.kafka);
-    let metrics = probe::http_ok(doors.admin, "/metrics").unwrap();
+    assert_served(listeners.kafka);
+    let metrics = probe::http_ok(listeners.admin, "/metrics").unwrap();
     assert!(metrics.contains("chronik_listener_connection_cap{listener=\"kafka\"} 384\n"));
     assert!(process.stop(BOUND).unwrap().success());
 }

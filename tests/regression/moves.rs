@@ -82,9 +82,9 @@ fn a_fourth_node_takes_the_place_of_one_that_leaves() {
     load.await_line("steady");
 
     cluster.node_mut(4).begin().unwrap();
-    let everybody = "four nodes";
+    let all_nodes = "four nodes";
     cluster
-        .await_metadata(2, everybody, |metadata| metadata.brokers.len() == 4)
+        .await_metadata(2, all_nodes, |metadata| metadata.brokers.len() == 4)
         .unwrap();
     assert_eq!(unregister(&cluster, 1), STILL_HOLDS);
     let all: Vec<i32> = (0..PARTITIONS).collect();

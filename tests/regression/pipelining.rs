@@ -69,7 +69,7 @@ fn a_produce_without_acknowledgement_is_not_answered_and_closes_when_it_fails() 
 fn a_client_from_the_future_learns_what_is_spoken() {
     let broker = started();
     let mut client = Client::connect(&broker);
-    client.send(API_VERSIONS, 99, 1, b"a body that nobody knows");
+    client.send(API_VERSIONS, 99, 1, b"an unknown request body");
     let (correlation_id, answer) = client.receive();
     assert_eq!(correlation_id, 1);
     assert_eq!(answer, [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);

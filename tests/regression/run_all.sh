@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The regression suite by tier: a thin door to the commands of xtask.
+# The regression suite by tier: a thin wrapper around the commands of xtask.
 set -euo pipefail
 
 tier=pr

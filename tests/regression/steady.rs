@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use chronik_local::probe::Partition;
-use chronik_local::{ChronikOptions, Cluster, Doors, Process, free_port, probe, wait};
+use chronik_local::{ChronikOptions, Cluster, Listeners, Process, free_port, probe, wait};
 
 use crate::cluster::{append, try_create};
 use crate::loads::Load;
@@ -58,28 +58,28 @@ fn a_replica_that_lags_must_keep_up_for_a_while_before_it_counts_again() {
     let options = patient(&dir)
         .with("replica.lag_max_time", "1s")
         .with("cluster.min_insync_replicas", "3");
-    let (nodes, doors, lines) = start_with_lines(&options);
-    let mut any = Wire::connect_to(doors[0].kafka);
+    let (nodes, listeners, lines) = start_with_lines(&options);
+    let mut any = Wire::connect_to(listeners[0].kafka);
     assert_eq!(try_create(&mut any, TOPIC, ALL.len()), 0);
     let leads = |node: &usize| {
-        let known = seen_from(&doors[*node]).and_then(|seen| seen.leader);
+        let known = seen_from(&listeners[*node]).and_then(|seen| seen.leader);
         known.is_some_and(|leader| usize::try_from(leader) == Ok(ALL[*node]))
     };
     let leader = wait::until("a leader", BOUND, || (0..ALL.len()).find(leads)).unwrap();
     let follower = (leader + 1) % ALL.len();
-    let mut wire = Wire::connect_to(doors[leader].kafka);
+    let mut wire = Wire::connect_to(listeners[leader].kafka);
     assert_eq!(produce(&mut wire, FROM_ALL, 10), (0, 0));
 
     lines[follower].store(true, Relaxed);
     for offset in 1..=8 {
         assert_eq!(produce(&mut wire, FROM_LEADER, 900_000), (0, offset));
     }
-    await_in_sync(&doors[leader], 2);
+    await_in_sync(&listeners[leader], 2);
     assert_eq!(produce(&mut wire, FROM_ALL, 10).0, NOT_ENOUGH_REPLICAS);
 
     let mended = Instant::now();
     lines[follower].store(false, Relaxed);
-    await_in_sync(&doors[leader], ALL.len());
+    await_in_sync(&listeners[leader], ALL.len());
     let taken = mended.elapsed();
     println!("in sync again {taken:?} after its line was mended");
     assert!(taken > SOON);
@@ -92,31 +92,31 @@ fn a_replica_that_lags_must_keep_up_for_a_while_before_it_counts_again() {
 type Line = Arc<AtomicBool>;
 
 /// Starts three nodes that reach each other through links that can be throttled individually.
-fn start_with_lines(options: &ChronikOptions) -> (Vec<Process>, [Doors; 3], [Line; 3]) {
-    let doors = ALL.map(|_| Doors::free().unwrap());
-    let mut launches = options.launches(&doors).unwrap();
+fn start_with_lines(options: &ChronikOptions) -> (Vec<Process>, [Listeners; 3], [Line; 3]) {
+    let listeners = ALL.map(|_| Listeners::free().unwrap());
+    let mut launches = options.launches(&listeners).unwrap();
     let lines = std::array::from_fn(|node| {
         let end = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port().unwrap()));
-        let told = doors[node].peer.to_string();
+        let told = listeners[node].peer.to_string();
         let launch = &mut launches[node];
         for arg in launch.args.iter_mut().filter(|arg| **arg == *told) {
             *arg = end.to_string().into();
         }
         let advertised = ("CHRONIK_PEER_ADVERTISED".to_owned(), told);
         launch.environment.push(advertised);
-        lay_line(doors[node].peer, end)
+        lay_line(listeners[node].peer, end)
     });
     let nodes = launches
         .iter()
         .map(|launch| launch.spawn().unwrap())
         .collect();
-    for doors in &doors {
+    for listeners in &listeners {
         wait::until("a node that is ready", BOUND, || {
-            probe::http_ok(doors.admin, "/readyz")
+            probe::http_ok(listeners.admin, "/readyz")
         })
         .unwrap();
     }
-    (nodes, doors, lines)
+    (nodes, listeners, lines)
 }
 
 /// The proxy runs until the test process exits.
@@ -172,7 +172,7 @@ fn produce(wire: &mut Wire, acks: i16, len: usize) -> (i16, i64) {
     append(wire, TOPIC, 0, batch(&vec![0; len]).into(), acks)
 }
 
-fn await_in_sync(leader: &Doors, count: usize) {
+fn await_in_sync(leader: &Listeners, count: usize) {
     wait::until("another view of who is in sync", BOUND, || {
         (seen_from(leader)?.in_sync.len() == count).then_some(())
     })
@@ -180,7 +180,7 @@ fn await_in_sync(leader: &Doors, count: usize) {
 }
 
 /// Returns the partition's metadata according to a node.
-fn seen_from(node: &Doors) -> Option<Partition> {
+fn seen_from(node: &Listeners) -> Option<Partition> {
     let found = probe::metadata(node.kafka, Some(&[TOPIC])).ok()?;
     found.partitions(TOPIC).first().cloned()
 }

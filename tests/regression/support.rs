@@ -170,7 +170,7 @@ pub(crate) fn patient(dir: &TestDir) -> ChronikOptions {
 
 /// Returns a node's counter. Only a series with labels may be missing: it appears with its first event.
 pub(crate) fn counter(node: &Node, series: &str) -> u64 {
-    let admin = node.admin_address().expect("an admin door");
+    let admin = node.admin_address().expect("an admin listener");
     let page = probe::http_ok(admin, "/metrics").expect("metrics");
     let value = page
         .lines()

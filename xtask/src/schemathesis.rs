@@ -38,7 +38,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     let address = cluster
         .node(1)
         .admin_address()
-        .expect("Chronik has an admin door");
+        .expect("Chronik has an admin listener");
     output::heading(&format!(
         "{} questions to each operation",
         options.questions

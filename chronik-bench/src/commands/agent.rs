@@ -13,16 +13,16 @@ use std::time::Duration;
 use crate::cli::{AgentArguments, OutputArguments, ProgressStyle};
 use crate::clock::{unix_s, wall_now};
 use crate::commands::run::run_plan;
+use crate::distributed::{self, Answer, FILES, Question};
 use crate::error::BenchError;
 use crate::exit::Exit;
-use crate::fleet::{self, Answer, FILES, Question};
 use crate::load::StartLine;
 use crate::output;
 use crate::plan::Plan;
 use crate::signals::Signals;
 
 /// A run polls several times a second; after this long without a request it is considered dead and its load is stopped.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// State of the work for the connected run.
@@ -60,11 +60,11 @@ pub(crate) fn run(arguments: &AgentArguments) -> Result<Exit, BenchError> {
 
 /// Serves requests until the connection closes.
 fn serve(mut stream: &TcpStream, work: &mut Work, out: &Path) -> io::Result<Infallible> {
-    fleet::bound(stream, PATIENCE)?;
+    distributed::bound(stream, MAX_WAIT)?;
     loop {
-        match (fleet::read(&mut stream)?, &*work) {
+        match (distributed::read(&mut stream)?, &*work) {
             (Question::Files, Work::Done(dir)) => send_files(stream, dir)?,
-            (question, _) => fleet::write(&mut stream, &work.answer(question, out))?,
+            (question, _) => distributed::write(&mut stream, &work.answer(question, out))?,
         }
     }
 }
@@ -77,7 +77,7 @@ fn send_files(mut stream: &TcpStream, dir: &Path) -> io::Result<()> {
         *length = file.metadata()?.len();
         files.push(file.take(*length));
     }
-    fleet::write(&mut stream, &Answer::Files { lengths })?;
+    distributed::write(&mut stream, &Answer::Files { lengths })?;
     files
         .iter_mut()
         .try_for_each(|file| io::copy(file, &mut stream).map(drop))
@@ -193,7 +193,11 @@ impl Load {
 }
 
 fn plan(words: &[String], index: u32, generators: NonZeroU32) -> Result<Plan, BenchError> {
-    Plan::of(&fleet::share_of(fleet::parse(words)?, index, generators))
+    Plan::of(&distributed::share_of(
+        distributed::parse(words)?,
+        index,
+        generators,
+    ))
 }
 
 fn refuse(why: String) -> Answer {

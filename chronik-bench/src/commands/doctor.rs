@@ -151,7 +151,7 @@ fn load() -> Sign {
     Sign {
         is_good: load < 0.5,
         what: format!("load of the last minute: {load}"),
-        advice: "somebody else uses this machine: wait, or measure in turn and often",
+        advice: "other processes use this machine: wait, or measure in turn and often",
     }
 }
 

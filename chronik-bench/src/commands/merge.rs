@@ -16,7 +16,7 @@ use crate::exit::Exit;
 use crate::merge::Sum;
 use crate::model::BenchResult;
 use crate::output;
-use crate::report::{self, Story};
+use crate::report::{self, RunData};
 use crate::sampling::HostRow;
 use crate::store::{self, plain, write_lines};
 
@@ -26,7 +26,7 @@ const OVERLAP_MIN: f64 = 0.9;
 /// One generator: its result, and when its load began by its own wall clock.
 pub(crate) struct Part {
     dir: PathBuf,
-    story: Story,
+    story: RunData,
     pub(crate) started_unix_s: f64,
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn check_overlap(parts: &[Part]) -> Result<(), BenchError> {
 }
 
 /// Writes a merged result to its folder.
-pub(crate) fn write(dir: &Path, whole: &Story) -> Result<(), BenchError> {
+pub(crate) fn write(dir: &Path, whole: &RunData) -> Result<(), BenchError> {
     store::write_result(&dir.join("result.json"), &whole.result)?;
     write_lines(&dir.join("intervals.ndjson"), &whole.rows)?;
     write_lines(&dir.join("hosts.ndjson"), &whole.hosts)?;
@@ -69,7 +69,7 @@ pub(crate) fn write(dir: &Path, whole: &Story) -> Result<(), BenchError> {
 
 impl Part {
     pub(crate) fn read(dir: PathBuf) -> Result<Self, BenchError> {
-        let story = Story::read(&dir)?;
+        let story = RunData::read(&dir)?;
         let started = humantime::parse_rfc3339(&story.result.time.started_utc).map_err(|_| {
             BenchError::Usage(format!("{} does not say when it began", dir.display()))
         })?;
@@ -103,7 +103,7 @@ fn overlap(parts: &[Part]) -> f64 {
 }
 
 /// Merges the results of generators that ran at the same time.
-pub(crate) fn merge(parts: &[Part], name: &str) -> Result<Story, BenchError> {
+pub(crate) fn merge(parts: &[Part], name: &str) -> Result<RunData, BenchError> {
     let origin_s = parts
         .iter()
         .map(|part| part.started_unix_s)
@@ -130,7 +130,7 @@ pub(crate) fn merge(parts: &[Part], name: &str) -> Result<Story, BenchError> {
     name.clone_into(&mut result.name);
     add_rates(&mut result, parts);
     judge(&mut result, parts);
-    Ok(Story {
+    Ok(RunData {
         result,
         rows: rows.into_values().collect(),
         hosts,
@@ -275,7 +275,7 @@ mod tests {
         };
         Part {
             dir: PathBuf::from("/nowhere"),
-            story: Story {
+            story: RunData {
                 result,
                 rows: vec![row(4, "warmup"), row(5, "window")],
                 hosts: Vec::new(),

@@ -6,13 +6,13 @@ use crate::cli::ReportArguments;
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::output;
-use crate::report::{self, Story};
+use crate::report::{self, RunData};
 
 pub(crate) fn run(arguments: &ReportArguments) -> Result<Exit, BenchError> {
     let overlays = arguments
         .overlay
         .iter()
-        .map(|dir| Story::read(dir))
+        .map(|dir| RunData::read(dir))
         .collect::<Result<Vec<_>, _>>()?;
     report::write(&arguments.dir, &overlays)?;
     let written = arguments.dir.join("report.html");

@@ -11,9 +11,9 @@ use crate::collect::{Interval, Row};
 use crate::commands::backlog;
 use crate::commands::baseline;
 use crate::compare::{Gates, RUNS_MIN, compare};
+use crate::distributed;
 use crate::error::BenchError;
 use crate::exit::Exit;
-use crate::fleet;
 use crate::load::{self, Measurement, Sink, Stage};
 use crate::model::BenchResult;
 use crate::output::{self, Progress};
@@ -116,7 +116,7 @@ impl<'a> Side<'a> {
             };
             let mut done = match self.agents.is_empty() {
                 true => run_plan(&part.plan, &output, None, signals)?,
-                false => fleet::run(self.agents, &part.plan, &output, signals)?,
+                false => distributed::run(self.agents, &part.plan, &output, signals)?,
             };
             if let Some(slo) = self.slo {
                 judge(slo, &mut done)?;

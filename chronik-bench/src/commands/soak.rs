@@ -22,7 +22,7 @@ use crate::merge::Sum;
 use crate::model::BenchResult;
 use crate::output;
 use crate::plan::Plan;
-use crate::report::{self, Story};
+use crate::report::{self, RunData};
 use crate::sampling::{GENERATOR, HostRow};
 use crate::secrets;
 use crate::signals::Signals;
@@ -31,7 +31,7 @@ use crate::units::{grouped, spell};
 
 const STATE: &str = "soak.json";
 /// Maximum time without a record while the records of a killed incarnation are read back.
-const READ_BACK_PATIENCE: Duration = Duration::from_secs(30);
+const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
 const TRANSACTIONS_ENDED: Duration = Duration::from_secs(30);
 
 /// State needed to resume a soak.
@@ -201,7 +201,7 @@ impl ReadBack {
             client: &plan.client,
             topics: &plan.topics,
             run,
-            patience: READ_BACK_PATIENCE,
+            max_wait: READ_BACK_TIMEOUT,
             signals,
         };
         let (accounts, problem) = match reading.accounts() {
@@ -317,7 +317,7 @@ fn conclude(dir: &Path, state: &State, arguments: &SoakArguments) -> Result<Exit
     Ok(whole.result.verdict.exit.unwrap_or(Exit::Pass))
 }
 
-fn merge(dir: &Path, state: &State) -> Result<Story, BenchError> {
+fn merge(dir: &Path, state: &State) -> Result<RunData, BenchError> {
     let origin_s = state.lives.first().map_or(0.0, |life| life.started_unix_s);
     let mut sum = Sum::default();
     let (mut rows, mut hosts) = (Vec::new(), Vec::new());
@@ -327,11 +327,11 @@ fn merge(dir: &Path, state: &State) -> Result<Story, BenchError> {
         let Some(life_dir) = life_dir(dir, life) else {
             continue;
         };
-        let Story {
+        let RunData {
             mut result,
             rows: life_rows,
             hosts: life_hosts,
-        } = Story::read(&life_dir)?;
+        } = RunData::read(&life_dir)?;
         let all = |of: fn(&Row) -> u64| life_rows.iter().map(of).sum::<u64>();
         let counted = || life_rows.iter().filter(|row| row.phase == "window");
         // A killed incarnation kept counting after it last wrote its result.
@@ -381,7 +381,7 @@ fn merge(dir: &Path, state: &State) -> Result<Story, BenchError> {
     throughput.consumed_mb_per_second = throughput.consumed_msgs_per_second * megabytes_per_message;
     result.time.window_s = window_s;
     result.complete = window_s + 1.0 >= state.total_s;
-    Ok(Story {
+    Ok(RunData {
         result,
         rows,
         hosts,

@@ -24,7 +24,7 @@ pub(crate) struct Reading<'a> {
     /// Restricts the check to the records of one run; otherwise all runs are checked.
     pub(crate) run: Option<u64>,
     /// Maximum time without a record before giving up.
-    pub(crate) patience: Duration,
+    pub(crate) max_wait: Duration,
     pub(crate) signals: &'a Signals,
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn run(arguments: &VerifyArguments, signals: &Signals) -> Result<Exit
         client: &client,
         topics: std::slice::from_ref(&arguments.topic),
         run: None,
-        patience: arguments.patience,
+        max_wait: arguments.max_wait,
         signals,
     };
     let (outcome, mut accounts) = reading.accounts()?;
@@ -109,7 +109,7 @@ impl Reading<'_> {
             to,
             run: self.run,
             places: &load::places(topics),
-            patience: self.patience,
+            max_wait: self.max_wait,
             signals: self.signals,
         };
         read_back.run(pieces)

@@ -2,7 +2,6 @@
 //! measurement.
 
 mod account;
-mod crew;
 mod delivery;
 mod ends;
 mod gate;
@@ -16,6 +15,7 @@ mod shared;
 mod start_line;
 mod transaction;
 mod watch;
+mod workers;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -37,15 +37,15 @@ use crate::plan::Plan;
 use crate::sampling::{HostRow, Subjects};
 use crate::signals::Signals;
 use crate::topic::{Cluster, Offsets, TopicLayout};
-use crew::{Crew, Outlets};
 use watch::{Inlets, Watch};
+use workers::{Outlets, Workers};
 
 /// Channel capacities; while a channel is full, its writers keep their counts a little longer.
 const SNAPSHOTS_MAX: usize = 4_096;
 const STATISTICS_MAX: usize = 256;
 const ACCOUNT_MAX: usize = 1_024;
 const HOST_ROWS_MAX: usize = 256;
-const READ_BACK_PATIENCE: Duration = Duration::from_secs(30);
+const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
 const MARKERS_WITHIN: Duration = Duration::from_secs(10);
 const MARKERS_LOOK_EVERY: Duration = Duration::from_millis(50);
 
@@ -92,7 +92,7 @@ pub(crate) fn execute(
         statistics,
         account: account.clone(),
     };
-    let mut crew = Crew::muster(plan, stage, &places, outlets)?;
+    let mut crew = Workers::muster(plan, stage, &places, outlets)?;
     let inlets = Inlets {
         snapshots: snapshots_taken,
         statistics: statistics_taken,
@@ -157,7 +157,7 @@ fn read_back(
         to: &measurement.offsets_after,
         run: Some(plan.run),
         places,
-        patience: READ_BACK_PATIENCE,
+        max_wait: READ_BACK_TIMEOUT,
         signals: stage.signals,
     };
     let outcome = read_back.run(account);

@@ -28,7 +28,7 @@ pub(crate) struct ReadBack<'a> {
     pub(crate) run: Option<u64>,
     pub(crate) places: &'a BTreeMap<String, u32>,
     /// Maximum time without a record.
-    pub(crate) patience: Duration,
+    pub(crate) max_wait: Duration,
     pub(crate) signals: &'a Signals,
 }
 
@@ -116,10 +116,10 @@ impl ReadBack<'_> {
             return Some("reading was interrupted".to_owned());
         }
         let told = || match error {
-            Some(error) => format!("no record came for {:?}: {error}", self.patience),
-            None => format!("no record came for {:?}", self.patience),
+            Some(error) => format!("no record came for {:?}: {error}", self.max_wait),
+            None => format!("no record came for {:?}", self.max_wait),
         };
-        (silence > self.patience).then(told)
+        (silence > self.max_wait).then(told)
     }
 
     fn record(&self, message: &impl Message) -> ReadRecord {

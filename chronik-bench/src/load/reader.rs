@@ -37,11 +37,11 @@ pub(crate) struct Reader {
     pub(crate) from: Offsets,
     /// The end offsets at which reading stops, if any.
     pub(crate) ends: Option<Ends>,
-    pub(crate) desk: ReaderDesk,
+    pub(crate) desk: ReaderState,
 }
 
 /// State for processing received records.
-pub(crate) struct ReaderDesk {
+pub(crate) struct ReaderState {
     pub(crate) shared: Arc<Shared>,
     pub(crate) recorder: Recorder,
     pub(crate) account: Option<SyncSender<AccountEvent>>,
@@ -152,7 +152,7 @@ impl Reader {
     }
 }
 
-impl ReaderDesk {
+impl ReaderState {
     fn take(&mut self, message: &BorrowedMessage<'_>, clock: &Clock) {
         let now_ns = clock.now_ns();
         self.recorder.rotate(now_ns);

@@ -254,8 +254,8 @@ impl Sender {
         let begin_ns = progress.clock.now_ns();
         // A commit flushes first, and a flush only wakes every 100 ms: drain beforehand so that it has nothing to wait
         // for.
-        let patience = Instant::now();
-        while self.gate.outstanding() > 0 && patience.elapsed() < TRANSACTION_BOUND {
+        let max_wait = Instant::now();
+        while self.gate.outstanding() > 0 && max_wait.elapsed() < TRANSACTION_BOUND {
             thread::sleep(Duration::from_micros(200));
             self.recorder.rotate(progress.clock.now_ns());
         }

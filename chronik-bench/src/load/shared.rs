@@ -7,7 +7,7 @@ use crate::clock::Clock;
 use crate::topic::Offsets;
 use crate::window::Window;
 
-const NO_PANIC: &str = "nobody panics while adding offsets";
+const NO_PANIC: &str = "no thread panics while adding offsets";
 
 /// One load.
 #[derive(Debug)]

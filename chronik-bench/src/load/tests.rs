@@ -355,7 +355,7 @@ fn a_read_back_that_is_interrupted_says_how_much_it_left() {
         to: &offsets(5),
         run: None,
         places: &BTreeMap::new(),
-        patience: BOUND,
+        max_wait: BOUND,
         signals: &signals,
     };
     let outcome = read_back.run(&account).expect("a consumer");

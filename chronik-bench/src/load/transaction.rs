@@ -35,7 +35,9 @@ impl OpenTransaction {
     }
 
     fn lock(&self) -> MutexGuard<'_, Written> {
-        self.0.lock().expect("nobody panics while writing it down")
+        self.0
+            .lock()
+            .expect("no thread panics while holding the lock")
     }
 }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use chronik_local::processors::Processors;
 
 use super::Sink;
-use super::crew::Crew;
 use super::measurement::{EndReason, Gauge, Measurement};
 use super::shared::Shared;
+use super::workers::Workers;
 use crate::cli::Mode;
 use crate::clock::Clock;
 use crate::collect::{Collector, Row};
@@ -60,7 +60,7 @@ enum Stage {
 /// The state of the watching thread.
 pub(crate) struct Watch<'a> {
     plan: &'a Plan,
-    crew: &'a Crew,
+    crew: &'a Workers,
     shared: Arc<Shared>,
     clock: Clock,
     collector: Collector,
@@ -96,7 +96,12 @@ struct GaugeSamples {
 
 impl<'a> Watch<'a> {
     /// The measurement starts out with what is known about the cluster before the load.
-    pub(crate) fn new(plan: &'a Plan, crew: &'a Crew, clock: Clock, before: Measurement) -> Self {
+    pub(crate) fn new(
+        plan: &'a Plan,
+        crew: &'a Workers,
+        clock: Clock,
+        before: Measurement,
+    ) -> Self {
         Self {
             plan,
             crew,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Story;
+use super::RunData;
 use super::svg::{Chart, Series, short};
 use crate::collect::{Row, RowLatency};
 use crate::sampling::{GENERATOR, HostRow};
@@ -28,12 +28,12 @@ const CLUSTER: &str = "brokers";
 
 /// Lines of several results in one chart.
 struct Lines<'a> {
-    stories: &'a [&'a Story],
+    stories: &'a [&'a RunData],
     series: Vec<Series>,
 }
 
 /// All charts about these results.
-pub(super) fn all(stories: &[&Story]) -> Vec<Chart> {
+pub(super) fn all(stories: &[&RunData]) -> Vec<Chart> {
     let mut charts = core(stories);
     charts.push(resource(stories, "Resident memory", "MB", |_, last| {
         Some(last.resident_bytes? / 1e6)
@@ -51,7 +51,7 @@ pub(super) fn all(stories: &[&Story]) -> Vec<Chart> {
 }
 
 /// The four charts that compare loads: throughput, latency per second, overall percentiles, and CPU usage.
-pub(super) fn core(stories: &[&Story]) -> Vec<Chart> {
+pub(super) fn core(stories: &[&RunData]) -> Vec<Chart> {
     vec![
         throughput(stories),
         latency(stories),
@@ -64,7 +64,7 @@ pub(super) fn core(stories: &[&Story]) -> Vec<Chart> {
 }
 
 impl<'a> Lines<'a> {
-    fn new(stories: &'a [&'a Story]) -> Self {
+    fn new(stories: &'a [&'a RunData]) -> Self {
         Self {
             stories,
             series: Vec::new(),
@@ -110,7 +110,7 @@ impl<'a> Lines<'a> {
     }
 }
 
-fn throughput(stories: &[&Story]) -> Chart {
+fn throughput(stories: &[&RunData]) -> Chart {
     let kinds: [(&str, CountOf); 3] = [
         ("acknowledged", |row| row.acked),
         ("consumed", |row| row.consumed),
@@ -133,7 +133,7 @@ fn throughput(stories: &[&Story]) -> Chart {
     lines.over_time("Throughput", "messages per second")
 }
 
-fn latency(stories: &[&Story]) -> Chart {
+fn latency(stories: &[&RunData]) -> Chart {
     let mut lines = Lines::new(stories);
     let shown = match lines.are_overlaid() {
         true => &PERCENTILES[..PERCENTILES_OVERLAID],
@@ -164,7 +164,7 @@ fn latency(stories: &[&Story]) -> Chart {
 }
 
 /// The usual axis for percentiles: each tick is ten times rarer.
-fn percentiles(stories: &[&Story]) -> Chart {
+fn percentiles(stories: &[&RunData]) -> Chart {
     let place = |quantile: f64| -(1.0 - quantile).max(1e-7).log10();
     let mut lines = Lines::new(stories);
     for (number, story) in stories.iter().enumerate() {
@@ -203,7 +203,7 @@ fn percentiles(stories: &[&Story]) -> Chart {
 }
 
 fn resource(
-    stories: &[&Story],
+    stories: &[&RunData],
     title: &str,
     unit: &str,
     of: impl Fn(&HostRow, &HostRow) -> Option<f64>,
@@ -269,7 +269,7 @@ fn middle(row: &Row) -> f64 {
     row.second as f64 + 0.5
 }
 
-fn highlight(stories: &[&Story]) -> Option<(f64, f64)> {
+fn highlight(stories: &[&RunData]) -> Option<(f64, f64)> {
     let time = &stories.first()?.result.time;
     Some((time.warmup_s, time.warmup_s + time.window_s))
 }
@@ -279,7 +279,7 @@ mod tests {
     use super::*;
     use crate::model::BenchResult;
 
-    fn story(name: &str) -> Story {
+    fn story(name: &str) -> RunData {
         let host = |at_s: f64, subject: &str, cpu_seconds: f64| HostRow {
             at_s,
             subject: subject.to_owned(),
@@ -291,7 +291,7 @@ mod tests {
         let hosts = looks
             .iter()
             .flat_map(|(at_s, cpu)| subjects.map(|subject| host(*at_s, subject, *cpu)));
-        Story {
+        RunData {
             result: BenchResult {
                 name: name.to_owned(),
                 ..BenchResult::default()

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::svg::{Chart, escape};
 use super::table::Table;
-use super::{Story, charts, tables};
+use super::{RunData, charts, tables};
 use crate::audit::Light;
 use crate::exit::Exit;
 use crate::model::BenchResult;
@@ -33,11 +33,11 @@ pub(crate) struct Section<'a> {
     pub(crate) name: &'a str,
     pub(crate) command: &'a str,
     pub(crate) table: Table,
-    pub(crate) stories: Vec<Story>,
+    pub(crate) stories: Vec<RunData>,
 }
 
 /// Renders the page of a result, with any further results overlaid.
-pub(crate) fn page(title: &str, stories: &[&Story]) -> String {
+pub(crate) fn page(title: &str, stories: &[&RunData]) -> String {
     let mut body = String::new();
     verdicts(&mut body, stories);
     let results: Vec<&BenchResult> = stories.iter().map(|story| &story.result).collect();
@@ -87,7 +87,7 @@ pub(crate) fn comparison(
             escape(section.command)
         );
         body.push_str(&section.table.html());
-        let stories: Vec<&Story> = section.stories.iter().collect();
+        let stories: Vec<&RunData> = section.stories.iter().collect();
         if !stories.is_empty() {
             plots(&mut body, charts::core(&stories));
         }
@@ -136,7 +136,7 @@ fn plots(html: &mut String, charts: Vec<Chart>) {
 }
 
 /// The verdicts come first, so that the reader knows whether the numbers below are valid.
-fn verdicts(html: &mut String, stories: &[&Story]) {
+fn verdicts(html: &mut String, stories: &[&RunData]) {
     for story in stories {
         let verdict = &story.result.verdict;
         let exit = verdict.exit.unwrap_or(Exit::Pass);
@@ -171,7 +171,7 @@ fn machine(html: &mut String, result: &BenchResult) {
     );
 }
 
-fn audits(html: &mut String, stories: &[&Story]) {
+fn audits(html: &mut String, stories: &[&RunData]) {
     html.push_str("<div class=\"wide\"><table>\n");
     for story in stories {
         for entry in &story.result.audit.entries {
@@ -196,7 +196,7 @@ fn audits(html: &mut String, stories: &[&Story]) {
     html.push_str("</table></div>\n");
 }
 
-fn integrity(html: &mut String, stories: &[&Story]) {
+fn integrity(html: &mut String, stories: &[&RunData]) {
     for story in stories {
         let found = &story.result.integrity;
         let _ = writeln!(
@@ -216,7 +216,7 @@ fn integrity(html: &mut String, stories: &[&Story]) {
     }
 }
 
-fn settings(html: &mut String, stories: &[&Story]) {
+fn settings(html: &mut String, stories: &[&RunData]) {
     for story in stories {
         let result = &story.result;
         let mut table = Table::new(["property", "value"]);

@@ -23,13 +23,13 @@ use crate::sampling::HostRow;
 use crate::store;
 
 /// A result with the samples that plots are made of.
-pub(crate) struct Story {
+pub(crate) struct RunData {
     pub(crate) result: BenchResult,
     pub(crate) rows: Vec<Row>,
     pub(crate) hosts: Vec<HostRow>,
 }
 
-impl Story {
+impl RunData {
     pub(crate) fn read(dir: &Path) -> Result<Self, BenchError> {
         Ok(Self {
             result: store::read_result(dir)?,
@@ -51,12 +51,12 @@ pub(crate) fn write_csv(dir: &Path) -> Result<(), BenchError> {
 }
 
 /// Writes both reports into the folder of a result.
-pub(crate) fn write(dir: &Path, overlays: &[Story]) -> Result<(), BenchError> {
-    let story = Story::read(dir)?;
+pub(crate) fn write(dir: &Path, overlays: &[RunData]) -> Result<(), BenchError> {
+    let story = RunData::read(dir)?;
     let markdown = dir.join("report.md");
     fs::write(&markdown, text(&story.result)).map_err(BenchError::file("write", &markdown))?;
     let html = dir.join("report.html");
     let title = format!("{} {}", story.result.name, story.result.time.started_utc);
-    let stories: Vec<&Story> = std::iter::once(&story).chain(overlays).collect();
+    let stories: Vec<&RunData> = std::iter::once(&story).chain(overlays).collect();
     fs::write(&html, page(&title, &stories)).map_err(BenchError::file("write", &html))
 }

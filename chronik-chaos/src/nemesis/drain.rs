@@ -29,7 +29,7 @@ pub(super) fn end(world: &mut World, active: &Active) -> Result<Option<Proof>, N
             match left {
                 Some(0) => Ok(format!("no replica was left on n{number}")),
                 Some(left) => Err(format!("{left} replicas were still on n{number}")),
-                None => Err("nobody told where replicas are".to_owned()),
+                None => Err("no node reported the replica assignment".to_owned()),
             }
         }));
     }
@@ -49,27 +49,28 @@ fn order(world: &World, number: u32, mark: Mark) -> Result<String, String> {
     let admin = |node: u32| world.target.nodes[node as usize - 1].admin;
     let view = cluster_view(&world.target.bootstrap(), 0, None);
     // Prefer the metadata leader: the node itself may be the faulty one.
-    let door = admin(view.metadata_leader.unwrap_or(number));
+    let listener = admin(view.metadata_leader.unwrap_or(number));
     let is_drained = mark == Mark::Drained;
     let marked = json!({ "mark": { "node_id": number, "drained": is_drained } });
     if !is_drained {
         // A node marked as drained is assigned no replicas, so clear the mark first.
-        post(door, "/v1/placement/apply", &marked)?;
+        post(listener, "/v1/placement/apply", &marked)?;
     }
     let goal = if is_drained { "drain" } else { "fill" };
     let path = format!("/v1/placement/plan?goal={goal}&node_id={number}");
-    let plan = probe::http_ok(door, &path).ok_or_else(|| format!("no plan to {goal} n{number}"))?;
+    let plan =
+        probe::http_ok(listener, &path).ok_or_else(|| format!("no plan to {goal} n{number}"))?;
     let plan: Value = serde_json::from_str(&plan).map_err(|error| error.to_string())?;
     let mut apply =
         json!({ "moves": plan["moves"], "request_id": format!("chaos-{goal}-{number}") });
     if is_drained {
         apply["mark"] = marked["mark"].clone();
     }
-    post(door, "/v1/placement/apply", &apply)
+    post(listener, "/v1/placement/apply", &apply)
 }
 
-fn post(door: SocketAddr, path: &str, body: &Value) -> Result<String, String> {
-    match probe::http_post(door, path, &body.to_string()) {
+fn post(listener: SocketAddr, path: &str, body: &Value) -> Result<String, String> {
+    match probe::http_post(listener, path, &body.to_string()) {
         Ok((200, answer)) => Ok(answer),
         Ok((status, answer)) => Err(format!("{path} was answered with {status}: {answer}")),
         Err(error) => Err(format!("{path} was not answered: {error}")),

@@ -121,7 +121,7 @@ impl World {
         };
         if active.victims.nodes.is_empty() && active.victims.links.is_empty() {
             active.proof = Some(Err(
-                "nobody to hit: no such node now, or it is down already".into(),
+                "no target: no such node now, or it is down already".into()
             ));
             return Ok(active);
         }

@@ -1,7 +1,7 @@
 //! One run inside its namespaces: set up, apply load, inject faults, heal, read everything back, check.
 
 mod driver;
-mod pulse;
+mod stall_monitor;
 mod topic;
 mod until;
 
@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_check::history::{Action, FinalRead, Invariant};
-use chronik_local::log_police;
+use chronik_local::log_check;
 use serde::{Deserialize, Serialize};
 
 use self::driver::Driver;
-use self::pulse::Pulse;
+use self::stall_monitor::Pulse;
 use self::until::Until;
 use crate::contain::enter::Shares;
 use crate::history::{Journal, Recorder};
@@ -390,7 +390,7 @@ impl Stage {
                 is_of_disk && injection.nodes.contains(&number)
             });
             let log = node.log().unwrap_or(Path::new(""));
-            let lines = log_police::unannounced(log, &[]).unwrap_or_default();
+            let lines = log_check::unannounced(log, &[]).unwrap_or_default();
             let is_panic = |text: &str| text.contains("panicked") || text.contains("panic: ");
             // A failing disk justifies an error, but never a panic.
             let findings = lines

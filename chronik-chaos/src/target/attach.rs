@@ -55,7 +55,7 @@ pub(crate) enum AttachFault {
         #[source]
         source: Box<toml::de::Error>,
     },
-    #[error("nobody answers at {0}")]
+    #[error("no node answers at {0}")]
     Silent(String),
     #[error("the nodes have the numbers {0:?}; this tool needs them counted from 1")]
     Numbers(Vec<i32>),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use chronik_local::{ChronikOptions, Doors, Launch, LocalError};
+use chronik_local::{ChronikOptions, Launch, Listeners, LocalError};
 
 use super::Addresses;
 use crate::scenario::ClusterSpec;
@@ -40,7 +40,7 @@ pub(super) fn launch(
         options = options.with(key, value);
     }
     let own = addresses[number as usize - 1];
-    options.launch(Doors {
+    options.launch(Listeners {
         kafka: own.kafka,
         peer: own.peer,
         admin: own.admin,

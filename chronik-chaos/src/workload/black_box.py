@@ -9,7 +9,7 @@ input ends the program, once every record has its answer.
 import sys
 import threading
 
-# Whoever waits for longer has made its record's fate unknown.
+# After a longer wait, the outcome of a record is unknown.
 DELIVERY_MS = 20_000
 OUT = threading.Lock()
 

@@ -1,11 +1,11 @@
 //! The clients of a run: producers, readers and group members, each one thread with one connection at a time.
 
-mod asker;
 mod auditor;
 mod black_box;
 mod finals;
 mod health;
 mod member;
+mod offset_prober;
 mod producer;
 mod replicas;
 mod router;
@@ -199,7 +199,7 @@ impl Load {
             load.readers
                 .push(spawn("watcher", network, move || work.run())?);
             if workload.ask_everybody {
-                let work = asker::Asker::new(load.clients.clone(), *address);
+                let work = offset_prober::Asker::new(load.clients.clone(), *address);
                 load.readers
                     .push(spawn("asker", network, move || work.run())?);
             }

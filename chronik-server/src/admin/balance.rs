@@ -30,7 +30,7 @@ impl Desk {
         request: BalanceLeadersRequest,
     ) -> Result<LeadersBalanced, AdminError> {
         self.check_cluster(request.expect.as_ref())?;
-        let broker = &self.rooms()?.broker;
+        let broker = &self.services()?.broker;
         let displaced = displaced(&broker.view());
         let able = displaced.iter().filter(|one| one.keeps_up);
         let able: Vec<(GroupUid, NodeId)> = able.map(|one| (one.group, one.preferred)).collect();

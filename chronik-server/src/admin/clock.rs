@@ -22,7 +22,13 @@ impl Desk {
         let mut nodes: Vec<NodeClock> = others.chain([own]).collect();
         nodes.sort_unstable_by_key(|clock| clock.node_id);
         Ok(Clocks {
-            cluster_id: self.rooms()?.broker.view().catalog.cluster_id.to_string(),
+            cluster_id: self
+                .services()?
+                .broker
+                .view()
+                .catalog
+                .cluster_id
+                .to_string(),
             asked_node: self.about.node.0,
             nodes,
         })

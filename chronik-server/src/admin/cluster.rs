@@ -6,8 +6,8 @@ use chronik_admin::AdminError;
 use chronik_admin::v1::{ClusterView, ClusterViewRequest, Health, HealthRequest, Leader, NodeRow};
 use chronik_core::ids::NodeId;
 
-use super::assess::{self, Words};
 use super::desk::{Asked, Desk};
+use super::health::{self, Words};
 use super::names;
 use super::only_copy::only_copy;
 
@@ -27,9 +27,9 @@ impl Desk {
     async fn view_for(&self, request: &HealthRequest) -> Result<ClusterView, AdminError> {
         let asked = self.ask_all().await?;
         let words = words_of(&asked);
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let catalog = &view.catalog;
-        let groups = assess::groups(&names::all(catalog), &words, request.max_lag_entries);
+        let groups = health::groups(&names::all(catalog), &words, request.max_lag_entries);
         let silences = self.silences(&words);
         let nodes = asked.iter().map(|(node, asked)| {
             let member = catalog.nodes.get(node);
@@ -58,8 +58,8 @@ impl Desk {
             .topics
             .values()
             .map(|topic| topic.partitions.len() as u64);
-        let mut health = assess::health(request, &cluster_id, &nodes, &groups);
-        let foreign = self.rooms()?.peers.foreign_clusters();
+        let mut health = health::health(request, &cluster_id, &nodes, &groups);
+        let foreign = self.services()?.peers.foreign_clusters();
         if let Some(reason) = only_copy(&cluster_id, &nodes, &foreign) {
             health.healthy = false;
             health.reasons.insert(0, reason);
@@ -79,7 +79,7 @@ impl Desk {
             partitions: partitions.sum(),
             nodes,
             health: Some(health),
-            worst_lag: assess::worst_lag(&groups),
+            worst_lag: health::worst_lag(&groups),
         })
     }
 

@@ -37,7 +37,7 @@ impl Desk {
         &self,
         request: ConfigDescribeRequest,
     ) -> Result<TopicConfig, AdminError> {
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let topic = find(&view.catalog, &request.topic)?;
         self.topic_config(topic)
     }
@@ -59,7 +59,13 @@ impl Desk {
         let mut settings = compare(&configs);
         settings.retain(|setting| request.all || setting.differs);
         Ok(ConfigDiff {
-            cluster_id: self.rooms()?.broker.view().catalog.cluster_id.to_string(),
+            cluster_id: self
+                .services()?
+                .broker
+                .view()
+                .catalog
+                .cluster_id
+                .to_string(),
             nodes: configs.iter().map(|config| config.node_id).collect(),
             silent_nodes,
             settings,
@@ -71,8 +77,8 @@ impl Desk {
         request: ConfigAlterRequest,
     ) -> Result<TopicConfig, AdminError> {
         self.check_cluster(request.expect.as_ref())?;
-        let rooms = self.rooms()?;
-        let view = rooms.broker.view();
+        let services = self.services()?;
+        let view = services.broker.view();
         let topic = find(&view.catalog, &request.topic)?;
         let mut changed = Topic::clone(topic);
         let changes = changes(&request)?;
@@ -87,7 +93,9 @@ impl Desk {
             }
         }
         if !request.dry_run && changed.configs != topic.configs {
-            let altered = rooms.broker.set_configs(topic.id, changes, ALTER_TIMEOUT);
+            let altered = services
+                .broker
+                .set_configs(topic.id, changes, ALTER_TIMEOUT);
             altered.await.map_err(not_ordered)?.map_err(refused)?;
             info!(
                 request = request.request_id,
@@ -103,7 +111,7 @@ impl Desk {
     }
 
     fn topic_config(&self, topic: &Topic) -> Result<TopicConfig, AdminError> {
-        let broker = &self.rooms()?.broker;
+        let broker = &self.services()?.broker;
         let setting = |row: &Row| {
             let set = topic.configs.get(row.name);
             let default = broker.default_of(row);

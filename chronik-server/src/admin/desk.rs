@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use super::Readiness;
-use super::doors::Doors;
+use super::endpoints::AdminEndpoints;
 use super::events::{Events, Signs};
 use crate::broker::coordinator::CoordinatorHandle;
 use crate::broker::{Broker, View};
@@ -28,10 +28,10 @@ use crate::config::Setting;
 use crate::limits;
 use crate::logging::LogControl;
 use crate::metrics::Metrics;
-use crate::neighbours::{Reply, Request};
 use crate::peer::{CallError, Peers};
 use crate::raft::ShardHandle;
 use crate::raft::inspect::{Inspection, Sight};
+use crate::rpc::{Reply, Request};
 use crate::snapshots::Snapshots;
 
 /// Sends a request to another node and expects a response of one specific kind.
@@ -81,13 +81,13 @@ pub struct Desk {
     pub(super) metrics: Arc<Metrics>,
     pub(super) readiness: watch::Receiver<Readiness>,
     pub(super) log: LogControl,
-    pub(super) doors: Doors,
+    pub(super) endpoints: AdminEndpoints,
     events: Events,
-    rooms: OnceLock<Rooms>,
+    services: OnceLock<Services>,
 }
 
 /// The components that exist once the log has been read.
-pub(super) struct Rooms {
+pub(super) struct Services {
     pub(super) shard: ShardHandle,
     pub(super) broker: Broker,
     pub(super) peers: Peers,
@@ -130,9 +130,9 @@ impl Desk {
             metrics,
             readiness,
             log,
-            doors: Doors::default(),
+            endpoints: AdminEndpoints::default(),
             events: Events::default(),
-            rooms: OnceLock::new(),
+            services: OnceLock::new(),
         }
     }
 
@@ -146,7 +146,7 @@ impl Desk {
         snapshots: Snapshots,
     ) {
         // The components are created only once per process.
-        _ = self.rooms.set(Rooms {
+        _ = self.services.set(Services {
             shard,
             broker,
             peers,
@@ -155,8 +155,8 @@ impl Desk {
         });
     }
 
-    pub(super) fn rooms(&self) -> Result<&Rooms, AdminError> {
-        self.rooms.get().ok_or_else(|| {
+    pub(super) fn services(&self) -> Result<&Services, AdminError> {
+        self.services.get().ok_or_else(|| {
             AdminError::new(Code::NotReady, "the node starts: it reads its log")
                 .hint("chronikctl health --wait")
         })
@@ -167,8 +167,8 @@ impl Desk {
         &self,
         request: &EventsRequest,
     ) -> impl Stream<Item = ClusterEvent> + Send + 'static {
-        if let Ok(rooms) = self.rooms() {
-            self.events.look(&rooms.broker, None);
+        if let Ok(services) = self.services() {
+            self.events.look(&services.broker, None);
         }
         self.events.follow(request)
     }
@@ -182,20 +182,20 @@ impl Desk {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 _ = ticks.tick() => {}
             }
-            let Ok(rooms) = self.rooms() else {
+            let Ok(services) = self.services() else {
                 continue;
             };
-            let sights = match rooms.broker.view().catalog.nodes.len() {
+            let sights = match services.broker.view().catalog.nodes.len() {
                 // There are no other nodes to observe.
                 1 => Ok(Vec::new()),
                 _ => self.sights().await,
             };
             if let Ok(sights) = sights {
-                let signs = Signs::of(&sights, rooms.peers.refused());
-                self.events.look(&rooms.broker, Some(signs));
+                let signs = Signs::of(&sights, services.peers.refused());
+                self.events.look(&services.broker, Some(signs));
                 tokio::select! {
                     _ = stopping.wait_for(|stopping| *stopping) => return,
-                    () = self.learn_doors(&sights) => {}
+                    () = self.learn_endpoints(&sights) => {}
                 }
             }
         }
@@ -203,18 +203,18 @@ impl Desk {
 
     /// The state of the cluster as this node knows it, if it knows any.
     pub(super) fn view(&self) -> Option<Arc<View>> {
-        self.rooms.get().map(|rooms| rooms.broker.view())
+        self.services.get().map(|services| services.broker.view())
     }
 
     pub(super) async fn inspect(&self) -> Result<Inspection, AdminError> {
         let busy = || AdminError::new(Code::Overloaded, "the node has too much to do, or stops");
-        self.rooms()?.shard.inspect().await.ok_or_else(busy)
+        self.services()?.shard.inspect().await.ok_or_else(busy)
     }
 
     /// Returns the liveness of the other nodes.
     pub(super) async fn sights(&self) -> Result<Vec<Sight>, AdminError> {
         let busy = || AdminError::new(Code::Overloaded, "the node has too much to do, or stops");
-        self.rooms()?.shard.sights().await.ok_or_else(busy)
+        self.services()?.shard.sights().await.ok_or_else(busy)
     }
 
     /// Queries all members concurrently, including this node; an unresponsive one costs its timeout only once.
@@ -260,7 +260,7 @@ impl Desk {
         question: Question,
         is_asked: &(dyn Fn(NodeId) -> bool + Sync),
     ) -> Result<Vec<(NodeId, Heard)>, AdminError> {
-        let rooms = self.rooms()?;
+        let services = self.services()?;
         let inspection = self.inspect().await?;
         let is_dead = |node: NodeId| {
             let mut sights = inspection.sights.iter();
@@ -276,7 +276,7 @@ impl Desk {
             let question = question.clone();
             async move {
                 let begun = Instant::now();
-                let answer = self.ask(rooms, node, question, bound).await;
+                let answer = self.ask(services, node, question, bound).await;
                 let answer = answer.map_err(|error| {
                     let why = error.message.strip_prefix(&format!("node {node}: "));
                     why.unwrap_or(&error.message).to_owned()
@@ -300,7 +300,7 @@ impl Desk {
         let Some(expected) = expect.and_then(|expect| expect.cluster_id.as_deref()) else {
             return Ok(());
         };
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let present = &*view.catalog.cluster_id;
         match expected == present {
             true => Ok(()),
@@ -317,7 +317,7 @@ impl Desk {
         let Some(other) = meant.filter(|node| *node != self.about.node) else {
             return Ok(None);
         };
-        self.rooms()?;
+        self.services()?;
         match self.members().contains(&other) {
             true => Ok(Some(other)),
             false => {
@@ -343,7 +343,7 @@ impl Desk {
         question: Question,
         bound: Duration,
     ) -> Result<Answer, AdminError> {
-        self.ask(self.rooms()?, node, question, bound).await
+        self.ask(self.services()?, node, question, bound).await
     }
 
     /// Serves a request that another node sends on an operator's behalf. It is never forwarded further, so requests do
@@ -369,14 +369,14 @@ impl Desk {
         Ok(match question {
             Question::Words(_) => Answer::Words(self.snapshot().await?),
             Question::Hold(hold) => {
-                self.rooms()?.shard.hold(GroupUid(hold.group_id));
+                self.services()?.shard.hold(GroupUid(hold.group_id));
                 Answer::Held(Held {})
             }
             Question::History(_) => Answer::History(self.history_here().await?),
             Question::StepDown(request) => Answer::Transfer(self.step_down_here(&request).await?),
             Question::Transfer(request) => Answer::Transfer(self.transfer_here(&request).await?),
             Question::SetLogLevel(request) => Answer::LogLevel(self.set_log_level_here(&request)?),
-            Question::Door(_) => Answer::Door(self.door_here()),
+            Question::AdminEndpoint(_) => Answer::AdminEndpoint(self.endpoint_here()),
             Question::Config(_) => Answer::Config(self.node_config_here()),
             Question::System(_) => Answer::System(self.system_here().await),
             Question::Clock(_) => Answer::Clock(self.clock_here()),
@@ -401,7 +401,7 @@ impl Desk {
 
     async fn ask(
         &self,
-        rooms: &Rooms,
+        services: &Services,
         node: NodeId,
         question: Question,
         bound: Duration,
@@ -410,7 +410,7 @@ impl Desk {
             question: Some(question),
         };
         let request = Request::Admin(question.encode_to_vec().into()).encode();
-        let answer = rooms.peers.call(node, request, bound).await;
+        let answer = services.peers.call(node, request, bound).await;
         let answer = answer.map_err(|error| unreachable_node(node, &error))?;
         let answer = match Reply::decode(&answer) {
             Ok(Reply::Admin(answer)) => PeerAnswer::decode(answer).map_err(|_| strange(node))?,
@@ -432,16 +432,16 @@ impl Desk {
 
     /// Returns all known members, from the catalog or, before there is one, from the configuration.
     pub(super) fn members(&self) -> Vec<NodeId> {
-        let Some(rooms) = self.rooms.get() else {
+        let Some(services) = self.services.get() else {
             return Vec::new();
         };
-        let view = rooms.broker.view();
+        let view = services.broker.view();
         let catalog = &view.catalog;
         let known = catalog.nodes.keys().copied();
         // A bootstrap voter may never have registered; a permanently removed node is still in the configuration but is
         // not a member.
         let expected = match catalog.cluster_id.is_empty() {
-            true => &rooms.broker.settings().peers,
+            true => &services.broker.settings().peers,
             false => &catalog.meta_voters,
         };
         let mut members: Vec<NodeId> = known.chain(expected.iter().copied()).collect();

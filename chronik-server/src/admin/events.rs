@@ -357,12 +357,12 @@ fn about_group(name: &str, before: &Group, after: &Group) -> Vec<ClusterEvent> {
     let epoch = after.leader.epoch;
     match (before.leader.node, after.leader.node) {
         (old, Some(new)) if before.leader != after.leader => {
-            let was = old.map_or_else(|| "nobody".to_owned(), |old| format!("node {old}"));
+            let was = old.map_or_else(|| "no node".to_owned(), |old| format!("node {old}"));
             let message = format!("{name}: node {new} leads in term {epoch}, {was} did before");
             news.push(about("LEADER_CHANGED", Some(new), message));
         }
         (Some(old), None) => {
-            let message = format!("{name}: nobody leads, node {old} did before");
+            let message = format!("{name}: no leader; node {old} led before");
             news.push(about("LEADER_LOST", Some(old), message));
         }
         _ => {}

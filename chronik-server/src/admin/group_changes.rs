@@ -59,7 +59,7 @@ impl Desk {
         let group = self.group_here(&request.group).await?;
         check_empty(&group)?;
         if !request.dry_run {
-            let groups = &self.rooms()?.groups;
+            let groups = &self.services()?.groups;
             let name = request.group.clone();
             groups.delete_group(name).await.map_err(refused)?;
             info!(request = request.request_id, group = %request.group, "an operator deletes a group");
@@ -111,7 +111,7 @@ impl Desk {
         if request.topic.is_empty() {
             return Ok(());
         }
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let topic = view.catalog.topic(&request.topic).ok_or_else(|| {
             let message = format!("there is no topic {:?}", request.topic);
             AdminError::new(Code::NotFound, message).hint("chronikctl topic list")
@@ -156,7 +156,7 @@ impl Desk {
             retention_ms: None,
             topics,
         };
-        let outcomes = self.rooms()?.groups.commit_offsets(request).await;
+        let outcomes = self.services()?.groups.commit_offsets(request).await;
         let outcomes = outcomes.map_err(refused)?.into_iter();
         let mut errors = outcomes.flat_map(|outcome| outcome.partitions);
         match errors.find_map(|(_, error)| error) {

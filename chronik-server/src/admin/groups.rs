@@ -40,8 +40,8 @@ impl Desk {
 
     /// Groups that this node coordinates.
     pub(super) async fn group_list_here(&self) -> Result<GroupList, AdminError> {
-        let rooms = self.rooms()?;
-        let listed = rooms.groups.list().await.map_err(refused)?;
+        let services = self.services()?;
+        let listed = services.groups.list().await.map_err(refused)?;
         let groups = listed.into_iter().map(|listing| GroupSummary {
             group: listing.group,
             state: listing.state.name().to_owned(),
@@ -49,7 +49,7 @@ impl Desk {
             coordinator: self.about.node.0,
         });
         Ok(GroupList {
-            cluster_id: rooms.broker.view().catalog.cluster_id.to_string(),
+            cluster_id: services.broker.view().catalog.cluster_id.to_string(),
             groups: groups.collect(),
             silent_nodes: Vec::new(),
         })
@@ -80,7 +80,13 @@ impl Desk {
                     ..GroupSummary::default()
                 };
                 GroupList {
-                    cluster_id: self.rooms()?.broker.view().catalog.cluster_id.to_string(),
+                    cluster_id: self
+                        .services()?
+                        .broker
+                        .view()
+                        .catalog
+                        .cluster_id
+                        .to_string(),
                     groups: vec![summary],
                     silent_nodes: Vec::new(),
                 }
@@ -115,7 +121,7 @@ impl Desk {
     /// Returns the members and committed offsets of a group that this node coordinates, without the partitions' offset
     /// bounds.
     pub(super) async fn group_here(&self, name: &str) -> Result<Group, AdminError> {
-        let groups = &self.rooms()?.groups;
+        let groups = &self.services()?.groups;
         let described = groups.describe(name.to_owned()).await.map_err(refused)?;
         let request = FetchRequest {
             group: name.to_owned(),
@@ -141,9 +147,9 @@ impl Desk {
 
     /// Returns a group's coordinator if it is not this node.
     pub(super) fn coordinator_elsewhere(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
-        let rooms = self.rooms()?;
-        let uid = rooms.groups.place(group).ok_or_else(|| unknown(group))?;
-        let leader = rooms.broker.view().leader(uid).node.ok_or_else(|| {
+        let services = self.services()?;
+        let uid = services.groups.place(group).ok_or_else(|| unknown(group))?;
+        let leader = services.broker.view().leader(uid).node.ok_or_else(|| {
             let message = format!("group {group} has no coordinator now");
             AdminError::new(Code::NoLeader, message)
                 .hint(format!("chronikctl raft status --group {uid}"))
@@ -153,7 +159,7 @@ impl Desk {
 
     /// Adds each partition's start and end offsets to the group's positions.
     pub(super) async fn measure(&self, group: &mut Group) -> Result<(), AdminError> {
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let mut uids: BTreeMap<(String, u32), GroupUid> = BTreeMap::new();
         for position in &group.positions {
             if let Some(uid) = uid(&view.catalog, &position.topic, position.partition) {

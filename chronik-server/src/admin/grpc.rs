@@ -26,7 +26,7 @@ use crate::limits;
 /// Serves one gRPC request.
 pub(super) async fn answer(desk: Arc<Desk>, request: Request<Incoming>) -> Response<Body> {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-    let desk = Door(desk);
+    let desk = GrpcService(desk);
     let most = limits::ADMIN_BODY_BYTES;
     macro_rules! serve {
         ($server:ident, $most:expr) => {
@@ -53,7 +53,7 @@ pub(super) async fn answer(desk: Arc<Desk>, request: Request<Incoming>) -> Respo
     }
 }
 
-struct Door(Arc<Desk>);
+struct GrpcService(Arc<Desk>);
 
 /// All methods are unary except cluster events, an endless stream, and snapshot downloads, which are streamed in
 /// chunks.
@@ -96,7 +96,7 @@ macro_rules! implement {
         $($rpc:ident($question:ident) -> $answer:ident = $verb:ident;)+
     } { $($more:tt)* }) => {
         #[tonic::async_trait]
-        impl $service for Door {
+        impl $service for GrpcService {
             $(async fn $rpc(
                 &self,
                 request: tonic::Request<$question>,

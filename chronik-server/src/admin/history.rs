@@ -22,7 +22,7 @@ impl Desk {
         &self,
         request: RaftHistoryRequest,
     ) -> Result<RaftHistory, AdminError> {
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let wanted = match request.group.as_str() {
             "" => None,
             name => Some(names::find(&view.catalog, name)?),
@@ -68,7 +68,7 @@ impl Desk {
     /// Returns the leader changes that this node recorded.
     pub(super) async fn history_here(&self) -> Result<RaftHistory, AdminError> {
         let busy = || AdminError::new(Code::Overloaded, "the node has too much to do, or stops");
-        let changes = self.rooms()?.shard.history().await.ok_or_else(busy)?;
+        let changes = self.services()?.shard.history().await.ok_or_else(busy)?;
         let noticed_by = self.about.node;
         Ok(RaftHistory {
             changes: changes

@@ -20,8 +20,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
+use super::authorization::{Caller, Passage};
 use super::cross_site::CrossSitePolicy;
-use super::gate::{Caller, Passage};
 use super::routes::{self, Answer};
 use super::{State, grpc};
 use crate::accept::{Activity, Busy, Connections, WhenFull};

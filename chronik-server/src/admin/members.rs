@@ -35,8 +35,8 @@ impl Desk {
         request: ChangeMemberRequest,
     ) -> Result<MemberChange, AdminError> {
         self.check_cluster(request.expect.as_ref())?;
-        let rooms = self.rooms()?;
-        let view = rooms.broker.view();
+        let services = self.services()?;
+        let view = services.broker.view();
         let catalog = &view.catalog;
         let (node, change) = (NodeId(request.node_id), change(&request.change)?);
         if !catalog.nodes.contains_key(&node) {
@@ -78,7 +78,7 @@ impl Desk {
         present: Vec<NodeId>,
         wanted: Vec<NodeId>,
     ) -> Result<Option<u64>, AdminError> {
-        let broker = &self.rooms()?.broker;
+        let broker = &self.services()?.broker;
         let set = broker
             .set_meta_voters(present, wanted, CHANGE_TIMEOUT)
             .await;
@@ -91,7 +91,7 @@ impl Desk {
         name: &str,
         wanted: Vec<NodeId>,
     ) -> Result<Option<u64>, AdminError> {
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let (topic, partition, present) = locate(&view.catalog, name)?;
         let wanted = Move {
             topic: topic.id,

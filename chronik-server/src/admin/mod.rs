@@ -1,40 +1,40 @@
 //! The admin listener: health and metrics, and the admin API as both gRPC and HTTP/JSON on the same port.
 //!
-//! It only translates. Raft groups and their leaders come from `raft/`; problems are diagnosed by [`assess`], which is
+//! It only translates. Raft groups and their leaders come from `raft/`; problems are diagnosed by [`health`], which is
 //! pure.
 
-mod assess;
+mod authorization;
 mod balance;
 mod calls;
 mod clock;
 mod cluster;
-mod complaints;
 mod config;
 mod configs;
 mod cross_site;
 mod desk;
-mod doors;
-mod edges;
+mod endpoints;
 mod events;
-mod gate;
 mod group_changes;
 mod groups;
 mod grpc;
+mod health;
 mod history;
 mod http;
+mod http_json;
+mod log_digest;
 mod members;
-mod mirror;
 mod names;
 mod node;
+mod offset_bounds;
 mod only_copy;
 mod operations;
 mod placement;
 mod producers;
 mod raft;
 mod readiness;
+mod reassignment_control;
 mod routes;
 mod snapshots;
-mod steering;
 mod system;
 mod topic_changes;
 mod topics;

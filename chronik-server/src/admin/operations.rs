@@ -10,9 +10,9 @@ use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{Catalog, Partition};
 use chronik_core::ids::NodeId;
 
-use super::assess::Words;
 use super::cluster::words_of;
 use super::desk::Desk;
+use super::health::Words;
 use super::placement::numbers;
 
 impl Desk {
@@ -21,7 +21,7 @@ impl Desk {
         request: OperationsRequest,
     ) -> Result<OperationList, AdminError> {
         let asked = self.ask_all().await?;
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let catalog = &view.catalog;
         let words = words_of(&asked);
         let mut operations = operations(catalog, request.operation_id, &words);

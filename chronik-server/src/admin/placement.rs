@@ -29,7 +29,7 @@ impl Desk {
     /// Returns the reassignments needed to reach a goal.
     pub(super) async fn plan(&self, request: PlanRequest) -> Result<PlacementPlan, AdminError> {
         let goal = goal(&request)?;
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let catalog = &view.catalog;
         let sights = self.sights().await?;
         let is_alive = |node: NodeId| {
@@ -65,8 +65,8 @@ impl Desk {
 
     /// Starts the reassignments, provided that every partition is still where the request expects it.
     pub(super) async fn apply(&self, request: ApplyRequest) -> Result<Operation, AdminError> {
-        let rooms = self.rooms()?;
-        let view = rooms.broker.view();
+        let services = self.services()?;
+        let view = services.broker.view();
         self.check_cluster(request.expect.as_ref())?;
         let stale: Vec<String> = differences(&view.catalog, &request.moves)?;
         if !stale.is_empty() {
@@ -128,11 +128,11 @@ impl Desk {
         &self,
         request: RemoveNodeRequest,
     ) -> Result<NodeRemoved, AdminError> {
-        let rooms = self.rooms()?;
+        let services = self.services()?;
         self.check_cluster(request.expect.as_ref())?;
         let node = NodeId(request.node_id);
         if request.dry_run {
-            let mut trial = rooms.broker.view().catalog.clone();
+            let mut trial = services.broker.view().catalog.clone();
             return match trial.apply(Command::RemoveNode(node)) {
                 Outcome::Refused(why) => Err(refused(why)),
                 _ => Ok(NodeRemoved {
@@ -141,7 +141,7 @@ impl Desk {
                 }),
             };
         }
-        let removed = rooms.broker.remove_node(node, ORDER_TIMEOUT).await;
+        let removed = services.broker.remove_node(node, ORDER_TIMEOUT).await;
         removed.map_err(not_ordered)?.map_err(refused)?;
         info!(request = request.request_id, %node, "an operator lets a node leave");
         Ok(NodeRemoved {
@@ -154,7 +154,7 @@ impl Desk {
     /// them, or zero if nothing moves.
     pub(super) async fn order(&self, order: Order) -> Result<u64, AdminError> {
         let last = order.moves.last().map(|one| one.partition as usize);
-        let broker = &self.rooms()?.broker;
+        let broker = &self.services()?.broker;
         let ordered = broker.carry_out(order, ORDER_TIMEOUT).await;
         let topics = ordered.map_err(not_ordered)?.map_err(refused)?;
         let newest = topics.last().zip(last);

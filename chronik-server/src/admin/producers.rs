@@ -21,7 +21,7 @@ impl Desk {
         &self,
         request: &ProducersRequest,
     ) -> Result<ProducerList, AdminError> {
-        let broker = &self.rooms()?.broker;
+        let broker = &self.services()?.broker;
         let view = broker.view();
         let (topic, number, partition) = locate(&view.catalog, &request.group)?;
         let name = format!("{}/{number}", topic.name);

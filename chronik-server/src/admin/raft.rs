@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::info;
 
 use super::desk::{Desk, at_leader};
-use super::{assess, cluster, names};
+use super::{cluster, health, names};
 use crate::raft::inspect::TransferError;
 
 /// How long a command waits for a leader to be elected.
@@ -25,14 +25,14 @@ impl Desk {
         &self,
         request: RaftStatusRequest,
     ) -> Result<RaftStatus, AdminError> {
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let wanted = match request.group.as_str() {
             "" => None,
             name => Some(names::find(&view.catalog, name)?),
         };
         let asked = self.ask_all().await?;
         let words = cluster::words_of(&asked);
-        let groups = assess::groups(&names::all(&view.catalog), &words, None);
+        let groups = health::groups(&names::all(&view.catalog), &words, None);
         let is_shown = |group: &RaftGroup| match wanted {
             Some(uid) => group.group_id == uid.0,
             None => request.all || !group.problems.is_empty(),
@@ -40,7 +40,7 @@ impl Desk {
         Ok(RaftStatus {
             cluster_id: view.catalog.cluster_id.to_string(),
             asked_node: self.about.node.0,
-            ..assess::raft_status(groups, &words, is_shown)
+            ..health::raft_status(groups, &words, is_shown)
         })
     }
 
@@ -83,8 +83,8 @@ impl Desk {
     }
 
     async fn obey(&self, order: Order<'_>) -> Result<Transfer, AdminError> {
-        let rooms = self.rooms()?;
-        let view = rooms.broker.view();
+        let services = self.services()?;
+        let view = services.broker.view();
         let group = names::find(&view.catalog, order.group)?;
         let name = names::all(&view.catalog)
             .remove(&group)
@@ -92,7 +92,7 @@ impl Desk {
         self.check_cluster(order.expect)?;
         let term = order.expect.and_then(|expect| expect.term);
         let busy = || AdminError::new(Code::Overloaded, "the node has too much to do, or stops");
-        let plan = rooms.shard.transfer(group, order.to, term, true);
+        let plan = services.shard.transfer(group, order.to, term, true);
         let plan = plan.await.ok_or_else(busy)?;
         let mut plan = plan.map_err(|refused| self.explain(&name, &refused))?;
         if !order.dry_run {
@@ -100,7 +100,7 @@ impl Desk {
             // only consequence.
             let hold = Question::Hold(Hold { group_id: group.0 });
             _ = self.forward(plan.to, hold).await;
-            let transfer = rooms.shard.transfer(group, Some(plan.to), term, false);
+            let transfer = services.shard.transfer(group, Some(plan.to), term, false);
             let outcome = transfer.await.ok_or_else(busy)?;
             plan = outcome.map_err(|refused| self.explain(&name, &refused))?;
         }
@@ -124,7 +124,7 @@ impl Desk {
     /// cannot reach the leader, the error includes its address, since the caller may be able to.
     pub(super) async fn other_leader_of(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
         let leader = self.present_leader_of(group).await?;
-        if self.rooms()?.peers.refused().contains(&leader) {
+        if self.services()?.peers.refused().contains(&leader) {
             let message = format!("node {leader} leads {group}, and this node cannot reach it");
             return Err(self.not_leader(group, Some(leader), message));
         }
@@ -134,7 +134,7 @@ impl Desk {
     /// Returns the Raft group's leader as known to this node. If there is none, waits for a possible election to
     /// finish.
     pub(super) async fn present_leader_of(&self, group: &str) -> Result<NodeId, AdminError> {
-        let broker = &self.rooms()?.broker;
+        let broker = &self.services()?.broker;
         let (mut own, mut others) = (broker.leader_changes(), broker.view_changes());
         let until = Instant::now() + ELECTION;
         loop {
@@ -153,7 +153,7 @@ impl Desk {
 
     /// Prefers the local replica's view of the leader, which is the most accurate.
     async fn known_leader_of(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let uid = names::find(&view.catalog, group)?;
         let inspection = self.inspect().await?;
         let own = inspection.groups.iter().find(|view| view.group == uid);

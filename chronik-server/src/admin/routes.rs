@@ -10,7 +10,7 @@ use serde_json::json;
 use tonic::body::Body;
 
 use super::State;
-use super::mirror::{self, Question};
+use super::http_json::{self, Question};
 use crate::limits;
 
 /// An HTTP response; only events are not complete before the first byte is sent.
@@ -49,7 +49,7 @@ pub(super) async fn page(state: &State, request: &Request<Incoming>) -> Answer {
 
 /// Serves an admin API method.
 pub(super) async fn call(state: &State, method: &Method, request: Request<Incoming>) -> Answer {
-    let wanted = mirror::verb(method);
+    let wanted = http_json::verb(method);
     if request.method().as_str() != wanted {
         let hint = format!("use {wanted}");
         return method_not_allowed(request.method(), wanted, &hint);
@@ -62,12 +62,12 @@ pub(super) async fn call(state: &State, method: &Method, request: Request<Incomi
         },
     };
     let answered = match method.form {
-        Form::Object => mirror::call(&state.desk, method, question)
+        Form::Object => http_json::call(&state.desk, method, question)
             .await
             .map(|answer| text(StatusCode::OK, "application/json", format!("{answer}\n"))),
-        Form::Lines => mirror::events(&state.desk, &question)
+        Form::Lines => http_json::events(&state.desk, &question)
             .map(|body| answer_of(StatusCode::OK, "application/x-ndjson", body)),
-        Form::Bytes => mirror::file(state.desk.clone(), &question)
+        Form::Bytes => http_json::file(state.desk.clone(), &question)
             .await
             .map(|body| answer_of(StatusCode::OK, "application/octet-stream", body)),
     };

@@ -109,7 +109,7 @@ impl Desk {
         request: SnapshotCreateRequest,
     ) -> Result<SnapshotList, AdminError> {
         self.check_cluster(request.expect.as_ref())?;
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let group = self.group_of(&view, &request.group)?;
         let makers = self.makers(&request, group).await?;
         let is_maker = |node: NodeId| makers.contains(&node);
@@ -197,8 +197,8 @@ impl Desk {
     }
 
     fn create_here(&self, request: &SnapshotCreateRequest) -> Result<SnapshotNode, AdminError> {
-        let rooms = self.rooms()?;
-        let view = rooms.broker.view();
+        let services = self.services()?;
+        let view = services.broker.view();
         if view.catalog.cluster_id.is_empty() {
             let message = "the node belongs to no cluster yet";
             return Err(AdminError::new(Code::NotReady, message));
@@ -208,7 +208,7 @@ impl Desk {
             return self.snapshots_here(Some(0));
         }
         let named = group.map(|group| (group, name_of(&view, group)));
-        let created = rooms.snapshots.create(named, Cause::Operator);
+        let created = services.snapshots.create(named, Cause::Operator);
         let id = created.map_err(|_| busy())?;
         info!(
             request = request.request_id,
@@ -224,7 +224,7 @@ impl Desk {
         request: &SnapshotDeleteRequest,
     ) -> Result<SnapshotDeleted, AdminError> {
         self.check_cluster(request.expect.as_ref())?;
-        let snapshots = &self.rooms()?.snapshots;
+        let snapshots = &self.services()?.snapshots;
         let id = request.snapshot_id;
         let row = self.row(snapshots, id)?;
         if matches!(row.state, State::Making { .. }) {
@@ -254,7 +254,7 @@ impl Desk {
     }
 
     async fn inspect_here(&self, id: u64) -> Result<SnapshotContent, AdminError> {
-        let snapshots = &self.rooms()?.snapshots;
+        let snapshots = &self.services()?.snapshots;
         let row = self.row(snapshots, id)?;
         let content = snapshots.read(id, snapshots::inspect).await;
         let content = content.map_err(|error| {
@@ -266,7 +266,7 @@ impl Desk {
     }
 
     async fn verify_here(&self, id: u64) -> Result<SnapshotVerification, AdminError> {
-        let snapshots = &self.rooms()?.snapshots;
+        let snapshots = &self.services()?.snapshots;
         let row = self.row(snapshots, id)?;
         let verified = snapshots.read(id, snapshots::verify).await;
         if let Some(fault) = verified.fault() {
@@ -302,7 +302,7 @@ impl Desk {
     }
 
     async fn chunk_here(&self, wanted: &ChunkRequest) -> Result<SnapshotChunk, AdminError> {
-        let snapshots = &self.rooms()?.snapshots;
+        let snapshots = &self.services()?.snapshots;
         let (id, offset) = (wanted.snapshot_id, wanted.offset);
         self.row(snapshots, id)?;
         let most = limits::SNAPSHOT_CHUNK_BYTES;
@@ -314,7 +314,7 @@ impl Desk {
 
     /// All snapshots of this node, or one of them.
     fn snapshots_here(&self, only: Option<u64>) -> Result<SnapshotNode, AdminError> {
-        let shelf = self.rooms()?.snapshots.shelf();
+        let shelf = self.services()?.snapshots.shelf();
         let rows = shelf.rows.iter();
         let rows = rows.filter(|(id, _)| only.is_none_or(|only| only == **id));
         Ok(SnapshotNode {
@@ -335,7 +335,7 @@ impl Desk {
     }
 
     fn listed(&self, nodes: Vec<SnapshotNode>) -> Result<SnapshotList, AdminError> {
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         Ok(SnapshotList {
             cluster_id: view.catalog.cluster_id.to_string(),
             asked_node: self.about.node.0,

@@ -14,7 +14,7 @@ use super::*;
 use crate::logging::LogControl;
 
 /// A running admin listener and the handles that control it.
-struct Door {
+struct AdminServer {
     address: SocketAddr,
     readiness: watch::Sender<Readiness>,
     metrics: Arc<Metrics>,
@@ -22,7 +22,7 @@ struct Door {
     served: JoinHandle<()>,
 }
 
-impl Door {
+impl AdminServer {
     async fn open() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
@@ -59,7 +59,7 @@ impl Door {
     async fn connect(&self) -> TcpStream {
         TcpStream::connect(self.address)
             .await
-            .expect("the door is open")
+            .expect("the port is open")
     }
 
     /// Sends a request and returns the whole response.
@@ -95,14 +95,19 @@ async fn read_all(stream: &mut TcpStream) -> String {
 
 #[tokio::test]
 async fn every_route_answers() {
-    let door = Door::open().await;
-    door.metrics.produce.records.add(7);
-    assert!(door.ask("GET /healthz").await.starts_with("HTTP/1.1 200 "));
-    assert!(door.ask("GET /").await.contains("/readyz"));
-    let metrics = door.ask("GET /metrics").await;
+    let server = AdminServer::open().await;
+    server.metrics.produce.records.add(7);
+    assert!(
+        server
+            .ask("GET /healthz")
+            .await
+            .starts_with("HTTP/1.1 200 ")
+    );
+    assert!(server.ask("GET /").await.contains("/readyz"));
+    let metrics = server.ask("GET /metrics").await;
     assert!(metrics.contains("text/plain; version=0.0.4"));
     assert!(metrics.contains("chronik_produce_records_total 7\n"));
-    let head = door.ask("HEAD /healthz").await;
+    let head = server.ask("HEAD /healthz").await;
     assert!(
         head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"),
         "{head}"
@@ -111,18 +116,18 @@ async fn every_route_answers() {
 
 #[tokio::test]
 async fn readiness_follows_the_node() {
-    let door = Door::open().await;
-    let starting = door.ask("GET /readyz").await;
+    let server = AdminServer::open().await;
+    let starting = server.ask("GET /readyz").await;
     assert!(starting.starts_with("HTTP/1.1 503 "));
     assert!(starting.contains("\"ready\":false") && starting.contains("the node starts"));
-    door.readiness.send_replace(Readiness::serving());
-    assert!(door.ask("GET /readyz").await.starts_with("HTTP/1.1 200 "));
+    server.readiness.send_replace(Readiness::serving());
+    assert!(server.ask("GET /readyz").await.starts_with("HTTP/1.1 200 "));
 }
 
 #[tokio::test]
 async fn refusals_are_json_with_a_hint() {
-    let door = Door::open().await;
-    let missing = door.ask("GET /nothing").await;
+    let server = AdminServer::open().await;
+    let missing = server.ask("GET /nothing").await;
     assert!(missing.starts_with("HTTP/1.1 404 "));
     for part in [
         "\"code\":\"NOT_FOUND\"",
@@ -132,15 +137,15 @@ async fn refusals_are_json_with_a_hint() {
     ] {
         assert!(missing.contains(part), "{part}: {missing}");
     }
-    let posted = door.ask("POST /metrics").await;
+    let posted = server.ask("POST /metrics").await;
     assert!(posted.starts_with("HTTP/1.1 405 ") && posted.contains("allow: GET, HEAD"));
 }
 
 #[tokio::test]
 async fn a_head_too_large_is_refused() {
-    let door = Door::open().await;
+    let server = AdminServer::open().await;
     let path = "a".repeat(crate::limits::ADMIN_BUFFER_BYTES);
-    let answer = door.ask(&format!("GET /{path}")).await;
+    let answer = server.ask(&format!("GET /{path}")).await;
     assert!(
         answer.is_empty() || answer.starts_with("HTTP/1.1 4"),
         "{answer}"
@@ -149,10 +154,10 @@ async fn a_head_too_large_is_refused() {
 
 #[tokio::test]
 async fn a_connection_beyond_the_cap_closes_the_one_idle_longest() {
-    let door = Door::open().await;
+    let server = AdminServer::open().await;
     let mut held = Vec::new();
     for _ in 0..crate::limits::ADMIN_CONNECTIONS {
-        let mut stream = door.connect().await;
+        let mut stream = server.connect().await;
         // A response proves that this connection has its permit.
         stream
             .write_all(b"GET /healthz HTTP/1.1\r\nhost: node\r\n\r\n")
@@ -162,7 +167,12 @@ async fn a_connection_beyond_the_cap_closes_the_one_idle_longest() {
         stream.read_exact(&mut first).await.expect("an answer");
         held.push(stream);
     }
-    assert!(door.ask("GET /healthz").await.starts_with("HTTP/1.1 200 "));
+    assert!(
+        server
+            .ask("GET /healthz")
+            .await
+            .starts_with("HTTP/1.1 200 ")
+    );
     read_all(&mut held[0]).await;
     held[1]
         .write_all(b"GET /readyz HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n")
@@ -173,8 +183,8 @@ async fn a_connection_beyond_the_cap_closes_the_one_idle_longest() {
 
 #[tokio::test(start_paused = true)]
 async fn a_head_that_never_ends_is_cut_off() {
-    let door = Door::open().await;
-    let mut stream = door.connect().await;
+    let server = AdminServer::open().await;
+    let mut stream = server.connect().await;
     stream
         .write_all(b"GET /metrics HTTP/1.1\r\n")
         .await
@@ -188,31 +198,33 @@ async fn a_head_that_never_ends_is_cut_off() {
 
 #[tokio::test]
 async fn the_door_closes_when_told() {
-    let door = Door::open().await;
-    assert!(door.ask("GET /").await.starts_with("HTTP/1.1 200 "));
-    door.stop.send(()).expect("the door listens");
-    door.served.await.expect("no panic");
-    TcpStream::connect(door.address).await.expect_err("closed");
+    let server = AdminServer::open().await;
+    assert!(server.ask("GET /").await.starts_with("HTTP/1.1 200 "));
+    server.stop.send(()).expect("the server is running");
+    server.served.await.expect("no panic");
+    TcpStream::connect(server.address)
+        .await
+        .expect_err("closed");
 }
 
 #[tokio::test]
 async fn a_node_that_starts_says_so_to_every_question() {
-    let door = Door::open().await;
-    let status = door.ask("GET /v1/node/status").await;
+    let server = AdminServer::open().await;
+    let status = server.ask("GET /v1/node/status").await;
     assert!(status.starts_with("HTTP/1.1 200 "), "{status}");
     assert!(status.contains("\"ready\":false"), "{status}");
-    let cluster = door.ask("GET /v1/cluster/view").await;
+    let cluster = server.ask("GET /v1/cluster/view").await;
     assert!(cluster.starts_with("HTTP/1.1 503 "), "{cluster}");
     assert!(cluster.contains("\"code\":\"NOT_READY\"") && cluster.contains("\"retryable\":true"));
 }
 
 #[tokio::test]
 async fn questions_that_make_no_sense_are_refused_with_a_hint() {
-    let door = Door::open().await;
-    let unknown = door.ask("GET /v1/raft/status?colour=blue").await;
+    let server = AdminServer::open().await;
+    let unknown = server.ask("GET /v1/raft/status?colour=blue").await;
     assert!(unknown.starts_with("HTTP/1.1 400 "), "{unknown}");
     assert!(unknown.contains("/openapi.json"));
-    let read = door.ask("GET /v1/raft/step-down").await;
+    let read = server.ask("GET /v1/raft/step-down").await;
     assert!(
         read.starts_with("HTTP/1.1 405 ") && read.contains("allow: POST"),
         "{read}"
@@ -221,7 +233,7 @@ async fn questions_that_make_no_sense_are_refused_with_a_hint() {
 
 #[tokio::test]
 async fn the_document_is_served() {
-    let door = Door::open().await;
-    let document = door.ask("GET /openapi.json").await;
+    let server = AdminServer::open().await;
+    let document = server.ask("GET /openapi.json").await;
     assert!(document.contains("\"openapi\":\"3.1.0\"") && document.contains("/v1/raft/status"));
 }

@@ -28,7 +28,7 @@ impl Desk {
         request: CreateTopicRequest,
     ) -> Result<Topic, AdminError> {
         self.check_cluster(request.expect.as_ref())?;
-        let broker = &self.rooms()?.broker;
+        let broker = &self.services()?.broker;
         let spec = TopicSpec {
             name: request.name.clone(),
             partitions: request.partitions,
@@ -55,7 +55,7 @@ impl Desk {
         request: DeleteTopicRequest,
     ) -> Result<TopicDeleted, AdminError> {
         self.check_cluster(request.expect.as_ref())?;
-        let broker = &self.rooms()?.broker;
+        let broker = &self.services()?.broker;
         let view = broker.view();
         let topic = find(&view.catalog, &request.name)?;
         check_own(topic)?;
@@ -83,7 +83,7 @@ impl Desk {
         request: AddPartitionsRequest,
     ) -> Result<Topic, AdminError> {
         self.check_cluster(request.expect.as_ref())?;
-        let broker = &self.rooms()?.broker;
+        let broker = &self.services()?.broker;
         let view = broker.view();
         let topic = find(&view.catalog, &request.name)?;
         check_own(topic)?;
@@ -111,7 +111,7 @@ impl Desk {
     }
 
     pub(super) async fn trim_here(&self, request: &TrimRequest) -> Result<Trimmed, AdminError> {
-        let broker = &self.rooms()?.broker;
+        let broker = &self.services()?.broker;
         let view = broker.view();
         let (topic, number, _) = locate(&view.catalog, &request.group)?;
         check_own(topic)?;

@@ -16,7 +16,7 @@ impl Desk {
         &self,
         request: TopicListRequest,
     ) -> Result<TopicList, AdminError> {
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let topics = view.catalog.topics.values();
         let topics = topics.filter(|topic| request.internal || !topic.internal);
         Ok(TopicList {
@@ -28,7 +28,7 @@ impl Desk {
         &self,
         request: TopicDescribeRequest,
     ) -> Result<Topic, AdminError> {
-        let view = self.rooms()?.broker.view();
+        let view = self.services()?.broker.view();
         let topic = find(&view.catalog, &request.name)?;
         Ok(described(&view, topic))
     }

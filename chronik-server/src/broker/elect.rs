@@ -8,7 +8,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Broker;
-use crate::neighbours::Request;
+use crate::rpc::Request;
 
 /// A leadership transfer takes two network hops and an fsync; a lagging target catches up first.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
@@ -45,24 +45,27 @@ impl Broker {
     }
 
     /// Waits briefly until a node is suspected of failure. Returns at once in a single-node cluster.
-    pub async fn await_unrest(&self, patience: Duration) {
+    pub async fn await_unrest(&self, max_wait: Duration) {
         if self.view().catalog.nodes.len() > 1 {
             let mut views = self.view_changes();
             let goes = views.wait_for(|view| view.unrest_until().is_some());
-            let _ = timeout(patience, goes).await;
+            let _ = timeout(max_wait, goes).await;
         }
     }
 
     /// Waits until these partitions have new leaders, if their leaders just failed or transferred leadership. Most
     /// clients request metadata right after losing a connection, and retry only after a second if the response names
     /// the old leader or none.
-    pub async fn await_heirs(&self, mut partitions: Vec<&Partition>) {
+    pub async fn await_leaders(&self, mut partitions: Vec<&Partition>) {
         let end = Instant::now() + LONGEST_ELECTION;
         let mut leaders = self.leader_changes();
         while Instant::now() < end {
             leaders.mark_unchanged();
             let view = self.view();
-            while partitions.pop_if(|last| !view.awaits_heir(last)).is_some() {}
+            while partitions
+                .pop_if(|last| !view.awaits_leader(last))
+                .is_some()
+            {}
             if partitions.is_empty() {
                 return;
             }

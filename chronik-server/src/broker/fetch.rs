@@ -9,7 +9,7 @@ use chronik_wal::{Plan, StoredEntry};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Bounds, Broker, Convoy, ReadError, ReadPartition, Source};
+use super::{Bounds, Broker, ReadError, ReadPartition, ReadSession, Source};
 use crate::metrics::{FetchPhase, Operation};
 use crate::raft::event::{Data, Event, Found, Read, Waiter};
 
@@ -41,7 +41,7 @@ impl Broker {
         &self,
         partitions: Vec<ReadPartition>,
         limits: FetchLimits,
-        convoy: &mut Convoy,
+        read_session: &mut ReadSession,
     ) -> Vec<Result<Fetched, ReadError>> {
         let deadline = Instant::now() + limits.max_wait;
         loop {
@@ -53,7 +53,7 @@ impl Broker {
                 .await;
 
             let Some(waiter) = waiter.filter(|waiter| !waiter.is_settled()) else {
-                return self.load(found, &partitions, convoy).await;
+                return self.load(found, &partitions, read_session).await;
             };
             // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost
             // leadership since the first read, so it has to check again.
@@ -104,7 +104,7 @@ impl Broker {
         &self,
         mut found: Vec<Result<Found, ReadError>>,
         partitions: &[ReadPartition],
-        convoy: &mut Convoy,
+        read_session: &mut ReadSession,
     ) -> Vec<Result<Fetched, ReadError>> {
         let plans = found.iter_mut().filter_map(|found| match found {
             Ok(Found {
@@ -113,7 +113,7 @@ impl Broker {
             }) => Some(std::mem::take(plan)),
             _ => None,
         });
-        let stored = self.read_stored(plans.collect(), convoy).await;
+        let stored = self.read_stored(plans.collect(), read_session).await;
         let mut stored = stored.into_iter();
         let answers = found.into_iter().zip(partitions);
         let answer = |(found, partition): (Result<Found, ReadError>, &ReadPartition)| {
@@ -130,7 +130,9 @@ impl Broker {
     }
 
     pub(super) async fn read_one(&self, plan: Plan) -> Result<Vec<Bytes>, ReadError> {
-        let mut results = self.read_stored(vec![plan], &mut Convoy::default()).await;
+        let mut results = self
+            .read_stored(vec![plan], &mut ReadSession::default())
+            .await;
         let entries = results.pop().expect("one result for one plan")?;
         Ok(entries.into_iter().map(|entry| entry.bytes).collect())
     }
@@ -140,21 +142,21 @@ impl Broker {
     async fn read_stored(
         &self,
         plans: Vec<Plan>,
-        convoy: &mut Convoy,
+        read_session: &mut ReadSession,
     ) -> Vec<Result<Vec<StoredEntry>, ReadError>> {
         if plans.is_empty() {
             return Vec::new();
         }
         let reader = self.reader.clone();
         let begun = Instant::now();
-        let mut company = std::mem::take(convoy);
+        let mut company = std::mem::take(read_session);
         let read = move || (reader.read_together(&plans, &mut company), company);
         let read = tokio::task::spawn_blocking(read).await;
         self.note_phase(FetchPhase::Read, begun);
         let duration = &self.metrics.io.duration;
         duration.at(Operation::LogRead).observe(begun.elapsed());
         let results;
-        (results, *convoy) = read.expect("reading does not panic");
+        (results, *read_session) = read.expect("reading does not panic");
         let told = |error: chronik_wal::ReadError| ReadError::Storage(error.to_string());
         results
             .into_iter()

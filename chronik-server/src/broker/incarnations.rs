@@ -7,8 +7,8 @@ use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::membership::without_majority;
 
 use super::Broker;
-use crate::neighbours::{MemberStatus, Reply, Request, RollbackVerdict};
 use crate::raft::LostEntries;
+use crate::rpc::{MemberStatus, Reply, Request, RollbackVerdict};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 

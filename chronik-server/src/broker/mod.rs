@@ -23,12 +23,12 @@ use chronik_core::ids::{NodeId, TopicId};
 use tokio::sync::watch;
 
 pub use crate::raft::event::{
-    AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, ProposeError, Quorum,
-    QuorumMember, ReadError, ReadPartition, Sought, Source, TrimError,
+    AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, OffsetQuery,
+    ProposeError, Quorum, QuorumMember, ReadError, ReadPartition, Source, TrimError,
 };
 pub use append::{Appends, PendingAppend, all_replicas, check_batch_size};
 pub use chronik_core::partition::Acks;
-pub use chronik_wal::Convoy;
+pub use chronik_wal::ReadSession;
 pub use fetch::{FetchLimits, Fetched};
 pub use offsets::{BatchFound, EpochEnd};
 pub use topics::{CreateRefused, ExtendRefused, MIN_INSYNC_REPLICAS, TopicSpec};

@@ -6,7 +6,7 @@ use chronik_core::partition::producers::Producer;
 use tokio::sync::oneshot;
 
 use super::{
-    Bounds, Broker, Description, GroupError, KeptState, ReadError, Sought, Source, TrimError,
+    Bounds, Broker, Description, GroupError, KeptState, OffsetQuery, ReadError, Source, TrimError,
 };
 use crate::raft::event::{Event, Find, Position};
 
@@ -31,7 +31,7 @@ impl Broker {
         group: GroupUid,
         expected_epoch: Option<i32>,
     ) -> Result<Bounds, ReadError> {
-        self.find_bounds(group, expected_epoch, Sought::Bounds)
+        self.find_bounds(group, expected_epoch, OffsetQuery::Bounds)
             .await
     }
 
@@ -41,7 +41,8 @@ impl Broker {
         group: GroupUid,
         expected_epoch: Option<i32>,
     ) -> Result<Bounds, ReadError> {
-        self.find_bounds(group, expected_epoch, Sought::End).await
+        self.find_bounds(group, expected_epoch, OffsetQuery::End)
+            .await
     }
 
     /// Among the batches that end after `from`, returns the one with the first record at or after `timestamp`, or the
@@ -54,8 +55,8 @@ impl Broker {
         timestamp: Option<i64>,
     ) -> Result<BatchFound, ReadError> {
         let what = match timestamp {
-            Some(timestamp) => Sought::Timestamp { from, timestamp },
-            None => Sought::MaxTimestamp { from },
+            Some(timestamp) => OffsetQuery::Timestamp { from, timestamp },
+            None => OffsetQuery::MaxTimestamp { from },
         };
         let (bounds, plan) = match self.find(group, expected_epoch, what).await? {
             Position::Batch(bounds, plan) => (bounds, plan),
@@ -76,7 +77,7 @@ impl Broker {
         epoch: i32,
     ) -> Result<Option<EpochEnd>, ReadError> {
         match self
-            .find(group, expected_epoch, Sought::EpochEnd(epoch))
+            .find(group, expected_epoch, OffsetQuery::EpochEnd(epoch))
             .await?
         {
             Position::EpochEnd(end) => {
@@ -88,7 +89,7 @@ impl Broker {
 
     /// The leader epoch that the record at `offset` was written in.
     pub async fn epoch_at(&self, group: GroupUid, offset: i64) -> Result<Option<i32>, ReadError> {
-        match self.find(group, None, Sought::EpochAt(offset)).await? {
+        match self.find(group, None, OffsetQuery::EpochAt(offset)).await? {
             Position::Epoch(epoch) => Ok(epoch),
             other => unreachable!("an epoch was asked for, not {other:?}"),
         }
@@ -150,7 +151,7 @@ impl Broker {
         &self,
         group: GroupUid,
         expected_epoch: Option<i32>,
-        what: Sought,
+        what: OffsetQuery,
     ) -> Result<Bounds, ReadError> {
         match self.find(group, expected_epoch, what).await? {
             Position::Bounds(bounds) => Ok(bounds),
@@ -162,7 +163,7 @@ impl Broker {
         &self,
         group: GroupUid,
         expected_epoch: Option<i32>,
-        what: Sought,
+        what: OffsetQuery,
     ) -> Result<Position, ReadError> {
         let (reply, answer) = oneshot::channel();
         self.shard.offer(Event::Find(Find {

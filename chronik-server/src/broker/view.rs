@@ -20,7 +20,7 @@ pub struct View {
     /// Nodes that clients cannot reach, as seen from this node, and since when.
     pub away: BTreeMap<NodeId, Instant>,
     /// Nodes that just failed or are suspected, with the time by which failover is expected to finish.
-    pub shaken: BTreeMap<NodeId, Instant>,
+    pub failover_pending: BTreeMap<NodeId, Instant>,
 }
 
 /// The leader and term of a group as one value, so that the term never decreases and both are read consistently.
@@ -68,18 +68,22 @@ impl View {
 
     /// Returns the time until which leaders may change because a node just failed.
     pub fn unrest_until(&self) -> Option<Instant> {
-        let until = self.shaken.values().copied().max();
+        let until = self.failover_pending.values().copied().max();
         until.filter(|until| Instant::now() < *until)
     }
 
     /// Whether the partition has no leader, or one that just failed, and the reachable replicas can elect a new one.
-    pub fn awaits_heir(&self, partition: &Partition) -> bool {
+    pub fn awaits_leader(&self, partition: &Partition) -> bool {
         let now = Instant::now();
-        let is_shaken = |node: &NodeId| self.shaken.get(node).is_some_and(|until| now < *until);
-        let is_there = |node: &&NodeId| !is_shaken(node) && !self.away.contains_key(node);
+        let is_failover_pending = |node: &NodeId| {
+            self.failover_pending
+                .get(node)
+                .is_some_and(|until| now < *until)
+        };
+        let is_there = |node: &&NodeId| !is_failover_pending(node) && !self.away.contains_key(node);
         let holders = partition.holders();
         let leader = self.leader(partition.group).node;
-        leader.as_ref().is_none_or(is_shaken)
+        leader.as_ref().is_none_or(is_failover_pending)
             && 2 * holders.iter().filter(is_there).count() > holders.len()
     }
 
@@ -206,22 +210,22 @@ mod tests {
     #[test]
     fn heirs_are_expected_where_they_can_be_elected_and_not_for_ever() {
         let (mut view, partition) = led();
-        assert!(view.unrest_until().is_none() && !view.awaits_heir(&partition));
+        assert!(view.unrest_until().is_none() && !view.awaits_leader(&partition));
         let soon = Instant::now() + Duration::from_secs(60);
-        view.shaken.insert(NodeId(1), soon);
-        assert!(view.unrest_until() == Some(soon) && view.awaits_heir(&partition));
+        view.failover_pending.insert(NodeId(1), soon);
+        assert!(view.unrest_until() == Some(soon) && view.awaits_leader(&partition));
         let status = Arc::clone(&view.groups[&GROUP]);
         status.publish(2, Some(NodeId(2)));
-        assert!(!view.awaits_heir(&partition));
+        assert!(!view.awaits_leader(&partition));
         status.publish(3, None);
-        assert!(view.awaits_heir(&partition));
+        assert!(view.awaits_leader(&partition));
         // A single remaining replica cannot elect a leader.
         view.away.insert(NodeId(2), Instant::now());
-        assert!(!view.awaits_heir(&partition));
+        assert!(!view.awaits_leader(&partition));
         view.away.clear();
         // A connection that broke long ago does not indicate a failover.
         status.publish(4, Some(NodeId(1)));
-        view.shaken.insert(NodeId(1), Instant::now());
-        assert!(view.unrest_until().is_none() && !view.awaits_heir(&partition));
+        view.failover_pending.insert(NodeId(1), Instant::now());
+        assert!(view.unrest_until().is_none() && !view.awaits_leader(&partition));
     }
 }

@@ -65,7 +65,7 @@ fn advertised_address(config: &Config) -> Option<Broken> {
         Some(advertised) if advertised.is_wildcard() => Some((
             "kafka.advertised",
             format!(
-                "`kafka.advertised` = \"{advertised}\" is an address nobody can connect to; \
+                "`kafka.advertised` = \"{advertised}\" is an address that cannot be connected to; \
                  write the name by which clients reach this node, like \"broker-1.example:{}\"",
                 advertised.port()
             ),
@@ -176,17 +176,17 @@ fn segment_size(config: &Config) -> Option<Broken> {
 }
 
 fn colliding_doors(config: &Config) -> Vec<Broken> {
-    let doors: [(&'static str, &Endpoint); 3] = [
+    let listeners: [(&'static str, &Endpoint); 3] = [
         ("kafka.listen", &config.kafka.listen),
         ("peer.listen", &config.peer.listen),
         ("admin.listen", &config.admin.listen),
     ];
     let mut broken = Vec::new();
-    for (position, (path, door)) in doors.iter().enumerate() {
-        for (other_path, other) in &doors[..position] {
-            if door.collides_with(other) {
+    for (position, (path, listener)) in listeners.iter().enumerate() {
+        for (other_path, other) in &listeners[..position] {
+            if listener.collides_with(other) {
                 let message = format!(
-                    "`{path}` = \"{door}\" collides with `{other_path}` = \"{other}\"; give each door its own port"
+                    "`{path}` = \"{listener}\" collides with `{other_path}` = \"{other}\"; give each listener its own port"
                 );
                 broken.push((*path, message));
             }

@@ -13,7 +13,7 @@ use super::layers::Sources;
 use super::value::{Kind, Literal};
 use super::{Environment, SECTIONS, docs, nearest};
 use crate::guard::Ward;
-use crate::snapshots::restore::Wish;
+use crate::snapshots::restore::RestoreRequest;
 
 /// What the command line asks for.
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub enum Invocation {
     /// Validate the configuration.
     Check(Sources),
     /// Restore a data directory from snapshots.
-    Restore(Sources, Wish),
+    Restore(Sources, RestoreRequest),
     /// Inspect or verify a snapshot.
     Look(PathBuf, Look),
     /// Print a document and exit.
@@ -84,7 +84,7 @@ pub fn parse(
             Some(("docs", _)) => Ok(Invocation::Print(Document::ConfigReference)),
             _ => Ok(Invocation::Print(Document::DefaultFile)),
         },
-        Some((name, _)) => unreachable!("clap accepted the command {name}, which nobody declared"),
+        Some((name, _)) => unreachable!("clap accepted the command {name}, which is not declared"),
     }
 }
 
@@ -212,9 +212,9 @@ fn file_argument() -> Arg {
         .value_parser(clap::value_parser!(PathBuf))
 }
 
-fn wish_of(matches: &ArgMatches) -> Wish {
+fn wish_of(matches: &ArgMatches) -> RestoreRequest {
     let files = matches.get_many::<PathBuf>("file");
-    Wish {
+    RestoreRequest {
         files: files.expect("clap requires a file").cloned().collect(),
         new_cluster: matches.get_flag("new-cluster"),
         dry_run: matches.get_flag("dry-run"),

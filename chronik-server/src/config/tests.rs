@@ -160,8 +160,8 @@ fn values_are_written_as_they_are_read() {
     assert_eq!(Size(4096).to_string(), "4KiB");
     assert_eq!(Size(0).to_string(), "0B");
     assert_eq!(Size((1 << 20) + 1).to_string(), "1048577B");
-    let door = accepted("[kafka]\nlisten = \"[::1]:9092\"\n").kafka.listen;
-    assert_eq!(door.to_string(), "[::1]:9092");
+    let listener = accepted("[kafka]\nlisten = \"[::1]:9092\"\n").kafka.listen;
+    assert_eq!(listener.to_string(), "[::1]:9092");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn rules_between_keys_name_the_value_to_write() {
         ),
         (
             "[kafka]\nadvertised = \"[::]:9092\"\n",
-            "an address nobody can connect to",
+            "an address that cannot be connected to",
         ),
         (
             "[admin]\nlisten = \"localhost:9092\"\n",
@@ -233,7 +233,7 @@ fn a_list_of_nodes_must_lead_everybody_to_everybody() {
         ),
         (
             "[peer]\nadvertised = \"0.0.0.0:9192\"\n",
-            "line 2: `peer.advertised` = \"0.0.0.0:9192\" is an address nobody can connect to",
+            "line 2: `peer.advertised` = \"0.0.0.0:9192\" is an address that cannot be connected to",
         ),
         (
             "[peer]\nadvertised = \"a:9\"\n[cluster]\npeers = [\"1@b:9\", \"2@c:9\"]\n",

@@ -42,14 +42,14 @@ impl Identity {
                 cluster_id: cluster_id.unwrap_or_else(|| Uuid::new_v4().to_string()),
                 incarnation: 1,
                 founders: vec![config.node.id],
-                ..Self::nobody(config)
+                ..Self::unjoined(config)
             },
-            _ => Self::nobody(config),
+            _ => Self::unjoined(config),
         }
     }
 
     /// The identity of a new directory whose node belongs to no cluster yet.
-    pub(crate) fn nobody(config: &Config) -> Self {
+    pub(crate) fn unjoined(config: &Config) -> Self {
         Self {
             cluster_id: String::new(),
             node_id: config.node.id,

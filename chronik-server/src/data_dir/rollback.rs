@@ -37,7 +37,7 @@ pub(super) fn complete(data_dir: &Path, config: &Config) -> Result<(), DataDirEr
     let old = Identity::read(&pending)?;
     let identity = Identity {
         cluster_id: old.map(|old| old.cluster_id).unwrap_or_default(),
-        ..Identity::nobody(config)
+        ..Identity::unjoined(config)
     };
     identity.write(data_dir)?;
     let kept = data_dir.join(format!("{PREFIX}{}", clock::wall_ms()));

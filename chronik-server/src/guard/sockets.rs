@@ -17,7 +17,7 @@ const ESTABLISHED: u8 = 0x01;
 const LISTENING: u8 = 0x0A;
 
 /// The listening socket and client connections of the watched node.
-pub(super) struct Door {
+pub(super) struct KafkaSockets {
     process: OwnedFd,
     sockets: Vec<Socket>,
 }
@@ -36,9 +36,9 @@ pub(super) struct Row {
     pub(super) inode: u64,
 }
 
-impl Door {
+impl KafkaSockets {
     /// Finds the sockets of the process whose local port is the listener's port.
-    pub(super) fn of(ward: Ward) -> io::Result<Door> {
+    pub(super) fn of(ward: Ward) -> io::Result<KafkaSockets> {
         let pid = Pid::from_raw(ward.process).ok_or(io::ErrorKind::InvalidInput)?;
         let process = pidfd_open(pid, PidfdFlags::empty())?;
         let rows: Vec<Row> = ["tcp", "tcp6"]
@@ -67,7 +67,7 @@ impl Door {
                 sockets.push(Socket { number, listens });
             }
         }
-        Ok(Door { process, sockets })
+        Ok(KafkaSockets { process, sockets })
     }
 
     /// Closes all established connections and all those waiting in the accept queue.
@@ -91,8 +91,8 @@ impl Door {
 }
 
 /// The listener is non-blocking because it is the node's own socket.
-fn turn_away(door: TcpListener) {
-    while let Ok((client, _)) = door.accept() {
+fn turn_away(listener: TcpListener) {
+    while let Ok((client, _)) = listener.accept() {
         drop(client);
     }
 }

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use super::sockets::{Door, Row, row};
+use super::sockets::{KafkaSockets, Row, row};
 use super::{Silence, Ward};
 use crate::limits::GUARD_LOOK;
 
@@ -32,8 +32,8 @@ fn silence_counts_only_while_there_was_time_to_listen() {
 
 #[test]
 fn clients_in_and_before_the_door_are_hung_up_on_and_nobody_else() {
-    let door = TcpListener::bind("127.0.0.1:0").expect("a port");
-    door.set_nonblocking(true).expect("it does not block");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    listener.set_nonblocking(true).expect("it does not block");
     let other = TcpListener::bind("127.0.0.1:0").expect("a port");
     let connect = |listener: &TcpListener| {
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
@@ -42,17 +42,23 @@ fn clients_in_and_before_the_door_are_hung_up_on_and_nobody_else() {
             .expect("set");
         stream
     };
-    let mut inside = connect(&door);
-    while door.accept().map(std::mem::forget).is_err() {}
-    let mut outside = connect(&door);
+    let mut inside = connect(&listener);
+    while listener.accept().map(std::mem::forget).is_err() {}
+    let mut outside = connect(&listener);
     let mut elsewhere = connect(&other);
     let ward = Ward {
         process: std::process::id().cast_signed(),
-        port: door.local_addr().expect("bound").port(),
+        port: listener.local_addr().expect("bound").port(),
         silence: Duration::ZERO,
     };
-    Door::of(ward).expect("it is found").shut().expect("shut");
+    KafkaSockets::of(ward)
+        .expect("it is found")
+        .shut()
+        .expect("shut");
     assert_eq!(inside.read(&mut [0]).expect("the end"), 0);
     assert_eq!(outside.read(&mut [0]).expect("the end"), 0);
-    assert!(elsewhere.read(&mut [0]).is_err(), "nobody hung up there");
+    assert!(
+        elsewhere.read(&mut [0]).is_err(),
+        "that connection stays open"
+    );
 }

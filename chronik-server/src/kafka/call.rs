@@ -10,7 +10,7 @@ use crate::broker::Broker;
 use crate::broker::coordinator::CoordinatorHandle;
 use crate::metrics::ErrorNumber;
 
-use super::Door;
+use super::KafkaContext;
 use super::budget::Share;
 use super::error_code::ErrorCode;
 use super::header::Header;
@@ -21,7 +21,7 @@ pub(crate) struct Call {
     pub(super) arrived_at: Instant,
     /// When its connection was opened.
     pub(super) connected_at: Instant,
-    pub(crate) door: Arc<Door>,
+    pub(crate) kafka: Arc<KafkaContext>,
     pub(crate) header: Header,
     pub(crate) peer: SocketAddr,
     pub(super) _share: Share,
@@ -33,17 +33,17 @@ impl Call {
     }
 
     pub(crate) fn broker(&self) -> &Broker {
-        self.door.broker()
+        self.kafka.broker()
     }
 
     pub(crate) fn coordinator(&self) -> &CoordinatorHandle {
-        self.door.coordinator()
+        self.kafka.coordinator()
     }
 
     /// Counts an error carried by any part of the response.
     pub(crate) fn count(&self, error: ErrorCode) {
         if error != ErrorCode::None {
-            let errors = &self.door.metrics().kafka.errors;
+            let errors = &self.kafka.metrics().kafka.errors;
             errors.at(ErrorNumber(error.number())).increment();
         }
     }
@@ -56,7 +56,7 @@ impl Call {
 impl Drop for Call {
     /// A call ends with its response, or when its connection closes.
     fn drop(&mut self) {
-        let metrics = &self.door.metrics().kafka;
+        let metrics = &self.kafka.metrics().kafka;
         metrics.requests.at(self.api).increment();
         metrics
             .request_latency

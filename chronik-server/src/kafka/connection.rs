@@ -15,12 +15,12 @@ use crate::metrics::{Closing, Direction, Operation};
 use super::budget::STALL_TIMEOUT;
 use super::call::Call;
 use super::dispatch::{self, CloseReason, Outcome, Refused, Reply};
+use super::fetch_order::Turns;
 use super::frame::{Frame, FrameError, FrameReader};
 use super::in_flight::InFlight;
 use super::outbox::Outbox;
-use super::turn::Turns;
 use super::unanswered::Unanswered;
-use super::{Door, PATROLS_PER_TIMEOUT, stopped};
+use super::{KafkaContext, PATROLS_PER_TIMEOUT, stopped};
 
 /// The limits of one connection.
 #[derive(Clone, Debug)]
@@ -107,15 +107,15 @@ impl Wait {
 
 /// Serves a connection until either side closes it, and returns which one did.
 pub(super) async fn serve(
-    door: Arc<Door>,
+    kafka: Arc<KafkaContext>,
     (source, mut target): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
     peer: SocketAddr,
     activity: Activity,
     stopping: watch::Receiver<bool>,
 ) -> Result<Closing, Ended> {
-    let mut reader = FrameReader::new(source, door.limits.frame.clone(), door.requests.clone());
-    let mut line = Line::new(door, peer, activity);
-    let mut patrol = patrol_every(line.door.limits.patrol_interval());
+    let mut reader = FrameReader::new(source, kafka.limits.frame.clone(), kafka.requests.clone());
+    let mut line = ConnectionState::new(kafka, peer, activity);
+    let mut patrol = patrol_every(line.kafka.limits.patrol_interval());
     let mut memory_check = patrol_every(STALL_TIMEOUT);
     let mut watched = stopping.clone();
     let mut stop = pin!(stopped(&mut watched));
@@ -163,8 +163,8 @@ fn patrol_every(period: Duration) -> Interval {
 }
 
 /// The state of a connection between two events.
-struct Line {
-    door: Arc<Door>,
+struct ConnectionState {
+    kafka: Arc<KafkaContext>,
     peer: SocketAddr,
     activity: Activity,
     /// From its first request on, a connection is not closed to make room for a new one.
@@ -178,10 +178,10 @@ struct Line {
     active_at: Instant,
 }
 
-impl Line {
-    fn new(door: Arc<Door>, peer: SocketAddr, activity: Activity) -> Self {
-        Line {
-            door,
+impl ConnectionState {
+    fn new(kafka: Arc<KafkaContext>, peer: SocketAddr, activity: Activity) -> Self {
+        ConnectionState {
+            kafka,
             peer,
             activity,
             busy: None,
@@ -196,7 +196,7 @@ impl Line {
     }
 
     fn is_outbox_full(&self) -> bool {
-        self.outbox.waiting_bytes() >= self.door.limits.connection.outbox_bytes
+        self.outbox.waiting_bytes() >= self.kafka.limits.connection.outbox_bytes
     }
 
     fn may_finish(&self) -> bool {
@@ -206,7 +206,7 @@ impl Line {
     fn may_read(&self) -> bool {
         self.reading
             && !self.turns.is_reading_paused()
-            && self.in_flight.len() < self.door.limits.connection.in_flight
+            && self.in_flight.len() < self.kafka.limits.connection.in_flight
             && !self.is_outbox_full()
     }
 
@@ -216,19 +216,19 @@ impl Line {
 
     fn begin(&mut self, frame: Frame) -> Result<(), Ended> {
         self.active_at = Instant::now();
-        let metrics = &self.door.metrics().kafka;
+        let metrics = &self.kafka.metrics().kafka;
         let len = frame.bytes.len();
         metrics.bytes.at(Direction::In).add(len as u64);
         let (header, body) = dispatch::decode(frame.bytes)?.into_parts();
         self.busy.get_or_insert_with(|| self.activity.mark_busy());
         self.unanswered.push(body.api(), len, self.active_at);
         metrics.requests_in_flight.add(1);
-        self.door.note_budget();
+        self.kafka.note_budget();
         let call = Call {
             api: body.api(),
             arrived_at: self.active_at,
             connected_at: self.connected_at,
-            door: self.door.clone(),
+            kafka: self.kafka.clone(),
             header,
             peer: self.peer,
             _share: frame.share,
@@ -250,7 +250,7 @@ impl Line {
 
     fn sent(&mut self, count_bytes: usize) {
         self.active_at = Instant::now();
-        let bytes = &self.door.metrics().kafka.bytes;
+        let bytes = &self.kafka.metrics().kafka.bytes;
         bytes.at(Direction::Out).add(count_bytes as u64);
     }
 
@@ -258,12 +258,12 @@ impl Line {
     fn no_more_requests(&mut self) -> Interval {
         self.reading = false;
         self.active_at = Instant::now();
-        patrol_every(self.door.limits.connection.drain_timeout / PATROLS_PER_TIMEOUT)
+        patrol_every(self.kafka.limits.connection.drain_timeout / PATROLS_PER_TIMEOUT)
     }
 
     /// Checks all timeouts; runs a few times per timeout instead of using a timer per event.
     fn patrol(&self, frame_deadline: Option<Instant>) -> Result<(), Ended> {
-        let (now, limits) = (Instant::now(), &self.door.limits);
+        let (now, limits) = (Instant::now(), &self.kafka.limits);
         let has_passed = |since: Instant, limit: Duration| now - since > limit;
         let ConnectionLimits {
             write_timeout,
@@ -289,7 +289,7 @@ impl Line {
     /// While the outbox is full the reader is not polled, so it cannot notice a stalled frame itself.
     fn check_request_memory(&mut self, frame_blocks_others: bool) -> Result<(), Ended> {
         let is_full = self.is_outbox_full();
-        let requests_block_others = self.unanswered.blocks_others(&self.door.requests, is_full);
+        let requests_block_others = self.unanswered.blocks_others(&self.kafka.requests, is_full);
         match requests_block_others || (is_full && frame_blocks_others) {
             true => Err(Ended::HoldsRequestMemory),
             false => Ok(()),
@@ -298,7 +298,7 @@ impl Line {
 
     fn timed_out(&self, wait: Wait, limit: Duration) -> Ended {
         if let Some(operation) = wait.operation() {
-            self.door.metrics().io.timeouts.at(operation).increment();
+            self.kafka.metrics().io.timeouts.at(operation).increment();
         }
         Ended::Timeout { wait, limit }
     }

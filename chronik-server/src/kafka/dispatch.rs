@@ -10,11 +10,11 @@ use tracing::error;
 
 use super::api::{self, fetch::FetchRequest, produce::ProduceRequest};
 use super::call::Call;
+use super::fetch_order::Turns;
 use super::header::{Header, Opening};
 use super::response::{Response, Unencodable};
-use super::turn::Turns;
+use super::validator::{self, WalkError};
 use super::versions;
-use super::walker::{self, WalkError};
 use super::wire::WireError;
 
 /// A validated request: every count in it is backed by bytes.
@@ -181,7 +181,7 @@ pub fn served() -> impl Iterator<Item = (i16, i16)> {
 /// The first version of an API whose header and fields are flexible.
 #[doc(hidden)]
 pub fn flexible_from(key: i16) -> i16 {
-    walker::schema(key).map_or(walker::NEWEST, |schema| schema.flexible_from)
+    validator::schema(key).map_or(validator::NEWEST, |schema| schema.flexible_from)
 }
 
 /// The single entry point for bytes from the network: reads the header, checks the version, validates against the
@@ -194,7 +194,7 @@ pub fn decode(mut frame: BytesMut) -> Result<Request, Refused> {
     if !row.served.contains(&version) {
         return unknown_version(opening);
     }
-    let flexible = walker::schema(key).is_some_and(|schema| version >= schema.flexible_from);
+    let flexible = validator::schema(key).is_some_and(|schema| version >= schema.flexible_from);
     let (header, header_bytes) = opening
         .complete(&frame, flexible)
         .map_err(|error| Refused::Header(error.into()))?;
@@ -213,7 +213,7 @@ fn decode_body(
     flexible: bool,
     mut frame: BytesMut,
 ) -> Result<Body, BadBytes> {
-    walker::walk(api as i16, version, &frame)?;
+    validator::walk(api as i16, version, &frame)?;
     match api {
         ApiKey::Produce => Ok(Body::Produce(ProduceRequest::decode(flexible, &mut frame)?)),
         ApiKey::Fetch => Ok(Body::Fetch(FetchRequest::decode(

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::{Door, connection, stopped};
+use super::{KafkaContext, connection, stopped};
 use crate::accept::{Activity, Connections, WhenFull};
 use crate::metrics::{Closing, Listener};
 
@@ -20,13 +20,17 @@ const LINGER: Duration = Duration::from_secs(1);
 const DISCARDED_BYTES: usize = 4 << 10;
 
 /// Accepts and serves connections until `stopping` turns true and the last connection has been drained.
-pub async fn serve(listener: TcpListener, door: Arc<Door>, mut stopping: watch::Receiver<bool>) {
-    let (cap, metrics) = (door.limits.connections, door.metrics.clone());
+pub async fn serve(
+    listener: TcpListener,
+    kafka: Arc<KafkaContext>,
+    mut stopping: watch::Receiver<bool>,
+) {
+    let (cap, metrics) = (kafka.limits.connections, kafka.metrics.clone());
     let mut connections = Connections::new(Listener::Kafka, cap, WhenFull::EvictIdle, metrics);
     let for_connections = stopping.clone();
     let serve = |stream, peer, activity| {
         handle(
-            door.clone(),
+            kafka.clone(),
             stream,
             peer,
             activity,
@@ -42,20 +46,20 @@ pub async fn serve(listener: TcpListener, door: Arc<Door>, mut stopping: watch::
 }
 
 async fn handle(
-    door: Arc<Door>,
+    kafka: Arc<KafkaContext>,
     mut stream: TcpStream,
     peer: SocketAddr,
     activity: Activity,
     stopping: watch::Receiver<bool>,
 ) {
-    let metrics = &door.metrics().kafka;
+    let metrics = &kafka.metrics().kafka;
     if let Err(error) = stream.set_nodelay(true) {
         debug!(%peer, %error, "connection lost before it began");
         return;
     }
     metrics.accepted.increment();
     let open = metrics.connections.raise();
-    let served = connection::serve(door.clone(), stream.split(), peer, activity, stopping).await;
+    let served = connection::serve(kafka.clone(), stream.split(), peer, activity, stopping).await;
     drop(open);
     match served {
         Ok(ending) => {

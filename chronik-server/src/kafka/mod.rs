@@ -11,6 +11,7 @@ pub mod connection;
 mod decompression;
 pub mod dispatch;
 mod error_code;
+mod fetch_order;
 pub mod frame;
 mod header;
 mod in_flight;
@@ -18,10 +19,9 @@ pub mod listener;
 mod outbox;
 mod response;
 mod schema;
-mod turn;
 mod unanswered;
+mod validator;
 mod versions;
-mod walker;
 mod wire;
 
 #[cfg(test)]
@@ -45,7 +45,7 @@ use frame::FrameLimits;
 const PATROLS_PER_TIMEOUT: u32 = 4;
 
 /// Everything that connections share.
-pub struct Door {
+pub struct KafkaContext {
     broker: Broker,
     coordinator: CoordinatorHandle,
     /// The node's log directory, whose name is reported to clients.
@@ -70,17 +70,17 @@ pub struct Limits {
     pub connection: ConnectionLimits,
 }
 
-impl Door {
+impl KafkaContext {
     pub fn new(
         broker: Broker,
         coordinator: CoordinatorHandle,
         log_dir: PathBuf,
         limits: Limits,
         metrics: Arc<Metrics>,
-    ) -> Door {
+    ) -> KafkaContext {
         let requests = RequestBudget::new(limits.request_bytes, limits.frame.produce_bytes);
         let answers = Budget::new(limits.request_bytes);
-        Door {
+        KafkaContext {
             broker,
             coordinator,
             log_dir,

@@ -4,8 +4,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Encodable, HeaderVersion};
 
 use super::budget::Share;
+use super::fetch_order::Turn;
 use super::header::Header;
-use super::turn::Turn;
 
 /// The length prefix and the correlation id.
 const PREFIX_BYTES: usize = 8;

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use super::dispatch::{self, Refused};
 use super::header::Header;
 use super::response::Response;
+use super::validator::{self, WalkError};
 use super::versions;
-use super::walker::{self, WalkError};
 
 /// A request's frame: header in the right encoding, then the body.
 pub(super) fn frame(key: i16, version: i16, body: &[u8]) -> BytesMut {
@@ -37,7 +37,7 @@ fn every_row_has_a_schema_a_decoder_and_its_place() {
         "a handler without a row is never called"
     );
     for (key, version) in dispatch::served() {
-        assert!(walker::schema(key).is_some(), "API {key}");
+        assert!(validator::schema(key).is_some(), "API {key}");
         let refused = dispatch::decode(frame(key, version, &[])).map(drop);
         // An empty body is legal for the few requests that have no fields.
         assert!(
@@ -114,7 +114,7 @@ fn elements_that_grow_when_decoded_are_bounded() {
     // Metadata version 9: each topic is a name of one byte and no tags, three bytes that would become over seventy.
     let mut body = vec![0xff, 0xff, 0xff, 0x03];
     body.resize(body.len() + (8 << 20), 0);
-    let walked = walker::walk(3, 9, &body);
+    let walked = validator::walk(3, 9, &body);
     assert!(
         matches!(walked, Err(WalkError::Memory { .. })),
         "{walked:?}"
@@ -177,7 +177,7 @@ proptest! {
         let row = &versions::ROWS[row];
         let versions: Vec<i16> = row.served.clone().collect();
         let (key, version) = (row.api as i16, *pick.get(&versions));
-        if let Ok(walked) = walker::walk(key, version, &body) {
+        if let Ok(walked) = validator::walk(key, version, &body) {
             match dispatch::decode(frame(key, version, &body[..walked])) {
                 Ok(_) => {}
                 Err(Refused::Body { source, .. }) => {

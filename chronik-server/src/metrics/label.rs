@@ -132,13 +132,13 @@ labels! {
         /// A position to look up.
         Find = "find",
         /// The node joined a cluster.
-        Belong = "belong",
+        Membership = "belong",
         /// Messages of other nodes.
         Peer = "peer",
         /// A node became alive or suspected.
         Liveness = "liveness",
         /// Leader and ISR updates from another node.
-        Leads = "leads",
+        LeaderAndIsr = "leads",
         /// Compaction progress reported by another node.
         Clean = "clean",
         /// Keys that compaction found in a log.

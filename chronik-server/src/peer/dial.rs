@@ -22,12 +22,12 @@ use tracing::{debug, error, info};
 use super::Lane;
 use super::backoff::Backoff;
 use super::codec::{FrameCodec, Received};
-use super::frame::{Frame, Hello, Identity, Pulse};
+use super::frame::{Frame, Hello, Identity, NodeHeartbeat};
 use super::limits::{
     BULK_PING, BULK_SILENCE, CALL_BYTES, CONTROL_SILENCE_SUSPICIONS, STREAM_WINDOW_BYTES,
 };
 use super::link::Link;
-use super::liveness::{Liveness, Sign};
+use super::liveness::{Liveness, LivenessSignal};
 use super::transport::Shared;
 
 /// The only gRPC method.
@@ -70,7 +70,7 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: Lane) {
         // Created before the attempt, so that a peer that appears during it is not missed.
         let heard = link.heard[lane as usize].notified();
         if lane == Lane::Control {
-            link.sign(Sign::Dialing);
+            link.sign(LivenessSignal::Dialing);
         }
         match connect(shared, link, lane).await {
             Ok(connection) => {
@@ -83,7 +83,7 @@ pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: Lane) {
             Err(failed) => {
                 diary.failed(link, lane, &failed);
                 if lane == Lane::Control {
-                    link.sign(Sign::DialFailed);
+                    link.sign(LivenessSignal::DialFailed);
                 }
             }
         }
@@ -204,14 +204,14 @@ fn rhythm(shared: &Shared, lane: Lane) -> (Duration, Duration) {
     }
 }
 
-fn pong(shared: &Shared, link: &Link, lane: Lane, pulse: &Pulse) -> Result<(), DialError> {
+fn pong(shared: &Shared, link: &Link, lane: Lane, pulse: &NodeHeartbeat) -> Result<(), DialError> {
     check(&pulse.identity, link, shared).map_err(DialError::Contradiction)?;
     if lane == Lane::Control {
         let round_trip_us = shared.now_us().saturating_sub(pulse.echo);
         let round_trips = shared.options.metrics.peer.round_trip.at(link.label());
         round_trips.observe(Duration::from_micros(round_trip_us));
-        link.sign(Sign::Answered);
-        link.sign(Sign::Pulse {
+        link.sign(LivenessSignal::Answered);
+        link.sign(LivenessSignal::NodeHeartbeat {
             boot: pulse.identity.boot,
             wal_ok: pulse.wal_ok,
         });
@@ -236,7 +236,7 @@ fn broken(shared: &Shared, link: &Link, lane: Lane) {
     link.outbox(lane).disconnect();
     link.drop_waiting(lane, shared);
     if lane == Lane::Control {
-        link.sign(Sign::Broken);
+        link.sign(LivenessSignal::Broken);
         link.given_up.send_modify(|count| *count += 1);
     }
     let reconnects = shared.options.metrics.peer.disconnects.at(link.label());

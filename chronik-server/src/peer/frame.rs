@@ -19,9 +19,9 @@ pub enum Frame {
     /// Raft messages, in the order in which they were sent.
     Messages(Vec<GroupMessage>),
     /// A node heartbeat, which requests a response.
-    Ping(Pulse),
+    Ping(NodeHeartbeat),
     /// The heartbeat response, with the same echo.
-    Pong(Pulse),
+    Pong(NodeHeartbeat),
     /// A request.
     Ask { id: u64, question: Question },
     /// The response to the request with this id.
@@ -56,7 +56,7 @@ pub struct Identity {
 
 /// The payload of a node heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pulse {
+pub struct NodeHeartbeat {
     /// Chosen by the sender of the ping.
     pub echo: u64,
     /// Whether the sender's WAL accepts writes.
@@ -259,7 +259,7 @@ impl fmt::Display for Identity {
     }
 }
 
-impl Pulse {
+impl NodeHeartbeat {
     fn encode(&self, kind: u8, out: &mut impl BufMut) {
         out.put_u8(kind);
         out.put_u64_le(self.echo);
@@ -309,8 +309,8 @@ fn messages(reader: &mut Reader) -> Result<Vec<GroupMessage>, WireError> {
     Ok(messages)
 }
 
-fn pulse(reader: &mut Reader) -> Result<Pulse, WireError> {
-    Ok(Pulse {
+fn pulse(reader: &mut Reader) -> Result<NodeHeartbeat, WireError> {
+    Ok(NodeHeartbeat {
         echo: reader.u64()?,
         wal_ok: reader.bool("whether the log is well")?,
         identity: identity(reader)?,

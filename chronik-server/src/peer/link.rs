@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::breaker::{Breaker, State};
 use super::call::Calls;
 use super::limits::SIGNS;
-use super::liveness::{Doubt, Liveness, Sign, Watch};
+use super::liveness::{Liveness, LivenessSignal, SuspectReason, Watch};
 use super::outbox::Outbox;
 use super::transport::Shared;
 use super::{Lane, Member, dial};
@@ -26,7 +26,7 @@ pub(super) struct Link {
     bulk: Arc<Outbox>,
     /// The breaker state of each lane, read by senders.
     breakers: [AtomicU8; 2],
-    signs: mpsc::Sender<Sign>,
+    signs: mpsc::Sender<LivenessSignal>,
     /// Notified when the peer contacts this node, so that a reconnect skips its backoff.
     pub(super) heard: [Notify; 2],
     /// Counts closed control connections; each one also closes the bulk connection.
@@ -36,7 +36,10 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(member: Member, lane_bytes: usize) -> (Arc<Self>, mpsc::Receiver<Sign>) {
+    pub(super) fn new(
+        member: Member,
+        lane_bytes: usize,
+    ) -> (Arc<Self>, mpsc::Receiver<LivenessSignal>) {
         let (signs, observed) = mpsc::channel(SIGNS);
         let link = Arc::new(Self {
             member,
@@ -73,7 +76,7 @@ impl Link {
     }
 
     /// Reports a liveness signal. Signals repeat, so one may be dropped if the queue is full.
-    pub(super) fn sign(&self, sign: Sign) {
+    pub(super) fn sign(&self, sign: LivenessSignal) {
         let _ = self.signs.try_send(sign);
     }
 
@@ -103,7 +106,11 @@ impl Link {
 }
 
 /// Keeps both lanes connected and runs the failure detector; never returns.
-pub(super) async fn run(shared: Arc<Shared>, link: Arc<Link>, observed: mpsc::Receiver<Sign>) {
+pub(super) async fn run(
+    shared: Arc<Shared>,
+    link: Arc<Link>,
+    observed: mpsc::Receiver<LivenessSignal>,
+) {
     tokio::join!(
         watch_over(&shared, &link, observed),
         dial::keep_connected(&shared, &link, Lane::Control),
@@ -111,7 +118,7 @@ pub(super) async fn run(shared: Arc<Shared>, link: Arc<Link>, observed: mpsc::Re
     );
 }
 
-async fn watch_over(shared: &Shared, link: &Link, mut observed: mpsc::Receiver<Sign>) {
+async fn watch_over(shared: &Shared, link: &Link, mut observed: mpsc::Receiver<LivenessSignal>) {
     let suspect_after = shared.options.suspect_after;
     let mut watch = Watch::new(link.node(), suspect_after, Instant::now());
     let mut breaker = Breaker::new();
@@ -123,7 +130,7 @@ async fn watch_over(shared: &Shared, link: &Link, mut observed: mpsc::Receiver<S
             Some(sign) = observed.recv() => {
                 turn(&mut breaker, sign);
                 is_congested = match sign {
-                    Sign::Congested => true,
+                    LivenessSignal::Congested => true,
                     _ => is_congested && !link.outbox(Lane::Bulk).is_half_empty(),
                 };
                 watch.sign(sign, Instant::now())
@@ -148,12 +155,15 @@ async fn watch_over(shared: &Shared, link: &Link, mut observed: mpsc::Receiver<S
     }
 }
 
-fn turn(breaker: &mut Breaker, sign: Sign) {
+fn turn(breaker: &mut Breaker, sign: LivenessSignal) {
     match sign {
-        Sign::Dialing => breaker.attempt(),
-        Sign::DialFailed => breaker.failed(),
-        Sign::Answered => breaker.answered(),
-        Sign::Broken | Sign::Pulse { .. } | Sign::Stalled | Sign::Congested => {}
+        LivenessSignal::Dialing => breaker.attempt(),
+        LivenessSignal::DialFailed => breaker.failed(),
+        LivenessSignal::Answered => breaker.answered(),
+        LivenessSignal::Broken
+        | LivenessSignal::NodeHeartbeat { .. }
+        | LivenessSignal::Stalled
+        | LivenessSignal::Congested => {}
     }
 }
 
@@ -184,9 +194,9 @@ fn tell(shared: &Shared, link: &Link, change: Liveness) {
     match change {
         Liveness::Suspect { why, .. } => {
             let why = match why {
-                Doubt::Silent => "it is silent",
-                Doubt::Refused => "it is gone",
-                Doubt::Stalled => "its log stalls",
+                SuspectReason::Silent => "it is silent",
+                SuspectReason::Refused => "it is gone",
+                SuspectReason::Stalled => "its log stalls",
             };
             warn!(peer, %address, "the node is suspected: {why}")
         }

@@ -10,7 +10,7 @@ use super::limits::FAILED_DIALS;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Liveness {
     /// The groups it leads need another leader.
-    Suspect { node: NodeId, why: Doubt },
+    Suspect { node: NodeId, why: SuspectReason },
     /// It is alive and accepts messages; `boot` differs from the last one if its process has restarted.
     Alive { node: NodeId, boot: u64 },
     /// Messages to it were lost. It may still be alive.
@@ -19,7 +19,7 @@ pub enum Liveness {
 
 /// Why a node is suspected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doubt {
+pub enum SuspectReason {
     /// It does not respond. Connections to it may still be open, so requests to it hang.
     Silent,
     /// Connections to it broke and new ones fail, so everything that was connected to it has noticed.
@@ -30,10 +30,10 @@ pub enum Doubt {
 
 /// A liveness signal observed for a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sign {
+pub(super) enum LivenessSignal {
     /// It responded to a ping, so both directions work. With a weaker signal, a one-way partition between two nodes
     /// would leave one with its leaderships and the other waiting for those leaders.
-    Pulse { boot: u64, wal_ok: bool },
+    NodeHeartbeat { boot: u64, wal_ok: bool },
     /// It reports that its WAL accepts no writes.
     Stalled,
     /// The control connection to it broke.
@@ -65,7 +65,7 @@ enum State {
     Alive {
         boot: u64,
     },
-    Suspect(Doubt),
+    Suspect(SuspectReason),
 }
 
 /// The grace period is the failure timeout divided by this: a check may be that late, and after a later one a silent
@@ -84,33 +84,36 @@ impl Watch {
     }
 
     /// Handles a liveness signal.
-    pub(super) fn sign(&mut self, sign: Sign, now: Instant) -> Option<Liveness> {
+    pub(super) fn sign(&mut self, sign: LivenessSignal, now: Instant) -> Option<Liveness> {
         match sign {
-            Sign::Pulse { wal_ok: false, .. } | Sign::Stalled => {
+            LivenessSignal::NodeHeartbeat { wal_ok: false, .. } | LivenessSignal::Stalled => {
                 self.last_pulse = now;
                 self.failed_dials = 0;
-                self.suspect(Doubt::Stalled)
+                self.suspect(SuspectReason::Stalled)
             }
-            Sign::Pulse { boot, wal_ok: true } => self.alive(boot, now),
-            Sign::Broken => {
+            LivenessSignal::NodeHeartbeat { boot, wal_ok: true } => self.alive(boot, now),
+            LivenessSignal::Broken => {
                 self.failed_dials = 0;
                 None
             }
-            Sign::DialFailed => {
+            LivenessSignal::DialFailed => {
                 self.failed_dials = self.failed_dials.saturating_add(1);
                 // A heartbeat response in the meantime would have reset the count.
                 (self.failed_dials >= FAILED_DIALS)
-                    .then(|| self.suspect(Doubt::Refused))
+                    .then(|| self.suspect(SuspectReason::Refused))
                     .flatten()
             }
-            Sign::Dialing | Sign::Answered | Sign::Congested => None,
+            LivenessSignal::Dialing | LivenessSignal::Answered | LivenessSignal::Congested => None,
         }
     }
 
     /// Returns when the node becomes suspected if it stays silent; `None` if it is already suspected for not
     /// responding.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let is_silent = matches!(self.state, State::Suspect(Doubt::Silent | Doubt::Refused));
+        let is_silent = matches!(
+            self.state,
+            State::Suspect(SuspectReason::Silent | SuspectReason::Refused)
+        );
         (!is_silent).then(|| self.last_pulse + self.suspect_after)
     }
 
@@ -124,7 +127,7 @@ impl Watch {
             return None;
         }
         (now >= deadline)
-            .then(|| self.suspect(Doubt::Silent))
+            .then(|| self.suspect(SuspectReason::Silent))
             .flatten()
     }
 
@@ -140,7 +143,7 @@ impl Watch {
     }
 
     /// A different reason is reported as a change: a stalled node still responds, a silent one does not.
-    fn suspect(&mut self, why: Doubt) -> Option<Liveness> {
+    fn suspect(&mut self, why: SuspectReason) -> Option<Liveness> {
         let known = self.state == State::Suspect(why);
         self.state = State::Suspect(why);
         (!known).then_some(Liveness::Suspect {

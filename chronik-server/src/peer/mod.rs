@@ -33,7 +33,7 @@ use crate::metrics::Metrics;
 pub use call::CallError;
 pub use frame::Identity;
 pub use limits::Limits;
-pub use liveness::{Doubt, Liveness};
+pub use liveness::{Liveness, SuspectReason};
 pub use message::GroupMessage;
 pub use peers::{Peers, Refused};
 pub use transport::Transport;
@@ -57,7 +57,7 @@ pub struct Member {
 
 /// The part of this node's identity that it gets only when it joins a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Belonging {
+pub struct ClusterIdentity {
     /// None until the node has bootstrapped or joined a cluster.
     pub cluster_id: Option<Arc<str>>,
     /// The incarnation of the node; 0 until one is assigned.
@@ -69,7 +69,7 @@ pub struct Options {
     pub node: NodeId,
     /// Differs on every start of the process.
     pub boot: u64,
-    pub belonging: watch::Receiver<Belonging>,
+    pub belonging: watch::Receiver<ClusterIdentity>,
     /// Whether the WAL accepts writes: false once work has waited too long for an fsync.
     pub wal_ok: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Interval between node heartbeats.

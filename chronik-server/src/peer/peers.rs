@@ -14,7 +14,7 @@ use super::call::CallError;
 use super::frame::{Frame, Identity, Question};
 use super::limits::BATCH_BYTES;
 use super::link::Link;
-use super::liveness::Sign;
+use super::liveness::LivenessSignal;
 use super::message::GroupMessage;
 use super::outbox::Batch;
 use super::transport::Links;
@@ -213,7 +213,7 @@ impl Outgoing {
         let collected = self.batch(lane).bytes;
         if !self.link.outbox(lane).has_room(collected + len) {
             if lane == Lane::Bulk {
-                self.link.sign(Sign::Congested);
+                self.link.sign(LivenessSignal::Congested);
             }
             return Err(Refused::Full);
         }

@@ -27,12 +27,12 @@ use tracing::{debug, error};
 
 use super::codec::{FrameCodec, Received};
 use super::dial::PATH;
-use super::frame::{Frame, Hello, Identity, Pulse, Question};
+use super::frame::{Frame, Hello, Identity, NodeHeartbeat, Question};
 use super::limits::{
     ANSWERS, CALLS_SERVED, CONNECTION_WINDOW_BYTES, FAREWELL, HTTP2_FRAME_BYTES, STREAM_IDLE,
     STREAM_WINDOW_BYTES,
 };
-use super::liveness::Sign;
+use super::liveness::LivenessSignal;
 use super::transport::Shared;
 use super::{GroupMessage, Lane};
 use crate::accept::Activity;
@@ -95,7 +95,7 @@ async fn answer(
     request: hyper::Request<Incoming>,
 ) -> Result<hyper::Response<Body>, Infallible> {
     if request.uri().path() != PATH {
-        let unknown = Status::unimplemented("this door is for other nodes of the cluster");
+        let unknown = Status::unimplemented("this port is for the other nodes of the cluster");
         return Ok(unknown.into_http());
     }
     phase.send_replace(Phase::Streaming);
@@ -279,7 +279,7 @@ impl Reading {
         self.shared.inbox.messages(self.peer, messages);
     }
 
-    fn ping(&self, pulse: &Pulse) -> Result<(), Fault> {
+    fn ping(&self, pulse: &NodeHeartbeat) -> Result<(), Fault> {
         let own = self.shared.identity();
         if let Some(contradiction) = pulse.identity.contradiction(&own) {
             error!(peer = self.peer.0, "a node was refused: {contradiction}");
@@ -289,7 +289,7 @@ impl Reading {
             && !pulse.wal_ok
             && let Some(link) = self.shared.link(self.peer)
         {
-            link.sign(Sign::Stalled);
+            link.sign(LivenessSignal::Stalled);
         }
         self.reply(Frame::Pong(self.shared.pulse(pulse.echo)))
     }

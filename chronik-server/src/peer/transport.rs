@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, Id, JoinSet};
 use tracing::error;
 
-use super::frame::{Identity, Pulse};
+use super::frame::{Identity, NodeHeartbeat};
 use super::link::{self, Link};
 use super::peers::Peers;
 use super::{Inbox, Lane, Member, Options, serve};
@@ -97,8 +97,8 @@ impl Shared {
         }
     }
 
-    pub(super) fn pulse(&self, echo: u64) -> Pulse {
-        Pulse {
+    pub(super) fn pulse(&self, echo: u64) -> NodeHeartbeat {
+        NodeHeartbeat {
             echo,
             wal_ok: (self.options.wal_ok)(),
             identity: self.identity(),

@@ -308,7 +308,7 @@ impl Shard {
         };
         match self.writer.rewrite(order) {
             // A rewrite starts with a checkpoint.
-            Ok(()) => self.upkeep.checkpoint_soon = true,
+            Ok(()) => self.maintenance.checkpoint_soon = true,
             Err(_) => self.compaction.running = None,
         }
     }

@@ -34,7 +34,7 @@ pub(super) struct Crowd {
     seen: usize,
     answered_at: Instant,
     /// How long after the last response the shard waits for further requests, and the upper limit for that.
-    patience: Duration,
+    max_wait: Duration,
     most_patience: Duration,
     /// The thread's scheduler statistics at the last update of the linger time, and when the next update is due.
     turns: Option<Turns>,
@@ -54,7 +54,7 @@ impl Crowd {
             usual: 0,
             seen: 0,
             answered_at: now,
-            patience: Duration::ZERO,
+            max_wait: Duration::ZERO,
             most_patience,
             turns: None,
             learn_at: now,
@@ -101,13 +101,13 @@ impl Crowd {
             (Some(now), Some(earlier)) => now.mean_wait_since(earlier),
             _ => Duration::ZERO,
         };
-        self.patience = self.most_patience.min(wait * TURNS_OF_PATIENCE);
+        self.max_wait = self.most_patience.min(wait * TURNS_OF_PATIENCE);
         self.turns = turns;
         self.learn_at = self.answered_at + LEARN_EVERY;
     }
 
     fn patience_left(&self) -> Duration {
-        self.patience.saturating_sub(self.answered_at.elapsed())
+        self.max_wait.saturating_sub(self.answered_at.elapsed())
     }
 
     fn unanswered(&self) -> usize {
@@ -132,9 +132,9 @@ mod tests {
     /// A timeout that only a hanging test reaches.
     const LONG: Duration = Duration::from_secs(60);
 
-    fn crowd(patience: Duration) -> Crowd {
+    fn crowd(max_wait: Duration) -> Crowd {
         Crowd {
-            patience,
+            max_wait,
             learn_at: Instant::now() + LONG,
             ..Crowd::new(LONG)
         }
@@ -186,7 +186,7 @@ mod tests {
         let mut crowd = crowd(Duration::ZERO);
         answer_at_once(&mut crowd, 3);
         crowd.gather(&mut inbox);
-        crowd.patience = LONG;
+        crowd.max_wait = LONG;
         answer_at_once(&mut crowd, 1);
         crowd.gather(&mut inbox);
     }

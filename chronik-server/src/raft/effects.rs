@@ -9,14 +9,14 @@ use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::partition::{Log, Order};
 use chronik_core::wire::Writer;
 use chronik_fault::Fault;
-use chronik_wal::{Durable, Kind, Notice, Record, SegmentChange, Task};
+use chronik_wal::{Durable, Kind, Record, SegmentChange, Task, WalEvent};
 use rustc_hash::FxHashMap;
 use tracing::error;
 
-use super::records::{Ticket, Told, batches_of, header_of};
+use super::records::{PendingAck, Ticket, batches_of, header_of};
 use super::replica::{Replica, State};
 use super::shard::Shard;
-use super::{Author, Installed, Token};
+use super::{Installed, ReplicaKey, Token};
 use crate::metrics::ProducePhase;
 
 /// The exit code of a node that can no longer guarantee durability.
@@ -25,8 +25,8 @@ const STORAGE_FAILED: i32 = 70;
 pub(super) const CHANGES_MEMBERS: u8 = 0x01;
 
 impl Replica {
-    pub(super) fn as_author(&self) -> Author {
-        Author {
+    pub(super) fn as_author(&self) -> ReplicaKey {
+        ReplicaKey {
             group: self.uid(),
             replica: self.group().replica(),
         }
@@ -44,7 +44,7 @@ impl Shard {
                         let start = replica
                             .records()
                             .map_or(0, |records| records.log().start_offset());
-                        self.answers.push(Told {
+                        self.answers.push(PendingAck {
                             ticket,
                             answer,
                             hint,
@@ -64,14 +64,14 @@ impl Shard {
     }
 
     /// Handles an event from the log. Events are handled in the order emitted.
-    pub(super) fn noticed(&mut self, notice: Notice<Token>) {
+    pub(super) fn noticed(&mut self, notice: WalEvent<Token>) {
         match notice {
-            Notice::Durable(tasks) => {
+            WalEvent::Durable(tasks) => {
                 self.note_synced(tasks.len());
                 tasks.into_iter().for_each(|task| self.durable(task));
             }
-            Notice::Segment(change) => {
-                self.upkeep.checkpoint_soon |= match change {
+            WalEvent::Segment(change) => {
+                self.maintenance.checkpoint_soon |= match change {
                     SegmentChange::Opened(_) => true,
                     // The checkpoint frees the sources of the copy.
                     SegmentChange::Moved { .. } => self.disk_full,
@@ -79,10 +79,12 @@ impl Shard {
                 };
                 self.index.apply(change);
             }
-            Notice::Checkpointed { .. } => self.checkpointed(),
-            Notice::Rewritten { group, last_index } => self.rewritten(GroupUid(group), last_index),
-            Notice::Damaged { group, damage } => self.record_damage(GroupUid(group), &damage),
-            Notice::Failed(failure) => {
+            WalEvent::Checkpointed { .. } => self.checkpointed(),
+            WalEvent::Rewritten { group, last_index } => {
+                self.rewritten(GroupUid(group), last_index)
+            }
+            WalEvent::Damaged { group, damage } => self.record_damage(GroupUid(group), &damage),
+            WalEvent::Failed(failure) => {
                 error!(error = %failure, "the log could not be written; this node stops, so that nothing is promised that is not on disk");
                 std::process::exit(STORAGE_FAILED);
             }
@@ -292,7 +294,7 @@ impl Shard {
     }
 }
 
-fn holds(replicas: &FxHashMap<GroupUid, Replica>, author: Author) -> bool {
+fn holds(replicas: &FxHashMap<GroupUid, Replica>, author: ReplicaKey) -> bool {
     let replica = replicas.get(&author.group);
     replica.is_some_and(|replica| replica.as_author() == author)
 }
@@ -321,7 +323,7 @@ pub(super) fn answer_last(
             .map_or(0, |records| records.log().start_offset());
         for order in orders {
             if let Order::Answer(ticket, answer) = order {
-                let told = Told {
+                let told = PendingAck {
                     ticket,
                     answer,
                     hint,

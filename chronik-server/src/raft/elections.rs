@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 
 use chronik_core::group::{Group, Peer, TransferRefused};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::plan::succession::succession;
+use chronik_core::plan::election_priority::election_priority;
 use chronik_fault::Fault;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use super::gossip::News;
 use super::history::Why;
 use super::inspect::Sight;
+use super::leader_updates::NodeUpdate;
 use super::replica::Replica;
 use super::shard::Shard;
-use crate::peer::{Doubt, Liveness};
+use crate::peer::{Liveness, SuspectReason};
 
 /// The liveness of other nodes, and each group's next election check.
 #[derive(Default)]
@@ -28,11 +28,11 @@ pub(super) struct Elections {
     /// Live nodes, and since when they are alive.
     alive: BTreeMap<NodeId, Instant>,
     /// Suspected nodes, with the time and reason of the suspicion.
-    gone: BTreeMap<NodeId, (Instant, Doubt)>,
+    gone: BTreeMap<NodeId, (Instant, SuspectReason)>,
     /// The last seen boot id of each node.
     boots: BTreeMap<NodeId, u64>,
     /// Nodes that just failed or may have failed, and until when clients wait for the failover.
-    shaken: BTreeMap<NodeId, Instant>,
+    failover_pending: BTreeMap<NodeId, Instant>,
     /// Other nodes that declared themselves ineligible to lead because their disk is full or they are shutting down.
     full: BTreeSet<NodeId>,
     due: BinaryHeap<Reverse<(Instant, GroupUid)>>,
@@ -84,7 +84,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(10);
 const HOLD: Duration = Duration::from_secs(600);
 /// Maximum time that clients asking for the leader wait for an election to finish. Most finish sooner: a dead process
 /// is detected after 0.1 s.
-const HEIRS_AFTER: Duration = Duration::from_millis(600);
+const FAILOVER_WAIT: Duration = Duration::from_millis(600);
 /// The same while it is unclear whether a node has failed: by then a broken connection has been re-established, or the
 /// node is suspected.
 const CERTAIN_AFTER: Duration = Duration::from_millis(250);
@@ -113,9 +113,9 @@ impl Elections {
 
     /// Whether a group may be quiescent and tick more slowly. The metadata group never is: every startup and every new
     /// member waits for it.
-    pub(super) fn lets_rest(&self, group: &Group) -> bool {
+    pub(super) fn may_quiesce(&self, group: &Group) -> bool {
         group.uid() != GroupUid::META
-            && group.rests(|replica| self.is_alive(ReplicaId(replica).node()))
+            && group.is_quiescent(|replica| self.is_alive(ReplicaId(replica).node()))
     }
 
     /// Returns the liveness of every node that this node has ever heard of.
@@ -135,13 +135,13 @@ impl Elections {
     /// Returns the nodes that no client can reach, and since when.
     pub(super) fn away(&self) -> BTreeMap<NodeId, Instant> {
         let gone = self.gone.iter();
-        let away = gone.filter(|(_, (_, why))| *why != Doubt::Stalled);
+        let away = gone.filter(|(_, (_, why))| *why != SuspectReason::Stalled);
         away.map(|(node, (since, _))| (*node, *since)).collect()
     }
 
     /// Returns the nodes whose partitions may be failing over right now.
-    pub(super) fn shaken(&self) -> BTreeMap<NodeId, Instant> {
-        self.shaken.clone()
+    pub(super) fn failover_pending(&self) -> BTreeMap<NodeId, Instant> {
+        self.failover_pending.clone()
     }
 
     /// Resets a group's election state once it has a leader.
@@ -196,7 +196,7 @@ impl Shard {
                     // It restarted before it was suspected, and leads none of the groups that its previous process led.
                     self.suspect(node);
                 } else {
-                    self.elections.shaken.remove(&node);
+                    self.elections.failover_pending.remove(&node);
                 }
                 self.look_for_leaders(START_PAUSE);
                 self.publish_view();
@@ -206,7 +206,9 @@ impl Shard {
                 self.elections.alive.remove(&node);
                 let now = Instant::now();
                 self.elections.gone.insert(node, (now, why));
-                self.elections.shaken.insert(node, now + HEIRS_AFTER);
+                self.elections
+                    .failover_pending
+                    .insert(node, now + FAILOVER_WAIT);
                 // Also for a node that was already suspected: it may again lead the groups that it led before its log
                 // stalled.
                 self.suspect(node);
@@ -218,7 +220,7 @@ impl Shard {
                 // leader.
                 if self.elections.is_alive(node) {
                     let until = Instant::now() + CERTAIN_AFTER;
-                    self.elections.shaken.insert(node, until);
+                    self.elections.failover_pending.insert(node, until);
                     self.publish_view();
                 }
             }
@@ -277,7 +279,7 @@ impl Shard {
             let Some(group) = self.elections.take_due(now) else {
                 break;
             };
-            self.stand(group, now);
+            self.campaign(group, now);
         }
     }
 
@@ -349,7 +351,7 @@ impl Shard {
             let mut peers = peers.iter();
             peers.any(|peer| peer.replica == *to && peer.matched >= damaged_index)
         };
-        succession(group, &replica.preference)
+        election_priority(group, &replica.preference)
             .into_iter()
             .filter(|node| self.elections.is_alive(*node))
             .filter_map(|node| self.able_to_lead(replica, node))
@@ -358,12 +360,12 @@ impl Shard {
 
     /// Announces to the other nodes whether they may transfer leadership to this node.
     pub(super) fn tell_whether_to_lead(&self) {
-        let news = News::Full(self.disk_full || self.elections.leaves);
+        let news = NodeUpdate::Full(self.disk_full || self.elections.leaves);
         // If the sending task is busy, the next round repeats the update.
         let _ = self.news.try_send(news);
         let _ = self
             .news
-            .try_send(News::Damaged(self.damaged.local_groups()));
+            .try_send(NodeUpdate::Damaged(self.damaged.local_groups()));
     }
 
     /// Handles another node's report of whether its disk is full or it is shutting down. A node that just started sends
@@ -373,7 +375,7 @@ impl Shard {
             true => self.elections.full.insert(from),
             false => self.elections.full.remove(&from),
         };
-        self.with_peers_on(from, Replica::greet);
+        self.with_peers_on(from, Replica::on_peer_restart);
     }
 
     /// Transfers leadership back to preferred leaders, a few groups at a time.
@@ -435,10 +437,10 @@ impl Shard {
         let to = replica.able_to_lead(node)?;
         let can_write = !self.elections.full.contains(&node);
         let is_sound = !self.damaged.is_damaged_on(node, replica.uid());
-        (can_write && is_sound && self.is_of_today(ReplicaId(to))).then_some(to)
+        (can_write && is_sound && self.is_current_incarnation(ReplicaId(to))).then_some(to)
     }
 
-    fn stand(&mut self, group: GroupUid, now: Instant) {
+    fn campaign(&mut self, group: GroupUid, now: Instant) {
         let Some(replica) = self.replicas.get(&group) else {
             return;
         };
@@ -487,7 +489,7 @@ impl Shard {
     /// Returns the number of a group's voters that satisfy `counts` and have higher priority than this node.
     fn place_among(&self, group: GroupUid, counts: impl Fn(NodeId) -> bool) -> u32 {
         let replica = &self.replicas[&group];
-        let order = succession(group, &replica.preference);
+        let order = election_priority(group, &replica.preference);
         let place = |node: NodeId| (place_in(&order, node), node);
         let own = place(self.settings.node);
         let members = replica.group().members();
@@ -540,18 +542,21 @@ impl Shard {
                 self.elections.schedule(group, now + RANK_PAUSE * rank);
             }
         }
-        self.with_peers_on(node, |replica, peer| replica.bury(peer));
-        self.abdicate_where_alone();
+        self.with_peers_on(node, |replica, peer| replica.on_peer_dead(peer));
+        self.step_down_where_alone();
     }
 
     /// Steps down in groups with too few live nodes to commit anything. Otherwise clients would wait until Raft's own
     /// quorum check expires, and another node may already be leader.
-    fn abdicate_where_alone(&mut self) {
+    fn step_down_where_alone(&mut self) {
         let me = self.settings.node;
         let is_there = |voter: u64| {
             let node = ReplicaId(voter).node();
             // A node that is only stalled on its disk recovers by itself, and no other node could lead without it.
-            let stalls = matches!(self.elections.gone.get(&node), Some((_, Doubt::Stalled)));
+            let stalls = matches!(
+                self.elections.gone.get(&node),
+                Some((_, SuspectReason::Stalled))
+            );
             node == me || stalls || self.elections.alive.contains_key(&node)
         };
         let is_alone = |group: &GroupUid| {
@@ -566,13 +571,13 @@ impl Shard {
             groups = groups.len(),
             "too few nodes answer: leadership is given up"
         );
-        self.abdicate_from(groups);
+        self.step_down_in(groups);
     }
 
-    fn abdicate_from(&mut self, groups: Vec<GroupUid>) {
+    fn step_down_in(&mut self, groups: Vec<GroupUid>) {
         for group in groups {
             if let Some(replica) = self.replicas.get_mut(&group) {
-                replica.abdicate();
+                replica.step_down_without_quorum();
                 self.touch(group);
             }
         }
@@ -581,7 +586,7 @@ impl Shard {
     /// Steps down after a long stall of this process: it may have been deposed, and would serve stale data first. It
     /// leads nothing until it is re-elected.
     pub(super) fn notice_absence(&mut self, now: Instant) {
-        let late = now.saturating_duration_since(self.upkeep.due);
+        let late = now.saturating_duration_since(self.maintenance.due);
         if late < self.settings.absence || self.settings.planted.is(Fault::ReadNotConfirmed) {
             return;
         }
@@ -594,7 +599,7 @@ impl Shard {
             groups = groups.len(),
             "this process got no time: leadership is given up"
         );
-        self.abdicate_from(groups);
+        self.step_down_in(groups);
     }
 
     /// Messages to a node may have been lost: leaders probe before they send more.
@@ -649,7 +654,7 @@ impl Shard {
     fn successor(&self, group: GroupUid) -> Option<u64> {
         let replica = self.replicas.get(&group)?;
         let is_full = |peer: u64| self.elections.full.contains(&ReplicaId(peer).node());
-        let order = succession(group, &replica.preference);
+        let order = election_priority(group, &replica.preference);
         let place = |peer: u64| place_in(&order, ReplicaId(peer).node());
         let group = replica.group();
         let members = group.members();
@@ -661,7 +666,8 @@ impl Shard {
             })
             .filter(|peer| {
                 let replica = ReplicaId(peer.replica);
-                self.elections.alive.contains_key(&replica.node()) && self.is_of_today(replica)
+                self.elections.alive.contains_key(&replica.node())
+                    && self.is_current_incarnation(replica)
             })
             // Nothing is gained by transferring from one full disk to another.
             .filter(|peer| !(self.disk_full && is_full(peer.replica)))

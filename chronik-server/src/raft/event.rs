@@ -13,12 +13,12 @@ use chronik_core::partition::producers::{Producer, SequenceRefused};
 use chronik_core::partition::{Acks, BatchHeader};
 use tokio::sync::{Notify, oneshot};
 
-use super::capture::Captured;
 use super::compaction::{CleanLog, Surveyed};
-use super::gossip::Leads;
 use super::history::Change;
 use super::inspect::{Inspection, Sight, Transfer};
-use super::recovery::Belong;
+use super::leader_updates::LeaderAndIsr;
+use super::recovery::Membership;
+use super::snapshot_source::Captured;
 use crate::metrics::EventKind;
 use crate::peer::{GroupMessage, Liveness};
 
@@ -30,7 +30,7 @@ pub(crate) enum Event {
     Read(Box<Read>),
     Find(Find),
     /// This node is now a member of a cluster.
-    Belong(Belong),
+    Membership(Membership),
     /// Raft messages from another node's replicas.
     Peer {
         from: NodeId,
@@ -39,9 +39,9 @@ pub(crate) enum Event {
     /// A node became alive or suspected, or messages to it were lost.
     Liveness(Liveness),
     /// Leader and ISR updates from another node for the groups that it leads.
-    Leads {
+    LeaderAndIsr {
         from: NodeId,
-        news: Vec<Leads>,
+        news: Vec<LeaderAndIsr>,
     },
     /// The clean offsets of another node's compacted logs.
     Clean {
@@ -130,7 +130,7 @@ pub(crate) enum Event {
         source: Source,
         reply: oneshot::Sender<Result<KeptState, GroupError>>,
     },
-    Log(chronik_wal::Notice<super::Token>),
+    Log(chronik_wal::WalEvent<super::Token>),
     /// Transfers leadership away; answered once this node leads no group that another node could lead.
     HandOver {
         reply: oneshot::Sender<()>,
@@ -154,10 +154,10 @@ impl Event {
             Event::Append(_) => EventKind::Append,
             Event::Read(_) => EventKind::Read,
             Event::Find(_) => EventKind::Find,
-            Event::Belong(_) => EventKind::Belong,
+            Event::Membership(_) => EventKind::Membership,
             Event::Peer { .. } => EventKind::Peer,
             Event::Liveness(_) | Event::Full { .. } | Event::Damaged { .. } => EventKind::Liveness,
-            Event::Leads { .. } => EventKind::Leads,
+            Event::LeaderAndIsr { .. } => EventKind::LeaderAndIsr,
             Event::Clean { .. } => EventKind::Clean,
             Event::Surveyed(_) => EventKind::Surveyed,
             Event::Fetched { .. } => EventKind::Fetched,
@@ -262,12 +262,12 @@ pub(crate) enum Data {
 pub(crate) struct Find {
     pub(crate) group: GroupUid,
     pub(crate) expected_epoch: Option<i32>,
-    pub(crate) what: Sought,
+    pub(crate) what: OffsetQuery,
     pub(crate) reply: oneshot::Sender<Result<Position, ReadError>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sought {
+pub enum OffsetQuery {
     /// The offset bounds as this node knows them.
     Bounds,
     /// The bounds, with the end confirmed by a majority: no previously acknowledged record lies beyond it.
@@ -375,7 +375,7 @@ pub enum ReadError {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    #[error("the metadata group is led elsewhere, or by nobody")]
+    #[error("the metadata group has another leader, or none")]
     NotLeader(Option<NodeId>),
     #[error("the change was not confirmed in time")]
     TimedOut,

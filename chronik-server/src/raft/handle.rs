@@ -7,13 +7,13 @@ use chronik_core::ids::{GroupUid, NodeId};
 use chronik_inbox::Sender;
 use tokio::sync::oneshot;
 
-use super::capture::Captured;
 use super::compaction::CleanLog;
 use super::event::{AppendError, Event, Hint, ReadError};
-use super::gossip::Leads;
 use super::history::Change;
 use super::inspect::{Inspection, Sight, Transfer, TransferError, Transferring};
-use super::recovery::Belong;
+use super::leader_updates::LeaderAndIsr;
+use super::recovery::Membership;
+use super::snapshot_source::Captured;
 use crate::metrics::{Metrics, Queue};
 use crate::peer::{GroupMessage, Liveness};
 
@@ -69,8 +69,8 @@ impl ShardHandle {
     }
 
     /// Notifies the shard that this node is now a member of a cluster.
-    pub(crate) fn belong(&self, belong: Belong) {
-        self.offer(Event::Belong(belong));
+    pub(crate) fn belong(&self, belong: Membership) {
+        self.offer(Event::Membership(belong));
     }
 
     /// Reports a change in another node's liveness. Returns whether it was queued.
@@ -79,8 +79,8 @@ impl ShardHandle {
     }
 
     /// Passes on another node's leader and ISR updates.
-    pub(crate) fn hear(&self, from: NodeId, news: Vec<Leads>) {
-        self.offer(Event::Leads { from, news });
+    pub(crate) fn hear(&self, from: NodeId, news: Vec<LeaderAndIsr>) {
+        self.offer(Event::LeaderAndIsr { from, news });
     }
 
     /// Passes on the clean offsets of another node's compacted logs.

@@ -133,7 +133,7 @@ pub(crate) enum TransferError {
 /// Samples of the log's last index over time, used to compute how long ago a member fell behind. Its size is bounded:
 /// older samples become sparser.
 #[derive(Debug, Default)]
-pub(super) struct Trail {
+pub(super) struct LagHistory {
     marks: VecDeque<(Instant, u64)>,
 }
 
@@ -141,7 +141,7 @@ const MAX_MARKS: usize = 64;
 /// A target that lags by more entries would have to receive them first, and the group accepts no writes meanwhile.
 const MAX_TRANSFER_LAG: u64 = 1000;
 
-impl Trail {
+impl LagHistory {
     /// Records the log's current last index.
     pub(super) fn note(&mut self, now: Instant, last: u64) {
         if self.marks.back().is_some_and(|(_, known)| *known >= last) {
@@ -228,14 +228,15 @@ impl Shard {
             Some(node) if node == me => return Err(TransferError::LeadsAlready(node)),
             Some(node) if is_worse(node) => return Err(TransferError::Damaged(node)),
             Some(node) => {
-                let lives = |voter: ReplicaId| voter.node() == node && self.is_of_today(voter);
+                let lives =
+                    |voter: ReplicaId| voter.node() == node && self.is_current_incarnation(voter);
                 named(&view, lives).ok_or(TransferError::NotAVoter(node))?
             }
             None => {
                 let may_lead = |voter: ReplicaId| {
                     voter.node() != me
                         && is_there(voter.node())
-                        && self.is_of_today(voter)
+                        && self.is_current_incarnation(voter)
                         && !is_worse(voter.node())
                 };
                 most_of_the_log(&view, may_lead).ok_or(TransferError::NobodyElse)?
@@ -334,7 +335,7 @@ mod tests {
     fn lag_is_the_age_of_the_oldest_entry_that_is_missing() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut trail = Trail::default();
+        let mut trail = LagHistory::default();
         trail.note(at(0), 10);
         trail.note(at(1), 10);
         trail.note(at(2), 20);
@@ -349,7 +350,7 @@ mod tests {
     fn a_long_trail_keeps_its_beginning_and_its_bound() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut trail = Trail::default();
+        let mut trail = LagHistory::default();
         (0..10_000).for_each(|second| trail.note(at(second), second + 1));
         assert!(trail.marks.len() <= MAX_MARKS);
         assert_eq!(trail.lag(at(10_000), 0), Duration::from_secs(10_000));

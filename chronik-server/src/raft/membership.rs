@@ -12,8 +12,8 @@ use chronik_core::wire::{Reader, WireError, Writer};
 use chronik_wal::{Kind, Record, Task, Trim};
 
 use super::Token;
-use super::gossip::Leads;
 use super::history::Why;
+use super::leader_updates::LeaderAndIsr;
 use super::meta::Meta;
 use super::records::Records;
 use super::replica::{Replica, State};
@@ -21,7 +21,7 @@ use super::shard::Shard;
 
 /// The contents of a group's `GroupCreate` record, from which the group can be built before the catalog is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Birth {
+pub(super) struct ReplicaCreation {
     pub(super) topic: TopicId,
     pub(super) partition: u32,
     /// The id of this node's replica.
@@ -74,7 +74,7 @@ impl Shard {
                 self.statuses.entry(group).or_default();
                 continue;
             }
-            let birth = Birth {
+            let birth = ReplicaCreation {
                 topic: topic.id,
                 partition: number as u32,
                 replica: me,
@@ -94,7 +94,7 @@ impl Shard {
     pub(super) fn begin_replica(
         &mut self,
         group: GroupUid,
-        birth: &Birth,
+        birth: &ReplicaCreation,
         preference: Vec<NodeId>,
     ) {
         let settings = self.settings.of_group(group, birth.replica);
@@ -226,7 +226,8 @@ impl Shard {
     fn is_there(&self, replica: u64) -> bool {
         let replica = ReplicaId(replica);
         let node = replica.node();
-        (node == self.settings.node || self.elections.is_alive(node)) && self.is_of_today(replica)
+        (node == self.settings.node || self.elections.is_alive(node))
+            && self.is_current_incarnation(replica)
     }
 
     /// A leader that is being removed goes last and transfers leadership first, so that its clients need not wait for
@@ -248,7 +249,7 @@ impl Shard {
     }
 
     /// On the metadata leader, completes the reassignments whose groups have reached their target membership.
-    pub(super) fn finish_moves(&mut self, news: &[Leads]) {
+    pub(super) fn finish_moves(&mut self, news: &[LeaderAndIsr]) {
         let leads = |meta: &&Meta| meta.group.serves();
         if news.iter().all(|told| told.settled == 0) || self.meta().filter(leads).is_none() {
             return;
@@ -349,7 +350,7 @@ impl super::shard::Settings {
     }
 }
 
-impl Birth {
+impl ReplicaCreation {
     /// Creates a replica of a new group, or one that joins an existing group.
     fn begin(&self, settings: &GroupSettings) -> Begun {
         let voters: Vec<u64> = self.voters.iter().map(|voter| voter.0).collect();
@@ -397,7 +398,7 @@ impl Birth {
         out.finish()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Birth, WireError> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<ReplicaCreation, WireError> {
         let mut input = Reader::new(bytes);
         match input.u8()? {
             BIRTH_VERSION => {}
@@ -410,7 +411,7 @@ impl Birth {
             .map(|_| Ok(ReplicaId(input.u64()?)))
             .collect::<Result<_, _>>()?;
         input.end()?;
-        Ok(Birth {
+        Ok(ReplicaCreation {
             topic,
             partition,
             replica,

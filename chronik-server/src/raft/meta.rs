@@ -17,7 +17,7 @@ use tracing::info;
 
 use super::event::ProposeError;
 use super::records::Ticket;
-use super::recovery::{Belong, MetaBirth};
+use super::recovery::{Membership, MetaBootstrap};
 use super::replica::State;
 use super::shard::Shard;
 use crate::broker::view::View;
@@ -236,7 +236,7 @@ impl Shard {
 
     /// Whether a replica belongs to its node's current incarnation. A wiped node responds, but not for the replicas of
     /// its earlier incarnation.
-    pub(super) fn is_of_today(&self, replica: ReplicaId) -> bool {
+    pub(super) fn is_current_incarnation(&self, replica: ReplicaId) -> bool {
         let meta = self.meta();
         meta.is_none_or(|meta| meta.catalog.incarnation(replica.node()) == replica.incarnation())
     }
@@ -264,12 +264,12 @@ impl Shard {
         let catalog = meta.catalog.clone();
         let groups = self.statuses.clone();
         let away = self.elections.away();
-        let shaken = self.elections.shaken();
+        let failover_pending = self.elections.failover_pending();
         self.view.send_replace(std::sync::Arc::new(View {
             catalog,
             groups,
             away,
-            shaken,
+            failover_pending,
         }));
     }
 
@@ -281,8 +281,8 @@ impl Shard {
         if !is_new || self.proposals.has_founded {
             return;
         }
-        let Some(Belong {
-            meta: MetaBirth::Founded { founders, seen },
+        let Some(Membership {
+            meta: MetaBootstrap::Founded { founders, seen },
             cluster_id,
             ..
         }) = self.belong.clone()
@@ -404,7 +404,7 @@ impl Shard {
         );
         self.host(topic, first);
         if is_news {
-            self.inherit(&topic.partitions[first..]);
+            self.assume_initial_leadership(&topic.partitions[first..]);
         }
     }
 

@@ -8,62 +8,66 @@
 
 pub(crate) mod event;
 
-mod capture;
 mod catch_up;
-mod commits;
+mod commit_notifier;
 mod compaction;
-mod confirm;
 mod crowd;
 mod damage;
 mod dropped;
 mod effects;
 mod elections;
-mod gossip;
 mod handle;
 mod health;
-mod heirs;
 pub(crate) mod history;
+mod initial_leader;
 pub(crate) mod inspect;
+mod leader_updates;
+mod maintenance;
 mod membership;
 mod meta;
 mod peers;
+mod read_index;
 mod readiness;
 mod reads;
 mod record_budget;
 mod records;
 mod recovery;
 mod replica;
-mod seeds;
+mod restored_state;
 mod shard;
+mod snapshot_source;
 #[cfg(test)]
 mod tests;
 mod turns;
-mod upkeep;
 
 use std::time::Instant;
 
 use chronik_core::group::Trim;
 use chronik_core::ids::GroupUid;
 
-pub(crate) use capture::StateLog;
 pub(crate) use compaction::CleanLog;
 pub(crate) use dropped::LostEntries;
-pub(crate) use gossip::{Leads, News};
 pub(crate) use handle::ShardHandle;
 pub(crate) use health::{Health, SyncWatch};
-pub(crate) use recovery::{Belong, MetaBirth, Start, Started, start};
+pub(crate) use leader_updates::{LeaderAndIsr, NodeUpdate};
+pub(crate) use recovery::{Membership, MetaBootstrap, Start, Started, start};
+pub(crate) use snapshot_source::StateLog;
 
 /// The purpose of a log task, handed back when the task is durable.
 #[derive(Debug)]
 pub(crate) enum Token {
     /// A replica's Raft ready with this number, and the snapshot that it installs, if any.
     Ready {
-        of: Author,
+        of: ReplicaKey,
         number: u64,
         installed: Option<Installed>,
     },
     /// The log start offset advanced.
-    Trimmed { of: Author, trim: Trim, offset: i64 },
+    Trimmed {
+        of: ReplicaKey,
+        trim: Trim,
+        offset: i64,
+    },
     /// No action is needed on completion.
     Noted,
 }
@@ -71,7 +75,7 @@ pub(crate) enum Token {
 /// Identifies the replica that wrote records. While they are in flight, it may be destroyed and another replica of the
 /// same group created, which must not mistake them for its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Author {
+pub(crate) struct ReplicaKey {
     group: GroupUid,
     replica: u64,
 }

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use chronik_core::group::eraftpb::{Entry, EntryType, Message, MessageType};
-use chronik_core::group::{Fetch, InvalidMessage, announces_heir, asks_for_vote};
+use chronik_core::group::{Fetch, InvalidMessage, announces_initial_leader, asks_for_vote};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::batch;
 use chronik_fault::{Fault, Planted};
@@ -25,7 +25,7 @@ use crate::peer::{GroupMessage, Lane};
 
 /// Early messages from candidates and initial leaders for groups that this node is about to learn of.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct EarlyMessages {
     messages: VecDeque<(Instant, GroupUid, Message)>,
 }
 
@@ -168,7 +168,7 @@ impl Shard {
         let now = Instant::now();
         let held = &mut self.held.messages;
         while held.pop_front_if(|(until, ..)| *until <= now).is_some() {}
-        let is_first = asks_for_vote(message.get_msg_type()) || announces_heir(&message);
+        let is_first = asks_for_vote(message.get_msg_type()) || announces_initial_leader(&message);
         if is_first && held.len() < MAX_HELD {
             held.push_back((now + HOLD_FOR, group, message));
         }

@@ -8,8 +8,8 @@ use chronik_core::partition::producers::Producer;
 use chronik_wal::From;
 
 use super::event::{
-    Bounds, Data, Description, Find, Found, GroupError, KeptState, Position, Quorum, QuorumMember,
-    Read, ReadError, ReadPartition, Sought, Source,
+    Bounds, Data, Description, Find, Found, GroupError, KeptState, OffsetQuery, Position, Quorum,
+    QuorumMember, Read, ReadError, ReadPartition, Source,
 };
 use super::records::Records;
 use super::replica::{Replica, State};
@@ -57,7 +57,7 @@ impl Shard {
 
     pub(super) fn find(&mut self, find: Find) {
         match find.what {
-            Sought::End => self.find_end(find),
+            OffsetQuery::End => self.find_end(find),
             _ => self.answer_find(find),
         }
     }
@@ -186,7 +186,7 @@ impl Shard {
         &self,
         group: GroupUid,
         expected_epoch: Option<i32>,
-        what: Sought,
+        what: OffsetQuery,
     ) -> Result<Position, ReadError> {
         let (bounds, records) = self.readable(group, expected_epoch, Source::Leader)?;
         let log = records.log();
@@ -194,16 +194,16 @@ impl Shard {
         let start = |from: i64| from.max(log.start_offset()) as u64;
         let index = &self.index;
         Ok(match what {
-            Sought::Bounds | Sought::End => Position::Bounds(bounds),
-            Sought::Timestamp { from, timestamp } => Position::Batch(
+            OffsetQuery::Bounds | OffsetQuery::End => Position::Bounds(bounds),
+            OffsetQuery::Timestamp { from, timestamp } => Position::Batch(
                 bounds,
                 index.first_at_or_after_timestamp(group.0, start(from), timestamp),
             ),
-            Sought::MaxTimestamp { from } => {
+            OffsetQuery::MaxTimestamp { from } => {
                 Position::Batch(bounds, index.max_timestamp(group.0, start(from)))
             }
-            Sought::EpochEnd(epoch) => Position::EpochEnd(log.epoch_end(epoch)),
-            Sought::EpochAt(offset) => Position::Epoch(log.epoch_at(offset)),
+            OffsetQuery::EpochEnd(epoch) => Position::EpochEnd(log.epoch_end(epoch)),
+            OffsetQuery::EpochAt(offset) => Position::Epoch(log.epoch_at(offset)),
         })
     }
 

@@ -22,11 +22,11 @@ pub(super) enum Ticket {
         Option<Unanswered>,
     ),
     Trim(oneshot::Sender<Result<i64, TrimError>>),
-    Nobody,
+    Unawaited,
 }
 
 /// The outcome of a proposal, pending delivery to its caller.
-pub(super) struct Told {
+pub(super) struct PendingAck {
     pub(super) ticket: Ticket,
     pub(super) answer: Answer,
     /// The leader that the client should use instead.
@@ -202,9 +202,9 @@ impl Records {
     }
 }
 
-impl Told {
+impl PendingAck {
     pub(super) fn tell(self) {
-        let Told {
+        let PendingAck {
             ticket,
             answer,
             hint,
@@ -235,7 +235,7 @@ impl Told {
                 };
                 let _ = reply.send(result);
             }
-            Ticket::Nobody => {}
+            Ticket::Unawaited => {}
         }
     }
 }

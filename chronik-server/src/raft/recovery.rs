@@ -15,40 +15,40 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::{Restore, batch};
 use chronik_core::wire::{Reader, WireError};
 use chronik_fault::Planted;
-use chronik_wal::{Notice, RecoveredGroup, Row, Visitor};
+use chronik_wal::{RecoveredGroup, Row, Visitor, WalEvent};
 use imbl::OrdMap;
 use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, watch};
 use tracing::info;
 
 use super::ShardHandle;
-use super::capture::StateLog;
 use super::catch_up::CatchUp;
-use super::commits::Commits;
+use super::commit_notifier::CommitNotifier;
 use super::compaction::Compaction;
-use super::confirm::Confirming;
 use super::crowd::Crowd;
 use super::damage::DamagedReplicas;
 use super::dropped::DroppedMessages;
 use super::effects::CHANGES_MEMBERS;
 use super::elections::Elections;
 use super::event::Event;
-use super::gossip::{self, Gossip, News};
 use super::health::{Health, SyncWatch};
 use super::history::History;
-use super::membership::Birth;
+use super::leader_updates::{self, LeaderUpdates, NodeUpdate};
+use super::maintenance::Maintenance;
+use super::membership::ReplicaCreation;
 use super::meta::{Meta, Proposals, decode_state};
-use super::peers::{Held, start_reading};
+use super::peers::{EarlyMessages, start_reading};
+use super::read_index::ReadIndexQueue;
 use super::readiness::Readiness;
 use super::records::Records;
 use super::replica::{Replica, State};
-use super::seeds::{SeedError, Seeds};
+use super::restored_state::{RestoredState, RestoredStateError};
 use super::shard::{Settings, Shard};
-use super::upkeep::Upkeep;
+use super::snapshot_source::StateLog;
 use crate::broker::view::View;
 use crate::metrics::Metrics;
-use crate::neighbours::Directory;
 use crate::peer::Peers;
+use crate::rpc::Directory;
 use crate::snapshots::{Restored, RestoredError};
 
 /// Everything that a shard needs to start.
@@ -82,17 +82,17 @@ pub(crate) struct Start {
 
 /// A node's identity in its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Belong {
+pub(crate) struct Membership {
     pub(crate) replica: ReplicaId,
     /// How the local metadata replica is bootstrapped, unless it already exists.
-    pub(crate) meta: MetaBirth,
+    pub(crate) meta: MetaBootstrap,
     /// The cluster id to use if this node bootstraps the cluster.
     pub(crate) cluster_id: String,
 }
 
 /// How a node becomes a member of the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MetaBirth {
+pub(crate) enum MetaBootstrap {
     /// The nodes bootstrap a cluster together, each in its first incarnation.
     Founded {
         founders: Vec<NodeId>,
@@ -112,7 +112,7 @@ pub(crate) struct Started {
     /// Counts leader changes.
     pub(crate) leader_changes: watch::Receiver<u64>,
     /// Updates for other nodes about the groups that this node leads.
-    pub(crate) news: mpsc::Receiver<News>,
+    pub(crate) news: mpsc::Receiver<NodeUpdate>,
     pub(crate) health: watch::Receiver<Health>,
     pub(crate) thread: JoinHandle<()>,
     pub(crate) state_log: Arc<StateLog>,
@@ -131,7 +131,7 @@ pub(crate) enum StartError {
     #[error("the snapshot that the node was restored from cannot be used: restore it again")]
     Restored(#[source] RestoredError),
     #[error("the snapshot that the node was restored from cannot be used")]
-    Seeds(#[from] SeedError),
+    RestoredState(#[from] RestoredStateError),
     #[error("the shard thread cannot be started")]
     Thread(#[source] std::io::Error),
 }
@@ -168,7 +168,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let damage_reports = sender.clone();
     let reader = reader.on_damage(move |group, damage| {
         // Queued before the client gets its error, so a `health` that follows the error shows the damage.
-        let _ = damage_reports.send(Event::Log(Notice::Damaged { group, damage }));
+        let _ = damage_reports.send(Event::Log(WalEvent::Damaged { group, damage }));
     });
     let fetches =
         start_reading(reader.clone(), sender.clone(), start.planted).map_err(StartError::Thread)?;
@@ -191,8 +191,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let mut shard = Shard {
         compaction,
         catch_up: CatchUp::default(),
-        commits: Commits::default(),
-        upkeep: Upkeep::new(start.tick, settings.retention_interval),
+        commits: CommitNotifier::default(),
+        maintenance: Maintenance::new(start.tick, settings.retention_interval),
         settings,
         inbox,
         crowd: Crowd::new(start.gather_max),
@@ -208,8 +208,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         proposals: Proposals::default(),
         elections: Elections::default(),
         peers: start.peers,
-        held: Held::default(),
-        confirming: Confirming::default(),
+        held: EarlyMessages::default(),
+        confirming: ReadIndexQueue::default(),
         fetches,
         statuses: OrdMap::new(),
         view,
@@ -218,7 +218,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         leaderless_warning_due: None,
         sync_watch: start.sync_watch,
         unsynced: 0,
-        gossip: Gossip::default(),
+        gossip: LeaderUpdates::default(),
         history: History::default(),
         news,
         belong: None,
@@ -250,16 +250,16 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
 
 /// Returns the initial state of groups that are not in the log: none, unless the node was restored and has not run
 /// since.
-fn seeds(start: &Start, groups: &[RecoveredGroup], most: u32) -> Result<Seeds, StartError> {
+fn seeds(start: &Start, groups: &[RecoveredGroup], most: u32) -> Result<RestoredState, StartError> {
     let Some(restored) = &start.restored else {
-        return Ok(Seeds::default());
+        return Ok(RestoredState::default());
     };
     if groups.iter().any(|group| group.uid == GroupUid::META.0) {
         restored.remove();
-        return Ok(Seeds::default());
+        return Ok(RestoredState::default());
     }
     let parts = restored.read().map_err(StartError::Restored)?;
-    Ok(Seeds::of(parts, most)?)
+    Ok(RestoredState::of(parts, most)?)
 }
 
 fn settings(start: &Start) -> Settings {
@@ -288,7 +288,7 @@ fn settings(start: &Start) -> Settings {
 /// Three election timeouts, and long enough for a leader on another node to have announced itself twice.
 fn leaderless_after(start: &Start) -> Duration {
     let election_timeout = start.tick * start.election_ticks as u32;
-    (3 * election_timeout).max(gossip::full_round_interval(start.tick) * 5 / 2)
+    (3 * election_timeout).max(leader_updates::full_round_interval(start.tick) * 5 / 2)
 }
 
 /// Spawns the shard thread. It owns all groups, so a panic leaves no trustworthy state and aborts the process.
@@ -328,24 +328,24 @@ impl Shard {
     }
 
     /// Sets the node's cluster identity, and creates the metadata replica if it does not exist yet.
-    pub(super) fn belongs(&mut self, belong: Belong) {
+    pub(super) fn belongs(&mut self, belong: Membership) {
         let replica = belong.replica;
         let founders = match &belong.meta {
-            MetaBirth::Founded { founders, .. } => founders.clone(),
-            MetaBirth::Joined => Vec::new(),
+            MetaBootstrap::Founded { founders, .. } => founders.clone(),
+            MetaBootstrap::Joined => Vec::new(),
         };
         self.belong = Some(belong);
         if !self.replicas.contains_key(&GroupUid::META) {
             self.begin_seeded();
             let first_life = |node: &NodeId| ReplicaId::new(*node, 1);
-            let birth = Birth {
+            let birth = ReplicaCreation {
                 topic: TopicId::ZERO,
                 partition: 0,
                 replica,
                 voters: founders.iter().map(first_life).collect(),
             };
             self.begin_replica(GroupUid::META, &birth, founders);
-            self.seeds = Seeds::default();
+            self.seeds = RestoredState::default();
         }
         // Apply the catalog before any request arrives. It is not older than any destruction record in the log; groups
         // that it does not list were created after it.
@@ -543,7 +543,7 @@ pub(super) fn rebuild(
     settings: impl Fn(ReplicaId) -> GroupSettings,
 ) -> Result<Replica, WireError> {
     let uid = GroupUid(recovered.uid);
-    let birth = Birth::decode(&recovered.create)?;
+    let birth = ReplicaCreation::decode(&recovered.create)?;
     let mut replayed = match replayed {
         Some(replayed) => replayed?,
         None if birth.voters.is_empty() => Replayed::joining(uid),

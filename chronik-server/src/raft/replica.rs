@@ -16,7 +16,7 @@ use chronik_core::partition::Order;
 use super::catch_up::Flow;
 use super::event::{Bounds, Hint};
 use super::history;
-use super::inspect::Trail;
+use super::inspect::LagHistory;
 use super::meta::Meta;
 use super::records::{Records, Ticket};
 use crate::broker::view::GroupStatus;
@@ -52,7 +52,7 @@ pub(super) struct Replica {
     /// When a follower last sent this leader a ReadIndex request.
     pub(super) read_elsewhere: Option<Instant>,
     /// The growth of the leader's log over time.
-    pub(super) trail: Trail,
+    pub(super) trail: LagHistory,
     /// The last index of each proposal in flight, and when it was proposed.
     proposed: VecDeque<(u64, Instant)>,
 }
@@ -80,7 +80,7 @@ impl Replica {
             led_since: Instant::now(),
             last_election: None,
             read_elsewhere: None,
-            trail: Trail::default(),
+            trail: LagHistory::default(),
             proposed: VecDeque::new(),
         }
     }
@@ -204,9 +204,9 @@ impl Replica {
     }
 
     /// Assumes the initial leadership of a newly created partition.
-    pub(super) fn inherit(&mut self) {
+    pub(super) fn assume_initial_leadership(&mut self) {
         if let State::Records(records) = &mut self.state {
-            records.replica.inherit();
+            records.replica.assume_initial_leadership();
         }
     }
 
@@ -217,10 +217,10 @@ impl Replica {
         }
     }
 
-    pub(super) fn abdicate(&mut self) {
+    pub(super) fn step_down_without_quorum(&mut self) {
         match &mut self.state {
-            State::Meta(meta) => meta.group.abdicate(),
-            State::Records(records) => records.replica.abdicate(),
+            State::Meta(meta) => meta.group.step_down_without_quorum(),
+            State::Records(records) => records.replica.step_down_without_quorum(),
         }
     }
 
@@ -239,17 +239,17 @@ impl Replica {
         }
     }
 
-    pub(super) fn bury(&mut self, peer: u64) {
+    pub(super) fn on_peer_dead(&mut self, peer: u64) {
         match &mut self.state {
-            State::Meta(meta) => meta.group.bury(peer),
-            State::Records(records) => records.replica.bury(peer),
+            State::Meta(meta) => meta.group.on_peer_dead(peer),
+            State::Records(records) => records.replica.on_peer_dead(peer),
         }
     }
 
-    pub(super) fn greet(&mut self, peer: u64) {
+    pub(super) fn on_peer_restart(&mut self, peer: u64) {
         match &mut self.state {
-            State::Meta(meta) => meta.group.greet(peer),
-            State::Records(records) => records.replica.greet(peer),
+            State::Meta(meta) => meta.group.on_peer_restart(peer),
+            State::Records(records) => records.replica.on_peer_restart(peer),
         }
     }
 

@@ -18,28 +18,28 @@ use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Token;
-use super::capture::StateLog;
 use super::catch_up::CatchUp;
-use super::commits::Commits;
+use super::commit_notifier::CommitNotifier;
 use super::compaction::Compaction;
-use super::confirm::Confirming;
 use super::crowd::{Crowd, Unanswered};
 use super::damage::DamagedReplicas;
 use super::dropped::DroppedMessages;
 use super::elections::Elections;
 use super::event::{Append, AppendError, Appended, Event};
-use super::gossip::{Gossip, News};
 use super::health::{Health, SyncWatch};
 use super::history::History;
+use super::leader_updates::{LeaderUpdates, NodeUpdate};
+use super::maintenance::Maintenance;
 use super::meta::Proposals;
-use super::peers::{Held, Job};
+use super::peers::{EarlyMessages, Job};
+use super::read_index::ReadIndexQueue;
 use super::readiness::Readiness;
 use super::record_budget::RecordBudget;
-use super::records::{Ticket, Told};
-use super::recovery::Belong;
+use super::records::{PendingAck, Ticket};
+use super::recovery::Membership;
 use super::replica::Replica;
-use super::seeds::Seeds;
-use super::upkeep::Upkeep;
+use super::restored_state::RestoredState;
+use super::snapshot_source::StateLog;
 use crate::broker::view::{GroupStatus, View};
 use crate::metrics::{Metrics, Queue};
 use crate::peer::Peers;
@@ -72,15 +72,15 @@ pub(super) struct Shard {
     pub(super) inbox: Inbox<Event>,
     pub(super) crowd: Crowd,
     /// This node's identity in its cluster, once it has one.
-    pub(super) belong: Option<Belong>,
+    pub(super) belong: Option<Membership>,
     /// On a restored node, the initial state of the replicas that have not been created yet.
-    pub(super) seeds: Seeds,
+    pub(super) seeds: RestoredState,
     pub(super) state_log: Arc<StateLog>,
     pub(super) replicas: FxHashMap<GroupUid, Replica>,
     pub(super) touched: Vec<GroupUid>,
     pub(super) orders: Vec<Order<Ticket>>,
     /// Responses sent to clients at the end of the cycle.
-    pub(super) answers: Vec<Told>,
+    pub(super) answers: Vec<PendingAck>,
     /// Tasks not yet submitted to the log.
     pub(super) tasks: Vec<Task<Token>>,
     pub(super) writer: Writer<Token>,
@@ -91,13 +91,13 @@ pub(super) struct Shard {
     pub(super) proposals: Proposals,
     pub(super) elections: Elections,
     pub(super) peers: Peers,
-    pub(super) held: Held,
-    pub(super) confirming: Confirming,
+    pub(super) held: EarlyMessages,
+    pub(super) confirming: ReadIndexQueue,
     pub(super) fetches: SyncSender<Job>,
-    pub(super) upkeep: Upkeep,
+    pub(super) maintenance: Maintenance,
     pub(super) compaction: Compaction,
     pub(super) catch_up: CatchUp,
-    pub(super) commits: Commits,
+    pub(super) commits: CommitNotifier,
     /// The leader of each group, shared with the published views.
     pub(super) statuses: OrdMap<GroupUid, Arc<GroupStatus>>,
     pub(super) view: watch::Sender<Arc<View>>,
@@ -108,10 +108,10 @@ pub(super) struct Shard {
     pub(super) sync_watch: Arc<SyncWatch>,
     /// Number of tasks submitted to the log that are not durable yet.
     pub(super) unsynced: usize,
-    pub(super) gossip: Gossip,
+    pub(super) gossip: LeaderUpdates,
     pub(super) history: History,
     /// Channel to the task that sends updates to other nodes.
-    pub(super) news: mpsc::Sender<News>,
+    pub(super) news: mpsc::Sender<NodeUpdate>,
     pub(super) readiness: Readiness,
     pub(super) dropped: DroppedMessages,
     pub(super) disk_full: bool,
@@ -130,9 +130,9 @@ impl Shard {
     pub(super) fn run(mut self) {
         self.settle();
         let stop = loop {
-            let patience = self.patience();
-            self.crowd.expect(&mut self.inbox, patience);
-            match self.inbox.recv_timeout(self.patience()) {
+            let max_wait = self.max_wait();
+            self.crowd.expect(&mut self.inbox, max_wait);
+            match self.inbox.recv_timeout(self.max_wait()) {
                 Ok(event) => {
                     if matches!(event, Event::Append(_)) {
                         self.crowd.gather(&mut self.inbox);
@@ -144,7 +144,7 @@ impl Shard {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break None,
             }
-            self.look_after();
+            self.on_tick();
             self.run_elections();
             self.tell_commits();
             self.settle();
@@ -204,10 +204,10 @@ impl Shard {
             }
             Event::Read(read) => self.read(read),
             Event::Find(find) => self.find(find),
-            Event::Belong(belong) => self.belongs(belong),
+            Event::Membership(belong) => self.belongs(belong),
             Event::Peer { from, messages } => self.receive(from, messages),
             Event::Liveness(change) => self.liveness(change),
-            Event::Leads { from, news } => self.hear(from, news),
+            Event::LeaderAndIsr { from, news } => self.hear(from, news),
             Event::Full { from, is_full } => self.hear_full(from, is_full),
             Event::Damaged { from, groups } => self.damaged.set_remote(from, groups),
             Event::Clean { from, logs } => self.hear_clean(from, logs),
@@ -331,7 +331,7 @@ impl Shard {
     /// Completes acks in reverse order. A task waiting for several awaits the first one first, so it wakes once, when
     /// all are ready.
     fn tell_clients(&mut self) {
-        self.answers.drain(..).rev().for_each(Told::tell);
+        self.answers.drain(..).rev().for_each(PendingAck::tell);
     }
 
     fn bound_cache(&mut self) {
@@ -346,7 +346,7 @@ impl Shard {
         }
     }
 
-    fn patience(&self) -> Duration {
+    fn max_wait(&self) -> Duration {
         let now = Instant::now();
         let others = [
             self.elections.next_due(),
@@ -356,7 +356,7 @@ impl Shard {
         let due = others
             .into_iter()
             .flatten()
-            .fold(self.upkeep.due, Instant::min);
+            .fold(self.maintenance.due, Instant::min);
         let until_upkeep = due.saturating_duration_since(now);
         if self.tasks.is_empty() {
             until_upkeep
@@ -380,7 +380,7 @@ impl Shard {
         loop {
             let ended = closing.is_finished();
             while let Ok(event) = self.inbox.try_recv() {
-                if let Event::Log(chronik_wal::Notice::Durable(tasks)) = event {
+                if let Event::Log(chronik_wal::WalEvent::Durable(tasks)) = event {
                     durable.extend(tasks);
                 }
             }

@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use tokio::sync::oneshot;
 
 use super::event::Append;
-use super::membership::Birth;
+use super::membership::ReplicaCreation;
 use super::meta::Meta;
 use super::records::{Records, Ticket};
 use super::recovery::{Replay, Replayed, rebuild};
@@ -98,7 +98,7 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
 }
 
 fn recovered(replica: &Replica) -> RecoveredGroup {
-    let birth = Birth {
+    let birth = ReplicaCreation {
         topic: TopicId([3; 16]),
         partition: 1,
         replica: ME,
@@ -142,7 +142,7 @@ fn a_partition_comes_back_from_its_checkpoint() {
         state: Bytes::from_static(b"kept"),
     };
     let records = before.records().expect("a partition");
-    records.replica.order(Ticket::Nobody, kept, None);
+    records.replica.order(Ticket::Unawaited, kept, None);
     settle(&mut before);
     let mut after = come_back(&before);
     assert_eq!(before.group().members(), after.group().members());
@@ -165,7 +165,7 @@ fn a_replica_that_begins_again_has_nothing_of_the_one_before() {
     replay.checkpointed(&old);
     // The replica was reassigned away and back since the checkpoint.
     replay.destroyed(GROUP.0);
-    let birth = Birth {
+    let birth = ReplicaCreation {
         topic: TopicId([3; 16]),
         partition: 1,
         replica: ME.again(1),
@@ -218,7 +218,7 @@ proptest! {
     fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = Replayed::decode(GROUP, &bytes);
         let _ = Replayed::decode(GroupUid::META, &bytes);
-        let _ = Birth::decode(&bytes);
+        let _ = ReplicaCreation::decode(&bytes);
     }
 
     #[test]

@@ -14,13 +14,13 @@ use super::due::Since;
 use super::folder::Unfinished;
 use super::format::{FormatError, Header};
 use super::part::Part;
-use super::shelf::{Made, Row, State};
+use super::registry::{Made, Row, State};
 use super::{Order, Settings, Snapshots, Sources, blocking, hex, verify};
 use crate::broker::coordinator::{self, LoadError, OFFSETS_TOPIC};
 use crate::clock;
 
 /// Creates and removes snapshots, one at a time.
-pub(crate) struct Maker {
+pub(crate) struct SnapshotTask {
     settings: Settings,
     sources: Sources,
     snapshots: Snapshots,
@@ -52,7 +52,7 @@ enum MakeError {
 
 /// A snapshot being created.
 struct Making<'a> {
-    maker: &'a Maker,
+    maker: &'a SnapshotTask,
     id: u64,
     unfinished: Option<Unfinished>,
     /// Groups already requested from the shard.
@@ -73,14 +73,14 @@ const SHARD_ATTEMPTS: usize = 20;
 /// yet.
 const ROUNDS: usize = 4;
 
-impl Maker {
+impl SnapshotTask {
     pub(super) fn new(
         settings: Settings,
         sources: Sources,
         snapshots: Snapshots,
         orders: mpsc::Receiver<Order>,
-    ) -> Maker {
-        Maker {
+    ) -> SnapshotTask {
+        SnapshotTask {
             written: (0, 0),
             began: Instant::now(),
             newest_ms: clock::wall_ms().unsigned_abs(),

@@ -1,7 +1,7 @@
 //! Snapshots of a node's in-memory state: the catalog, the start and end of each log, its producers, and the offsets of
 //! consumer groups. They do not contain the records, which come from other nodes.
 //!
-//! Only the [`Maker`] writes and removes files, one at a time. It asks the shard for a few groups at a time and passes
+//! Only the [`SnapshotTask`] writes and removes files, one at a time. It asks the shard for a few groups at a time and passes
 //! the result to a blocking thread, so that neither the shard's latency nor memory use depends on the total size.
 //! [`Snapshots`] is the handle through which other components request and list snapshots; [`restore`] builds a data
 //! directory from snapshot files.
@@ -12,8 +12,8 @@ pub mod format;
 mod make;
 mod part;
 mod read;
+mod registry;
 pub mod restore;
-mod shelf;
 #[cfg(test)]
 mod tests;
 
@@ -31,12 +31,12 @@ use crate::raft::{ShardHandle, StateLog};
 use folder::Folder;
 use format::Cause;
 
-pub(crate) use make::Maker;
+pub(crate) use make::SnapshotTask;
 pub use part::Part;
 pub use read::is_sound;
 pub(crate) use read::{Check, Content, GroupSummary, Verified, inspect, verify};
+pub(crate) use registry::{Row, SnapshotRegistry, State};
 pub(crate) use restore::{Restored, RestoredError};
-pub(crate) use shelf::{Row, Shelf, State};
 
 /// The snapshot settings of a node.
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +59,7 @@ pub(crate) struct Sources {
 #[derive(Clone)]
 pub(crate) struct Snapshots {
     folder: Folder,
-    shelf: watch::Sender<Shelf>,
+    shelf: watch::Sender<SnapshotRegistry>,
     orders: mpsc::Sender<Order>,
 }
 
@@ -81,8 +81,8 @@ pub(crate) struct Busy;
 /// Capacity of the snapshot task's queue.
 const ORDERS: usize = 8;
 
-/// Returns the handle and the snapshot task. No snapshot is created until [`Maker::run`] runs.
-pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, Maker) {
+/// Returns the handle and the snapshot task. No snapshot is created until [`SnapshotTask::run`] runs.
+pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, SnapshotTask) {
     let settings = Settings {
         node: NodeId(config.node.id.into()),
         limits: due::Limits {
@@ -96,16 +96,16 @@ pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, Maker) {
     let (orders, inbox) = mpsc::channel(ORDERS);
     let snapshots = Snapshots {
         folder: Folder::of(&config.node.data_dir),
-        shelf: watch::Sender::new(Shelf::default()),
+        shelf: watch::Sender::new(SnapshotRegistry::default()),
         orders,
     };
-    let maker = Maker::new(settings, sources, snapshots.clone(), inbox);
+    let maker = SnapshotTask::new(settings, sources, snapshots.clone(), inbox);
     (snapshots, maker)
 }
 
 impl Snapshots {
     /// Returns the existing snapshots and those being created.
-    pub(crate) fn shelf(&self) -> Shelf {
+    pub(crate) fn shelf(&self) -> SnapshotRegistry {
         self.shelf.borrow().clone()
     }
 

@@ -11,7 +11,7 @@ use chronik_core::wire::WireError;
 
 use super::format::{FormatError, Header, SnapshotReader, Summary, VERSION};
 use super::part::Part;
-use super::shelf::Made;
+use super::registry::Made;
 use super::{folder, hex};
 
 /// The full description of a valid snapshot.

@@ -95,7 +95,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
                 for partition in reading.open() {
                     let (topic, from) = (&args.topic, reading.next[&partition]);
                     note(&format!(
-                        "warning: nobody leads {topic}/{partition}: its records from {from} on are left out"
+                        "warning: {topic}/{partition} has no leader: its records from {from} on are left out"
                     ));
                 }
                 return Ok(Verdict::SomeFailed);

@@ -20,7 +20,7 @@ use super::state::Event;
 use crate::cli::Consent;
 use crate::clock;
 use crate::commands::group::{describe, list};
-use crate::commands::snapshot::{self, Patience};
+use crate::commands::snapshot::{self, WaitOptions};
 use crate::commands::{events, node, raft, rebalance};
 use crate::exit::Failure;
 use crate::mutate::CHANGE;
@@ -282,12 +282,12 @@ async fn carry_out(
         Action::Drain { node } => node::drain_now(session, *node, consent).await,
         Action::Undrain { node } => node::fill_now(session, *node, consent).await,
         Action::SnapshotGroup { group } => {
-            let patience = Patience::none(consent);
-            snapshot::create(session, None, Some(group), &patience).await
+            let max_wait = WaitOptions::none(consent);
+            snapshot::create(session, None, Some(group), &max_wait).await
         }
         Action::SnapshotNode { node } => {
-            let patience = Patience::none(consent);
-            snapshot::create(session, Some(*node), None, &patience).await
+            let max_wait = WaitOptions::none(consent);
+            snapshot::create(session, Some(*node), None, &max_wait).await
         }
         Action::Rebalance => rebalance::balance_now(session, consent).await,
         Action::Throttle { rate } => rebalance::throttle_now(session, *rate, consent).await,

@@ -105,11 +105,11 @@ where
     let mut refusals = Vec::new();
     loop {
         asked.extend(rest.next().map(&ask));
-        let patience = match rest.len() {
+        let max_wait = match rest.len() {
             0 => Duration::MAX,
             _ => STAGGER,
         };
-        match timeout(patience, asked.next()).await {
+        match timeout(max_wait, asked.next()).await {
             Ok(Some(Ok(answer))) => return Ok(answer),
             Ok(Some(Err(error))) if !error.retryable => return Err(vec![error]),
             Ok(Some(Err(error))) => refusals.push(error),

@@ -67,7 +67,7 @@ pub const METHODS: &[Method] = &[
         "Node",
         "Status",
         "/v1/node/status",
-        "What a node says of itself, without asking anybody.",
+        "The status of this node, without contacting other nodes.",
     ),
     read::<v1::NodeConfigRequest, v1::NodeConfig>(
         "Node",

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 /// Placeholder writer for records whose payload cannot be attributed; their sequence is their offset.
-pub(crate) const NOBODY: u32 = 0;
+pub(crate) const NO_WRITER: u32 = 0;
 
 /// One incarnation of one producer in one partition, or in all partitions if it cannot choose the partition.
 #[derive(Debug, Default)]

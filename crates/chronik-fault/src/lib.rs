@@ -47,7 +47,7 @@ faults! {
     NotLeaderAfterPropose "not-leader-after-propose" "a leader that gives up denies batches that others may still commit",
     CatchUpDropsBatch "catch-up-drops-batch" "a replica that is behind is sent its leader's log without the last batch of each read",
     DedupLostOnRestart "dedup-lost-on-restart" "a restart forgets who wrote what, so a repeated batch is appended a second time",
-    NoPreVote "no-pre-vote" "a node that was away begins an election that nobody needs",
+    NoPreVote "no-pre-vote" "a node that was away begins an unnecessary election",
     TimersByWallClock "timers-by-wall-clock" "elections and heartbeats go by the time of day",
     CoordinatorForgets "coordinator-forgets" "a consumer group's new coordinator begins with nothing",
     AckBeforeSync "ack-before-sync" "promises leave before what they promise is on disk",

@@ -171,14 +171,14 @@ impl<T> Inbox<T> {
         Ok(self.taken.all.pop_front().expect("something was waiting"))
     }
 
-    /// Sleeps until `wanted` more items are available, but no longer than `patience`, and not while any item is urgent;
+    /// Sleeps until `wanted` more items are available, but no longer than `max_wait`, and not while any item is urgent;
     /// returns how many were still missing at the timeout, or 0 if an item was urgent.
-    pub fn linger(&mut self, wanted: usize, patience: Duration) -> usize {
+    pub fn linger(&mut self, wanted: usize, max_wait: Duration) -> usize {
         let begun = Instant::now();
         loop {
             let mut queue = self.shared.lock();
             let missing = wanted.saturating_sub(self.taken.all.len() + queue.waiting.all.len());
-            let left = patience.saturating_sub(begun.elapsed());
+            let left = max_wait.saturating_sub(begun.elapsed());
             let presses = self.taken.presses || queue.waiting.presses || queue.senders == 0;
             if missing == 0 || presses || left.is_zero() {
                 queue.wanted = 0;
@@ -202,15 +202,15 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Returns the next item; blocks for at most `patience`.
-    pub fn recv_timeout(&mut self, patience: Duration) -> Result<T, RecvTimeoutError> {
+    /// Returns the next item; blocks for at most `max_wait`.
+    pub fn recv_timeout(&mut self, max_wait: Duration) -> Result<T, RecvTimeoutError> {
         let begun = Instant::now();
         loop {
             let looked = self.look();
             if let Some(item) = looked.map_err(|RecvError| RecvTimeoutError::Disconnected)? {
                 return Ok(item);
             }
-            let left = patience.saturating_sub(begun.elapsed());
+            let left = max_wait.saturating_sub(begun.elapsed());
             if left.is_zero() {
                 return Err(RecvTimeoutError::Timeout);
             }

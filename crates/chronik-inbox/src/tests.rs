@@ -41,7 +41,7 @@ fn a_sleeper_is_woken_by_every_item() {
     let (back, mut answers) = inbox(1);
     let echo = thread::spawn(move || {
         while let Ok(item) = here.recv() {
-            back.send(item).expect("somebody listens");
+            back.send(item).expect("the receiver is alive");
         }
     });
     for item in 0..20_000 {
@@ -132,13 +132,13 @@ fn a_taker_lingers_until_everybody_has_come() {
 
 #[test]
 fn nobody_lingers_while_something_presses() {
-    let patience = Duration::from_secs(30);
+    let max_wait = Duration::from_secs(30);
     let (sender, mut inbox) = inbox(8);
     for item in 0..3 {
         sender.try_send_gently(item).expect("room");
     }
     assert_eq!(inbox.linger(5, Duration::ZERO), 2);
-    assert_eq!(inbox.linger(3, patience), 0);
+    assert_eq!(inbox.linger(3, max_wait), 0);
     assert_eq!(inbox.try_recv(), Ok(0));
     assert_eq!(
         inbox.linger(3, Duration::ZERO),
@@ -146,19 +146,19 @@ fn nobody_lingers_while_something_presses() {
         "two were taken out as well"
     );
     sender.try_send(3).expect("room");
-    assert_eq!(inbox.linger(9, patience), 0, "they had no time to come");
+    assert_eq!(inbox.linger(9, max_wait), 0, "they had no time to come");
     assert_eq!((inbox.recv(), inbox.recv()), (Ok(1), Ok(2)));
     assert_eq!(inbox.recv(), Ok(3));
     sender.try_send_gently(4).expect("room");
     assert_eq!(
-        inbox.linger(9, patience),
+        inbox.linger(9, max_wait),
         0,
         "what pressed was just taken out"
     );
     assert_eq!(inbox.recv(), Ok(4));
     assert_eq!(inbox.linger(1, Duration::from_millis(1)), 1);
     drop(sender);
-    assert_eq!(inbox.linger(1, patience), 0);
+    assert_eq!(inbox.linger(1, max_wait), 0);
 }
 
 /// An unreceived item may hold the queue's own sender.

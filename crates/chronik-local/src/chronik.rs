@@ -17,7 +17,7 @@ const READY_BOUND: Duration = Duration::from_secs(60);
 
 /// A node's listener addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Doors {
+pub struct Listeners {
     pub kafka: SocketAddr,
     pub peer: SocketAddr,
     pub admin: SocketAddr,
@@ -33,7 +33,7 @@ pub struct ChronikOptions {
     numbered: Vec<(String, String)>,
 }
 
-impl Doors {
+impl Listeners {
     /// Picks loopback ports that are currently free.
     pub fn free() -> Result<Self, LocalError> {
         Ok(Self {
@@ -76,10 +76,10 @@ impl ChronikOptions {
 
     /// Starts the node on free loopback ports and waits until it is ready.
     pub fn start(&self) -> Result<Node, LocalError> {
-        let doors = Doors::free()?;
-        let launch = self.launch(doors)?;
+        let listeners = Listeners::free()?;
+        let launch = self.launch(listeners)?;
         let data_dir = self.dir.join("data");
-        let (kafka, admin) = (doors.kafka, Some(doors.admin));
+        let (kafka, admin) = (listeners.kafka, Some(listeners.admin));
         let mut node = Node::new(launch, kafka, admin, data_dir, READY_BOUND);
         node.begin()?;
         Ok(node)
@@ -88,51 +88,56 @@ impl ChronikOptions {
     /// Creates this many nodes on free loopback ports, with folders `node-1`, `node-2` and so on. None of them is
     /// started.
     pub fn cluster(&self, nodes: usize) -> Result<Cluster, LocalError> {
-        let doors: Result<Vec<Doors>, LocalError> = (0..nodes).map(|_| Doors::free()).collect();
-        self.cluster_at(&doors?)
+        let listeners: Result<Vec<Listeners>, LocalError> =
+            (0..nodes).map(|_| Listeners::free()).collect();
+        self.cluster_at(&listeners?)
     }
 
     /// Creates a node for each set of listeners, with folders `node-1`, `node-2` and so on. None of them is started.
-    pub fn cluster_at(&self, doors: &[Doors]) -> Result<Cluster, LocalError> {
-        self.cluster_of(doors, doors.len())
+    pub fn cluster_at(&self, listeners: &[Listeners]) -> Result<Cluster, LocalError> {
+        self.cluster_of(listeners, listeners.len())
     }
 
     /// A node on each of these hosts, with folders `node-1`, `node-2` and so on. None of them runs yet.
     pub fn cluster_on(&self, hosts: &[Host]) -> Result<Cluster, LocalError> {
-        let doors: Vec<Doors> = hosts.iter().map(Host::doors).collect();
-        let mut launches = self.launches(&doors)?;
+        let listeners: Vec<Listeners> = hosts.iter().map(Host::listeners).collect();
+        let mut launches = self.launches(&listeners)?;
         for (host, launch) in hosts.iter().zip(&mut launches) {
             host.settle(launch);
         }
-        Ok(cluster(launches, &doors))
+        Ok(cluster(launches, &listeners))
     }
 
-    fn cluster_of(&self, doors: &[Doors], founders: usize) -> Result<Cluster, LocalError> {
-        Ok(cluster(self.launches_of(doors, founders)?, doors))
+    fn cluster_of(&self, listeners: &[Listeners], founders: usize) -> Result<Cluster, LocalError> {
+        Ok(cluster(self.launches_of(listeners, founders)?, listeners))
     }
 
     /// Creates a cluster bootstrapped by `founders` nodes, plus nodes that may join later and are not in the initial
     /// nodes' peer list.
     pub fn cluster_with_later(&self, founders: usize, later: usize) -> Result<Cluster, LocalError> {
-        let doors: Result<Vec<Doors>, LocalError> =
-            (0..founders + later).map(|_| Doors::free()).collect();
-        self.cluster_of(&doors?, founders)
+        let listeners: Result<Vec<Listeners>, LocalError> =
+            (0..founders + later).map(|_| Listeners::free()).collect();
+        self.cluster_of(&listeners?, founders)
     }
 
     /// Returns the command lines of a cluster, for nodes that outlive the program that starts them. Creates their
     /// folders.
-    pub fn launches(&self, doors: &[Doors]) -> Result<Vec<Launch>, LocalError> {
-        self.launches_of(doors, doors.len())
+    pub fn launches(&self, listeners: &[Listeners]) -> Result<Vec<Launch>, LocalError> {
+        self.launches_of(listeners, listeners.len())
     }
 
-    fn launches_of(&self, doors: &[Doors], founders: usize) -> Result<Vec<Launch>, LocalError> {
-        let named = |id: usize| format!("{id}@{}", doors[id - 1].peer);
+    fn launches_of(
+        &self,
+        listeners: &[Listeners],
+        founders: usize,
+    ) -> Result<Vec<Launch>, LocalError> {
+        let named = |id: usize| format!("{id}@{}", listeners[id - 1].peer);
         let peers_of = |id: usize| {
             let later = (id > founders).then_some(id);
             let ids = (1..=founders).chain(later);
             ids.map(named).collect::<Vec<_>>().join(",")
         };
-        let launch = |(doors, id): (&Doors, usize)| {
+        let launch = |(listeners, id): (&Listeners, usize)| {
             let mut options = self.clone();
             options.dir = self.dir.join(format!("node-{id}"));
             fs::create_dir_all(&options.dir).map_err(LocalError::file("create", &options.dir))?;
@@ -142,15 +147,15 @@ impl ChronikOptions {
             let options = options
                 .with("node.id", &id.to_string())
                 .with("cluster.peers", &peers_of(id));
-            let mut launch = options.launch(*doors)?;
+            let mut launch = options.launch(*listeners)?;
             launch.name = format!("chronik-server {id}");
             Ok(launch)
         };
-        doors.iter().zip(1..).map(launch).collect()
+        listeners.iter().zip(1..).map(launch).collect()
     }
 
     /// The command line alone, for a node that outlives the program that starts it.
-    pub fn launch(&self, doors: Doors) -> Result<Launch, LocalError> {
+    pub fn launch(&self, listeners: Listeners) -> Result<Launch, LocalError> {
         if !self.program.is_file() {
             return Err(LocalError::NotBuilt {
                 program: self.program.clone(),
@@ -160,9 +165,9 @@ impl ChronikOptions {
         let flag = |name: &str, value: String| [name.into(), value.into()];
         let data_dir = self.dir.join("data");
         let args = [
-            flag("--kafka-listen", doors.kafka.to_string()),
-            flag("--peer-listen", doors.peer.to_string()),
-            flag("--admin-listen", doors.admin.to_string()),
+            flag("--kafka-listen", listeners.kafka.to_string()),
+            flag("--peer-listen", listeners.peer.to_string()),
+            flag("--admin-listen", listeners.admin.to_string()),
             flag("--node-data-dir", data_dir.display().to_string()),
         ];
         Ok(Launch {
@@ -180,17 +185,20 @@ impl ChronikOptions {
     }
 }
 
-fn cluster(launches: Vec<Launch>, doors: &[Doors]) -> Cluster {
-    let nodes = launches.into_iter().zip(doors).map(|(launch, doors)| {
-        let data_dir = launch.working_dir.join("data");
-        Node::new(
-            launch,
-            doors.kafka,
-            Some(doors.admin),
-            data_dir,
-            READY_BOUND,
-        )
-    });
+fn cluster(launches: Vec<Launch>, listeners: &[Listeners]) -> Cluster {
+    let nodes = launches
+        .into_iter()
+        .zip(listeners)
+        .map(|(launch, listeners)| {
+            let data_dir = launch.working_dir.join("data");
+            Node::new(
+                launch,
+                listeners.kafka,
+                Some(listeners.admin),
+                data_dir,
+                READY_BOUND,
+            )
+        });
     Cluster::new(nodes.collect())
 }
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::chronik::Doors;
+use crate::chronik::Listeners;
 use crate::error::LocalError;
 use crate::process::Launch;
 
@@ -33,9 +33,9 @@ impl Host {
             .map_err(|error| LocalError::file("enter", &self.namespace)(error.into()))
     }
 
-    pub(crate) fn doors(&self) -> Doors {
+    pub(crate) fn listeners(&self) -> Listeners {
         let at = |port| SocketAddr::from((self.address, port));
-        Doors {
+        Listeners {
             kafka: at(KAFKA_PORT),
             peer: at(PEER_PORT),
             admin: at(ADMIN_PORT),

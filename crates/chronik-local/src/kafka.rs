@@ -37,12 +37,12 @@ const PERFORMANCE: [&str; 7] = [
 
 /// A node's listener addresses.
 #[derive(Clone, Copy, Debug)]
-struct Doors {
+struct Listeners {
     kafka: SocketAddr,
     controller: SocketAddr,
 }
 
-impl Doors {
+impl Listeners {
     fn free() -> Result<Self, LocalError> {
         Ok(Self {
             kafka: (Ipv4Addr::LOCALHOST, free_port()?).into(),
@@ -52,10 +52,10 @@ impl Doors {
 
     /// Broker and controller use the ports that Chronik has for clients and peers.
     fn on(host: &Host) -> Self {
-        let doors = host.doors();
+        let listeners = host.listeners();
         Self {
-            kafka: doors.kafka,
-            controller: doors.peer,
+            kafka: listeners.kafka,
+            controller: listeners.peer,
         }
     }
 }
@@ -84,8 +84,8 @@ impl KafkaOptions {
 
     /// Formats the data directory, starts the node on free loopback ports and waits until it serves.
     pub fn start(&self) -> Result<Node, LocalError> {
-        let doors = Doors::free()?;
-        let mut node = self.node(1, &[doors], None)?;
+        let listeners = Listeners::free()?;
+        let mut node = self.node(1, &[listeners], None)?;
         node.begin()?;
         Ok(node)
     }
@@ -93,37 +93,43 @@ impl KafkaOptions {
     /// Creates this many formatted nodes, each broker and controller, on free loopback ports, with folders `node-1` and
     /// so on. Internal topics have as many replicas as there are nodes, up to three. None of them is started.
     pub fn cluster(&self, nodes: usize) -> Result<Cluster, LocalError> {
-        let doors: Result<Vec<Doors>, LocalError> = (0..nodes).map(|_| Doors::free()).collect();
-        self.cluster_of(&doors?, &[])
+        let listeners: Result<Vec<Listeners>, LocalError> =
+            (0..nodes).map(|_| Listeners::free()).collect();
+        self.cluster_of(&listeners?, &[])
     }
 
     /// As [`Self::cluster`], a node on each of these hosts.
     pub fn cluster_on(&self, hosts: &[Host]) -> Result<Cluster, LocalError> {
-        let doors: Vec<Doors> = hosts.iter().map(Doors::on).collect();
-        self.cluster_of(&doors, hosts)
+        let listeners: Vec<Listeners> = hosts.iter().map(Listeners::on).collect();
+        self.cluster_of(&listeners, hosts)
     }
 
     /// Nodes beyond the last host run in this process's network namespace.
-    fn cluster_of(&self, doors: &[Doors], hosts: &[Host]) -> Result<Cluster, LocalError> {
+    fn cluster_of(&self, listeners: &[Listeners], hosts: &[Host]) -> Result<Cluster, LocalError> {
         let node = |id: usize| {
             let mut options = self.clone();
             options.dir = self.dir.join(format!("node-{id}"));
             fs::create_dir_all(&options.dir).map_err(LocalError::file("create", &options.dir))?;
-            options.node(id, doors, hosts.get(id - 1))
+            options.node(id, listeners, hosts.get(id - 1))
         };
-        let nodes: Result<Vec<Node>, LocalError> = (1..=doors.len()).map(node).collect();
+        let nodes: Result<Vec<Node>, LocalError> = (1..=listeners.len()).map(node).collect();
         Ok(Cluster::new(nodes?))
     }
 
-    /// Creates a formatted node without starting it; `doors` are the listeners of all nodes, this one's at `id - 1`.
-    fn node(&self, id: usize, doors: &[Doors], host: Option<&Host>) -> Result<Node, LocalError> {
+    /// Creates a formatted node without starting it; `listeners` are the listeners of all nodes, this one's at `id - 1`.
+    fn node(
+        &self,
+        id: usize,
+        listeners: &[Listeners],
+        host: Option<&Host>,
+    ) -> Result<Node, LocalError> {
         let class_path = class_path()?;
         let data_dir = self.dir.join("data");
         let properties = self.dir.join("server.properties");
         let logging = self.dir.join("log4j2.yaml");
-        write(&properties, &self.properties(id, doors, &data_dir))?;
+        write(&properties, &self.properties(id, listeners, &data_dir))?;
         write(&logging, LOGGING)?;
-        format(&class_path, &properties, &logging, doors.len())?;
+        format(&class_path, &properties, &logging, listeners.len())?;
         let mut args: Vec<OsString> = Vec::new();
         args.extend(SERVER_HEAP.map(OsString::from));
         args.extend(PERFORMANCE.map(OsString::from));
@@ -141,15 +147,15 @@ impl KafkaOptions {
         if let Some(host) = host {
             host.settle(&mut launch);
         }
-        let kafka = doors[id - 1].kafka;
+        let kafka = listeners[id - 1].kafka;
         Ok(Node::new(launch, kafka, None, data_dir, READY_BOUND))
     }
 
     /// The values of the shipped `config/server.properties`, with ports and folder of our own.
-    fn properties(&self, id: usize, doors: &[Doors], data_dir: &Path) -> String {
-        let Doors { kafka, controller } = doors[id - 1];
-        let quorum = quorum(doors);
-        let factor = doors.len().min(3);
+    fn properties(&self, id: usize, listeners: &[Listeners], data_dir: &Path) -> String {
+        let Listeners { kafka, controller } = listeners[id - 1];
+        let quorum = quorum(listeners);
+        let factor = listeners.len().min(3);
         let in_sync = factor.min(2);
         let mut text = format!(
             "process.roles=broker,controller\n\
@@ -233,13 +239,13 @@ fn logging_flag(file: &Path) -> String {
 
 /// Returns the controller quorum setting. A single node can be formatted as a standalone quorum; several are listed as
 /// voters.
-fn quorum(doors: &[Doors]) -> String {
-    match doors {
+fn quorum(listeners: &[Listeners]) -> String {
+    match listeners {
         [one] => format!("controller.quorum.bootstrap.servers={}", one.controller),
         several => {
             let voters = several.iter().zip(1..);
             let voters: Vec<String> = voters
-                .map(|(doors, id)| format!("{id}@{}", doors.controller))
+                .map(|(listeners, id)| format!("{id}@{}", listeners.controller))
                 .collect();
             format!("controller.quorum.voters={}", voters.join(","))
         }
@@ -279,11 +285,11 @@ mod tests {
     fn settings_follow_the_shipped_ones_so_that_they_win() {
         let options = KafkaOptions::new("/nowhere").with("num.partitions", "4");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let doors = Doors {
+        let listeners = Listeners {
             kafka: address,
             controller: address,
         };
-        let text = options.properties(1, &[doors], Path::new("/data"));
+        let text = options.properties(1, &[listeners], Path::new("/data"));
         let shipped = text.find("num.partitions=1").unwrap();
         let ours = text.find("num.partitions=4").unwrap();
         assert!(shipped < ours);

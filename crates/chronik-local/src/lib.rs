@@ -10,7 +10,7 @@ mod error;
 pub mod foreign;
 mod host;
 pub mod kafka;
-pub mod log_police;
+pub mod log_check;
 mod node;
 mod paths;
 mod ports;
@@ -20,7 +20,7 @@ pub mod processors;
 mod store;
 pub mod wait;
 
-pub use chronik::{ChronikOptions, Doors};
+pub use chronik::{ChronikOptions, Listeners};
 pub use cluster::Cluster;
 pub use error::LocalError;
 pub use host::Host;

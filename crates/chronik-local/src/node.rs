@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::error::LocalError;
-use crate::log_police;
+use crate::log_check;
 use crate::probe;
 use crate::process::{Launch, Process, Sample};
 use crate::wait;
@@ -223,7 +223,7 @@ impl Node {
 
     /// Returns this node's error and panic lines that do not match `announced`.
     pub fn unannounced_errors(&self, announced: &[&str]) -> Result<Vec<String>, LocalError> {
-        log_police::unannounced(&self.launch.log, announced)
+        log_check::unannounced(&self.launch.log, announced)
     }
 
     fn running(&self) -> &Process {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_wal::{
-    Index, Kind, Notice, Options, Record, Retention, Row, SegmentChange, Task, Trim, Visitor,
+    Index, Kind, Options, Record, Retention, Row, SegmentChange, Task, Trim, Visitor, WalEvent,
     Writer,
 };
 
@@ -291,7 +291,7 @@ fn ns_on_cpu(thread: &Path) -> Option<u64> {
 struct BenchLog {
     writer: Writer<u64>,
     index: Index,
-    notices: Receiver<Notice<u64>>,
+    notices: Receiver<WalEvent<u64>>,
     body: Bytes,
     next_index: u64,
     last_token: u64,
@@ -376,7 +376,7 @@ impl BenchLog {
         let token = self.submit(records)?;
         loop {
             match self.notices.recv()? {
-                Notice::Durable(tasks) => {
+                WalEvent::Durable(tasks) => {
                     let done = tasks.iter().any(|task| task.token == token);
                     for (group, row) in tasks.into_iter().flat_map(|task| task.rows) {
                         self.index.insert(group, row);
@@ -385,10 +385,10 @@ impl BenchLog {
                         return Ok(());
                     }
                 }
-                Notice::Segment(change) => self.follow(change)?,
-                Notice::Checkpointed { .. } | Notice::Rewritten { .. } => {}
-                Notice::Damaged { damage, .. } => return Err(damage.into()),
-                Notice::Failed(error) => return Err(error.into()),
+                WalEvent::Segment(change) => self.follow(change)?,
+                WalEvent::Checkpointed { .. } | WalEvent::Rewritten { .. } => {}
+                WalEvent::Damaged { damage, .. } => return Err(damage.into()),
+                WalEvent::Failed(error) => return Err(error.into()),
             }
         }
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::error::OpenError;
 use crate::frame::{u32_at, u64_at};
 use crate::io::replace_file;
-use crate::ledger::GroupState;
+use crate::manifest::GroupState;
 use crate::record::{GroupUid, Trim};
 use crate::segment::{FORMAT_VERSION, LSN_MAX, check_format};
 

@@ -11,14 +11,14 @@ use std::sync::Arc;
 
 use crate::error::{ReadError, WalError};
 use crate::frame::{RECORD_HEADER_BYTES, RecordHeader, write_record};
-use crate::helper::{Report, failed, remove_if_there};
 use crate::io::{
     AlignedBuffer, blocks_up, create_reserved, open_write, random_salt, replace_file,
     sync_directory,
 };
 use crate::jobs::Jobs;
-use crate::ledger::Span;
 use crate::limits::BLOCK_BYTES;
+use crate::maintenance::{Report, failed, remove_if_there};
+use crate::manifest::Span;
 use crate::open_files::OpenFiles;
 use crate::record::{GroupUid, Row};
 use crate::rewrite::{Rewrite, Rewritten};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-use crate::ledger::share;
+use crate::manifest::share;
 use crate::notice::SegmentChange;
 use crate::plan::{Part, Pick, Plan};
 use crate::record::{GroupUid, Row, Trim};

@@ -5,8 +5,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use crate::helper::Job;
 use crate::limits::QUEUE_JOBS;
+use crate::maintenance::Job;
 
 /// The sending end, held by all other threads.
 #[derive(Debug, Clone)]

@@ -5,7 +5,7 @@
 //!
 //! A shard submits [`Task`]s to the [`Writer`], which queues them and never blocks. The WAL thread makes one frame (a
 //! group commit) of everything that is queued, appends it, fsyncs it, and notifies the owner's sink:
-//! [`Notice::Durable`] with a [`Row`] per entry. The shard inserts the rows into its [`Index`]. To read, the caller
+//! [`WalEvent::Durable`] with a [`Row`] per entry. The shard inserts the rows into its [`Index`]. To read, the caller
 //! gets a [`Plan`] from the index and passes it to a [`Reader`] on a thread that may block. An entry that is not
 //! durable has no row, so it cannot be read.
 //!
@@ -41,7 +41,7 @@
 //!   above it.
 //! - [`Index::reset`], [`Index::trim`] and [`Index::remove`] are called once the corresponding records are durable;
 //!   rows and segment changes are applied in the order of the notices.
-//! - After [`Notice::Failed`] the process stops. The kernel may report a lost write only once, so a retry could
+//! - After [`WalEvent::Failed`] the process stops. The kernel may report a lost write only once, so a retry could
 //!   acknowledge lost data.
 //! - Retriable writes stay within [`Writer::room_for_records`]: the rest of the space is for trimming, without which
 //!   nothing is ever freed.
@@ -54,24 +54,25 @@
 //! place.
 
 mod appender;
+mod block_cache;
 mod checkpoint;
-mod convoy;
 mod cursor;
 mod defrag;
-mod demand;
 mod error;
 mod frame;
-mod helper;
 mod index;
 mod io;
 mod jobs;
-mod ledger;
 mod limits;
+mod maintenance;
+mod manifest;
 mod notice;
 mod open_files;
 mod options;
 mod plan;
 mod pool;
+mod preallocation_rate;
+mod read_session;
 mod reader;
 mod record;
 mod recovery;
@@ -80,15 +81,15 @@ mod scan;
 mod sealed;
 mod segment;
 mod stats;
-mod window;
 mod writer;
 
-pub use convoy::Convoy;
+pub use block_cache::ReadAhead;
 pub use error::{Damage, OpenError, ReadError, Refused, RefusedReason, WalError};
 pub use index::{Extent, From, Index, Retention, SealedPiece};
-pub use notice::{Notice, SegmentChange};
+pub use notice::{SegmentChange, WalEvent};
 pub use options::{IoMode, Options};
 pub use plan::Plan;
+pub use read_session::ReadSession;
 pub use reader::{Reader, StoredEntry};
 pub use record::{Durable, GroupUid, Kind, Record, Row, Task, Trim, flags};
 pub use recovery::{Recovered, RecoveredGroup, Visitor, open};
@@ -98,5 +99,4 @@ pub use rewrite::{Rewrite, RewriteOrder, Rewritten};
 pub use sealed::Place;
 pub use segment::Segment;
 pub use stats::Stats;
-pub use window::ReadAhead;
 pub use writer::Writer;

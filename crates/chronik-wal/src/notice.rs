@@ -9,7 +9,7 @@ use crate::segment::Segment;
 
 /// An event of the log. The sink is called on the WAL thread and must not block.
 #[derive(Debug)]
-pub enum Notice<T> {
+pub enum WalEvent<T> {
     /// These tasks are on disk, in the order in which they were submitted.
     Durable(Vec<Durable<T>>),
     /// The set of segments changed: hand it to [`crate::Index::apply`].
@@ -28,7 +28,7 @@ pub enum Notice<T> {
     Failed(WalError),
 }
 
-/// See [`Notice::Segment`].
+/// See [`WalEvent::Segment`].
 #[derive(Debug)]
 pub enum SegmentChange {
     /// Rows may now point into this segment. After the first one this is a roll: a good

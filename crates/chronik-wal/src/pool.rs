@@ -6,9 +6,9 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::helper::remove_if_there;
 use crate::io::{AlignedBuffer, create_reserved, open_write, sync_directory};
 use crate::limits::HELPER_STEP_BYTES;
+use crate::maintenance::remove_if_there;
 
 /// Number of recycled segments that are kept beyond the wanted number.
 const SURPLUS: usize = 2;

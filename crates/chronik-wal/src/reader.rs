@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use chronik_fault::{Fault, Planted};
 
-use crate::convoy::{Convoy, Reach};
+use crate::block_cache::{self, CacheCursor, Windows};
 use crate::cursor::RowCursor;
 use crate::error::{Damage, ReadError};
 use crate::frame::RECORD_HEADER_BYTES;
@@ -17,9 +17,9 @@ use crate::io::usize_of;
 use crate::limits::{READ_GAP_BYTES, READ_MAX_BYTES};
 use crate::options::Options;
 use crate::plan::{Chosen, Pick, Plan, count_within};
+use crate::read_session::{Reach, ReadSession};
 use crate::record::{GroupUid, Row};
 use crate::segment::Segment;
-use crate::window::{self, Visit, Windows};
 
 /// Maximum bytes of a plan's entries that are read and passed on in one batch.
 const EACH_BYTES: u64 = 4 << 20;
@@ -73,7 +73,7 @@ impl Reader {
     /// Reads a plan up to its first damaged entry, and fails if nothing comes before that. Call it where blocking is
     /// allowed.
     pub fn read(&self, plan: &Plan) -> Result<Vec<StoredEntry>, ReadError> {
-        let choice = self.choose(plan, &mut Convoy::default());
+        let choice = self.choose(plan, &mut ReadSession::default());
         self.read_chosen(&mut self.windows.visit(), plan, choice)
     }
 
@@ -82,13 +82,16 @@ impl Reader {
     pub fn read_together(
         &self,
         plans: &[Plan],
-        convoy: &mut Convoy,
+        read_session: &mut ReadSession,
     ) -> Vec<Result<Vec<StoredEntry>, ReadError>> {
         if plans.len() > 1 {
-            self.admit(plans, convoy);
+            self.admit(plans, read_session);
         }
-        convoy.next_turn();
-        let choices: Vec<_> = plans.iter().map(|plan| self.choose(plan, convoy)).collect();
+        read_session.next_turn();
+        let choices: Vec<_> = plans
+            .iter()
+            .map(|plan| self.choose(plan, read_session))
+            .collect();
         let pieces = choices
             .iter()
             .flat_map(|choice| &choice.chosen)
@@ -100,7 +103,7 @@ impl Reader {
             let Chosen { segment, rows } = choice.chosen.last()?;
             Some((*segment, end_of(rows.last()?)))
         });
-        convoy.ahead = convoy.pace.step(&self.windows, &windows, stops);
+        read_session.ahead = read_session.pace.step(&self.windows, &windows, stops);
         let both = plans.iter().zip(choices);
         both.map(|(plan, choice)| self.read_chosen(&mut windows, plan, choice))
             .collect()
@@ -143,35 +146,35 @@ impl Reader {
 
     /// Adds new groups to the session at the position where their plans begin; otherwise a first request would read the
     /// maximum from each group.
-    fn admit(&self, plans: &[Plan], convoy: &mut Convoy) {
+    fn admit(&self, plans: &[Plan], read_session: &mut ReadSession) {
         for plan in plans {
             // A read error is reported later, by the actual read.
-            if convoy.index_of(plan.group).is_none()
+            if read_session.index_of(plan.group).is_none()
                 && let Some(first) = plan.first_row()
             {
-                convoy.note(plan.group, &first, self.reach);
+                read_session.note(plan.group, &first, self.reach);
             }
         }
     }
 
-    fn choose<'a>(&self, plan: &'a Plan, convoy: &mut Convoy) -> Choice<'a> {
-        let near = |rows: &[Row]| convoy.count_near(plan.group, rows, self.reach);
+    fn choose<'a>(&self, plan: &'a Plan, read_session: &mut ReadSession) -> Choice<'a> {
+        let near = |rows: &[Row]| read_session.count_near(plan.group, rows, self.reach);
         let mut errors = Vec::new();
-        let mut chosen = plan.choose(convoy.index_of(plan.group), &near, &mut errors);
+        let mut chosen = plan.choose(read_session.index_of(plan.group), &near, &mut errors);
         if self.planted.is(Fault::BatchSkippedAtRoll) {
             for later in chosen.iter_mut().skip(1) {
                 later.rows.remove(0);
             }
         }
         if let Some(newest) = chosen.last().and_then(|chosen| chosen.rows.last()) {
-            convoy.note(plan.group, newest, self.reach);
+            read_session.note(plan.group, newest, self.reach);
         }
         Choice { chosen, errors }
     }
 
     fn read_chosen(
         &self,
-        windows: &mut Visit<'_>,
+        windows: &mut CacheCursor<'_>,
         plan: &Plan,
         Choice { chosen, mut errors }: Choice<'_>,
     ) -> Result<Vec<StoredEntry>, ReadError> {
@@ -204,7 +207,7 @@ struct Choice<'a> {
 
 /// Adds entries of one segment, up to the first that cannot be read. Erased entries have no bytes.
 fn read_entries(
-    windows: &mut Visit<'_>,
+    windows: &mut CacheCursor<'_>,
     group: GroupUid,
     segment: &Segment,
     rows: &[Row],
@@ -239,7 +242,7 @@ fn runs(rows: &[Row]) -> impl Iterator<Item = &[Row]> {
         let start = start_of(&rows[0]);
         let count_until = |end| rows.partition_point(|row| end_of(row) <= end);
         let longest = &rows[..count_until(start + READ_MAX_BYTES).max(1)];
-        count_until(window::uncopied_end(stretch_of(longest)))
+        count_until(block_cache::uncopied_end(stretch_of(longest)))
     };
     rows.chunk_by(are_near)
         .filter(|neighbours| !neighbours[0].is_erased())
@@ -256,7 +259,7 @@ fn split(mut rows: &[Row], count: impl Fn(&[Row]) -> usize) -> impl Iterator<Ite
 
 /// Adds one record for each row, with its header.
 fn read_run(
-    windows: &mut Visit<'_>,
+    windows: &mut CacheCursor<'_>,
     segment: &Segment,
     rows: &[Row],
     records: &mut Vec<Bytes>,

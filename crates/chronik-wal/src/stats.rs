@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::demand::Written;
+use crate::preallocation_rate::Written;
 
 /// A snapshot of the counters.
 #[derive(Debug, Clone, Default)]

@@ -68,7 +68,7 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
             })
     }
 
-    /// Requests a rewrite of entries at the next checkpoint; [`crate::Notice::Rewritten`] reports how far it got.
+    /// Requests a rewrite of entries at the next checkpoint; [`crate::WalEvent::Rewritten`] reports how far it got.
     pub fn rewrite(&self, order: RewriteOrder) -> Result<(), RefusedReason> {
         self.send(Command::Rewrite(order))
             .map_err(|(reason, _)| reason)

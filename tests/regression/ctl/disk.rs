@@ -19,7 +19,10 @@ fn a_disk_that_is_nearly_full_is_a_reason_until_there_is_room_again() {
         .with("wal.pool_segments", "1");
     let home = test_dir();
     let broker = Broker::of(options.start().expect("a node on a small disk"), dir);
-    let admin = broker.admin_address().expect("an admin door").to_string();
+    let admin = broker
+        .admin_address()
+        .expect("an admin listener")
+        .to_string();
     let ctl = |line: &[&str]| run(command(&home).args(["--admin", &admin]).args(line), &home);
     let reasons = || {
         let health = ctl(&["health", "-o", "json"]);

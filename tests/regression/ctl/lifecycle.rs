@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use chronik_local::{ChronikOptions, Doors, Node, probe, wait};
+use chronik_local::{ChronikOptions, Listeners, Node, probe, wait};
 use kafka_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
 };
@@ -107,10 +107,13 @@ fn a_second_process_with_a_live_node_id_is_refused() {
     let peer_of = |id| status(three.cluster.node(id)).unwrap()["peer_address"].clone();
     let [first, third] = [1, 3].map(|id| peer_of(id).as_str().unwrap().to_owned());
     for dir in [empty, copy] {
-        let doors = Doors::free().unwrap();
-        let peers = format!("1@{first},2@{},3@{third}", doors.peer);
+        let listeners = Listeners::free().unwrap();
+        let peers = format!("1@{first},2@{},3@{third}", listeners.peer);
         let options = ChronikOptions::new(server(), &dir).with("node.id", "2");
-        let launch = options.with("cluster.peers", &peers).launch(doors).unwrap();
+        let launch = options
+            .with("cluster.peers", &peers)
+            .launch(listeners)
+            .unwrap();
         let ended = launch.spawn().unwrap().await_end(CHANGE_BOUND).unwrap();
         assert_eq!(ended.code(), Some(2), "{}", launch.log_tail());
         assert!(launch.log_tail().contains("node id 2 is in use"));

@@ -216,7 +216,7 @@ fn nonsense(path: &str, parameters: &Value) -> Vec<(String, String)> {
 
 /// Streams cluster events from now on from a node over HTTP: one object per line, until the caller disconnects.
 pub(super) fn events(address: &str) -> impl Iterator<Item = Value> + use<> {
-    let mut stream = TcpStream::connect(address).expect("the door is open");
+    let mut stream = TcpStream::connect(address).expect("the port is open");
     let bound = stream.set_read_timeout(Some(Duration::from_secs(20)));
     bound.expect("a bound on reads");
     let request = b"GET /v1/cluster/events HTTP/1.1\r\nhost: localhost\r\n\r\n";
@@ -234,7 +234,7 @@ pub(super) fn events(address: &str) -> impl Iterator<Item = Value> + use<> {
 
 /// One request on a connection of its own.
 fn http(address: &str, verb: &str, path: &str, body: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(address).expect("the door is open");
+    let mut stream = TcpStream::connect(address).expect("the port is open");
     stream
         .set_read_timeout(Some(Duration::from_secs(20)))
         .expect("a bound on reads");

@@ -110,7 +110,7 @@ impl Three {
 
     fn admin(&self, id: usize) -> String {
         let address = self.cluster.node(id).admin_address();
-        address.expect("Chronik has an admin door").to_string()
+        address.expect("Chronik has an admin listener").to_string()
     }
 
     /// Returns a command for the tool with a clean environment.

@@ -484,7 +484,7 @@ fn copied_from(four: &Three, node: usize) -> u64 {
         .cluster
         .node(node)
         .admin_address()
-        .expect("an admin door");
+        .expect("an admin listener");
     wait::until("a counter", CHANGE_BOUND, || {
         let page = probe::http_ok(admin, "/metrics")?;
         let name = "chronik_raft_catch_up_bytes_total ";

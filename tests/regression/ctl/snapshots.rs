@@ -28,7 +28,7 @@ impl Three {
 
     /// Returns the raw body of a response of the HTTP API.
     fn download(&self, asked: usize, path: &str) -> Vec<u8> {
-        let mut stream = TcpStream::connect(self.admin(asked)).expect("the door is open");
+        let mut stream = TcpStream::connect(self.admin(asked)).expect("the port is open");
         // An HTTP/1.0 response is not chunked.
         write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("it is asked");
         let mut answer = Vec::new();
@@ -103,7 +103,7 @@ fn nodes_and_clusters_come_back_from_snapshots() {
     assert_eq!(
         three.run(&["snapshot", "create"]).code,
         4,
-        "nobody said yes"
+        "it was not confirmed"
     );
     let made = three.snapshots(&["snapshot", "create", "--yes"]);
     let groups: Vec<&Value> = made.iter().map(|(_, file)| &file["groups"]).collect();

@@ -85,7 +85,7 @@ fn measure(
     let address = cluster
         .node(1)
         .admin_address()
-        .expect("Chronik has an admin door");
+        .expect("Chronik has an admin listener");
     let mut took = Vec::with_capacity(runs);
     for _ in 0..runs {
         let mut command = Command::new(tool);

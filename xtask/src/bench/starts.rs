@@ -160,7 +160,7 @@ impl Starts {
         cluster.spawn(ids)?;
         cluster.await_ready(ids)?;
         let elections = elections(cluster, running)?;
-        let last = ids.last().expect("somebody starts");
+        let last = ids.last().expect("a node starts");
         create(cluster, *last, topic)?;
         produce(cluster, running, topic)?;
         self.note(begun, elections);

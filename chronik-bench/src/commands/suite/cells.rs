@@ -8,7 +8,7 @@ use crate::commands::compare::result_dirs;
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::model::BenchResult;
-use crate::report::Story;
+use crate::report::RunData;
 use crate::store::read_result;
 
 /// Identifies a result; the result's name in the folder holds the same fields.
@@ -75,11 +75,16 @@ impl Cells {
     }
 
     /// Returns the plot data of the round with the median rate.
-    pub(super) fn middle_story(&self, workload: &str, target: &str, rounds: u32) -> Option<Story> {
+    pub(super) fn middle_story(
+        &self,
+        workload: &str,
+        target: &str,
+        rounds: u32,
+    ) -> Option<RunData> {
         let mut cells = self.rounds_of(workload, target, rounds);
         let rate = |cell: &&Cell| cell.result.throughput.headline_per_second;
         cells.sort_by(|one, other| rate(one).total_cmp(&rate(other)));
-        Story::read(&cells.get(cells.len() / 2)?.dir).ok()
+        RunData::read(&cells.get(cells.len() / 2)?.dir).ok()
     }
 
     fn rounds_of(&self, workload: &str, target: &str, rounds: u32) -> Vec<&Cell> {

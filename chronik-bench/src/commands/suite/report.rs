@@ -294,7 +294,7 @@ fn table(state: &State, cells: &Cells, workload: &str) -> Table {
     table
 }
 
-fn stories(state: &State, cells: &Cells, workload: &str) -> Vec<crate::report::Story> {
+fn stories(state: &State, cells: &Cells, workload: &str) -> Vec<crate::report::RunData> {
     let targets = state.suite.targets.iter();
     targets
         .filter_map(|target| cells.middle_story(workload, &target.name, state.rounds))

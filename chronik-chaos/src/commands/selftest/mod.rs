@@ -2,8 +2,8 @@
 //! server.
 
 mod anomalies;
-mod hunts;
 mod killed;
+mod mutant_matrix;
 mod page;
 
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use crate::run::Plan;
 use crate::scenario::Scenario;
 use crate::target::Mutant;
 
-pub(crate) use hunts::{HUNTS, Hunt};
+pub(crate) use mutant_matrix::{HUNTS, Hunt};
 
 /// Scenarios are randomized, so each gets this many tries before the mutant counts as undetected by it.
 const TRIES: u32 = 3;
@@ -80,7 +80,7 @@ fn chosen(wanted: &[String]) -> Result<Vec<&'static Hunt>, CommandFault> {
         let is_it = |hunt: &&Hunt| hunt.mutant.to_string() == *name || hunt.number == name;
         HUNTS.iter().find(is_it).ok_or_else(|| {
             CommandFault::Usage(format!(
-                "nobody hunts `{name}`; `chronik-chaos list --mutants` shows who is hunted"
+                "no scenario targets `{name}`; see `chronik-chaos list --mutants`"
             ))
         })
     };

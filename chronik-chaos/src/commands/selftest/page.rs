@@ -40,7 +40,7 @@ impl Row {
                 self.runs.len(),
                 findings(&ended.verdict)
             ),
-            None => format!("nobody in {} runs", self.runs.len()),
+            None => format!("not detected in {} runs", self.runs.len()),
         };
         format!(
             "{mark} {:<4} {:<26} caught by {by}",
@@ -113,7 +113,7 @@ pub(super) fn page(commit: &str, rows: &[Row], clean: &[Clean]) -> String {
                 format!("`{}`", ended.verdict.scenario),
                 findings(&ended.verdict),
             ),
-            None => ("**nobody**".to_owned(), "-".to_owned()),
+            None => ("**not detected**".to_owned(), "-".to_owned()),
         };
         let _ = writeln!(
             page,

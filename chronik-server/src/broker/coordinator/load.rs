@@ -8,7 +8,7 @@ use chronik_core::partition::batch as batches;
 
 use super::batch;
 use crate::broker::{
-    Broker, Convoy, FetchLimits, Fetched, GroupError, ReadError, ReadPartition, Source,
+    Broker, FetchLimits, Fetched, GroupError, ReadError, ReadPartition, ReadSession, Source,
 };
 
 const READ_BYTES: usize = 4 << 20;
@@ -136,7 +136,7 @@ async fn read(
         max_wait: Duration::ZERO,
     };
     broker
-        .fetch(vec![partition], limits, &mut Convoy::default())
+        .fetch(vec![partition], limits, &mut ReadSession::default())
         .await
         .pop()
         .expect("one answer for one partition")

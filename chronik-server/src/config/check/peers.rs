@@ -66,7 +66,7 @@ fn unusable_addresses(config: &Config) -> Option<Broken> {
     let unusable = |peer: &&Peer| peer.endpoint.is_wildcard() || peer.endpoint.port() == 0;
     let peer = config.cluster.peers.iter().find(unusable)?;
     list(format!(
-        "`cluster.peers` names \"{peer}\", an address nobody can connect to; \
+        "`cluster.peers` names \"{peer}\", an address that cannot be connected to; \
          write the host and port by which other nodes reach node {}, like \"{}@node-{}.example:9192\"",
         peer.id, peer.id, peer.id
     ))
@@ -93,7 +93,7 @@ fn advertised(config: &Config) -> Option<Broken> {
         Some(advertised) if advertised.is_wildcard() || advertised.port() == 0 => Some((
             "peer.advertised",
             format!(
-                "`peer.advertised` = \"{advertised}\" is an address nobody can connect to; \
+                "`peer.advertised` = \"{advertised}\" is an address that cannot be connected to; \
                  write the name by which other nodes reach this one, like \"node-1.example:9192\""
             ),
         )),

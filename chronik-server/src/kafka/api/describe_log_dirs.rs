@@ -46,7 +46,7 @@ pub(in crate::kafka) async fn handle(
         .collect();
     let (total_bytes, usable_bytes) = space(call);
     let result = DescribeLogDirsResult::default()
-        .with_log_dir(text(&call.door.log_dir.to_string_lossy()))
+        .with_log_dir(text(&call.kafka.log_dir.to_string_lossy()))
         .with_topics(topics)
         .with_total_bytes(total_bytes)
         .with_usable_bytes(usable_bytes);
@@ -81,7 +81,7 @@ fn groups((topic, indexes): &Wanted) -> impl Iterator<Item = GroupUid> {
 
 /// Returns the file system's total and available bytes; -1 if unknown.
 fn space(call: &Call) -> (i64, i64) {
-    let Ok(space) = rustix::fs::statvfs(&call.door.log_dir) else {
+    let Ok(space) = rustix::fs::statvfs(&call.kafka.log_dir) else {
         return (-1, -1);
     };
     let bytes = |blocks: u64| {

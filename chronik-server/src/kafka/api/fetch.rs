@@ -14,13 +14,13 @@ use chronik_core::partition::batch::{self, Compression};
 
 use super::convert::broker_id;
 use super::redirect;
-use crate::broker::{Convoy, FetchLimits, Fetched, ReadError, ReadPartition, Source, View};
+use crate::broker::{FetchLimits, Fetched, ReadError, ReadPartition, ReadSession, Source, View};
 use crate::kafka::budget::Share;
 use crate::kafka::call::Call;
 use crate::kafka::dispatch::Outcome;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::fetch_order::Turn;
 use crate::kafka::response::Hold;
-use crate::kafka::turn::Turn;
 use crate::metrics::FetchPhase;
 pub(in crate::kafka) use request::FetchRequest;
 use request::{FetchPartition, FetchTopic, TopicKey};
@@ -55,7 +55,7 @@ pub(in crate::kafka) async fn handle(call: Call, request: FetchRequest, mut turn
             &[],
         ));
     }
-    let mut topics = fetch(&call, request, &mut turn.convoy).await;
+    let mut topics = fetch(&call, request, &mut turn.read_session).await;
     let share = take_share(&call, &mut topics);
     note(&call, &topics);
     let hints = topics
@@ -81,7 +81,7 @@ pub(in crate::kafka) async fn handle(call: Call, request: FetchRequest, mut turn
 fn take_share(call: &Call, topics: &mut [TopicAnswer]) -> Option<Share> {
     let rows = || topics.iter().flat_map(|topic| &topic.partitions);
     let share = call
-        .door
+        .kafka
         .answers
         .try_take(rows().map(PartitionAnswer::record_bytes).sum());
     if share.is_none() {
@@ -98,7 +98,7 @@ fn take_share(call: &Call, topics: &mut [TopicAnswer]) -> Option<Share> {
 }
 
 fn note(call: &Call, topics: &[TopicAnswer]) {
-    let metrics = &call.door.metrics().fetch;
+    let metrics = &call.kafka.metrics().fetch;
     metrics
         .latency
         .at(FetchPhase::Total)
@@ -109,7 +109,11 @@ fn note(call: &Call, topics: &[TopicAnswer]) {
     }
 }
 
-async fn fetch(call: &Call, request: FetchRequest, convoy: &mut Convoy) -> Vec<TopicAnswer> {
+async fn fetch(
+    call: &Call,
+    request: FetchRequest,
+    read_session: &mut ReadSession,
+) -> Vec<TopicAnswer> {
     let view = call.broker().view();
     let rack = request.rack.as_deref();
     let mut reads = Vec::new();
@@ -147,7 +151,11 @@ async fn fetch(call: &Call, request: FetchRequest, convoy: &mut Convoy) -> Vec<T
         max_bytes,
         max_wait: Duration::from_millis(max_wait_ms as u64),
     };
-    let mut fetched = call.broker().fetch(reads, limits, convoy).await.into_iter();
+    let mut fetched = call
+        .broker()
+        .fetch(reads, limits, read_session)
+        .await
+        .into_iter();
     let mut answer = |row: Row| match row {
         Row::Settled(answer) => answer,
         Row::Read(index) => answer(

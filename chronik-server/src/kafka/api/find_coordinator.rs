@@ -9,7 +9,7 @@ use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
 
 const GROUP: i8 = 0;
-const NOBODY: BrokerId = BrokerId(-1);
+const NO_NODE: BrokerId = BrokerId(-1);
 /// From this version on a request has several keys, and the response is a list.
 const MANY_FROM: i16 = 4;
 
@@ -54,7 +54,7 @@ async fn find(call: &Call, key_type: i8, key: StrBytes) -> Coordinator {
 fn refused(key: StrBytes, error: ErrorCode, message: &str) -> Coordinator {
     Coordinator::default()
         .with_key(key)
-        .with_node_id(NOBODY)
+        .with_node_id(NO_NODE)
         .with_port(-1)
         .with_error_code(error.number())
         .with_error_message(Some(text(message)))

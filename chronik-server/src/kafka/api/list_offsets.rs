@@ -198,7 +198,7 @@ async fn look_inside(
     loop {
         let bytes = bytes.clone();
         let search = move || first_record(&bytes, timestamp_ms, bounds, lane);
-        match call.door.lookup_decompression.run(lane, search).await {
+        match call.kafka.lookup_decompression.run(lane, search).await {
             Ok(place) => return place,
             Err(larger) => lane = larger,
         }

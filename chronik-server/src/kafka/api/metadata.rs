@@ -36,7 +36,7 @@ const NULL_NAME_FROM: i16 = 12;
 /// which this node detects at the same time or a few milliseconds later.
 const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
 const NEWS_WITHIN: Duration = Duration::from_millis(20);
-const NOBODY: BrokerId = BrokerId(-1);
+const NO_NODE: BrokerId = BrokerId(-1);
 /// These topics are never created automatically by a metadata request.
 const INTERNAL_TOPICS: [&str; 2] = [OFFSETS_TOPIC, "__transaction_state"];
 /// The versions in which this API carries the cluster's authorized operations.
@@ -109,7 +109,7 @@ async fn settled_view(call: &Call, asked: Option<&[MetadataRequestTopic]>) -> Ar
         Some(asked) => asked.iter().filter_map(named).collect(),
     };
     let partitions = topics.iter().flat_map(|topic| &topic.partitions);
-    call.broker().await_heirs(partitions.collect()).await;
+    call.broker().await_leaders(partitions.collect()).await;
     call.broker().view()
 }
 
@@ -263,7 +263,7 @@ impl Answer<'_> {
         MetadataResponsePartition::default()
             .with_error_code(error.number())
             .with_partition_index(index as i32)
-            .with_leader_id(leader.node.map_or(NOBODY, broker_id))
+            .with_leader_id(leader.node.map_or(NO_NODE, broker_id))
             .with_leader_epoch(leader.epoch)
             .with_isr_nodes(in_sync.collect())
             .with_replica_nodes(replicas)

@@ -24,7 +24,7 @@ use crate::clock::wall_ms;
 use crate::kafka::call::Call;
 use crate::kafka::dispatch::{CloseReason, Outcome, Reply};
 use crate::kafka::error_code::ErrorCode;
-use crate::kafka::turn::Turns;
+use crate::kafka::fetch_order::Turns;
 use crate::metrics::{Operation, ProducePhase};
 pub(in crate::kafka) use request::ProduceRequest;
 use request::{PartitionData, TopicData};
@@ -54,7 +54,7 @@ pub(in crate::kafka) fn start(call: Call, request: ProduceRequest, turns: &mut T
     let pause = turns.pause_reading();
     Box::pin(async move {
         let rows =
-            validation::validate_off_thread(&call.door.produce_decompression, rows, now_ms).await;
+            validation::validate_off_thread(&call.kafka.produce_decompression, rows, now_ms).await;
         let progress = hand_over(&call, rows, wall_ms());
         drop(pause);
         respond(call, acks, topics, progress, deadline).await
@@ -69,7 +69,7 @@ async fn respond(
     deadline: Instant,
 ) -> Outcome {
     let answers = settle(&call, topics, progress, deadline).await;
-    let latency = &call.door.metrics().produce.latency;
+    let latency = &call.kafka.metrics().produce.latency;
     latency
         .at(ProducePhase::Total)
         .observe(call.arrived_at.elapsed());
@@ -149,7 +149,7 @@ fn hand_over(call: &Call, rows: Vec<Row>, now_ms: i64) -> Vec<Progress> {
     });
     let progress = progress.collect();
     call.broker().append(appends);
-    let latency = &call.door.metrics().produce.latency;
+    let latency = &call.kafka.metrics().produce.latency;
     latency
         .at(ProducePhase::Check)
         .observe(call.arrived_at.elapsed());
@@ -272,7 +272,7 @@ async fn settle(
 impl Pending {
     async fn settle(self, call: &Call, deadline: Instant) -> PartitionAnswer {
         let appended = timeout_at(deadline, self.append.wait()).await;
-        let metrics = call.door.metrics();
+        let metrics = call.kafka.metrics();
         match appended {
             Ok(Ok(appended)) => {
                 metrics.produce.batches.increment();

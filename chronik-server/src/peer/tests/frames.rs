@@ -8,7 +8,7 @@ use chronik_core::ids::NodeId;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::peer::frame::{Frame, Hello, Identity, Pulse, Question};
+use crate::peer::frame::{Frame, Hello, Identity, NodeHeartbeat, Question};
 use crate::peer::{GroupMessage, Lane};
 
 fn encoded(frame: &Frame) -> Bytes {
@@ -137,9 +137,9 @@ fn any_frame() -> impl Strategy<Value = Frame> {
     ]
 }
 
-fn any_pulse() -> impl Strategy<Value = Pulse> {
+fn any_pulse() -> impl Strategy<Value = NodeHeartbeat> {
     let parts = (any::<u64>(), any::<bool>(), any_identity());
-    parts.prop_map(|(echo, wal_ok, identity)| Pulse {
+    parts.prop_map(|(echo, wal_ok, identity)| NodeHeartbeat {
         echo,
         wal_ok,
         identity,

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::metrics::{Metrics, PeerNode};
 use crate::peer::{
-    self, Belonging, CallError, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options,
+    self, CallError, ClusterIdentity, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options,
     Peers, Refused,
 };
 
@@ -76,7 +76,7 @@ struct Node {
     metrics: Arc<Metrics>,
     wal_ok: Arc<AtomicBool>,
     is_stuck: Arc<AtomicBool>,
-    belonging: watch::Sender<Belonging>,
+    belonging: watch::Sender<ClusterIdentity>,
     stop: watch::Sender<bool>,
     running: JoinHandle<()>,
 }
@@ -89,7 +89,7 @@ impl Node {
 
     fn start_on(id: u64, cluster: Option<&str>, listener: TcpListener, limits: Limits) -> Self {
         let address = listener.local_addr().unwrap();
-        let (belonging, belongs) = watch::channel(Belonging {
+        let (belonging, belongs) = watch::channel(ClusterIdentity {
             cluster_id: cluster.map(Into::into),
             incarnation: 1,
         });

@@ -7,11 +7,11 @@ use chronik_core::ids::NodeId;
 use crate::peer::backoff::Backoff;
 use crate::peer::breaker::{Breaker, State};
 use crate::peer::limits::FAILED_DIALS;
-use crate::peer::liveness::{Doubt, Liveness, Sign, Watch};
+use crate::peer::liveness::{Liveness, LivenessSignal, SuspectReason, Watch};
 
 const NODE: NodeId = NodeId(2);
 const SUSPECT_AFTER: Duration = Duration::from_secs(1);
-const WELL: Sign = Sign::Pulse {
+const WELL: LivenessSignal = LivenessSignal::NodeHeartbeat {
     boot: 7,
     wal_ok: true,
 };
@@ -20,7 +20,7 @@ const ALIVE: Liveness = Liveness::Alive {
     boot: 7,
 };
 
-fn suspect(why: Doubt) -> Liveness {
+fn suspect(why: SuspectReason) -> Liveness {
     Liveness::Suspect { node: NODE, why }
 }
 
@@ -33,7 +33,7 @@ fn silence_is_suspicion_and_a_pulse_ends_it() {
     let deadline = start + SUSPECT_AFTER * 3 / 2;
     assert_eq!(watch.deadline(), Some(deadline));
     assert_eq!(watch.passed(start + SUSPECT_AFTER), None);
-    assert_eq!(watch.passed(deadline), Some(suspect(Doubt::Silent)));
+    assert_eq!(watch.passed(deadline), Some(suspect(SuspectReason::Silent)));
     assert_eq!(watch.deadline(), None);
     assert_eq!(watch.passed(deadline + SUSPECT_AFTER), None);
     assert_eq!(watch.sign(WELL, deadline), Some(ALIVE));
@@ -48,7 +48,7 @@ fn whoever_was_away_itself_listens_before_it_suspects() {
     assert_eq!(watch.passed(woken), None);
     let deadline = watch.deadline().expect("it is not suspected yet");
     assert!(deadline > woken && deadline < woken + SUSPECT_AFTER);
-    assert_eq!(watch.passed(deadline), Some(suspect(Doubt::Silent)));
+    assert_eq!(watch.passed(deadline), Some(suspect(SuspectReason::Silent)));
 }
 
 #[test]
@@ -57,15 +57,15 @@ fn a_stalled_node_that_falls_silent_or_dies_is_doubted_anew() {
     let mut watch = Watch::new(NODE, SUSPECT_AFTER, start);
     watch.sign(WELL, start);
     let later = start + SUSPECT_AFTER / 2;
-    let stalled = watch.sign(Sign::Stalled, later);
-    assert_eq!(stalled, Some(suspect(Doubt::Stalled)));
-    assert_eq!(watch.sign(Sign::Stalled, later), None);
+    let stalled = watch.sign(LivenessSignal::Stalled, later);
+    assert_eq!(stalled, Some(suspect(SuspectReason::Stalled)));
+    assert_eq!(watch.sign(LivenessSignal::Stalled, later), None);
     let deadline = later + SUSPECT_AFTER;
     assert_eq!(watch.deadline(), Some(deadline));
-    assert_eq!(watch.passed(deadline), Some(suspect(Doubt::Silent)));
+    assert_eq!(watch.passed(deadline), Some(suspect(SuspectReason::Silent)));
     assert_eq!(watch.deadline(), None);
-    let refused = (0..FAILED_DIALS).find_map(|_| watch.sign(Sign::DialFailed, deadline));
-    assert_eq!(refused, Some(suspect(Doubt::Refused)));
+    let refused = (0..FAILED_DIALS).find_map(|_| watch.sign(LivenessSignal::DialFailed, deadline));
+    assert_eq!(refused, Some(suspect(SuspectReason::Refused)));
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_node_that_was_never_heard_of_is_suspected_too() {
     let start = Instant::now();
     let mut watch = Watch::new(NODE, SUSPECT_AFTER, start);
     let change = watch.passed(start + SUSPECT_AFTER);
-    assert_eq!(change, Some(suspect(Doubt::Silent)));
+    assert_eq!(change, Some(suspect(SuspectReason::Silent)));
 }
 
 #[test]
@@ -81,10 +81,10 @@ fn a_broken_connection_and_two_failed_attempts_are_suspicion_at_once() {
     let now = Instant::now();
     let mut watch = Watch::new(NODE, SUSPECT_AFTER, now);
     watch.sign(WELL, now);
-    assert_eq!(watch.sign(Sign::Broken, now), None);
-    assert_eq!(watch.sign(Sign::DialFailed, now), None);
-    let change = watch.sign(Sign::DialFailed, now);
-    assert_eq!(change, Some(suspect(Doubt::Refused)));
+    assert_eq!(watch.sign(LivenessSignal::Broken, now), None);
+    assert_eq!(watch.sign(LivenessSignal::DialFailed, now), None);
+    let change = watch.sign(LivenessSignal::DialFailed, now);
+    assert_eq!(change, Some(suspect(SuspectReason::Refused)));
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_node_that_answers_is_not_suspected_for_a_door_that_is_shut() {
     let mut watch = Watch::new(NODE, SUSPECT_AFTER, now);
     for _ in 0..10 {
         watch.sign(WELL, now);
-        assert_eq!(watch.sign(Sign::DialFailed, now), None);
+        assert_eq!(watch.sign(LivenessSignal::DialFailed, now), None);
     }
 }
 
@@ -102,11 +102,14 @@ fn a_log_that_stalls_is_suspicion_although_the_node_speaks() {
     let now = Instant::now();
     let mut watch = Watch::new(NODE, SUSPECT_AFTER, now);
     watch.sign(WELL, now);
-    let stalled = Sign::Pulse {
+    let stalled = LivenessSignal::NodeHeartbeat {
         boot: 7,
         wal_ok: false,
     };
-    assert_eq!(watch.sign(stalled, now), Some(suspect(Doubt::Stalled)));
+    assert_eq!(
+        watch.sign(stalled, now),
+        Some(suspect(SuspectReason::Stalled))
+    );
     assert_eq!(watch.sign(stalled, now), None);
     assert_eq!(watch.sign(WELL, now), Some(ALIVE));
 }
@@ -116,7 +119,7 @@ fn a_new_process_is_told() {
     let now = Instant::now();
     let mut watch = Watch::new(NODE, SUSPECT_AFTER, now);
     watch.sign(WELL, now);
-    let reborn = Sign::Pulse {
+    let reborn = LivenessSignal::NodeHeartbeat {
         boot: 8,
         wal_ok: true,
     };

@@ -1,7 +1,7 @@
 //! Builds a node's data directory from snapshots. This runs while no node uses the directory, and never revives an old
 //! identity: a restored node either rejoins its cluster as a new incarnation or bootstraps a new cluster.
 
-mod reborn;
+mod restore_cluster;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use chronik_core::catalog::Catalog;
 use chronik_core::consumer_group::Image;
 use chronik_core::ids::{GroupUid, NodeId};
 
-use self::reborn::{Founding, RebornError};
+use self::restore_cluster::{Founding, RebornError};
 use super::folder::Unfinished;
 use super::format::{Cause, FormatError, Header};
 use super::part::Part;
@@ -23,7 +23,7 @@ use crate::data_dir::{DataDir, DataDirError, Identity, RESTORED_FILE};
 
 /// An operator's restore request.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct RestoreRequest {
     pub files: Vec<PathBuf>,
     /// All nodes of the cluster are lost.
     pub new_cluster: bool,
@@ -44,7 +44,7 @@ pub enum RestoreRefused {
     SeveralClusters { one: String, other: String },
     #[error("one snapshot is enough for a node that comes back: its cluster knows the rest")]
     TooMany,
-    #[error("a single node is its whole cluster: nobody could let it in again")]
+    #[error("a single node is its whole cluster: no other node could admit it again")]
     Alone,
     #[error("`cluster.id` is {configured}, but the snapshot is of cluster {found}")]
     OtherCluster { configured: String, found: String },
@@ -110,7 +110,7 @@ impl Restored {
 }
 
 /// Performs the restore, or only reports what it would do in a dry run.
-pub fn run(config: &Config, wish: &Wish) -> Result<Restoration, RestoreRefused> {
+pub fn run(config: &Config, wish: &RestoreRequest) -> Result<Restoration, RestoreRefused> {
     let directory = &config.node.data_dir;
     DataDir::check_vacant(directory)?;
     if !wish.new_cluster {
@@ -122,7 +122,7 @@ pub fn run(config: &Config, wish: &Wish) -> Result<Restoration, RestoreRefused> 
     }
     let (files, parts) = read_all(&wish.files)?;
     let header = files[0].1.header.clone();
-    let parts = reborn::newest(parts);
+    let parts = restore_cluster::newest(parts);
     let catalog = files
         .iter()
         .filter_map(|(_, content)| content.catalog.as_ref());
@@ -154,7 +154,7 @@ fn come_back(
     Ok(Beginning {
         identity: Identity {
             cluster_id: found,
-            ..Identity::nobody(config)
+            ..Identity::unjoined(config)
         },
         header: made_here(header, config),
         parts,
@@ -187,14 +187,14 @@ fn found(
         first,
         nodes,
     };
-    let reborn = reborn::reborn(parts, catalog, &founding);
+    let reborn = restore_cluster::reborn(parts, catalog, &founding);
     let parts = reborn.map_err(|error: RebornError| RestoreRefused::Reborn(Box::new(error)))?;
     Ok(Beginning {
         identity: Identity {
             cluster_id: founding.cluster_id.clone(),
             incarnation: 1,
             founders: vec![config.node.id],
-            ..Identity::nobody(config)
+            ..Identity::unjoined(config)
         },
         header: Header {
             cluster_id: founding.cluster_id,
@@ -281,7 +281,7 @@ fn read_all(paths: &[PathBuf]) -> Result<(Files, Vec<Part>), RestoreRefused> {
 /// Builds the report of the restore, as text and counts.
 fn tell(
     config: &Config,
-    wish: &Wish,
+    wish: &RestoreRequest,
     beginning: &Beginning,
     catalog: &Catalog,
     files: Files,

@@ -34,15 +34,15 @@ fn saved(place: &TempDir, id: u64, header: &Header, parts: &[Part]) -> PathBuf {
     folder.file(id)
 }
 
-fn wish(files: &[&PathBuf]) -> Wish {
-    Wish {
+fn wish(files: &[&PathBuf]) -> RestoreRequest {
+    RestoreRequest {
         files: files.iter().map(|file| (*file).clone()).collect(),
         new_cluster: false,
         dry_run: false,
     }
 }
 
-fn refusal(config: &Config, wish: &Wish) -> AdminError {
+fn refusal(config: &Config, wish: &RestoreRequest) -> AdminError {
     run(config, wish)
         .expect_err("it should be refused")
         .to_admin()
@@ -94,7 +94,7 @@ fn what_cannot_be_right_is_refused_by_name() {
     let broken = place.path().join("broken.snap");
     fs::write(&broken, damaged).unwrap();
     let missing = place.path().join("missing.snap");
-    let new_cluster = |files: &[&PathBuf]| Wish {
+    let new_cluster = |files: &[&PathBuf]| RestoreRequest {
         new_cluster: true,
         ..wish(files)
     };
@@ -132,7 +132,7 @@ fn half_a_restoration_is_no_node() {
     let (_place, config) = place();
     fs::create_dir_all(&config.node.data_dir).unwrap();
     fs::write(config.node.data_dir.join(RESTORED_FILE), "half").unwrap();
-    let refused = DataDir::open(&config).expect_err("nobody knows whose it is");
+    let refused = DataDir::open(&config).expect_err("its owner is unknown");
     assert!(matches!(refused, DataDirError::HalfRestored { .. }));
 }
 
@@ -149,7 +149,7 @@ fn a_new_cluster_begins_behind_everything_that_was_known() {
         &header(),
         &[part(1024, 55, 50), offsets.clone(), meta()],
     );
-    let wish = Wish {
+    let wish = RestoreRequest {
         new_cluster: true,
         ..wish(&[&older, &newer])
     };
@@ -162,10 +162,14 @@ fn a_new_cluster_begins_behind_everything_that_was_known() {
     );
     assert!(identity.cluster_id != "green" && identity.cluster_id == done.cluster_id);
     let restored = Restored::of(&config.node.data_dir, &identity).unwrap();
-    let parts = reborn::newest(restored.read().unwrap());
+    let parts = restore_cluster::newest(restored.read().unwrap());
     let log = |group| Log::installed(&parts[&GroupUid(group)].install.state).unwrap();
     assert_eq!((log(1024).start_offset(), log(1024).end_offset()), (57, 57));
-    assert_eq!(log(1025).end_offset(), 7, "nobody can have read so far");
+    assert_eq!(
+        log(1025).end_offset(),
+        7,
+        "no consumer can have read so far"
+    );
     assert_eq!(
         log(1025).kept(),
         Some(&(7, offsets.consumer_groups.unwrap()))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chronik_admin::Code;
-use chronik_local::{Doors, process_exists, terminate};
+use chronik_local::{Listeners, process_exists, terminate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -132,8 +132,8 @@ impl LocalNode {
         self.log.with_file_name("data")
     }
 
-    pub(super) fn doors(&self) -> Doors {
-        Doors {
+    pub(super) fn listeners(&self) -> Listeners {
+        Listeners {
             kafka: self.kafka,
             peer: self.peer,
             admin: self.admin,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
-use chronik_local::{ChronikOptions, Doors, Launch, LocalError, probe, process_exists};
+use chronik_local::{ChronikOptions, Launch, Listeners, LocalError, probe, process_exists};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
@@ -58,13 +58,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     // The processes use it as their working directory, where a relative path would resolve differently.
     let directory = fs::canonicalize(&directory)
         .map_err(|error| failed(format!("cannot find {}: {error}", directory.display())))?;
-    let doors = match &known {
-        Some(known) => known.nodes.iter().map(LocalNode::doors).collect(),
+    let listeners = match &known {
+        Some(known) => known.nodes.iter().map(LocalNode::listeners).collect(),
         None => free_doors(args.nodes)?,
     };
     let program = local::server_program(session, args.program.as_deref())?;
     let options = ChronikOptions::new(program, &directory);
-    let launches = match doors.as_slice() {
+    let launches = match listeners.as_slice() {
         [one] => vec![options.launch(*one).map_err(unstarted)?],
         several => options.launches(several).map_err(unstarted)?,
     };
@@ -72,7 +72,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         &args.place.name,
         &directory,
         &launches,
-        &doors,
+        &listeners,
         known.as_ref(),
     );
     // From here on SIGINT is handled, so it cannot fall between starting a node and recording its pid.
@@ -132,49 +132,55 @@ fn described(
     name: &str,
     directory: &Path,
     launches: &[Launch],
-    doors: &[Doors],
+    listeners: &[Listeners],
     known: Option<&LocalCluster>,
 ) -> LocalCluster {
-    let nodes = launches.iter().zip(doors).enumerate();
-    let nodes = nodes.map(|(place, (launch, doors))| LocalNode {
+    let nodes = launches.iter().zip(listeners).enumerate();
+    let nodes = nodes.map(|(place, (launch, listeners))| LocalNode {
         node_id: place + 1,
         pid: known.and_then(|known| known.nodes[place].pid),
-        kafka: doors.kafka,
-        peer: doors.peer,
-        admin: doors.admin,
+        kafka: listeners.kafka,
+        peer: listeners.peer,
+        admin: listeners.admin,
         log: launch.log.clone(),
     });
-    let bootstrap: Vec<String> = doors.iter().map(|doors| doors.kafka.to_string()).collect();
+    let bootstrap: Vec<String> = listeners
+        .iter()
+        .map(|listeners| listeners.kafka.to_string())
+        .collect();
     LocalCluster {
         name: name.to_owned(),
         directory: directory.to_path_buf(),
         bootstrap: bootstrap.join(","),
-        admin: doors.iter().map(|doors| doors.admin.to_string()).collect(),
+        admin: listeners
+            .iter()
+            .map(|listeners| listeners.admin.to_string())
+            .collect(),
         nodes: nodes.collect(),
     }
 }
 
 /// Returns the default ports if all are free, and other ports otherwise.
-fn free_doors(nodes: u16) -> Result<Vec<Doors>, Failure> {
+fn free_doors(nodes: u16) -> Result<Vec<Listeners>, Failure> {
     let usual = |position: u16| {
         let address = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port + position));
-        Doors {
+        Listeners {
             kafka: address(KAFKA_PORT),
             peer: address(PEER_PORT),
             admin: address(ADMIN_PORT),
         }
     };
-    let usual: Vec<Doors> = (0..nodes).map(usual).collect();
+    let usual: Vec<Listeners> = (0..nodes).map(usual).collect();
     let is_free = |address: SocketAddr| TcpListener::bind(address).is_ok();
-    let mut taken = usual.iter().flat_map(Doors::all);
+    let mut taken = usual.iter().flat_map(Listeners::all);
     match taken.find(|address| !is_free(*address)) {
         None => Ok(usual),
         Some(address) => {
             note(&format!(
-                "somebody listens on {address} already: this cluster gets other ports, which stay its own"
+                "{address} is already in use: this cluster gets other ports, which stay its own"
             ));
             (0..nodes)
-                .map(|_| Doors::free().map_err(unstarted))
+                .map(|_| Listeners::free().map_err(unstarted))
                 .collect()
         }
     }

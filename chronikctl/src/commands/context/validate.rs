@@ -24,7 +24,7 @@ pub(crate) struct ContextCheck {
 #[derive(Serialize, JsonSchema)]
 struct Address {
     /// admin or kafka.
-    door: &'static str,
+    listener: &'static str,
     address: String,
     /// The id of the cluster that responds at this address.
     cluster_id: Option<String>,
@@ -75,7 +75,7 @@ async fn admin(session: &Session, address: &str) -> Address {
         Err(error) => (None, Some(error.message)),
     };
     Address {
-        door: "admin",
+        listener: "admin",
         address: address.to_owned(),
         cluster_id,
         error,
@@ -89,7 +89,7 @@ async fn kafka(session: &Session, address: &str) -> Address {
         Err(failure) => (None, Some(failure.error.message)),
     };
     Address {
-        door: "kafka",
+        listener: "kafka",
         address: address.to_owned(),
         cluster_id,
         error,
@@ -98,7 +98,7 @@ async fn kafka(session: &Session, address: &str) -> Address {
 
 fn told(checked: &ContextCheck, kind: Kind) -> Answer {
     let columns = [
-        Column::text("door"),
+        Column::text("listener"),
         Column::text("address"),
         Column::text("verdict"),
         Column::text("cluster").wide(),
@@ -110,7 +110,7 @@ fn told(checked: &ContextCheck, kind: Kind) -> Answer {
             Some(error) => Cell::toned(Tone::Bad, format!("WRONG: {error}")),
         };
         table.row(vec![
-            one.door.into(),
+            one.listener.into(),
             one.address.as_str().into(),
             verdict,
             Cell::maybe(one.cluster_id.as_ref()),

@@ -369,7 +369,7 @@ fn about_consumers(of: &Evidence) -> Vec<Cause> {
         }
         if group.members == 0 && group.lag > 0 {
             let message = format!(
-                "group {name} has nobody who reads its {} records",
+                "group {name} has no member to read its {} records",
                 group.lag
             );
             causes.push(Cause::new("NO_MEMBER", message).next(next));

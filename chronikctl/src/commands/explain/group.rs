@@ -49,7 +49,7 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
     if after.members.is_empty() && !lacking.is_empty() {
         let records = plural(after.total_lag.unsigned_abs(), "record");
         causes.push(
-            Cause::new("NO_MEMBER", format!("nobody reads: {records} wait"))
+            Cause::new("NO_MEMBER", format!("no active consumer: {records} wait"))
                 .next("start its consumers"),
         );
     }

@@ -49,7 +49,7 @@ pub(crate) fn of_itself(row: &NodeRow, view: &ClusterView) -> Vec<Cause> {
         Some(status) => own_words(status, view),
     };
     if row.drained {
-        let cause = Cause::new("DRAINED", "it gets no replicas: somebody drained it");
+        let cause = Cause::new("DRAINED", "it gets no replicas: it was drained");
         causes.push(cause.next(format!("chronikctl node undrain {}", row.node_id)));
     }
     causes

@@ -31,7 +31,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let list = rebalance::status::operations(session, None).await?;
     let leader = match group.leader {
         Some(node) => format!("node {node} leads"),
-        None => "nobody leads".to_owned(),
+        None => "no leader".to_owned(),
     };
     let explanation = Explanation {
         subject: group.name.clone(),
@@ -102,10 +102,10 @@ fn sentence(problem: &str, group: &RaftGroup) -> String {
     let (answer, all) = (answers.count(), voters.len());
     match problem {
         "LEADERLESS" if answer > all / 2 => {
-            format!("nobody leads, although {answer} of {all} voters answer: an election is due")
+            format!("no leader, although {answer} of {all} voters answer: an election is due")
         }
         "LEADERLESS" => format!(
-            "nobody can lead: {} of {all} voters are needed, {answer} answer",
+            "no quorum: {} of {all} voters are needed, {answer} answer",
             all / 2 + 1
         ),
         "UNDER_REPLICATED" => "a replica does not keep up".to_owned(),
@@ -162,7 +162,7 @@ mod tests {
         let found = causes(&group, &cluster, &[operation]);
         let codes: Vec<&str> = found.iter().map(|cause| cause.code.as_str()).collect();
         assert_eq!(codes, ["LEADERLESS", "NODE_UNREACHABLE", "MOVES"]);
-        let message = "nobody can lead: 2 of 3 voters are needed, 1 answer";
+        let message = "no quorum: 2 of 3 voters are needed, 1 answer";
         assert_eq!(found[0].message, message);
         assert_eq!(found[0].evidence.len(), 3);
         assert_eq!(found[1].evidence[1], "node 1 heard nothing for 12.3s");

@@ -5,7 +5,7 @@ use chronik_admin::v1::{DrainMark, MoveState};
 
 use crate::cli::Consent;
 use crate::commands::rebalance::carry::{self, Order};
-use crate::commands::rebalance::{Patience, Speed, fetch, status};
+use crate::commands::rebalance::{Speed, WaitOptions, fetch, status};
 use crate::exit::{Failure, Verdict};
 use crate::output::Answer;
 use crate::session::Session;
@@ -17,7 +17,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     speed: Speed,
     #[command(flatten)]
-    patience: Patience,
+    max_wait: WaitOptions,
     #[command(flatten)]
     consent: Consent,
 }
@@ -28,7 +28,7 @@ impl Args {
         Args {
             node,
             speed: Speed::default(),
-            patience: Patience::none(),
+            max_wait: WaitOptions::none(),
             consent,
         }
     }
@@ -69,8 +69,8 @@ async fn carry_out(
             let Some(operation) = running.find(|known| known.moves.iter().any(leaves)) else {
                 break;
             };
-            let answer = carry::finish(session, operation, &args.patience).await?;
-            if args.patience.no_wait || answer.verdict != Verdict::Yes {
+            let answer = carry::finish(session, operation, &args.max_wait).await?;
+            if args.max_wait.no_wait || answer.verdict != Verdict::Yes {
                 return Ok(answer);
             }
         }
@@ -80,5 +80,5 @@ async fn carry_out(
         mark: (!is_done).then_some(mark),
         throttle: args.speed.limit(),
     };
-    carry::out(session, ordered, action, &args.patience, &args.consent).await
+    carry::out(session, ordered, action, &args.max_wait, &args.consent).await
 }

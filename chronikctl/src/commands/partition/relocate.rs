@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::moves;
 use crate::cli::{Consent, duration};
-use crate::commands::rebalance::{self, Patience, carry};
+use crate::commands::rebalance::{self, WaitOptions, carry};
 use crate::commands::topic::{Item, find, items};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};
@@ -109,12 +109,12 @@ async fn act(
         };
         match operation {
             Ok(Some(operation)) => {
-                let patience = Patience {
+                let max_wait = WaitOptions {
                     within: left,
                     no_wait: false,
                 };
                 progress.end();
-                carry::finish(session, operation, &patience).await?;
+                carry::finish(session, operation, &max_wait).await?;
             }
             other => {
                 // Any Kafka cluster can reassign partitions; only some track them as operations.

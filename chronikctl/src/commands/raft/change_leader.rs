@@ -344,7 +344,7 @@ fn headline(outcome: &LeaderChange, planned: u64) -> (Tone, String) {
             )
         }
         to => {
-            let now = to.map_or("nobody".to_owned(), |to| format!("node {to}"));
+            let now = to.map_or("no node".to_owned(), |to| format!("node {to}"));
             (
                 Tone::Bad,
                 format!(

@@ -79,7 +79,7 @@ pub(super) fn why(change: &LeaderChanged) -> Cell {
         ("", _) => Cell::none(),
         ("operator", _) => "an operator asked for it".into(),
         ("preferred", _) => "the preferred node was back".into(),
-        ("leaderless", _) => "nobody led".into(),
+        ("leaderless", _) => "no leader".into(),
         ("suspected", Some(node)) => format!("node {node} did not answer").into(),
         ("moved", Some(node)) => format!("its replica leaves node {node}").into(),
         ("stopping", Some(node)) => format!("node {node} stopped").into(),

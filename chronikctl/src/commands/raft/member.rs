@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::{leader, status};
 use crate::cli::Consent;
-use crate::commands::rebalance::{Patience, carry, listed};
+use crate::commands::rebalance::{WaitOptions, carry, listed};
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
 use crate::output::{Answer, Tone, note};
@@ -41,7 +41,7 @@ pub(crate) struct Args {
     #[arg(short, long, value_name = "G")]
     group: String,
     #[command(flatten)]
-    patience: Patience,
+    max_wait: WaitOptions,
     #[command(flatten)]
     consent: Consent,
 }
@@ -106,7 +106,7 @@ async fn change(session: &Session, word: &str, args: &Args) -> Result<Answer, Fa
     ));
     request.dry_run = false;
     request.request_id.clone_from(&plan.request_id);
-    let act = act(session, &client, request, &args.patience);
+    let act = act(session, &client, request, &args.max_wait);
     mutate::carry_out(session, &args.consent, plan, act).await
 }
 
@@ -119,18 +119,18 @@ async fn act(
     session: &Session,
     client: &Client,
     request: ChangeMemberRequest,
-    patience: &Patience,
+    max_wait: &WaitOptions,
 ) -> Result<Answer, Failure> {
     let cluster_id = request.expect.clone().and_then(|expect| expect.cluster_id);
     let cluster_id = cluster_id.unwrap_or_default();
     let change = send(client, request).await?;
     let look = format!("chronikctl raft status --group {}", change.group);
-    if patience.no_wait {
+    if max_wait.no_wait {
         note(&look);
         return Ok(told(&cluster_id, change, Outcome::NotAwaited));
     }
     let wanted = change.after.clone().unwrap_or_default().voters;
-    let deadline = Instant::now() + patience.within;
+    let deadline = Instant::now() + max_wait.within;
     loop {
         let is_so = match is_over(session, &change, &wanted).await {
             Ok(is_over) => is_over,

@@ -1,6 +1,6 @@
 //! `chronikctl raft snapshot`: snapshots one Raft group's state on its leader or on a given node.
 
-use crate::commands::snapshot::{self, Patience};
+use crate::commands::snapshot::{self, WaitOptions};
 use crate::exit::Failure;
 use crate::output::Answer;
 use crate::session::Session;
@@ -14,9 +14,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N")]
     node: Option<u64>,
     #[command(flatten)]
-    patience: Patience,
+    max_wait: WaitOptions,
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    snapshot::create(session, args.node, Some(&args.group), &args.patience).await
+    snapshot::create(session, args.node, Some(&args.group), &args.max_wait).await
 }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use super::carry::{self, Order};
-use super::{Patience, Speed, file};
+use super::{Speed, WaitOptions, file};
 use crate::cli::Consent;
 use crate::exit::Failure;
 use crate::output::Answer;
@@ -17,7 +17,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     speed: Speed,
     #[command(flatten)]
-    patience: Patience,
+    max_wait: WaitOptions,
     #[command(flatten)]
     consent: Consent,
 }
@@ -29,5 +29,5 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         mark: None,
         throttle: args.speed.limit(),
     };
-    carry::out(session, ordered, &action, &args.patience, &args.consent).await
+    carry::out(session, ordered, &action, &args.max_wait, &args.consent).await
 }

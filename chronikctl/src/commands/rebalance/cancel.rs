@@ -28,7 +28,7 @@ pub(super) async fn run(session: &Session, args: &GoBack) -> Result<Answer, Fail
     let act = async {
         let cancel = async |to: &Client| to.bounded(to.placement().cancel(request.clone())).await;
         let back = client.order(cancel).await?;
-        carry::finish(session, back, &args.patience).await
+        carry::finish(session, back, &args.max_wait).await
     };
     mutate::carry_out(session, &args.consent, plan, act).await
 }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::pace::Pace;
 use super::plan::{listed, summary};
 use super::throttle::in_words;
-use super::{Patience, fetch, known, status, told};
+use super::{WaitOptions, fetch, known, status, told};
 use crate::cli::Consent;
 use crate::commands::node;
 use crate::exit::{Failure, Verdict};
@@ -42,7 +42,7 @@ pub(crate) async fn out(
     session: &Session,
     ordered: Order,
     action: &str,
-    patience: &Patience,
+    max_wait: &WaitOptions,
     consent: &Consent,
 ) -> Result<Answer, Failure> {
     let wanted = &ordered.wanted;
@@ -66,15 +66,15 @@ pub(crate) async fn out(
         let answer = match wanted.moves.is_empty() {
             true => {
                 let answer = status::only(session, Vec::new()).await?;
-                match patience.no_wait {
+                match max_wait.no_wait {
                     true => answer,
                     false => known::everywhere(session, operation.catalog_version, answer).await?,
                 }
             }
-            false => finish(session, operation, patience).await?,
+            false => finish(session, operation, max_wait).await?,
         };
         match ordered.mark {
-            Some(mark) if answer.verdict == Verdict::Yes && !patience.no_wait => {
+            Some(mark) if answer.verdict == Verdict::Yes && !max_wait.no_wait => {
                 verify_mark(session, mark, answer).await
             }
             _ => Ok(answer),
@@ -131,7 +131,7 @@ async fn verify_mark(
         ),
         _ => (
             Tone::Bad,
-            format!("somebody else changed whether node {node} is drained"),
+            format!("another operator changed whether node {node} is drained"),
         ),
     };
     if tone == Tone::Bad {
@@ -145,10 +145,10 @@ async fn verify_mark(
 pub(crate) async fn finish(
     session: &Session,
     operation: Operation,
-    patience: &Patience,
+    max_wait: &WaitOptions,
 ) -> Result<Answer, Failure> {
     let id = operation.operation_id;
-    if patience.no_wait {
+    if max_wait.no_wait {
         note(&format!("chronikctl rebalance wait {id}"));
         return status::only(session, vec![operation]).await;
     }
@@ -157,7 +157,7 @@ pub(crate) async fn finish(
             "operation {id} is under way, with or without this command"
         ));
     }
-    let watched = watch(session, operation, patience.within);
+    let watched = watch(session, operation, max_wait.within);
     tokio::select! {
         // First, so that the SIGINT handler is installed before anything is shown. An error means that interruption is
         // not possible.

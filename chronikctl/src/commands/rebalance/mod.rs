@@ -77,7 +77,7 @@ pub(crate) enum Rebalance {
 
 /// How long a command waits for the operation that it started.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Patience {
+pub(crate) struct WaitOptions {
     /// Maximum time to wait for completion
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration)]
     pub(crate) within: Duration,
@@ -86,10 +86,10 @@ pub(crate) struct Patience {
     pub(crate) no_wait: bool,
 }
 
-impl Patience {
+impl WaitOptions {
     /// Submits the request without waiting.
-    pub(crate) fn none() -> Patience {
-        Patience {
+    pub(crate) fn none() -> WaitOptions {
+        WaitOptions {
             within: Duration::ZERO,
             no_wait: true,
         }
@@ -102,7 +102,7 @@ pub(crate) struct GoBack {
     /// Operation ID
     operation: u64,
     #[command(flatten)]
-    patience: Patience,
+    max_wait: WaitOptions,
     #[command(flatten)]
     consent: Consent,
 }
@@ -111,7 +111,7 @@ impl GoBack {
     fn at_once(operation: u64, consent: Consent) -> GoBack {
         GoBack {
             operation,
-            patience: Patience::none(),
+            max_wait: WaitOptions::none(),
             consent,
         }
     }
@@ -142,7 +142,7 @@ pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<A
         throttle: None,
     };
     let action = "even out replicas and leaders";
-    carry::out(session, ordered, action, &Patience::none(), &consent).await
+    carry::out(session, ordered, action, &WaitOptions::none(), &consent).await
 }
 
 /// The operation commands for another front end of this program, which shows reassignment progress itself.

@@ -41,7 +41,7 @@ pub(super) async fn run(session: &Session, args: &GoBack) -> Result<Answer, Fail
     }
     let act = async {
         let back = order(&client, request).await?;
-        carry::finish(session, back, &args.patience).await
+        carry::finish(session, back, &args.max_wait).await
     };
     mutate::carry_out(session, &args.consent, plan, act).await
 }

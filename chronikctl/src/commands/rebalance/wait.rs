@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Patience, carry};
+use super::{WaitOptions, carry};
 use crate::cli::duration;
 use crate::exit::Failure;
 use crate::output::Answer;
@@ -19,9 +19,9 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let operation = carry::look(session, args.operation).await?;
-    let patience = Patience {
+    let max_wait = WaitOptions {
         within: args.within,
         no_wait: false,
     };
-    carry::finish(session, operation, &patience).await
+    carry::finish(session, operation, &max_wait).await
 }

@@ -25,12 +25,12 @@ pub(crate) struct Args {
     #[arg(short, long, value_name = "G")]
     group: Option<String>,
     #[command(flatten)]
-    patience: Patience,
+    max_wait: WaitOptions,
 }
 
 /// Waiting and confirmation options.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Patience {
+pub(crate) struct WaitOptions {
     /// Do not wait: `snapshot list` shows the progress
     #[arg(long)]
     no_wait: bool,
@@ -44,13 +44,13 @@ pub(crate) struct Patience {
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    create(session, args.node, args.group.as_deref(), &args.patience).await
+    create(session, args.node, args.group.as_deref(), &args.max_wait).await
 }
 
-impl Patience {
+impl WaitOptions {
     /// For another front end of this program, which shows the progress itself.
-    pub(crate) fn none(consent: Consent) -> Patience {
-        Patience {
+    pub(crate) fn none(consent: Consent) -> WaitOptions {
+        WaitOptions {
             no_wait: true,
             within: Duration::ZERO,
             consent,
@@ -63,7 +63,7 @@ pub(crate) async fn create(
     session: &Session,
     node: Option<u64>,
     group: Option<&str>,
-    patience: &Patience,
+    max_wait: &WaitOptions,
 ) -> Result<Answer, Failure> {
     let mut request = SnapshotCreateRequest {
         node_id: node,
@@ -92,8 +92,8 @@ pub(crate) async fn create(
         cluster_id: Some(cluster_id),
         term: None,
     });
-    let act = act(session, &client, request, patience);
-    mutate::carry_out(session, &patience.consent, plan, act).await
+    let act = act(session, &client, request, max_wait);
+    mutate::carry_out(session, &max_wait.consent, plan, act).await
 }
 
 fn will_make(node: &SnapshotNode) -> String {
@@ -116,16 +116,16 @@ async fn act(
     session: &Session,
     client: &Client,
     request: SnapshotCreateRequest,
-    patience: &Patience,
+    max_wait: &WaitOptions,
 ) -> Result<Answer, Failure> {
     let begun = order(client, request).await?;
-    let outcome = match patience.no_wait {
+    let outcome = match max_wait.no_wait {
         true => begun,
-        false => watch(session, begun, patience.within).await?,
+        false => watch(session, begun, max_wait.within).await?,
     };
     let mut answer = list::told(&outcome, clock::wall_ms());
     answer.headlines.push(headline(&outcome));
-    if !patience.no_wait && !is_whole(&outcome) {
+    if !max_wait.no_wait && !is_whole(&outcome) {
         answer.verdict = match is_under_way(&outcome) {
             true => Verdict::No,
             false => Verdict::SomeFailed,

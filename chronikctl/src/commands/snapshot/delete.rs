@@ -35,7 +35,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         kept.node,
         bytes(kept.file.bytes)
     ));
-    plan.change("what nobody downloaded cannot be brought back");
+    plan.change("a snapshot that was not downloaded cannot be recovered");
     let mut request = SnapshotDeleteRequest {
         node_id: kept.node,
         snapshot_id: id,

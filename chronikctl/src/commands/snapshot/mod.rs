@@ -16,7 +16,7 @@ use crate::exit::Failure;
 use crate::output::Answer;
 use crate::session::Session;
 
-pub(crate) use create::{Patience, create};
+pub(crate) use create::{WaitOptions, create};
 pub(crate) use download::Downloaded;
 #[cfg(test)]
 pub(crate) use list::told as listed;

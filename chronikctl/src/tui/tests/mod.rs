@@ -147,9 +147,9 @@ fn what_is_frozen_stays_while_newer_things_are_collected() {
     assert!(text(&state).contains("1 of 4 rows"));
     press(&mut state, "\x1bf");
     assert!(text(&state).contains("LEADERLESS"));
-    state.update(Event::News(News::Failed("nobody answers".to_owned())));
+    state.update(Event::News(News::Failed("no node answers".to_owned())));
     let failed = text(&state);
-    assert!(failed.contains("NO ANSWER: nobody answers") && failed.contains("orders/3"));
+    assert!(failed.contains("NO ANSWER: no node answers") && failed.contains("orders/3"));
 }
 
 /// Delivers a plan that the view is waiting for.

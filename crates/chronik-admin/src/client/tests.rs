@@ -55,7 +55,7 @@ impl Node {
 
     /// A non-leader that redirects to the leader.
     async fn led_by(leader: &Node) -> Node {
-        let refusal = AdminError::not_leader("somebody else leads", Some(leader.address.clone()));
+        let refusal = AdminError::not_leader("another node leads", Some(leader.address.clone()));
         Node::that(Says::No(refusal)).await
     }
 

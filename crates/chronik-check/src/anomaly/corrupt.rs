@@ -3,7 +3,7 @@
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::{Content, Record};
-use crate::state::{NOBODY, Partition};
+use crate::state::{NO_WRITER, Partition};
 
 /// Reports the record once, however many readers see it.
 pub(crate) fn report(
@@ -21,7 +21,7 @@ pub(crate) fn report(
     };
     // Partition and offset are packed into one key: a collision would hide one of two such records.
     let key = u64::from(id) << 44 ^ record.offset;
-    findings.accuse(NOBODY, key, || {
+    findings.accuse(NO_WRITER, key, || {
         let detail = format!(
             "the record at offset {} does not belong there: {what}",
             record.offset

@@ -13,7 +13,7 @@ pub(crate) fn report(
     lines: [u64; 2],
 ) {
     findings.accuse(writer, value.seq, || {
-        let detail = format!("{value} of transaction {transaction} was shown as committed before anybody asked to commit it");
+        let detail = format!("{value} of transaction {transaction} was shown as committed before its commit was requested");
         Finding::new(Anomaly::PrecommittedRead, detail)
             .place(partition)
             .offset(offset)

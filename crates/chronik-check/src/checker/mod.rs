@@ -12,7 +12,7 @@ use crate::anomaly::{invariant_log, split_brain_ack};
 use crate::contract::Contract;
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::{Action, Event, Name, Value};
-use crate::state::{NOBODY, Partition, ReadPosition, Writer};
+use crate::state::{NO_WRITER, Partition, ReadPosition, Writer};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,7 +118,7 @@ impl Checker {
     }
 
     fn new(contract: Contract, forgets: bool, window_offsets: u64) -> Checker {
-        debug_assert_eq!(NOBODY, 0);
+        debug_assert_eq!(NO_WRITER, 0);
         Checker {
             contract,
             forgets,

@@ -6,7 +6,7 @@ use crate::anomaly::{
     nonmonotonic_poll, phantom, stale_tail,
 };
 use crate::history::{Content, Isolation, Name, Poll, PollMode, Positions, Record};
-use crate::state::{Gap, NOBODY, ReadPosition, Run};
+use crate::state::{Gap, NO_WRITER, ReadPosition, Run};
 
 impl Checker {
     pub(super) fn poll(&mut self, line: u64, proc: u32, poll: &Poll) {
@@ -224,7 +224,7 @@ impl Checker {
         if same {
             return;
         }
-        if known.writer == NOBODY {
+        if known.writer == NO_WRITER {
             self.writers[run.writer as usize].read.insert(run.seqs());
             return;
         }
@@ -311,7 +311,7 @@ impl Checker {
         let run = Run {
             offset: record.offset,
             count: u64::from(record.count),
-            writer: NOBODY,
+            writer: NO_WRITER,
             seq: record.offset,
             epoch: -1,
             line,

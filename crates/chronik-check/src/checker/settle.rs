@@ -6,7 +6,7 @@ use crate::anomaly::{
     realtime_order,
 };
 use crate::history::Outcome;
-use crate::state::{Claim, NOBODY, Run, Settled};
+use crate::state::{Claim, NO_WRITER, Run, Settled};
 
 impl Checker {
     /// Checks everything below `upto`, which must never decrease.
@@ -28,7 +28,7 @@ impl Checker {
     }
 
     fn settle_run(&mut self, id: u32, run: Run) {
-        if run.writer == NOBODY {
+        if run.writer == NO_WRITER {
             return self.excuse_claim(id, run);
         }
         if self.forgets {

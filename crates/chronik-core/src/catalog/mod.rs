@@ -5,7 +5,7 @@
 pub mod command;
 mod moves;
 pub mod name;
-mod reborn;
+mod restore_cluster;
 pub mod topic_config;
 
 #[cfg(test)]
@@ -43,14 +43,14 @@ pub struct Catalog {
     /// Paused reassignment operations, identified by the catalog version at which they started.
     pub paused: OrdSet<u64>,
     /// The latest incarnation of each node that was ever a member.
-    lives: OrdMap<NodeId, Life>,
+    lives: OrdMap<NodeId, Incarnation>,
     next_uid: u64,
     next_producer_id: i64,
 }
 
 /// One incarnation of a node, from one empty data directory to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Life {
+struct Incarnation {
     incarnation: u64,
     /// Id of the data directory; zero for a bootstrap voter whose directory was not seen beforehand.
     directory: [u8; 16],
@@ -169,7 +169,7 @@ pub enum Refused {
     NoHome { topic: Arc<str>, partition: u32 },
     #[error("no partition of operation {0} is under way")]
     NoOperation(u64),
-    #[error("somebody else has changed the throttle meanwhile")]
+    #[error("the throttle was changed concurrently")]
     OtherThrottle,
     #[error("{topic}/{partition} is not on the nodes any more that the plan was made for")]
     Elsewhere { topic: Arc<str>, partition: u32 },
@@ -290,7 +290,7 @@ impl Catalog {
     /// Returns the learners of the metadata group: admitted nodes that are not voters.
     pub fn meta_learners(&self) -> impl Iterator<Item = NodeId> {
         let learns = |node: &NodeId| !self.meta_voters.contains(node);
-        let is_there = |(node, life): (&NodeId, &Life)| (!life.has_ended).then_some(*node);
+        let is_there = |(node, life): (&NodeId, &Incarnation)| (!life.has_ended).then_some(*node);
         self.lives.iter().filter_map(is_there).filter(learns)
     }
 
@@ -405,7 +405,7 @@ impl Catalog {
         catalog.meta_voters = command::read_replicas(&mut input)?;
         for _ in 0..input.count(32)? {
             let node = NodeId(input.u64()?);
-            let life = Life {
+            let life = Incarnation {
                 incarnation: input.u64()?,
                 directory: input.array()?,
                 has_ended: knows_moves && input.u8()? != 0,
@@ -446,7 +446,7 @@ impl Catalog {
         self.cluster_id = cluster_id.into();
         for node in &voters {
             let directory = seen.iter().find(|(founder, _)| founder == node);
-            let first = Life {
+            let first = Incarnation {
                 incarnation: 1,
                 directory: directory.map_or([0; 16], |(_, directory)| *directory),
                 has_ended: false,
@@ -464,7 +464,7 @@ impl Catalog {
             Some(life) if life.directory == directory => life.incarnation,
             before => before.map_or(0, |life| life.incarnation) + 1,
         };
-        let life = Life {
+        let life = Incarnation {
             incarnation,
             directory,
             has_ended: false,

@@ -4,9 +4,9 @@
 //! *persisted* when [`Group::persisted`] reports its number. Between the two, no message that promises durability is
 //! sent. The rules behind the order of steps in [`Group::drain`] are in the architecture notes.
 
-mod birth;
 mod catch_up;
 mod in_sync;
+mod initial_leader;
 mod install;
 mod members;
 mod reads;
@@ -28,11 +28,11 @@ use raft::{Config, Progress, ProgressState, RawNode, SnapshotStatus, StateRole};
 
 use crate::ids::GroupUid;
 use crate::wire::{Reader, WireError, Writer};
-pub use birth::announces_heir;
 use catch_up::CatchUp;
 pub use catch_up::payload_bytes;
 use in_sync::InSync;
 pub use in_sync::Lag;
+pub use initial_leader::announces_initial_leader;
 pub use install::Install;
 pub use members::{Change, ChangeRefused, Members};
 pub use raft::eraftpb;
@@ -491,7 +491,7 @@ impl Group {
 
     /// Returns whether the group is quiescent: it is idle and the failure detector reports its peers alive. That is a
     /// leader whose members all have every entry, or a follower that has a leader. It may then be ticked less often.
-    pub fn rests(&self, is_there: impl Fn(u64) -> bool) -> bool {
+    pub fn is_quiescent(&self, is_there: impl Fn(u64) -> bool) -> bool {
         let raft = &self.node.raft;
         if !self.reads.are_done() {
             return false;
@@ -530,7 +530,7 @@ impl Group {
 
     /// Steps down because the failure detector sees too few live peers to commit anything. Waiting requests learn it
     /// now instead of at Raft's next quorum check.
-    pub fn abdicate(&mut self) {
+    pub fn step_down_without_quorum(&mut self) {
         if self.is_leader() && !self.wins_alone() {
             let term = self.term();
             self.node.raft.become_follower(term, 0);
@@ -549,7 +549,7 @@ impl Group {
 
     /// The failure detector reports this peer reachable again: if messages were lost, it gets the missing entries and
     /// learns the leader now instead of at the next heartbeat.
-    pub fn greet(&mut self, peer: u64) {
+    pub fn on_peer_restart(&mut self, peer: u64) {
         if !self.is_leader() {
             return;
         }
@@ -562,7 +562,7 @@ impl Group {
 
     /// The failure detector reports this peer's node dead: a leadership transfer to it is aborted, so that proposals no
     /// longer wait for it.
-    pub fn bury(&mut self, peer: u64) {
+    pub fn on_peer_dead(&mut self, peer: u64) {
         if self.node.raft.lead_transferee == Some(peer) {
             self.node.raft.abort_leader_transfer();
         }

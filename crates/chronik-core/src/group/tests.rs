@@ -34,7 +34,7 @@ fn obey(group: &mut Group, stored: &mut Stored) -> Vec<String> {
                     remember(stored, &persist);
                     let mut out = Vec::new();
                     group.persisted(persist.number, &mut out);
-                    assert!(out.is_empty(), "nobody is there to be told");
+                    assert!(out.is_empty(), "there is no peer to send to");
                 }
                 Action::ReadConfirmed { round, index } => {
                     trace.push(format!("round {round} reads as of {index}"));
@@ -298,16 +298,16 @@ fn a_candidate_that_lacks_entries_is_told_from_others() {
 #[test]
 fn a_follower_rests_while_its_leader_is_there() {
     let mut group = Group::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
-    assert!(!group.rests(|_| true), "nobody leads");
+    assert!(!group.is_quiescent(|_| true), "no leader");
     group
         .step(message(MessageType::MsgHeartbeat, 2, 5))
         .unwrap();
-    assert!(group.rests(|replica| replica == 2));
-    assert!(!group.rests(|replica| replica != 2));
+    assert!(group.is_quiescent(|replica| replica == 2));
+    assert!(!group.is_quiescent(|replica| replica != 2));
     sent(&mut group);
     group.read_index();
     assert_eq!(sent(&mut group), [], "its leader has committed nothing yet");
-    assert!(group.rests(|_| true));
+    assert!(group.is_quiescent(|_| true));
     let mut first = message(MessageType::MsgAppend, 2, 5);
     first.commit = 2;
     first.entries.push(raft::prelude::Entry {
@@ -319,7 +319,7 @@ fn a_follower_rests_while_its_leader_is_there() {
     let answers = [MessageType::MsgAppendResponse, MessageType::MsgReadIndex];
     assert_eq!(sent(&mut group), answers);
     assert!(
-        !group.rests(|_| true),
+        !group.is_quiescent(|_| true),
         "it may have to ask again what it reads"
     );
 }
@@ -339,9 +339,9 @@ fn who_is_there_again_gets_at_once_what_it_lacks() {
     assert_eq!(sent(&mut group), [MessageType::MsgAppend; 2]);
     group
         .propose([payload("lost")])
-        .expect_err("nobody answered");
+        .expect_err("no peer answered");
     assert_eq!(sent(&mut group), []);
-    group.greet(3);
+    group.on_peer_restart(3);
     assert_eq!(sent(&mut group), [MessageType::MsgAppend]);
 }
 
@@ -354,25 +354,31 @@ fn an_heir_leads_without_a_question() {
         };
         Group::new(&settings, Stored::new(vec![1, 2, 3]))
     };
-    let [mut heir, mut follower] = [1, 2].map(born);
-    heir.inherit();
+    let [mut initial_leader, mut follower] = [1, 2].map(born);
+    initial_leader.assume_initial_leadership();
     let mut actions = Vec::new();
-    heir.drain(&mut actions);
-    assert!(heir.serves(), "nothing was committed before its term");
+    initial_leader.drain(&mut actions);
+    assert!(
+        initial_leader.serves(),
+        "nothing was committed before its term"
+    );
     let Some(Action::Send(messages)) = actions
         .iter()
         .find(|action| matches!(action, Action::Send(_)))
     else {
         panic!("it says so before anything is durable: {actions:?}")
     };
-    assert!(messages.iter().all(announces_heir));
+    assert!(messages.iter().all(announces_initial_leader));
     let first = messages.iter().find(|message| message.to == 2);
     follower.step(first.expect("one for each").clone()).unwrap();
     follower.drain(&mut Vec::new());
     let led = Leadership { term: 1, leader: 1 };
-    assert_eq!([heir.leadership(), follower.leadership()], [led; 2]);
-    follower.inherit();
-    assert!(!follower.is_leader(), "there is one heir");
+    assert_eq!(
+        [initial_leader.leadership(), follower.leadership()],
+        [led; 2]
+    );
+    follower.assume_initial_leadership();
+    assert!(!follower.is_leader(), "there is one initial leader");
 }
 
 fn message(kind: MessageType, from: u64, term: u64) -> Message {

@@ -174,16 +174,16 @@ impl<T> Replica<T> {
         self.group.campaign();
     }
 
-    pub fn inherit(&mut self) {
-        self.group.inherit();
+    pub fn assume_initial_leadership(&mut self) {
+        self.group.assume_initial_leadership();
     }
 
     pub fn suspect(&mut self, leader: u64) {
         self.group.suspect(leader);
     }
 
-    pub fn abdicate(&mut self) {
-        self.group.abdicate();
+    pub fn step_down_without_quorum(&mut self) {
+        self.group.step_down_without_quorum();
     }
 
     pub fn transfer(&mut self, to: u64) -> Result<(), TransferRefused> {
@@ -206,12 +206,12 @@ impl<T> Replica<T> {
         self.group.unreachable(peer);
     }
 
-    pub fn greet(&mut self, peer: u64) {
-        self.group.greet(peer);
+    pub fn on_peer_restart(&mut self, peer: u64) {
+        self.group.on_peer_restart(peer);
     }
 
-    pub fn bury(&mut self, peer: u64) {
-        self.group.bury(peer);
+    pub fn on_peer_dead(&mut self, peer: u64) {
+        self.group.on_peer_dead(peer);
     }
 
     pub fn snapshot_sent(&mut self, peer: u64, has_arrived: bool) {

@@ -113,10 +113,10 @@ impl Machine {
         }
     }
 
-    pub(crate) fn inherit(&mut self) {
+    pub(crate) fn assume_initial_leadership(&mut self) {
         match self {
-            Machine::Records(replica) => replica.inherit(),
-            Machine::State(state) => state.group.inherit(),
+            Machine::Records(replica) => replica.assume_initial_leadership(),
+            Machine::State(state) => state.group.assume_initial_leadership(),
         }
     }
 
@@ -127,10 +127,10 @@ impl Machine {
         }
     }
 
-    pub(crate) fn abdicate(&mut self) {
+    pub(crate) fn step_down_without_quorum(&mut self) {
         match self {
-            Machine::Records(replica) => replica.abdicate(),
-            Machine::State(state) => state.group.abdicate(),
+            Machine::Records(replica) => replica.step_down_without_quorum(),
+            Machine::State(state) => state.group.step_down_without_quorum(),
         }
     }
 
@@ -162,10 +162,10 @@ impl Machine {
         }
     }
 
-    pub(crate) fn bury(&mut self, peer: u64) {
+    pub(crate) fn on_peer_dead(&mut self, peer: u64) {
         match self {
-            Machine::Records(replica) => replica.bury(peer),
-            Machine::State(state) => state.group.bury(peer),
+            Machine::Records(replica) => replica.on_peer_dead(peer),
+            Machine::State(state) => state.group.on_peer_dead(peer),
         }
     }
 

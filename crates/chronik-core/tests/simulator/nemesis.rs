@@ -37,7 +37,7 @@ pub(crate) struct Plan {
     /// Operators also throttle learners.
     pub(crate) is_paced: bool,
     /// Groups start with an initial leader, without an election.
-    pub(crate) has_heirs: bool,
+    pub(crate) has_initial_leaders: bool,
 }
 
 impl Plan {
@@ -80,7 +80,7 @@ impl Plan {
                 .expect("there are paces"),
             is_rough: true,
             is_paced: seed % 2 == 1,
-            has_heirs: seed % 4 == 1,
+            has_initial_leaders: seed % 4 == 1,
         }
     }
 
@@ -106,7 +106,7 @@ impl Plan {
             nemesis_us: (1, 1),
             is_rough: false,
             is_paced: false,
-            has_heirs: false,
+            has_initial_leaders: false,
         }
     }
 
@@ -116,7 +116,7 @@ impl Plan {
     }
 
     /// Returns the initial leader of a new group.
-    pub(crate) fn heir(&self, group: usize) -> usize {
+    pub(crate) fn initial_leader(&self, group: usize) -> usize {
         group % self.voters
     }
 }
@@ -148,12 +148,12 @@ impl World {
     /// sent.
     pub(crate) fn endanger_an_heir(&mut self) {
         let mut fate = Rng::new(self.plan.seed);
-        let heir = self.plan.heir(0);
+        let initial_leader = self.plan.initial_leader(0);
         let crash = fate.within(1_000, 60_000);
         if fate.within(0, 1) == 0 {
-            self.nodes[heir].disk.stalled_until = crash + 1;
+            self.nodes[initial_leader].disk.stalled_until = crash + 1;
         }
-        self.at(crash, Event::Crash(heir, Crash::PowerCut));
+        self.at(crash, Event::Crash(initial_leader, Crash::PowerCut));
     }
 
     /// Injects a random fault.
@@ -270,10 +270,10 @@ impl World {
     fn pace(&mut self, group: usize) {
         let limits = [None, Some(0), Some(200), Some(20_000)];
         let limit = *self.rng.pick(&limits).expect("there are limits");
-        let everybody = self.nodes.iter().filter_map(|node| node.hosted.get(&group));
-        let everybody: Vec<u64> = everybody.map(|hosted| hosted.id).collect();
+        let all_nodes = self.nodes.iter().filter_map(|node| node.hosted.get(&group));
+        let all_nodes: Vec<u64> = all_nodes.map(|hosted| hosted.id).collect();
         let paced: &[u64] = match limit {
-            Some(_) => &everybody,
+            Some(_) => &all_nodes,
             None => &[],
         };
         for node in 0..self.nodes.len() {
@@ -376,7 +376,7 @@ impl World {
             return;
         }
         self.coverage.abdications += 1;
-        self.with_now(node, group, Machine::abdicate);
+        self.with_now(node, group, Machine::step_down_without_quorum);
     }
 
     fn hand_over(&mut self, group: usize) {

@@ -494,7 +494,7 @@ fn in_words(answer: Answer) -> String {
         Answer::Done => "it is carried out".to_owned(),
         Answer::NotEnoughReplicas => "too few replicas keep up".to_owned(),
         Answer::Refused(refused) => refused.to_string(),
-        Answer::NotLeader(Leadership { leader: 0, .. }) => "nobody leads".to_owned(),
+        Answer::NotLeader(Leadership { leader: 0, .. }) => "no leader".to_owned(),
         Answer::NotLeader(leadership) => {
             format!(
                 "{} leads in term {}",

@@ -20,11 +20,11 @@ pub(crate) fn check(script: &str) {
         let mut words = line.split_whitespace();
         match words.next() {
             None | Some("#") => continue,
-            Some(founds @ ("nodes" | "heir-of")) => {
+            Some(founds @ ("nodes" | "initial-leader-of")) => {
                 let nodes = number(words.next());
                 let voters = words.next().map_or(nodes, |word| number(Some(word)));
                 let plan = Plan {
-                    has_heirs: founds == "heir-of",
+                    has_initial_leaders: founds == "initial-leader-of",
                     ..Plan::quiet(nodes, voters)
                 };
                 world = Some(World::new(plan, Trace::telling(), None));
@@ -71,9 +71,9 @@ fn play(world: &mut World, verb: &str, words: &[&str]) {
         // The leader learns that a node is dead.
         "bury" => {
             let peer = replica_on(world, node(words.get(1).copied()));
-            told(world.with_now(node(first), 0, |replica| replica.bury(peer)));
+            told(world.with_now(node(first), 0, |replica| replica.on_peer_dead(peer)));
         }
-        "abdicate" => told(world.with_now(node(first), 0, Machine::abdicate)),
+        "abdicate" => told(world.with_now(node(first), 0, Machine::step_down_without_quorum)),
         "join" => _ = world.create(node(first), 0, Vec::new()),
         "change" => change(world, words),
         "pace" => pace(world, words),
@@ -119,7 +119,7 @@ fn step_down(world: &mut World, leader: usize, to: Option<&str>) {
         Some(to) => replica_on(world, node(Some(to))),
         None => {
             let other = members.voters.iter().find(|voter| **voter != me);
-            *other.expect("somebody else could lead")
+            *other.expect("another voter could lead")
         }
     };
     let begun = world.with_now(leader, 0, |replica| replica.transfer(to));

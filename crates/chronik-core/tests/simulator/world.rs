@@ -297,7 +297,7 @@ impl World {
             self.coverage.births_lost += 1;
             self.create(node, group, self.plan.founders());
             if self.mutant == Some(Mutant::InheritsTwice) {
-                self.inherit(node, group);
+                self.assume_initial_leadership(node, group);
             }
         }
     }
@@ -454,7 +454,7 @@ impl World {
             let first = self.rng.within(1, self.plan.tick_us);
             self.at(first, Event::Tick(node));
         }
-        if self.plan.has_heirs && self.plan.is_rough {
+        if self.plan.has_initial_leaders && self.plan.is_rough {
             self.endanger_an_heir();
         }
         let voters = self.plan.founders();
@@ -464,8 +464,8 @@ impl World {
             for node in 0..self.plan.voters {
                 self.create(node, group, voters.clone());
             }
-            if self.plan.has_heirs {
-                self.inherit(self.plan.heir(group), group);
+            if self.plan.has_initial_leaders {
+                self.assume_initial_leadership(self.plan.initial_leader(group), group);
             }
         }
         self.invite_clients();
@@ -475,8 +475,8 @@ impl World {
         }
     }
 
-    fn inherit(&mut self, node: usize, group: usize) {
-        self.with_now(node, group, Machine::inherit);
+    fn assume_initial_leadership(&mut self, node: usize, group: usize) {
+        self.with_now(node, group, Machine::assume_initial_leadership);
     }
 
     fn host(&mut self, node: usize, group: usize, id: u64, replica: Machine) {

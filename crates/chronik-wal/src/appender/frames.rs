@@ -10,8 +10,8 @@ use super::{Appender, Waiting, Work};
 use crate::error::WalError;
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, RecordHeader, record_bytes, write_record};
 use crate::io::blocks_up;
-use crate::ledger::Misfit;
-use crate::notice::Notice;
+use crate::manifest::SequenceError;
+use crate::notice::WalEvent;
 use crate::record::{Durable, Kind, Record};
 use crate::sealed::SealEvent;
 
@@ -22,7 +22,7 @@ struct Frame<T> {
     done: Vec<Durable<T>>,
 }
 
-impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
+impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     /// Writes one frame of queued tasks; returns `false` if there is no disk space for a segment.
     pub(super) fn write_frame(&mut self) -> Result<bool, WalError> {
         let mut frame = self.fill_frame()?;
@@ -39,7 +39,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
                 .unqueue_bytes(frame.filled - FRAME_HEADER_BYTES);
         }
         if !frame.done.is_empty() {
-            (self.sink)(Notice::Durable(frame.done));
+            (self.sink)(WalEvent::Durable(frame.done));
         }
         Ok(true)
     }
@@ -113,7 +113,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         let header = RecordHeader::of(record, self.next_lsn);
         let segment = &self.active.segment;
         let number = segment.short_number();
-        self.ledger
+        self.manifest
             .apply(&header, number, &|| joined(record))
             .map_err(|misfit| misfit_error(misfit, record))?;
         let position = u32::try_from(self.active.position + frame.filled as u64)
@@ -191,16 +191,16 @@ fn joined(record: &Record) -> Bytes {
     blob.freeze()
 }
 
-fn misfit_error(misfit: Misfit, record: &Record) -> WalError {
+fn misfit_error(misfit: SequenceError, record: &Record) -> WalError {
     match misfit {
-        Misfit::UnknownGroup => WalError::UnknownGroup {
+        SequenceError::UnknownGroup => WalError::UnknownGroup {
             group: record.group,
         },
-        Misfit::OutOfRange => WalError::OutOfRange {
+        SequenceError::OutOfRange => WalError::OutOfRange {
             group: record.group,
             index: record.index,
         },
-        Misfit::Gap {
+        SequenceError::Gap {
             last_index,
             trim_index,
         } => WalError::Gap {

@@ -17,12 +17,12 @@ use chronik_inbox::Inbox;
 
 use crate::error::WalError;
 use crate::frame::record_bytes;
-use crate::helper::{Job, Report};
 use crate::io::AlignedBuffer;
 use crate::jobs::Jobs;
-use crate::ledger::Ledger;
 use crate::limits::{DISK_FULL_RETRY_MS, LINGER_PAUSE_FRAMES, PENDING_BYTES, TINY_FRAME_BYTES};
-use crate::notice::Notice;
+use crate::maintenance::{Job, Report};
+use crate::manifest::Manifest;
+use crate::notice::WalEvent;
 use crate::open_files::OpenFiles;
 use crate::options::Options;
 use crate::record::{GroupUid, Record, Row, Task};
@@ -74,7 +74,7 @@ pub(crate) struct Appender<T, S> {
     pub(crate) options: Options,
     pub(crate) layout: Layout,
     pub(crate) direct: bool,
-    pub(crate) ledger: Ledger,
+    pub(crate) manifest: Manifest,
     pub(crate) active: Active,
     pub(crate) next_lsn: u64,
     pub(crate) next_sorted: u32,
@@ -137,12 +137,12 @@ impl Drop for AbortOnPanic {
     }
 }
 
-impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
+impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     /// Runs until it is closed or something fails.
     pub(crate) fn run(mut self) {
         let _abort = AbortOnPanic;
         if let Err(error) = self.append_until_closed() {
-            (self.sink)(Notice::Failed(error));
+            (self.sink)(WalEvent::Failed(error));
             // If the queue is full the helper ends with the process.
             self.jobs.hand_over(Job::Stop);
             return;
@@ -288,7 +288,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
 
     fn last_report(&mut self, report: Report) {
         if let Err(error) = self.take_report(report) {
-            (self.sink)(Notice::Failed(error));
+            (self.sink)(WalEvent::Failed(error));
         }
     }
 }

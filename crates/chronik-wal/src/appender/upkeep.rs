@@ -10,17 +10,17 @@ use super::{Active, Appender, Work};
 use crate::checkpoint::Checkpoint;
 use crate::defrag::DefragOrder;
 use crate::error::WalError;
-use crate::helper::{Job, Report, SealOrder, failed, remove_if_there};
 use crate::io::{
     AlignedBuffer, create_reserved, free_bytes, is_disk_full, open_write, random_salt,
     sync_directory,
 };
-use crate::ledger::{CopyLimit, Span};
 use crate::limits::{
     BLOCK_BYTES, COPY_OVERHEAD_BYTES, DEFRAG_SOURCES, SORTED_BIT, SPARSE_PERCENT,
     SPARSE_PERCENT_WHEN_FULL,
 };
-use crate::notice::{Notice, SegmentChange};
+use crate::maintenance::{Job, Report, SealOrder, failed, remove_if_there};
+use crate::manifest::{CopyLimit, Span};
+use crate::notice::{SegmentChange, WalEvent};
 use crate::options::Options;
 use crate::record::GroupUid;
 use crate::rewrite::Rewrite;
@@ -28,7 +28,7 @@ use crate::sealed::Place;
 use crate::segment::{Layout, Segment, SegmentHeader, bytes_to_hold};
 use crate::stats::Counters;
 
-impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
+impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
     /// Makes a spare segment the active one; returns `false` if none is available.
     pub(super) fn roll(&mut self) -> Result<bool, WalError> {
         let number = self.active.segment.short_number() + 1;
@@ -53,11 +53,11 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         };
         let full = std::mem::replace(&mut self.active, next);
         self.seal(full);
-        self.ledger
+        self.manifest
             .add_segment(Arc::clone(&segment), u64::MAX, false, 0);
         self.counters.rolled();
         self.count_segments();
-        (self.sink)(Notice::Segment(SegmentChange::Opened(segment)));
+        (self.sink)(WalEvent::Segment(SegmentChange::Opened(segment)));
         Ok(true)
     }
 
@@ -117,7 +117,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
     fn seal(&mut self, full: Active) {
         let last_lsn = self.next_lsn - 1;
         full.segment.grew_to(u64::MAX);
-        if let Some(used) = self.ledger.segment_mut(full.segment.short_number()) {
+        if let Some(used) = self.manifest.segment_mut(full.segment.short_number()) {
             used.last_lsn = last_lsn;
             used.written_bytes = full.position;
         }
@@ -137,16 +137,16 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
             return;
         };
         for (uid, state) in states {
-            self.ledger.set_state(uid, state);
+            self.manifest.set_state(uid, state);
         }
         self.counters.set_wants_checkpoint(false);
         let lsn = self.next_lsn - 1;
         let groups = self
-            .ledger
+            .manifest
             .states()
             .map(|(uid, state)| (uid, state.clone()))
             .collect();
-        let dead = self.ledger.dead_segments(lsn);
+        let dead = self.manifest.dead_segments(lsn);
         let checkpoint = Checkpoint { lsn, groups };
         let checkpoint_bytes = checkpoint.file_bytes() as u64;
         self.state
@@ -171,7 +171,9 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         {
             let range = (order.first_index, order.last_index);
             let capacity = self.options.segment_bytes;
-            let spans = self.ledger.settled_spans(order.group, range, lsn, capacity);
+            let spans = self
+                .manifest
+                .settled_spans(order.group, range, lsn, capacity);
             if spans.is_empty() {
                 self.rewritten(order.group, None);
                 continue;
@@ -184,7 +186,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
     }
 
     fn rewritten(&mut self, group: GroupUid, last_index: Option<u64>) {
-        (self.sink)(Notice::Rewritten { group, last_index });
+        (self.sink)(WalEvent::Rewritten { group, last_index });
     }
 
     fn defragment(&mut self, checkpoint_bytes: u64) {
@@ -204,7 +206,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
             disk_bytes: ballast_bytes.saturating_sub(checkpoint_bytes + COPY_OVERHEAD_BYTES),
         };
         let mut sparse = self
-            .ledger
+            .manifest
             .sparse_segments(live_percent, limit, is_readable);
         if sparse.is_empty() && !self.counters.is_disk_full() {
             // The ballast may be too small: for a segment from before the size was reduced, or for a large checkpoint.
@@ -215,13 +217,13 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
                 disk_bytes: (free_bytes(&self.layout.log) / 2).saturating_sub(COPY_OVERHEAD_BYTES),
             };
             sparse = self
-                .ledger
+                .manifest
                 .sparse_segments(live_percent, limit, is_readable);
         }
         if sparse.is_empty() {
             return;
         }
-        let live = self.ledger.live_spans(&sparse);
+        let live = self.manifest.live_spans(&sparse);
         self.copy(&sparse, live, None);
     }
 
@@ -233,7 +235,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         rewrite: Option<Arc<dyn Rewrite>>,
     ) {
         let sources: Vec<_> = self
-            .ledger
+            .manifest
             .segments()
             .filter(|used| segments.contains(&used.segment.short_number()))
             .collect();
@@ -283,7 +285,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
         }
         match report {
             Report::Sealed { segment, places } => {
-                if let Some(used) = self.ledger.segment_mut(segment) {
+                if let Some(used) = self.manifest.segment_mut(segment) {
                     used.sealed = true;
                 }
                 self.count_segments();
@@ -291,11 +293,11 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
                     segment: u64::from(segment),
                     places,
                 };
-                (self.sink)(Notice::Segment(change));
+                (self.sink)(WalEvent::Segment(change));
             }
             Report::Checkpointed { lsn, dead } => {
                 self.counters.checkpointed(lsn);
-                (self.sink)(Notice::Checkpointed { lsn });
+                (self.sink)(WalEvent::Checkpointed { lsn });
                 dead.into_iter().for_each(|number| self.retire(number));
                 self.count_segments();
             }
@@ -314,14 +316,14 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
             } => {
                 self.state.defrag_runs = false;
                 Counters::add(&self.counters.defragmented_bytes, bytes);
-                self.ledger
+                self.manifest
                     .add_segment(Arc::clone(&target), last_lsn, true, bytes);
-                self.ledger
+                self.manifest
                     .move_places(target.short_number(), &sources, &places);
                 self.count_segments();
                 let sources = sources.into_iter().map(u64::from).collect();
                 let last_index = places.last().map(Place::last_index);
-                (self.sink)(Notice::Segment(SegmentChange::Moved {
+                (self.sink)(WalEvent::Segment(SegmentChange::Moved {
                     target,
                     sources,
                     places,
@@ -334,7 +336,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
                 self.state.defrag_runs = false;
                 if let Some((group, damage)) = damaged {
                     self.state.unreadable.insert(damage.segment);
-                    (self.sink)(Notice::Damaged { group, damage });
+                    (self.sink)(WalEvent::Damaged { group, damage });
                 }
                 if let Some(group) = self.state.rewriting.take() {
                     self.rewritten(group, None);
@@ -346,9 +348,9 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
     }
 
     fn retire(&mut self, number: u32) {
-        if let Some(segment) = self.ledger.remove_segment(number) {
+        if let Some(segment) = self.manifest.remove_segment(number) {
             segment.retire();
-            (self.sink)(Notice::Segment(SegmentChange::Recycled {
+            (self.sink)(WalEvent::Segment(SegmentChange::Recycled {
                 segment: u64::from(number),
             }));
         }
@@ -356,7 +358,7 @@ impl<T, S: FnMut(Notice<T>)> Appender<T, S> {
 
     pub(crate) fn count_segments(&self) {
         let (mut unsealed, mut sealed, mut sorted) = (0, 0, 0);
-        for used in self.ledger.segments() {
+        for used in self.manifest.segments() {
             match (used.segment.short_number() & SORTED_BIT != 0, used.sealed) {
                 (true, _) => sorted += 1,
                 (false, true) => sealed += 1,

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use super::{corrupt, io_error};
 use crate::error::OpenError;
-use crate::helper::remove_if_there;
 use crate::io::open_read;
 use crate::limits::{BLOCK_BYTES, SORTED_BIT};
+use crate::maintenance::remove_if_there;
 use crate::options::Options;
 use crate::sealed::Directory;
 use crate::segment::{Layout, SegmentHeader, rows_path};

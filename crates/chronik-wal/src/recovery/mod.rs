@@ -18,8 +18,8 @@ use crate::checkpoint::Checkpoint;
 use crate::error::OpenError;
 use crate::index::Index;
 use crate::io::{probe_direct, sync_directory};
-use crate::ledger::GroupState;
 use crate::limits::{BLOCK_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES};
+use crate::manifest::GroupState;
 use crate::options::{IoMode, Options};
 use crate::pool::Pool;
 use crate::record::{GroupUid, Row, Trim};
@@ -140,7 +140,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         layout,
         pool,
         spares,
-        ledger: replay.ledger,
+        manifest: replay.manifest,
         unsealed: replay.unsealed,
         next_number: replay.next_number,
         next_sorted: replay.next_sorted,
@@ -149,7 +149,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         jobs_of_helper: replay.jobs_of_helper,
     };
     let mut groups: Vec<_> = parts
-        .ledger
+        .manifest
         .states()
         .map(|(uid, state)| RecoveredGroup::of(uid, state))
         .collect();

@@ -18,8 +18,8 @@ use crate::frame::{RecordHeader, RecordView, record_bytes};
 use crate::index::Index;
 use crate::io::{drop_cache, open_read, open_write, replace_file};
 use crate::jobs::{Jobs, TakenJobs};
-use crate::ledger::{Ledger, Span};
 use crate::limits::SORTED_BIT;
+use crate::manifest::{Manifest, Span};
 use crate::open_files::OpenFiles;
 use crate::record::{GroupUid, Kind, Row, Trim};
 use crate::scan::{Scan, ScanEnd, ScanError};
@@ -31,7 +31,7 @@ pub(super) struct Replay<'a> {
     pub(super) visitor: &'a mut dyn Visitor,
     pub(super) direct: bool,
     pub(super) checkpoint_lsn: u64,
-    pub(super) ledger: Ledger,
+    pub(super) manifest: Manifest,
     pub(super) index: Index,
     /// Trim points of the checkpoint are applied once all older frames are placed.
     pub(super) settled: bool,
@@ -57,19 +57,19 @@ impl<'a> Replay<'a> {
         visitor: &'a mut dyn Visitor,
     ) -> Self {
         let (jobs, jobs_of_helper) = Jobs::new();
-        let mut ledger = Ledger::default();
+        let mut manifest = Manifest::default();
         let mut index = Index::default();
         for (uid, state) in checkpoint.groups {
             visitor.checkpointed(&RecoveredGroup::of(uid, &state));
             // Already trimmed entries may be found again; the trim point is applied afterwards.
             index.reset(uid, Trim::default());
-            ledger.add_group(uid, state);
+            manifest.add_group(uid, state);
         }
         Self {
             visitor,
             direct,
             checkpoint_lsn: checkpoint.lsn,
-            ledger,
+            manifest,
             index,
             settled: false,
             next_lsn: 1,
@@ -116,7 +116,7 @@ impl<'a> Replay<'a> {
         if self.next_lsn <= self.checkpoint_lsn {
             return Err(self.lost_frames());
         }
-        match self.ledger.missing_entries() {
+        match self.manifest.missing_entries() {
             Some((group, first, last)) => Err(OpenError::MissingEntries { group, first, last }),
             None => self.write_lost_rows(),
         }
@@ -183,7 +183,7 @@ impl<'a> Replay<'a> {
             self.jobs.clone(),
         ));
         segment.grew_to(u64::MAX);
-        self.ledger
+        self.manifest
             .add_segment(Arc::clone(&segment), last_lsn, sealed, written);
         self.index.add_segment(Arc::clone(&segment));
         segment
@@ -243,14 +243,14 @@ impl<'a> Replay<'a> {
 
     fn place(&mut self, segment: u32, place: &Place) {
         let alive = self
-            .ledger
+            .manifest
             .state(place.group)
             .is_some_and(|state| place.last_lsn >= state.install_lsn);
         if alive {
             // An upper bound is good enough here.
             let bytes = place.file_bytes();
             let (first_index, last_index) = (place.first_index, place.last_index());
-            self.ledger.place(
+            self.manifest.place(
                 place.group,
                 Span {
                     segment,
@@ -327,7 +327,7 @@ impl<'a> Replay<'a> {
             self.torn_bytes = end.torn_bytes;
         }
         let last_lsn = end.next_lsn - 1;
-        if !newest && let Some(used) = self.ledger.segment_mut(number) {
+        if !newest && let Some(used) = self.manifest.segment_mut(number) {
             used.last_lsn = last_lsn;
             used.written_bytes = end.position;
         }
@@ -370,8 +370,8 @@ impl<'a> Replay<'a> {
         self.settle();
         let group = view.header.group;
         let stored = || Bytes::copy_from_slice(view.stored);
-        let known = self.ledger.contains(group);
-        self.ledger
+        let known = self.manifest.contains(group);
+        self.manifest
             .apply(&view.header, segment, &stored)
             .map_err(|misfit| format!("the record does not fit its group: {misfit:?}"))?;
         let trim = Trim {
@@ -402,17 +402,17 @@ impl<'a> Replay<'a> {
     /// For a frame that the checkpoint covers, only the entries' locations are needed.
     fn place_covered(&mut self, segment: u32, row: &Row, view: &RecordView<'_>) {
         let group = view.header.group;
-        if !self.ledger.contains(group) {
+        if !self.manifest.contains(group) {
             return;
         }
         match view.header.kind {
             Kind::Entry => {
                 let bytes = record_bytes(row.len as usize) as u64;
-                self.ledger.place_entry(group, segment, row.index, bytes);
+                self.manifest.place_entry(group, segment, row.index, bytes);
                 self.index.insert(group, *row);
             }
             Kind::SnapshotInstall | Kind::GroupCreate => {
-                self.ledger.kill_from(group, 0);
+                self.manifest.kill_from(group, 0);
                 self.index.reset(group, Trim::default());
             }
             _ => {}
@@ -426,13 +426,13 @@ impl<'a> Replay<'a> {
             return;
         }
         let ends: Vec<_> = self
-            .ledger
+            .manifest
             .states()
             .map(|(uid, state)| (uid, state.trim, state.last_index, state.next_offset))
             .collect();
         for (uid, trim, last_index, next_offset) in ends {
-            self.ledger.kill_from(uid, last_index + 1);
-            self.ledger.kill_through(uid, trim.index);
+            self.manifest.kill_from(uid, last_index + 1);
+            self.manifest.kill_through(uid, trim.index);
             self.index.settle(uid, trim, last_index, next_offset);
         }
     }

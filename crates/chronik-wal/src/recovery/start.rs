@@ -10,13 +10,13 @@ use chronik_inbox::{Sender, inbox};
 use super::{Recovered, io_error};
 use crate::appender::{Active, Appender, Command, LoopState, enter_log};
 use crate::error::OpenError;
-use crate::helper::{Helper, Job, Report, SealOrder};
 use crate::index::Index;
 use crate::io::open_write;
 use crate::jobs::{Jobs, TakenJobs};
-use crate::ledger::Ledger;
 use crate::limits::{BLOCK_BYTES, QUEUE_COMMANDS, QUEUE_REPORTS};
-use crate::notice::Notice;
+use crate::maintenance::{Job, Maintenance, Report, SealOrder};
+use crate::manifest::Manifest;
+use crate::notice::WalEvent;
 use crate::open_files::OpenFiles;
 use crate::options::Options;
 use crate::pool::Pool;
@@ -37,7 +37,7 @@ impl Recovered {
     pub fn start<T, S>(self, sink: S) -> Result<(Writer<T>, Reader, Index), OpenError>
     where
         T: Send + std::fmt::Debug + 'static,
-        S: FnMut(Notice<T>) + Send + 'static,
+        S: FnMut(WalEvent<T>) + Send + 'static,
     {
         let Self {
             mut index,
@@ -62,7 +62,7 @@ impl Recovered {
         Counters::set(&counters.checkpoint_lsn, self.checkpoint_lsn);
         let to_wake: Sender<Command<T>> = commands.clone();
         let reader = Reader::new(direct_io, &parts.options);
-        let helper = Helper::new(
+        let helper = Maintenance::new(
             parts.layout.clone(),
             direct_io,
             parts.pool,
@@ -85,7 +85,7 @@ impl Recovered {
             options: parts.options,
             layout: parts.layout,
             direct: direct_io,
-            ledger: parts.ledger,
+            manifest: parts.manifest,
             active,
             next_lsn,
             next_sorted: parts.next_sorted,
@@ -115,7 +115,7 @@ impl Recovered {
 pub(super) struct Parts {
     pub(super) options: Options,
     pub(super) layout: Layout,
-    pub(super) ledger: Ledger,
+    pub(super) manifest: Manifest,
     pub(super) pool: Pool,
     pub(super) spares: Vec<PathBuf>,
     /// Segments without an index file, in order; the newest may become the active one again.
@@ -158,7 +158,7 @@ impl Parts {
             self.jobs.clone(),
         ));
         index.add_segment(Arc::clone(&segment));
-        self.ledger
+        self.manifest
             .add_segment(Arc::clone(&segment), u64::MAX, false, 0);
         Ok(Active {
             segment,

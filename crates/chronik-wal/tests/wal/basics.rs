@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_wal::{
-    Convoy, From, IoMode, Kind, Options, Record, RefusedReason, Retention, Task, Trim,
+    From, IoMode, Kind, Options, ReadSession, Record, RefusedReason, Retention, Task, Trim,
 };
 
-use crate::support::{Log, PATIENCE, create, entry, tiny_options, trim};
+use crate::support::{Log, MAX_WAIT, create, entry, tiny_options, trim};
 
 fn bodies(entries: &[chronik_wal::StoredEntry]) -> Vec<String> {
     entries
@@ -179,14 +179,14 @@ fn a_client_gets_its_groups_in_step_from_the_first_request_on() {
         let next = |group| entry(group, index, 1, index - 1, vec![0; 700]);
         log.append(vec![next(1), next(2)]);
     }
-    let mut convoy = Convoy::default();
+    let mut read_session = ReadSession::default();
     let mut got = [0; 2];
     while got != [100; 2] {
         let plans = [1, 2].map(|group| {
             let from = From::Offset(got[group as usize - 1]);
             log.index.plan(group, from, usize::MAX)
         });
-        let read = log.reader.read_together(&plans, &mut convoy);
+        let read = log.reader.read_together(&plans, &mut read_session);
         for (got, entries) in got.iter_mut().zip(read) {
             *got += entries.expect("durable entries can be read").len() as u64;
         }
@@ -216,13 +216,16 @@ fn a_client_gets_what_it_asks_for_whether_it_goes_on_or_jumps() {
     }
     log.wait(|log| log.writer.stats().segments_sealed >= 2);
     log.checkpoint(vec![]);
-    let (mut convoy, mut offset) = (Convoy::default(), 0);
+    let (mut read_session, mut offset) = (ReadSession::default(), 0);
     let mut reads_ahead = 0;
     let jumps = [0, 0, 1, 0, ENTRIES - 3, 0, 137].into_iter().cycle();
     for (jump, max_bytes) in jumps.zip([1, 2_000, 100_000, 1 << 20].repeat(100)) {
         offset = (offset + jump) % ENTRIES;
         let plan = log.index.plan(1, From::Offset(offset), max_bytes);
-        let read = log.reader.read_together(&[plan], &mut convoy).remove(0);
+        let read = log
+            .reader
+            .read_together(&[plan], &mut read_session)
+            .remove(0);
         let entries = read.expect("durable entries can be read");
         for entry in &entries {
             assert_eq!(entry.row.base_offset, offset);
@@ -232,7 +235,7 @@ fn a_client_gets_what_it_asks_for_whether_it_goes_on_or_jumps() {
         let bytes: usize = entries.iter().map(|entry| entry.bytes.len()).sum();
         assert!(bytes <= max_bytes || entries.len() == 1);
         assert!(bytes + len_of(offset) > max_bytes || offset == ENTRIES);
-        if let Some(ahead) = convoy.take_ahead() {
+        if let Some(ahead) = read_session.take_ahead() {
             ahead.run();
             reads_ahead += 1;
         }
@@ -257,7 +260,7 @@ fn the_pool_is_filled_again_when_frames_are_small_again() {
         log.append(next(index, 300 << 10));
     }
     // There is no notice for a new spare, so poll.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + MAX_WAIT;
     let mut patiently = (131..).take_while(|_| Instant::now() < deadline);
     assert!(patiently.any(|index| {
         log.append(next(index, 100));

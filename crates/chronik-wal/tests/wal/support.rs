@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_wal::{
-    From, GroupUid, Index, IoMode, Kind, Notice, OpenError, Options, Reader, Record, Recovered,
-    RecoveredGroup, Row, StoredEntry, Task, Trim, Visitor, Writer,
+    From, GroupUid, Index, IoMode, Kind, OpenError, Options, Reader, Record, Recovered,
+    RecoveredGroup, Row, StoredEntry, Task, Trim, Visitor, WalEvent, Writer,
 };
 
 pub(crate) const NODE: [u8; 16] = *b"a node for tests";
 
 /// Timeout that only a hang reaches.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(60);
 
 pub(crate) fn tiny_options(dir: &Path) -> Options {
     Options {
@@ -95,7 +95,7 @@ pub(crate) struct Log {
     pub(crate) index: Index,
     pub(crate) groups: BTreeMap<GroupUid, RecoveredGroup>,
     pub(crate) seen: Seen,
-    notices: Receiver<Notice<u64>>,
+    notices: Receiver<WalEvent<u64>>,
     done: HashSet<u64>,
     next_token: u64,
     pub(crate) checkpoints: u64,
@@ -143,9 +143,9 @@ impl Log {
         })
     }
 
-    pub(crate) fn take(&mut self, notice: Notice<u64>) {
+    pub(crate) fn take(&mut self, notice: WalEvent<u64>) {
         match notice {
-            Notice::Durable(tasks) => {
+            WalEvent::Durable(tasks) => {
                 for task in tasks {
                     for (group, row) in task.rows {
                         self.index.insert(group, row);
@@ -153,7 +153,7 @@ impl Log {
                     self.done.insert(task.token);
                 }
             }
-            Notice::Segment(change) => {
+            WalEvent::Segment(change) => {
                 match &change {
                     chronik_wal::SegmentChange::Recycled { .. } => self.recycled += 1,
                     chronik_wal::SegmentChange::Moved { .. } => self.moved += 1,
@@ -161,10 +161,10 @@ impl Log {
                 }
                 self.index.apply(change);
             }
-            Notice::Checkpointed { .. } => self.checkpoints += 1,
-            Notice::Rewritten { last_index, .. } => self.rewritten.push(last_index),
-            Notice::Damaged { damage, .. } => self.damaged.push(damage.to_string()),
-            Notice::Failed(error) => self.failed = Some(error.to_string()),
+            WalEvent::Checkpointed { .. } => self.checkpoints += 1,
+            WalEvent::Rewritten { last_index, .. } => self.rewritten.push(last_index),
+            WalEvent::Damaged { damage, .. } => self.damaged.push(damage.to_string()),
+            WalEvent::Failed(error) => self.failed = Some(error.to_string()),
         }
     }
 
@@ -173,7 +173,7 @@ impl Log {
         while !enough(self) && self.failed.is_none() {
             let notice = self
                 .notices
-                .recv_timeout(PATIENCE)
+                .recv_timeout(MAX_WAIT)
                 .expect("the log should have said something");
             self.take(notice);
         }

@@ -71,7 +71,7 @@ def write(bootstrap, topic, path, seed, records, codec):
             except BufferError:
                 producer.poll(0.1)
         producer.poll(0)
-    equal(0, producer.flush(TIMEOUT_SECONDS), "records that nobody acknowledged")
+    equal(0, producer.flush(TIMEOUT_SECONDS), "unacknowledged records")
     equal([], failures[:3], "failed records")
     with open(path, "w", encoding="utf-8") as file:
         json.dump(model, file)

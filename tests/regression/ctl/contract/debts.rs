@@ -143,7 +143,7 @@ impl Debtor<'_> {
 
     fn needs_somebody(&self, first: &Scene) -> Option<String> {
         let scene = self.in_context("nowhere", &first.line);
-        self.failed(&scene, "nobody answers", 3, "UNREACHABLE")
+        self.failed(&scene, "no node answers", 3, "UNREACHABLE")
     }
 
     fn needs_the_right_one(&self, first: &Scene) -> Option<String> {

@@ -183,7 +183,11 @@ fn find(world: &World, topic: &str, number: i32) -> Option<&'static Partition> {
 fn metadata(world: &World, _: u64, request: MetadataRequest) -> MetadataResponse {
     let brokers = NODES.into_iter().filter(|node| world.answers(*node));
     let brokers = brokers.map(|node| {
-        let (host, port) = world.doors(node).kafka.split_once(':').expect("HOST:PORT");
+        let (host, port) = world
+            .listeners(node)
+            .kafka
+            .split_once(':')
+            .expect("HOST:PORT");
         MetadataResponseBroker::default()
             .with_node_id(broker(node))
             .with_host(text(host))
@@ -570,7 +574,7 @@ fn reassign(
 }
 
 fn find_coordinator(world: &World, _: u64, _: FindCoordinatorRequest) -> FindCoordinatorResponse {
-    let (host, port) = world.doors(1).kafka.split_once(':').expect("HOST:PORT");
+    let (host, port) = world.listeners(1).kafka.split_once(':').expect("HOST:PORT");
     FindCoordinatorResponse::default()
         .with_node_id(broker(1))
         .with_host(text(host))

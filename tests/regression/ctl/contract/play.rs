@@ -17,7 +17,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::super::RUN_BOUND;
 use super::text;
-use super::world::{Doors, Health, World};
+use super::world::{Health, Listeners, World};
 use super::{admin, kafka};
 use crate::support::{TestDir, chronikctl, server, test_dir};
 
@@ -154,11 +154,11 @@ impl Stage {
         let path = |name: &str| self.dir.path().join(name);
         fs::create_dir_all(path(".config/chronik")).expect("a folder");
         let nowhere = NOWHERE.to_owned();
-        let slow = self.whole.doors[0].slow.clone();
-        let admin = self.whole.addresses(|doors| &doors.admin);
-        let kafka = self.whole.addresses(|doors| &doors.kafka);
-        let hurt_admin = self.hurt.addresses(|doors| &doors.admin);
-        let hurt_kafka = self.hurt.addresses(|doors| &doors.kafka);
+        let slow = self.whole.listeners[0].slow.clone();
+        let admin = self.whole.addresses(|listeners| &listeners.admin);
+        let kafka = self.whole.addresses(|listeners| &listeners.kafka);
+        let hurt_admin = self.hurt.addresses(|listeners| &listeners.admin);
+        let hurt_kafka = self.hurt.addresses(|listeners| &listeners.kafka);
         let contexts = [
             ("test", &admin, &kafka, CLUSTER, ""),
             ("hurt", &hurt_admin, &hurt_kafka, CLUSTER, ""),
@@ -217,8 +217,8 @@ fn perform(runtime: &Runtime, health: Health, names: &mut BTreeMap<String, Strin
         Health::Whole => "A",
         Health::Hurt => "H",
     };
-    let mut doors = Vec::new();
     let mut listeners = Vec::new();
+    let mut sockets = Vec::new();
     for node in 1..=3 {
         let listen = || {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -234,15 +234,15 @@ fn perform(runtime: &Runtime, health: Health, names: &mut BTreeMap<String, Strin
             let name = format!("127.0.0.1:{letter}{word}{node}");
             names.insert(address.clone(), name);
         }
-        doors.push(Doors {
+        listeners.push(Listeners {
             admin: admin.1,
             kafka: kafka.1,
             slow: slow.1,
         });
-        listeners.push((node, admin.0, kafka.0, slow.0));
+        sockets.push((node, admin.0, kafka.0, slow.0));
     }
-    let world = Arc::new(World::new(health, doors));
-    for (node, admin, kafka, slow) in listeners {
+    let world = Arc::new(World::new(health, listeners));
+    for (node, admin, kafka, slow) in sockets {
         runtime.spawn(admin::serve(world.clone(), node, admin));
         runtime.spawn(kafka::serve(world.clone(), node, kafka));
         // This listener accepts connections and never responds.
@@ -282,7 +282,7 @@ fn sit_down(command: &mut Command, person: Person, err: &std::path::Path) -> Opt
 /// Types an answer, and reads the output until the other side closes the terminal.
 fn converse(terminal: OwnedFd, person: Person) -> std::thread::JoinHandle<String> {
     let Person::Types(answer) = person else {
-        unreachable!("nobody sits there");
+        unreachable!("there is no terminal");
     };
     std::thread::spawn(move || {
         // A terminal buffers input that is typed before the prompt.

@@ -22,7 +22,7 @@ pub(super) enum Health {
 
 /// The addresses of one node.
 #[derive(Clone, Debug)]
-pub(super) struct Doors {
+pub(super) struct Listeners {
     pub(super) admin: String,
     pub(super) kafka: String,
     /// A listener that never responds.
@@ -32,7 +32,7 @@ pub(super) struct Doors {
 /// A cluster, and what was changed in it.
 pub(super) struct World {
     pub(super) health: Health,
-    pub(super) doors: Vec<Doors>,
+    pub(super) listeners: Vec<Listeners>,
     changes: Mutex<Vec<String>>,
 }
 
@@ -81,10 +81,10 @@ const fn partition(
 }
 
 impl World {
-    pub(super) fn new(health: Health, doors: Vec<Doors>) -> World {
+    pub(super) fn new(health: Health, listeners: Vec<Listeners>) -> World {
         World {
             health,
-            doors,
+            listeners,
             changes: Mutex::default(),
         }
     }
@@ -112,8 +112,12 @@ impl World {
         changes.iter().filter(|change| *change == method).count()
     }
 
-    pub(super) fn addresses(&self, of: impl Fn(&Doors) -> &String) -> Vec<String> {
-        let mut addresses: Vec<String> = self.doors.iter().map(|doors| of(doors).clone()).collect();
+    pub(super) fn addresses(&self, of: impl Fn(&Listeners) -> &String) -> Vec<String> {
+        let mut addresses: Vec<String> = self
+            .listeners
+            .iter()
+            .map(|listeners| of(listeners).clone())
+            .collect();
         if self.is_hurt() {
             addresses.truncate(2);
         }
@@ -128,8 +132,8 @@ impl World {
         !self.is_hurt() || node != DEAD
     }
 
-    pub(super) fn doors(&self, node: u64) -> &Doors {
-        &self.doors[node as usize - 1]
+    pub(super) fn listeners(&self, node: u64) -> &Listeners {
+        &self.listeners[node as usize - 1]
     }
 
     /// Returns the leader, given the recorded changes.
@@ -151,7 +155,7 @@ impl World {
     }
 
     pub(super) fn status(&self, node: u64) -> NodeStatus {
-        let doors = self.doors(node);
+        let listeners = self.listeners(node);
         let leads = PARTITIONS.iter().filter(|it| self.leader(it) == Some(node));
         let leaders = leads.count() as u64 + u64::from(node == 2);
         let sees = NODES.into_iter().filter(|other| *other != node);
@@ -168,9 +172,9 @@ impl World {
             catalog_version: 30,
             ready: true,
             uptime_ms: 65_000,
-            kafka_address: doors.kafka.clone(),
+            kafka_address: listeners.kafka.clone(),
             peer_address: format!("10.0.0.{node}:9192"),
-            admin_address: doors.admin.clone(),
+            admin_address: listeners.admin.clone(),
             leaders,
             followers: 5 - leaders,
             leaderless: u64::from(self.is_hurt()),
@@ -194,7 +198,7 @@ impl World {
     fn row(&self, node: u64) -> NodeRow {
         let row = NodeRow {
             node_id: node,
-            kafka_address: self.doors(node).kafka.clone(),
+            kafka_address: self.listeners(node).kafka.clone(),
             peer_address: format!("10.0.0.{node}:9192"),
             drained: node == 2 && self.has_changed("drained 2"),
             ..NodeRow::default()

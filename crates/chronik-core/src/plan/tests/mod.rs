@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::succession::succession;
+use super::election_priority::election_priority;
 use super::{membership, placement};
 use crate::catalog::{Catalog, Node};
 use crate::group::{Change, Members, Peer};
@@ -29,7 +29,7 @@ fn cluster(nodes: u64, racks: u64) -> Catalog {
     catalog
 }
 
-fn nobody(_: &NodeId) -> bool {
+fn none_away(_: &NodeId) -> bool {
     false
 }
 
@@ -38,7 +38,7 @@ fn leaders_without(gone: &[NodeId], placed: &[Vec<NodeId>]) -> Vec<usize> {
     let mut leads = BTreeMap::new();
     for (number, replicas) in (0..).zip(placed) {
         let group = GroupUid(GroupUid::FIRST_PARTITION.0 + number);
-        let mut order = succession(group, replicas).into_iter();
+        let mut order = election_priority(group, replicas).into_iter();
         let next = order.find(|node| !gone.contains(node));
         *leads.entry(next.expect("a survivor")).or_insert(0) += 1;
     }
@@ -47,7 +47,7 @@ fn leaders_without(gone: &[NodeId], placed: &[Vec<NodeId>]) -> Vec<usize> {
 
 #[test]
 fn what_dead_nodes_led_is_shared_by_those_that_are_left() {
-    let three = placement::place(&cluster(3, 0), nobody, 1500, 3).unwrap();
+    let three = placement::place(&cluster(3, 0), none_away, 1500, 3).unwrap();
     assert_eq!(leaders_without(&[], &three), [500, 500, 500]);
     for gone in [1, 2, 3].map(NodeId) {
         let leads = leaders_without(&[gone], &three);
@@ -56,7 +56,7 @@ fn what_dead_nodes_led_is_shared_by_those_that_are_left() {
             "{leads:?}"
         );
     }
-    let five = placement::place(&cluster(5, 0), nobody, 1500, 5).unwrap();
+    let five = placement::place(&cluster(5, 0), none_away, 1500, 5).unwrap();
     let leads = leaders_without(&[NodeId(1), NodeId(4)], &five);
     assert!(
         leads.iter().all(|leads| leads.abs_diff(500) <= 10),
@@ -68,7 +68,7 @@ proptest! {
     #[test]
     fn replicas_and_leaders_are_spread(nodes in 1u64..8, partitions in 1usize..60, factor in 1usize..6) {
         let catalog = cluster(nodes, 0);
-        let placed = placement::place(&catalog, nobody, partitions, factor);
+        let placed = placement::place(&catalog, none_away, partitions, factor);
         prop_assert_eq!(placed.is_some(), factor as u64 <= nodes);
         let mut leads = BTreeMap::new();
         let mut holds = BTreeMap::new();
@@ -91,7 +91,7 @@ proptest! {
         let mut catalog = cluster(nodes, 2);
         catalog.drained.insert(NodeId(drained));
         let rest = nodes - u64::from(drained <= nodes);
-        let placed = placement::place(&catalog, nobody, 9, factor);
+        let placed = placement::place(&catalog, none_away, 9, factor);
         prop_assert_eq!(placed.is_some(), factor as u64 <= rest);
         prop_assert!(placed.into_iter().flatten().flatten().all(|node| node != NodeId(drained)));
     }
@@ -99,7 +99,7 @@ proptest! {
     #[test]
     fn racks_are_shared_only_if_there_are_too_few(partitions in 1usize..30) {
         let catalog = cluster(6, 3);
-        for replicas in placement::place(&catalog, nobody, partitions, 3).expect("there are enough nodes") {
+        for replicas in placement::place(&catalog, none_away, partitions, 3).expect("there are enough nodes") {
             let mut racks: Vec<u64> = replicas.iter().map(|node| node.0 % 3).collect();
             racks.sort_unstable();
             prop_assert_eq!(racks, [0, 1, 2]);
@@ -170,7 +170,7 @@ fn who_is_missing_holds_only_what_others_cannot() {
     founded.meta_voters = vec![NodeId(1), NodeId(2), NodeId(3)];
     let is_dead = |node: &NodeId| *node == NodeId(3);
     let place = |partitions, factor| {
-        let placed = placement::place(&founded, nobody, partitions, factor);
+        let placed = placement::place(&founded, none_away, partitions, factor);
         let without = placement::place(&cluster(3, 0), is_dead, partitions, factor);
         assert_eq!(placed, without, "never seen and dead are the same");
         placed
@@ -405,6 +405,6 @@ mod rebalance {
 fn the_topics_of_one_request_get_different_leaders() {
     let catalog = cluster(3, 0);
     let mut placer = placement::Placer::new(&catalog);
-    let leaders = [(); 3].map(|()| placer.place(nobody, 1, 3).unwrap()[0][0]);
+    let leaders = [(); 3].map(|()| placer.place(none_away, 1, 3).unwrap()[0][0]);
     assert!(leaders[0] != leaders[1] && leaders[1] != leaders[2] && leaders[0] != leaders[2]);
 }

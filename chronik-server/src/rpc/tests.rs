@@ -1,0 +1,107 @@
+//! Requests between nodes survive an encoding round trip, and no input harms the decoder.
+
+use chronik_core::catalog::{Command, Origin};
+use chronik_core::ids::{GroupUid, ReplicaId};
+use proptest::prelude::*;
+
+use super::*;
+
+#[test]
+fn requests_and_replies_survive_their_bytes() {
+    let proposal = Proposal {
+        origin: Origin { boot: 3, number: 4 },
+        command: Command::TakeProducerIds { count: 9 },
+    };
+    for request in [
+        Request::Probe { peers: 7 },
+        Request::Join { directory: [5; 16] },
+        Request::Propose(proposal),
+        Request::LeaderAndIsr(vec![LeaderAndIsr {
+            group: GroupUid(1030),
+            epoch: 4,
+            is_leader: true,
+            lagging: vec![NodeId(2)],
+            settled: 7,
+            voters: vec![ReplicaId::new(NodeId(2), 3)],
+        }]),
+        Request::HandTo(vec![(GroupUid(1030), NodeId(2))]),
+        Request::Quorum,
+        Request::MemberStatus {
+            incarnation: 2,
+            boot: 9,
+        },
+        Request::ConfirmRollback {
+            incarnation: 2,
+            lost: None,
+        },
+        Request::ConfirmRollback {
+            incarnation: 2,
+            lost: Some(LostEntries {
+                group: GroupUid(1030),
+                leader: NodeId(3),
+            }),
+        },
+        Request::HeldIndex {
+            group: GroupUid(1030),
+            node: NodeId(3),
+            incarnation: 2,
+        },
+        Request::Full(true),
+        Request::Damaged(vec![GroupUid(1030)]),
+        Request::Clean(vec![CleanLog {
+            group: GroupUid(1030),
+            replica: 3,
+            members_as_of: 9,
+            offset: 70,
+        }]),
+    ] {
+        assert_eq!(Request::decode(&request.encode()), Ok(request));
+    }
+    for reply in [
+        Reply::BootstrapState(BootstrapState::Empty { directory: [1; 16] }),
+        Reply::BootstrapState(BootstrapState::Founding {
+            seen: vec![(NodeId(0), [2; 16]), (NodeId(9), [3; 16])],
+        }),
+        Reply::BootstrapState(BootstrapState::Member {
+            cluster_id: "green".into(),
+        }),
+        Reply::Admitted {
+            incarnation: 2,
+            cluster_id: "green".into(),
+        },
+        Reply::Taken,
+        Reply::MemberStatus(MemberStatus::Current),
+        Reply::MemberStatus(MemberStatus::Replaced),
+        Reply::MemberStatus(MemberStatus::Undecided),
+        Reply::MemberStatus(MemberStatus::InUse),
+        Reply::MemberStatus(MemberStatus::Removed),
+        Reply::Rollback(RollbackVerdict::Unconfirmed),
+        Reply::Rollback(RollbackVerdict::NoMajority("partition a/0".to_owned())),
+        Reply::Rollback(RollbackVerdict::Rejoin),
+        Reply::HeldIndex(7),
+        Reply::NotLeader(None),
+        Reply::NotLeader(Some(NodeId(0))),
+        Reply::Refused("no".to_owned()),
+        Reply::Quorum(Quorum {
+            leader: NodeId(1),
+            epoch: 3,
+            committed: 9,
+            members: vec![QuorumMember {
+                node: NodeId(4),
+                votes: false,
+                matched: 8,
+            }],
+        }),
+        Reply::Admin(Bytes::from_static(b"an answer")),
+    ] {
+        assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        let _ = Request::decode(&bytes);
+        let _ = Reply::decode(&bytes);
+    }
+}

@@ -1,0 +1,89 @@
+//! Restores a catalog into a new cluster after all nodes of the old one were lost.
+//!
+//! One node starts with all the data, and only one can: two nodes that started the same way would each consider itself
+//! the first. The others start empty and join like any new node, and the Raft groups grow back to the replicas that
+//! they had.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+
+use super::{Catalog, Incarnation, Partition, Topic};
+use crate::ids::{NodeId, ReplicaId};
+
+/// Number of producer ids to skip, because they may have been allocated after this catalog was saved and must not be
+/// reused.
+const SKIPPED_PRODUCER_IDS: i64 = 1_000_000;
+
+impl Catalog {
+    /// Returns the catalog of a new cluster of these `nodes`, in which `first` holds all data until the others join.
+    /// Replicas of nodes that are not among them are reassigned to those that are.
+    #[must_use]
+    pub fn reborn(&self, cluster_id: &str, first: NodeId, nodes: &[NodeId]) -> Catalog {
+        let version = self.version + 1;
+        let mut turn = 0;
+        let mut place = |partition: &Partition| {
+            turn += 1;
+            let replicas = places(partition, nodes, turn);
+            let is_elsewhere = !replicas.contains(&first);
+            // The partition reaches its target replicas through an ordinary reassignment.
+            let before = if is_elsewhere {
+                vec![first]
+            } else {
+                Vec::new()
+            };
+            Partition {
+                group: partition.group,
+                replicas,
+                born: vec![ReplicaId::new(first, 1)],
+                home: before.clone(),
+                before,
+                moved_at: if is_elsewhere { version } else { 0 },
+                left: Vec::new(),
+            }
+        };
+        let topics = self.topics.iter().map(|(name, topic)| {
+            let topic = Topic {
+                partitions: topic.partitions.iter().map(&mut place).collect(),
+                ..(**topic).clone()
+            };
+            (name.clone(), Arc::new(topic))
+        });
+        let topics = topics.collect();
+        let life = Incarnation {
+            incarnation: 1,
+            directory: [0; 16],
+            has_ended: false,
+        };
+        Catalog {
+            version,
+            cluster_id: cluster_id.into(),
+            nodes: OrdMap::new(),
+            topics,
+            names: self.names.clone(),
+            user_partitions: self.user_partitions,
+            meta_voters: nodes.to_vec(),
+            drained: OrdSet::new(),
+            throttle: self.throttle,
+            paused: OrdSet::new(),
+            lives: OrdMap::unit(first, life),
+            next_uid: self.next_uid,
+            next_producer_id: self.next_producer_id + SKIPPED_PRODUCER_IDS,
+        }
+    }
+}
+
+/// Returns the partition's previous nodes that still exist, filled up round-robin with others to the previous
+/// replication factor.
+fn places(partition: &Partition, nodes: &[NodeId], turn: usize) -> Vec<NodeId> {
+    let factor = partition.replicas.len().min(nodes.len());
+    let held = partition.replicas.iter().copied();
+    let mut replicas: Vec<NodeId> = held.filter(|node| nodes.contains(node)).collect();
+    let others = nodes.iter().cycle().skip(turn).take(nodes.len());
+    for node in others {
+        if replicas.len() < factor && !replicas.contains(node) {
+            replicas.push(*node);
+        }
+    }
+    replicas
+}
