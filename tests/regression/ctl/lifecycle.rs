@@ -171,6 +171,7 @@ fn a_rolled_back_node_keeps_its_place_while_a_partition_has_no_majority_without_
     let mut three = Three::start();
     create_on(&three, TOPIC, &ALL);
     create_on(&three, "single", &[3]);
+    three.cluster.await_first_leaders(&ALL, "single").unwrap();
     roll_back_node_3(&mut three);
     let node = three.cluster.node(3);
     await_unready(node, "partition single/0 has no in-sync majority");
@@ -181,6 +182,10 @@ fn a_rolled_back_node_keeps_its_place_while_a_partition_has_no_majority_without_
     // The runbook's remedy: a new leader sends the node the entries that it lacks.
     let moved = three.run(&["raft", "transfer", "-g", "orders/0", "--to", "2", "--yes"]);
     assert_eq!(moved.code, 0, "{moved:?}");
+    // One of the two nodes is the metadata leader already, and that transfer is refused.
+    for to in ["2", "1"] {
+        three.run(&["raft", "transfer", "-g", "meta", "--to", to, "--yes"]);
+    }
     three.cluster.await_ready(&[3]).unwrap();
     assert_eq!(incarnation(three.cluster.node(3)), Some(1));
 }
@@ -209,12 +214,14 @@ fn assert_doctor_protects_node_3(three: &Three) {
 }
 
 /// Starts node 3 from a copy of its directory that lacks a record which it has acknowledged.
+/// The copy also lacks an acknowledged entry of the metadata log.
 fn roll_back_node_3(three: &mut Three) {
     let copy = three.dir.path().join("copy");
     let data_dir = three.cluster.node(3).data_dir().to_owned();
     three.cluster.node_mut(3).stop().unwrap();
     copy_dir(&data_dir, &copy);
     produce(three, TOPIC, &[1]);
+    create_on(three, "later", &[1]);
     three.cluster.node_mut(3).begin().unwrap();
     three.cluster.node_mut(3).stop().unwrap();
     fs::remove_dir_all(&data_dir).unwrap();
