@@ -1,0 +1,1 @@
+//! A Kafka client without retries, for the tools and the tests.

@@ -1,0 +1,1 @@
+//! Kafka record batches: header, records, building and bounded decompression.
