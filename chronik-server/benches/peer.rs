@@ -15,13 +15,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::group::eraftpb::{Entry, Message, MessageType};
 use chronik_core::ids::NodeId;
-use chronik_server::metrics::Metrics;
+use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_server::peer::{
     self, ClusterIdentity, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options, Peers,
     Refused,
 };
+use chronik_server::telemetry::metrics::Metrics;
 use clap::Parser;
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture};

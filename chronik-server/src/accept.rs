@@ -11,7 +11,7 @@ use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use crate::metrics::{Closing, Listener, Metrics};
+use crate::telemetry::metrics::{Closing, Listener, Metrics};
 
 /// Pause after a failed accept: running out of file descriptors is not cured by retrying at once.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -4,13 +4,12 @@
 //! reads the environment.
 
 mod check;
-pub mod cli;
-mod definition;
+pub(crate) mod definition;
 pub mod docs;
 mod file;
-mod layers;
-mod nearest;
-mod value;
+pub(crate) mod layers;
+pub(crate) mod nearest;
+pub(crate) mod value;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -178,7 +177,7 @@ config_table! {
 
     /// Logging to standard error.
     log: Log {
-        /// Minimum severity that is logged (`error`, `warn`, `info`, `debug`, `trace`), or directives such as `info,chronik_server::raft=debug`.
+        /// Minimum severity that is logged (`error`, `warn`, `info`, `debug`, `trace`), or directives such as `info,chronik_server::shard=debug`.
         level: LogFilter = "info", change Restart;
         /// Format of log lines: `human`, `json`, or `auto`, which is human on a terminal and JSON otherwise.
         format: LogFormat = "auto", change Restart;

@@ -1,26 +1,23 @@
-//! The broker's components: the Kafka listener, the domain layer, the Raft shell, the peer transport and the admin API.
+//! The broker's components, in layers: a module imports only from lower layers (see `ARCHITECTURE.md`).
 //!
 //! The binary is `main.rs`; this library exists so that fuzz targets and tests use the same entry points.
 
 mod accept;
 pub mod admin;
-mod bootstrap;
+pub mod backup;
 pub mod broker;
 pub mod chaos;
 pub mod clock;
+mod cluster;
 pub mod config;
-pub mod data_dir;
-mod fencing;
-pub mod guard;
+pub mod coordinator;
 pub mod kafka;
 pub mod limits;
-pub mod logging;
-pub mod metrics;
+pub mod metadata;
+pub mod node;
 pub mod peer;
-mod peer_runtime;
-mod raft;
 pub mod records;
-mod registration;
 pub mod rpc;
-pub mod server;
-pub mod snapshots;
+mod shard;
+pub mod storage;
+pub mod telemetry;

@@ -7,14 +7,15 @@ use std::process::{Command, ExitCode};
 use std::sync::Arc;
 
 use chronik_server::admin;
-use chronik_server::config::cli::{self, Document, Invocation, Look};
+use chronik_server::backup::restore::{self, RestoreRequest};
 use chronik_server::config::{self, ConfigError, Environment, Loaded, Sources};
-use chronik_server::data_dir::DataDirError;
-use chronik_server::guard::{self, Ward};
-use chronik_server::metrics::{self, Metrics};
-use chronik_server::server::{self, Exit, ServerError};
-use chronik_server::snapshots::restore::{self, RestoreRequest};
-use chronik_server::{chaos, limits, logging};
+use chronik_server::node::cli::{self, Document, Invocation, Look};
+use chronik_server::node::server::{self, Exit, ServerError};
+use chronik_server::node::watchdog::{self, WatchdogArgs};
+use chronik_server::storage::data_dir::DataDirError;
+use chronik_server::telemetry::logging;
+use chronik_server::telemetry::metrics::{self, Metrics};
+use chronik_server::{chaos, limits};
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tracing::{error, warn};
@@ -99,8 +100,8 @@ fn restart() -> io::Error {
     }
 }
 
-fn guard(ward: Ward) -> ExitCode {
-    match guard::keep(ward) {
+fn guard(ward: WatchdogArgs) -> ExitCode {
+    match watchdog::keep(ward) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let process = ward.process;

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 
 use crate::admin::Desk;
 use crate::broker::{Broker, Quorum, QuorumMember};
-use crate::metrics::Metrics;
 use crate::peer::{GroupMessage, Inbox, Liveness, Peers};
-use crate::raft::{CleanLog, LeaderAndIsr, LostEntries, ShardHandle};
+use crate::shard::{CleanLog, LeaderAndIsr, LostEntries, ShardHandle};
+use crate::telemetry::metrics::Metrics;
 
 /// The random id of a data directory: it distinguishes a wiped node from its earlier self.
 pub type Directory = [u8; 16];

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::group::eraftpb::{Entry, Message, MessageType};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_local::{ChronikOptions, Listeners, Node, probe, wait};
 use chronik_server::peer::{
     self, ClusterIdentity, GroupMessage, Inbox, Lane, Liveness, Member, Peers,

@@ -21,18 +21,18 @@ use tokio::time::MissedTickBehavior;
 use super::Readiness;
 use super::endpoints::AdminEndpoints;
 use super::events::{Events, Signs};
-use crate::broker::coordinator::CoordinatorHandle;
+use crate::backup::Snapshots;
 use crate::broker::{Broker, View};
 use crate::clock;
 use crate::config::Setting;
+use crate::coordinator::CoordinatorHandle;
 use crate::limits;
-use crate::logging::LogControl;
-use crate::metrics::Metrics;
 use crate::peer::{CallError, Peers};
-use crate::raft::ShardHandle;
-use crate::raft::inspect::{Inspection, Sight};
 use crate::rpc::{Reply, Request};
-use crate::snapshots::Snapshots;
+use crate::shard::ShardHandle;
+use crate::shard::inspect::{Inspection, Sight};
+use crate::telemetry::logging::LogControl;
+use crate::telemetry::metrics::Metrics;
 
 /// Sends a request to another node and expects a response of one specific kind.
 macro_rules! ask_there {

@@ -13,7 +13,7 @@ use chronik_core::ids::NodeId;
 
 use super::desk::Desk;
 use crate::broker::GroupError;
-use crate::raft::inspect::Sight;
+use crate::shard::inspect::Sight;
 
 /// The admin addresses that nodes reported. The lock is held for a single table access.
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@ use super::names::{self, listed};
 use crate::broker::{Broker, Leader, View};
 use crate::clock;
 use crate::limits;
-use crate::raft::inspect::Sight;
+use crate::shard::inspect::Sight;
 
 /// The newest events, and a notification channel for subscribers that wait for more.
 #[derive(Clone, Debug, Default)]

@@ -11,7 +11,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use super::desk::Desk;
 use super::names;
 use crate::clock;
-use crate::raft::history::{Change, Why};
+use crate::shard::history::{Change, Why};
 
 /// Maximum number of changes in one response; the request may set a lower limit.
 const MAX_CHANGES: usize = 1000;

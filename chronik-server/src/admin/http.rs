@@ -26,7 +26,7 @@ use super::routes::{self, Answer};
 use super::{State, grpc};
 use crate::accept::{Activity, Busy, Connections, WhenFull};
 use crate::limits;
-use crate::metrics::Listener;
+use crate::telemetry::metrics::Listener;
 
 /// Serves requests until shutdown, then lets in-flight responses finish. A new connection is always accepted, so that
 /// open connections cannot block `/healthz` and `/readyz`.

@@ -6,7 +6,8 @@ use chronik_admin::v1::peer_question::Question;
 use chronik_admin::v1::{Complaint, LogDigest, LogDigestRequest};
 
 use super::desk::{Desk, ask_there};
-use crate::{clock, logging};
+use crate::clock;
+use crate::telemetry::logging;
 
 impl Desk {
     pub(super) async fn log_digest(

@@ -43,7 +43,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 pub use desk::{About, Desk};
 pub use http::serve;

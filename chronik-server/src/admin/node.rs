@@ -12,8 +12,8 @@ use chronik_core::ids::{NodeId, ReplicaId};
 use super::desk::{Desk, ask_there};
 use super::history;
 use crate::clock;
-use crate::logging::LogControl;
-use crate::raft::inspect::{self, GroupView, Inspection, Role};
+use crate::shard::inspect::{self, GroupView, Inspection, Role};
+use crate::telemetry::logging::LogControl;
 
 impl Desk {
     /// Returns this node's status; during startup, the status says so.
@@ -59,7 +59,7 @@ impl Desk {
         let no_level = |refused| {
             let message = format!("{level:?} is no log level: {refused}");
             AdminError::new(Code::InvalidArgument, message)
-                .hint("try: info, debug, or info,chronik_server::raft=debug")
+                .hint("try: info, debug, or info,chronik_server::shard=debug")
         };
         let previous = match request.dry_run {
             true => LogControl::check(level).map(|()| self.log.level()),
@@ -129,7 +129,7 @@ impl Desk {
     }
 }
 
-fn sight_of(sight: &crate::raft::inspect::Sight) -> Sight {
+fn sight_of(sight: &crate::shard::inspect::Sight) -> Sight {
     Sight {
         node_id: sight.node.0,
         alive: sight.is_alive,

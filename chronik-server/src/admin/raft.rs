@@ -15,7 +15,7 @@ use tracing::info;
 
 use super::desk::{Desk, at_leader};
 use super::{cluster, health, names};
-use crate::raft::inspect::TransferError;
+use crate::shard::inspect::TransferError;
 
 /// How long a command waits for a leader to be elected.
 const ELECTION: Duration = Duration::from_secs(2);

@@ -22,10 +22,10 @@ use tracing::info;
 
 use super::desk::{Desk, strange};
 use super::names;
+use crate::backup::format::{Cause, FormatError};
+use crate::backup::{self, Content, GroupSummary, Row, Snapshots, State, Verified};
 use crate::broker::View;
 use crate::limits;
-use crate::snapshots::format::{Cause, FormatError};
-use crate::snapshots::{self, Content, GroupSummary, Row, Snapshots, State, Verified};
 
 /// How long a node may take to read a whole snapshot.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -256,7 +256,7 @@ impl Desk {
     async fn inspect_here(&self, id: u64) -> Result<SnapshotContent, AdminError> {
         let snapshots = &self.services()?.snapshots;
         let row = self.row(snapshots, id)?;
-        let content = snapshots.read(id, snapshots::inspect).await;
+        let content = snapshots.read(id, backup::inspect).await;
         let content = content.map_err(|error| {
             note_damage(snapshots, id, &row, &error);
             AdminError::new(Code::Internal, format!("snapshot {id}: {error}"))
@@ -268,7 +268,7 @@ impl Desk {
     async fn verify_here(&self, id: u64) -> Result<SnapshotVerification, AdminError> {
         let snapshots = &self.services()?.snapshots;
         let row = self.row(snapshots, id)?;
-        let verified = snapshots.read(id, snapshots::verify).await;
+        let verified = snapshots.read(id, backup::verify).await;
         if let Some(fault) = verified.fault() {
             note_damage(snapshots, id, &row, fault);
         }
@@ -360,7 +360,7 @@ pub(super) fn bytes(
 
 /// Inspects a snapshot file at any path. Returns its contents or an error, and whether it succeeded.
 pub fn inspect_file(path: &Path) -> (serde_json::Value, bool) {
-    match snapshots::inspect(path) {
+    match backup::inspect(path) {
         Ok(content) => {
             let row = Row {
                 group: content.header.group.clone(),
@@ -383,7 +383,7 @@ pub fn inspect_file(path: &Path) -> (serde_json::Value, bool) {
 
 /// Verifies the integrity of a snapshot file at any path.
 pub fn verify_file(path: &Path) -> (serde_json::Value, bool) {
-    let verified = snapshots::verify(path);
+    let verified = backup::verify(path);
     (json!(verification_of(&verified)), verified.is_sound())
 }
 
@@ -436,7 +436,7 @@ fn content_of(file: SnapshotFile, content: Content) -> SnapshotContent {
 }
 
 fn verification_of(verified: &Verified) -> SnapshotVerification {
-    let check = |check: &snapshots::Check| SnapshotCheck {
+    let check = |check: &backup::Check| SnapshotCheck {
         name: check.name.to_owned(),
         passed: check.passed,
         message: check.message.clone(),

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use chronik_core::ids::NodeId;
 
 use super::*;
-use crate::logging::LogControl;
+use crate::telemetry::logging::LogControl;
 
 /// A running admin listener and the handles that control it.
 struct AdminServer {

@@ -7,7 +7,7 @@ use chronik_core::partition::{Acks, BatchHeader, batch};
 use tokio::sync::oneshot;
 
 use super::{AppendError, Appended, Broker};
-use crate::raft::event::{Append, Event};
+use crate::shard::event::{Append, Event};
 
 /// An in-flight append. Dropping it discards the result but does not cancel the append.
 #[derive(Debug)]

@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Bounds, Broker, ReadError, ReadPartition, ReadSession, Source};
-use crate::metrics::{FetchPhase, Operation};
-use crate::raft::event::{Data, Event, Found, Read, Waiter};
+use crate::shard::event::{Data, Event, Found, Read, Waiter};
+use crate::telemetry::metrics::{FetchPhase, Operation};
 
 #[derive(Clone, Copy, Debug)]
 pub struct FetchLimits {

@@ -7,8 +7,8 @@ use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::membership::without_majority;
 
 use super::Broker;
-use crate::raft::LostEntries;
 use crate::rpc::{MemberStatus, Reply, Request, RollbackVerdict};
+use crate::shard::LostEntries;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -76,7 +76,7 @@ impl Broker {
                 GroupUid::META => meta.voters.contains(&view.catalog.replica_on(other)),
                 _ => view.is_in_sync(group, other),
             };
-            is_in_isr && !view.away.contains_key(&other)
+            is_in_isr && !view.unreachable.contains_key(&other)
         };
         Some(match without_majority(&view.catalog, node, is_in_sync) {
             None => RollbackVerdict::Rejoin,

@@ -4,7 +4,6 @@
 //! handle; clone it freely.
 
 mod append;
-pub mod coordinator;
 mod elect;
 mod fetch;
 mod incarnations;
@@ -13,7 +12,6 @@ mod offsets;
 mod proposals;
 mod quorum;
 mod topics;
-pub mod view;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -22,7 +20,8 @@ use chronik_core::catalog::Topic;
 use chronik_core::ids::{NodeId, TopicId};
 use tokio::sync::watch;
 
-pub use crate::raft::event::{
+pub use crate::metadata::{Leader, View};
+pub use crate::shard::event::{
     AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, OffsetQuery,
     ProposeError, Quorum, QuorumMember, ReadError, ReadPartition, Source, TrimError,
 };
@@ -32,11 +31,10 @@ pub use chronik_wal::ReadSession;
 pub use fetch::{FetchLimits, Fetched};
 pub use offsets::{BatchFound, EpochEnd};
 pub use topics::{CreateRefused, ExtendRefused, MIN_INSYNC_REPLICAS, TopicSpec};
-pub use view::{Leader, View};
 
-use crate::metrics::Metrics;
 use crate::peer::Peers;
-use crate::raft::ShardHandle;
+use crate::shard::ShardHandle;
+use crate::telemetry::metrics::Metrics;
 
 /// Broker settings, fixed at startup.
 #[derive(Clone, Debug)]

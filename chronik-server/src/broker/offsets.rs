@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::{
     Bounds, Broker, Description, GroupError, KeptState, OffsetQuery, ReadError, Source, TrimError,
 };
-use crate::raft::event::{Event, Find, Position};
+use crate::shard::event::{Event, Find, Position};
 
 /// The result of a timestamp lookup: the batch with the matching record.
 #[derive(Debug)]

@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Broker, ProposeError};
-use crate::raft::event::Event;
 use crate::rpc::{Directory, Reply, Request};
+use crate::shard::event::Event;
 
 /// A commit takes milliseconds; after this long the proposal may have been lost in a leader failure.
 const SEND_AGAIN: Duration = Duration::from_secs(1);

@@ -6,8 +6,8 @@ use chronik_core::ids::GroupUid;
 use tokio::sync::oneshot;
 
 use super::{Broker, Quorum};
-use crate::raft::event::Event;
 use crate::rpc::{Reply, Request};
+use crate::shard::event::Event;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -225,7 +225,7 @@ impl Broker {
                 .partitions
                 .first()
                 .map_or(1, |partition| partition.replicas.len());
-            let is_away = |node: &NodeId| view.away.contains_key(node);
+            let is_away = |node: &NodeId| view.unreachable.contains_key(node);
             let placed = placement::place(&view.catalog, is_away, added, factor);
             return placed.ok_or(ExtendRefused::Assignment);
         }
@@ -343,7 +343,7 @@ impl Broker {
             // This node does not know its cluster yet.
             return Err(ProposeError::NotLeader(None).into());
         }
-        let is_away = |node: &NodeId| view.away.contains_key(node);
+        let is_away = |node: &NodeId| view.unreachable.contains_key(node);
         let placed = placer.place(is_away, count as usize, factor as usize);
         let gets_some = |node: &&NodeId| !catalog.drained.contains(*node);
         placed.ok_or_else(|| CreateRefused::ReplicationFactor {

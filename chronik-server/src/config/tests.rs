@@ -302,7 +302,7 @@ fn a_free_port_may_be_asked_for_everywhere() {
 
 #[test]
 fn log_filters_are_severities_or_directives() {
-    for filter in ["debug", "off", "info,chronik_server::raft=debug"] {
+    for filter in ["debug", "off", "info,chronik_server::shard=debug"] {
         load("", &[], &[("log.level", filter)]).expect("a filter");
     }
     for filter in ["inof", "", "info,", "=debug", "a=b"] {

@@ -10,15 +10,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use crate::accept::{Activity, Busy};
-use crate::metrics::{Closing, Direction, Operation};
+use crate::telemetry::metrics::{Closing, Direction, Operation};
 
 use super::budget::STALL_TIMEOUT;
-use super::call::Call;
 use super::dispatch::{self, CloseReason, Outcome, Refused, Reply};
 use super::fetch_order::Turns;
-use super::frame::{Frame, FrameError, FrameReader};
+use super::frame::{FrameError, FrameReader, RequestFrame};
 use super::in_flight::InFlight;
 use super::outbox::Outbox;
+use super::request_context::RequestContext;
 use super::unanswered::Unanswered;
 use super::{KafkaContext, PATROLS_PER_TIMEOUT, stopped};
 
@@ -41,7 +41,7 @@ pub struct ConnectionLimits {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Ended {
     #[error(transparent)]
-    Frame(#[from] FrameError),
+    RequestFrame(#[from] FrameError),
     #[error(transparent)]
     Request(#[from] Refused),
     #[error(transparent)]
@@ -58,12 +58,14 @@ impl Ended {
     /// The metrics label for this reason.
     pub(super) fn closing(&self) -> Closing {
         match self {
-            Ended::Frame(FrameError::Io(_) | FrameError::Truncated) | Ended::Write(_) => {
+            Ended::RequestFrame(FrameError::Io(_) | FrameError::Truncated) | Ended::Write(_) => {
                 Closing::Network
             }
-            Ended::Frame(FrameError::Stalled) | Ended::HoldsRequestMemory => Closing::RequestMemory,
-            Ended::Frame(FrameError::Closed(_)) => Closing::Stopping,
-            Ended::Frame(FrameError::TooLarge { .. } | FrameError::TooSmall { .. }) => {
+            Ended::RequestFrame(FrameError::Stalled) | Ended::HoldsRequestMemory => {
+                Closing::RequestMemory
+            }
+            Ended::RequestFrame(FrameError::Closed(_)) => Closing::Stopping,
+            Ended::RequestFrame(FrameError::TooLarge { .. } | FrameError::TooSmall { .. }) => {
                 Closing::Malformed
             }
             Ended::Request(Refused::NotServed { .. }) => Closing::Unsupported,
@@ -80,7 +82,7 @@ impl Ended {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
     Silence,
-    Frame,
+    RequestFrame,
     Reader,
     Drain,
 }
@@ -88,7 +90,7 @@ pub(super) enum Wait {
 impl Wait {
     fn closing(self) -> Closing {
         match self {
-            Wait::Silence | Wait::Frame => Closing::Idle,
+            Wait::Silence | Wait::RequestFrame => Closing::Idle,
             Wait::Reader => Closing::SlowReader,
             Wait::Drain => Closing::Stopping,
         }
@@ -98,7 +100,7 @@ impl Wait {
     fn operation(self) -> Option<Operation> {
         match self {
             Wait::Silence => None,
-            Wait::Frame => Some(Operation::RequestRead),
+            Wait::RequestFrame => Some(Operation::RequestRead),
             Wait::Reader => Some(Operation::AnswerWrite),
             Wait::Drain => Some(Operation::Drain),
         }
@@ -214,7 +216,7 @@ impl ConnectionState {
         !self.reading && self.in_flight.is_empty() && self.outbox.is_empty()
     }
 
-    fn begin(&mut self, frame: Frame) -> Result<(), Ended> {
+    fn begin(&mut self, frame: RequestFrame) -> Result<(), Ended> {
         self.active_at = Instant::now();
         let metrics = &self.kafka.metrics().kafka;
         let len = frame.bytes.len();
@@ -224,7 +226,7 @@ impl ConnectionState {
         self.unanswered.push(body.api(), len, self.active_at);
         metrics.requests_in_flight.add(1);
         self.kafka.note_budget();
-        let call = Call {
+        let call = RequestContext {
             api: body.api(),
             arrived_at: self.active_at,
             connected_at: self.connected_at,
@@ -278,7 +280,7 @@ impl ConnectionState {
             return Err(self.timed_out(Wait::Drain, drain_timeout));
         }
         if frame_deadline.is_some_and(|deadline| now > deadline) {
-            return Err(self.timed_out(Wait::Frame, limits.frame.arrival_timeout));
+            return Err(self.timed_out(Wait::RequestFrame, limits.frame.arrival_timeout));
         }
         if self.in_flight.is_empty() && has_passed(self.active_at, idle_timeout) {
             return Err(self.timed_out(Wait::Silence, idle_timeout));

@@ -9,9 +9,9 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use tracing::error;
 
 use super::api::{self, fetch::FetchRequest, produce::ProduceRequest};
-use super::call::Call;
 use super::fetch_order::Turns;
 use super::header::{Header, Opening};
+use super::request_context::RequestContext;
 use super::response::{Response, Unencodable};
 use super::validator::{self, WalkError};
 use super::versions;
@@ -98,7 +98,7 @@ macro_rules! apis {
 
         /// Starts serving a request. Before this returns, a produce is submitted or has paused its connection, and a
         /// fetch is queued: that preserves arrival order.
-        pub(super) fn start(call: Call, body: Body, turns: &mut Turns) -> Reply {
+        pub(super) fn start(call: RequestContext, body: Body, turns: &mut Turns) -> Reply {
             let commit = matches!(body, Body::OffsetCommit(_)).then(|| turns.commit());
             let committed = matches!(body, Body::OffsetFetch(_)).then(|| turns.committed());
             match body {
@@ -255,7 +255,7 @@ fn unknown_version(opening: Opening) -> Result<Request, Refused> {
     })
 }
 
-fn respond<T: Encodable + HeaderVersion>(call: &Call, response: &T) -> Outcome {
+fn respond<T: Encodable + HeaderVersion>(call: &RequestContext, response: &T) -> Outcome {
     match Response::encode(&call.header, response) {
         Ok(response) => Outcome::Respond(response),
         Err(error) => {

@@ -47,7 +47,7 @@ pub struct FrameLimits {
 
 /// One request as it arrived, without its length prefix, and its share of the budget.
 #[derive(Debug)]
-pub(super) struct Frame {
+pub(super) struct RequestFrame {
     pub(super) bytes: BytesMut,
     pub(super) share: Share,
 }
@@ -139,7 +139,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// The next frame, or `None` when the peer has closed between frames. Nothing is lost when the future is dropped.
-    pub(super) async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
+    pub(super) async fn next(&mut self) -> Result<Option<RequestFrame>, FrameError> {
         loop {
             if self.partial.is_none() {
                 self.partial = self.announced()?;
@@ -238,12 +238,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }))
     }
 
-    fn finish(&mut self, partial: Partial) -> Frame {
+    fn finish(&mut self, partial: Partial) -> RequestFrame {
         self.largest_frame_bytes = self.largest_frame_bytes.max(partial.len);
         let share = partial
             .share
             .expect("a complete frame was granted its bytes");
-        Frame {
+        RequestFrame {
             bytes: partial.bytes,
             share,
         }

@@ -12,7 +12,7 @@ use tracing::debug;
 
 use super::{KafkaContext, connection, stopped};
 use crate::accept::{Activity, Connections, WhenFull};
-use crate::metrics::{Closing, Listener};
+use crate::telemetry::metrics::{Closing, Listener};
 
 /// Maximum time to wait for a client to notice that its connection was closed.
 const LINGER: Duration = Duration::from_secs(1);

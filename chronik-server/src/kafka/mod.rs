@@ -6,7 +6,6 @@
 
 mod api;
 mod budget;
-mod call;
 pub mod connection;
 mod decompression;
 pub mod dispatch;
@@ -17,6 +16,7 @@ mod header;
 mod in_flight;
 pub mod listener;
 mod outbox;
+mod request_context;
 mod response;
 mod schema;
 mod unanswered;
@@ -34,8 +34,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::broker::Broker;
-use crate::broker::coordinator::CoordinatorHandle;
-use crate::metrics::Metrics;
+use crate::coordinator::CoordinatorHandle;
+use crate::telemetry::metrics::Metrics;
 use budget::{Budget, RequestBudget};
 use connection::ConnectionLimits;
 use decompression::Decompression;

@@ -5,13 +5,13 @@ use bytes::{Buf, BufMut};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-use super::frame::Frame;
+use super::frame::PeerFrame;
 use super::limits::FRAME_BYTES;
 
 /// A frame and how many bytes it took.
 #[derive(Debug)]
 pub(super) struct Received {
-    pub(super) frame: Frame,
+    pub(super) frame: PeerFrame,
     pub(super) bytes: usize,
 }
 
@@ -20,7 +20,7 @@ pub(super) struct Received {
 pub(super) struct FrameCodec;
 
 impl Codec for FrameCodec {
-    type Encode = Frame;
+    type Encode = PeerFrame;
     type Decode = Received;
     type Encoder = Self;
     type Decoder = Self;
@@ -35,10 +35,10 @@ impl Codec for FrameCodec {
 }
 
 impl Encoder for FrameCodec {
-    type Item = Frame;
+    type Item = PeerFrame;
     type Error = Status;
 
-    fn encode(&mut self, frame: Frame, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+    fn encode(&mut self, frame: PeerFrame, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
         let len = frame.encoded_len();
         out.reserve(len);
         let room = out.remaining_mut();
@@ -59,7 +59,7 @@ impl Decoder for FrameCodec {
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Received>, Status> {
         let len = bytes.remaining();
-        let frame = Frame::decode(bytes.copy_to_bytes(len))
+        let frame = PeerFrame::decode(bytes.copy_to_bytes(len))
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(Some(Received { frame, bytes: len }))
     }

@@ -22,7 +22,7 @@ use tracing::{debug, error, info};
 use super::Lane;
 use super::backoff::Backoff;
 use super::codec::{FrameCodec, Received};
-use super::frame::{Frame, Hello, Identity, NodeHeartbeat};
+use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame};
 use super::limits::{
     BULK_PING, BULK_SILENCE, CALL_BYTES, CONTROL_SILENCE_SUSPICIONS, STREAM_WINDOW_BYTES,
 };
@@ -143,7 +143,7 @@ async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, Di
     let mut incoming = answer.into_inner();
     let first = incoming.message().await.map_err(refusal)?;
     let Some(Received {
-        frame: Frame::Hello(hello),
+        frame: PeerFrame::Hello(hello),
         ..
     }) = first
     else {
@@ -169,13 +169,13 @@ async fn serve(shared: &Shared, link: &Link, lane: Lane, mut connection: Connect
         tokio::select! {
             received = connection.incoming.message() => {
                 match received.map(|received| received.map(|received| received.frame)) {
-                    Ok(Some(Frame::Pong(pulse))) => {
+                    Ok(Some(PeerFrame::Pong(pulse))) => {
                         last_answer = Instant::now();
                         if let Err(contradiction) = pong(shared, link, lane, &pulse) {
                             return contradiction;
                         }
                     }
-                    Ok(Some(Frame::Answer { id, outcome })) => link.calls.answer(id, outcome),
+                    Ok(Some(PeerFrame::Answer { id, outcome })) => link.calls.answer(id, outcome),
                     Ok(Some(_)) => return DialError::Unexpected,
                     Ok(None) => return DialError::Ended,
                     Err(status) => return refusal(status),
@@ -185,7 +185,7 @@ async fn serve(shared: &Shared, link: &Link, lane: Lane, mut connection: Connect
                 if last_answer.elapsed() >= silence {
                     return DialError::Silent(silence);
                 }
-                link.outbox(lane).push_urgent(Frame::Ping(shared.pulse(shared.now_us())));
+                link.outbox(lane).push_urgent(PeerFrame::Ping(shared.pulse(shared.now_us())));
             }
             _ = given_up.changed(), if lane == Lane::Bulk => return DialError::GivenUp,
         }

@@ -13,7 +13,7 @@ use super::wire::{Reader, WireError};
 
 /// One message of a stream.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Frame {
+pub enum PeerFrame {
     /// The first frame in both directions.
     Hello(Hello),
     /// Raft messages, in the order in which they were sent.
@@ -77,8 +77,8 @@ pub enum Question {
 pub const NEWEST_VERSION: u16 = 1;
 pub const OLDEST_VERSION: u16 = 1;
 
-impl Frame {
-    /// How many bytes [`Frame::encode`] writes.
+impl PeerFrame {
+    /// How many bytes [`PeerFrame::encode`] writes.
     pub fn encoded_len(&self) -> usize {
         1 + match self {
             Self::Hello(hello) => 4 + 2 + 2 + 1 + 8 + hello.identity.encoded_len(),
@@ -333,7 +333,7 @@ fn identity(reader: &mut Reader) -> Result<Identity, WireError> {
     })
 }
 
-fn ask(reader: &mut Reader) -> Result<Frame, WireError> {
+fn ask(reader: &mut Reader) -> Result<PeerFrame, WireError> {
     let id = reader.u64()?;
     let is_call = reader.bool("whether a question is a call")?;
     let body = call_body(reader)?;
@@ -342,10 +342,10 @@ fn ask(reader: &mut Reader) -> Result<Frame, WireError> {
         false if body.is_empty() => Question::Identity,
         false => return Err(WireError::Trailing { left: body.len() }),
     };
-    Ok(Frame::Ask { id, question })
+    Ok(PeerFrame::Ask { id, question })
 }
 
-fn answer(reader: &mut Reader) -> Result<Frame, WireError> {
+fn answer(reader: &mut Reader) -> Result<PeerFrame, WireError> {
     let id = reader.u64()?;
     let is_success = reader.bool("whether an answer is a success")?;
     let body = call_body(reader)?;
@@ -353,7 +353,7 @@ fn answer(reader: &mut Reader) -> Result<Frame, WireError> {
         true => Ok(body),
         false => Err(String::from_utf8_lossy(&body).into_owned()),
     };
-    Ok(Frame::Answer { id, outcome })
+    Ok(PeerFrame::Answer { id, outcome })
 }
 
 fn call_body(reader: &mut Reader) -> Result<Bytes, WireError> {

@@ -15,7 +15,7 @@ use super::liveness::{Liveness, LivenessSignal, SuspectReason, Watch};
 use super::outbox::Outbox;
 use super::transport::Shared;
 use super::{Lane, Member, dial};
-use crate::metrics::PeerNode;
+use crate::telemetry::metrics::PeerNode;
 
 /// The shared handle to a peer.
 #[derive(Debug)]

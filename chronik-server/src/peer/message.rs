@@ -2,7 +2,7 @@
 //! the frame.
 
 use bytes::{BufMut, Bytes};
-use chronik_core::group::eraftpb::{
+use chronik_core::raft::eraftpb::{
     ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata,
 };
 

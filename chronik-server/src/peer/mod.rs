@@ -28,7 +28,7 @@ use chronik_core::ids::NodeId;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 pub use call::CallError;
 pub use frame::Identity;

@@ -9,10 +9,10 @@ use std::task::{Context, Poll, Waker};
 
 use futures_util::Stream;
 
-use super::frame::{Frame, Hello};
+use super::frame::{Hello, PeerFrame};
 use super::limits::{FRAME_BYTES, FRAME_MESSAGES};
 use super::message::GroupMessage;
-use crate::metrics::{Metrics, PeerNode};
+use crate::telemetry::metrics::{Metrics, PeerNode};
 
 /// The queue of a lane. Its lock is held for a few pointer moves, never across a wait.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(super) struct Outflow {
 #[derive(Debug, Default)]
 struct Queue {
     /// Node heartbeats and requests, which are sent before queued messages.
-    urgent: VecDeque<(Frame, usize)>,
+    urgent: VecDeque<(PeerFrame, usize)>,
     messages: VecDeque<(GroupMessage, usize)>,
     /// The connection that may drain the queue.
     connection: u64,
@@ -80,7 +80,7 @@ impl Outbox {
     }
 
     /// Queues a frame ahead of all messages. The caller checks first that there is room.
-    pub(super) fn push_urgent(&self, frame: Frame) {
+    pub(super) fn push_urgent(&self, frame: PeerFrame) {
         let bytes = frame.encoded_len();
         let mut queue = self.lock();
         queue.urgent.push_back((frame, bytes));
@@ -137,11 +137,11 @@ impl Batch {
 }
 
 impl Stream for Outflow {
-    type Item = Frame;
+    type Item = PeerFrame;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<PeerFrame>> {
         if let Some(hello) = self.hello.take() {
-            return Poll::Ready(Some(Frame::Hello(hello)));
+            return Poll::Ready(Some(PeerFrame::Hello(hello)));
         }
         let mut queue = self.outbox.lock();
         if queue.connection != self.connection {
@@ -161,7 +161,7 @@ impl Stream for Outflow {
         let metrics = &self.metrics.peer;
         metrics.sent.at(self.peer).add(messages.len() as u64);
         metrics.sent_bytes.at(self.peer).add(bytes as u64);
-        Poll::Ready(Some(Frame::Messages(messages)))
+        Poll::Ready(Some(PeerFrame::Messages(messages)))
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 use super::call::CallError;
-use super::frame::{Frame, Identity, Question};
+use super::frame::{Identity, PeerFrame, Question};
 use super::limits::BATCH_BYTES;
 use super::link::Link;
 use super::liveness::LivenessSignal;
@@ -19,7 +19,7 @@ use super::message::GroupMessage;
 use super::outbox::Batch;
 use super::transport::Links;
 use super::{Lane, Member};
-use crate::metrics::{Metrics, PeerNode};
+use crate::telemetry::metrics::{Metrics, PeerNode};
 
 /// Why a message was rejected. It is lost; Raft resends what matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -150,7 +150,7 @@ impl Peers {
             return Err(CallError::Open);
         }
         let mut ticket = link.calls.open()?;
-        let frame = Frame::Ask {
+        let frame = PeerFrame::Ask {
             id: ticket.id,
             question,
         };

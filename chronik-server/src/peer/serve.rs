@@ -27,7 +27,7 @@ use tracing::{debug, error};
 
 use super::codec::{FrameCodec, Received};
 use super::dial::PATH;
-use super::frame::{Frame, Hello, Identity, NodeHeartbeat, Question};
+use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, Question};
 use super::limits::{
     ANSWERS, CALLS_SERVED, CONNECTION_WINDOW_BYTES, FAREWELL, HTTP2_FRAME_BYTES, STREAM_IDLE,
     STREAM_WINDOW_BYTES,
@@ -36,7 +36,7 @@ use super::liveness::LivenessSignal;
 use super::transport::Shared;
 use super::{GroupMessage, Lane};
 use crate::accept::Activity;
-use crate::metrics::PeerNode;
+use crate::telemetry::metrics::PeerNode;
 
 /// Serves one connection, which carries one stream and closes when that stream ends.
 pub(super) async fn connection(shared: Arc<Shared>, tcp: TcpStream, activity: Activity) {
@@ -131,7 +131,7 @@ struct Greeter {
 }
 
 impl StreamingService<Received> for Greeter {
-    type Response = Frame;
+    type Response = PeerFrame;
     type ResponseStream = Answers;
     type Future = BoxFuture<'static, Result<Response<Answers>, Status>>;
 
@@ -154,7 +154,7 @@ async fn greet(
         .await
         .map_err(|_| Status::deadline_exceeded("no hello came"))??;
     let Some(Received {
-        frame: Frame::Hello(hello),
+        frame: PeerFrame::Hello(hello),
         ..
     }) = first
     else {
@@ -179,7 +179,7 @@ async fn greet(
     }
     let member_stream = shared.link(peer).map(|_| activity.mark_busy());
     let (sender, answers) = mpsc::channel(ANSWERS);
-    let reply = Frame::Hello(Hello::new(hello.lane, peer, identity));
+    let reply = PeerFrame::Hello(Hello::new(hello.lane, peer, identity));
     let _ = sender.try_send(Ok(reply));
     let mut reading = JoinSet::new();
     let reader = Reading {
@@ -203,12 +203,12 @@ async fn greet(
 
 /// The response half of a stream; dropping it stops the reader.
 struct Answers {
-    answers: mpsc::Receiver<Result<Frame, Status>>,
+    answers: mpsc::Receiver<Result<PeerFrame, Status>>,
     _reading: JoinSet<()>,
 }
 
 impl Stream for Answers {
-    type Item = Result<Frame, Status>;
+    type Item = Result<PeerFrame, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.answers.poll_recv(context)
@@ -220,8 +220,8 @@ struct Reading {
     shared: Arc<Shared>,
     peer: NodeId,
     lane: Lane,
-    answers: mpsc::Sender<Result<Frame, Status>>,
-    calls: FuturesUnordered<BoxFuture<'static, Frame>>,
+    answers: mpsc::Sender<Result<PeerFrame, Status>>,
+    calls: FuturesUnordered<BoxFuture<'static, PeerFrame>>,
 }
 
 /// The peer reads responses too slowly, or violated the protocol.
@@ -259,15 +259,17 @@ impl Reading {
 
     fn take(&mut self, received: Received) -> Result<(), Fault> {
         match received.frame {
-            Frame::Messages(messages) => {
+            PeerFrame::Messages(messages) => {
                 self.messages(messages, received.bytes);
                 Ok(())
             }
-            Frame::Ping(pulse) => self.ping(&pulse),
-            Frame::Ask { id, question } => self.ask(id, question),
-            Frame::Hello(_) | Frame::Pong(_) | Frame::Answer { .. } => Err(Fault::Refused(
-                Status::invalid_argument("this frame has no place in a stream"),
-            )),
+            PeerFrame::Ping(pulse) => self.ping(&pulse),
+            PeerFrame::Ask { id, question } => self.ask(id, question),
+            PeerFrame::Hello(_) | PeerFrame::Pong(_) | PeerFrame::Answer { .. } => {
+                Err(Fault::Refused(Status::invalid_argument(
+                    "this frame has no place in a stream",
+                )))
+            }
         }
     }
 
@@ -291,35 +293,35 @@ impl Reading {
         {
             link.sign(LivenessSignal::Stalled);
         }
-        self.reply(Frame::Pong(self.shared.pulse(pulse.echo)))
+        self.reply(PeerFrame::Pong(self.shared.pulse(pulse.echo)))
     }
 
     fn ask(&mut self, id: u64, question: Question) -> Result<(), Fault> {
         let body = match question {
             Question::Identity => {
                 let outcome = Ok(Identity::to_bytes(&self.shared.identity()));
-                return self.reply(Frame::Answer { id, outcome });
+                return self.reply(PeerFrame::Answer { id, outcome });
             }
             Question::Call(body) => body,
         };
         if self.calls.len() >= CALLS_SERVED {
             let outcome = Err("the node works on too many requests".to_owned());
-            return self.reply(Frame::Answer { id, outcome });
+            return self.reply(PeerFrame::Answer { id, outcome });
         }
         let outcome = self.shared.inbox.call(self.peer, body);
         self.calls.push(answered(id, outcome).boxed());
         Ok(())
     }
 
-    fn reply(&self, frame: Frame) -> Result<(), Fault> {
+    fn reply(&self, frame: PeerFrame) -> Result<(), Fault> {
         self.answers
             .try_send(Ok(frame))
             .map_err(|_| Fault::SlowReader)
     }
 }
 
-async fn answered(id: u64, outcome: impl Future<Output = Result<Bytes, String>>) -> Frame {
-    Frame::Answer {
+async fn answered(id: u64, outcome: impl Future<Output = Result<Bytes, String>>) -> PeerFrame {
+    PeerFrame::Answer {
         id,
         outcome: outcome.await,
     }

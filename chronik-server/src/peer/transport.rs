@@ -15,7 +15,7 @@ use super::link::{self, Link};
 use super::peers::Peers;
 use super::{Inbox, Lane, Member, Options, serve};
 use crate::accept::{Connections, WhenFull};
-use crate::metrics::Listener;
+use crate::telemetry::metrics::Listener;
 
 /// All peers by node id.
 pub(super) type Links = BTreeMap<NodeId, Arc<Link>>;

@@ -4,7 +4,7 @@
 //! the owner of the I/O executes them in order. This makes every distributed bug reproducible as a script.
 //!
 //! - [`ids`]: identifiers of nodes, Raft groups, topics and partitions.
-//! - [`group`]: one Raft group: `step(event) -> actions`.
+//! - [`raft`]: one Raft group: `step(event) -> actions`.
 //! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, idempotent producers.
 //! - [`catalog`]: the replicated state of the metadata group: topics, placement, configs, producer ids.
 //! - [`compaction`]: which records a log keeps of each key.
@@ -16,9 +16,9 @@
 pub mod catalog;
 pub mod compaction;
 pub mod consumer_group;
-pub mod group;
 pub mod ids;
 pub mod partition;
 pub mod plan;
+pub mod raft;
 pub mod throttle;
 pub mod wire;

@@ -3,8 +3,8 @@
 #![no_main]
 
 use chronik_core::ids::NodeId;
-use chronik_server::snapshots::format::{Cause, Header, fuzz_file};
-use chronik_server::snapshots::is_sound;
+use chronik_server::backup::format::{Cause, Header, fuzz_file};
+use chronik_server::backup::is_sound;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -7,11 +7,11 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::config_change::{self, Changes, Refusal};
 use super::convert::{repeated, text};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let twice = repeated(request.resources.iter().map(key));
@@ -38,7 +38,7 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn alter(
-    call: &Call,
+    call: &RequestContext,
     resource: &AlterConfigsResource,
     validate_only: bool,
 ) -> Result<(), Refusal> {

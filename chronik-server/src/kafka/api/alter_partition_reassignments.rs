@@ -11,11 +11,11 @@ use kafka_protocol::messages::{
 
 use super::convert::{node_id, text, timeout};
 use crate::broker::View;
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let view = call.broker().view();

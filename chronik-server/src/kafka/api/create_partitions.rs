@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 use super::convert::{node_id, repeated, text, timeout};
 use crate::broker::ExtendRefused;
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 type Refusal = (ErrorCode, String);
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let deadline = Instant::now() + timeout(request.timeout_ms);
@@ -42,7 +42,7 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn extend(
-    call: &Call,
+    call: &RequestContext,
     asked: &CreatePartitionsTopic,
     deadline: Instant,
     validate_only: bool,
@@ -76,7 +76,7 @@ async fn extend(
     }
 }
 
-fn growing(call: &Call, name: &str) -> Result<Arc<Topic>, Refusal> {
+fn growing(call: &RequestContext, name: &str) -> Result<Arc<Topic>, Refusal> {
     match call.broker().topic(name) {
         Some(topic) if topic.internal => Err((
             ErrorCode::InvalidTopic,

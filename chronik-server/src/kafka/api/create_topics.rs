@@ -14,8 +14,8 @@ use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, TopicN
 use super::config_entries::Source;
 use super::convert::{node_id, repeated, text, timeout, uuid};
 use crate::broker::{Broker, CreateRefused, TopicSpec};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// Maximum total of partitions in one request, so that a few bytes cannot create millions of Raft groups.
 const MOST_PARTITIONS: u64 = 20_000;
@@ -34,7 +34,7 @@ struct Shape {
 }
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let twice = repeated(request.topics.iter().map(|topic| topic.name.0.clone()));
@@ -78,7 +78,7 @@ pub(in crate::kafka) async fn handle(
     CreateTopicsResponse::default().with_topics(results.collect())
 }
 
-async fn create(call: &Call, specs: &[TopicSpec], timeout_ms: i32) -> Vec<Created> {
+async fn create(call: &RequestContext, specs: &[TopicSpec], timeout_ms: i32) -> Vec<Created> {
     let created = call
         .broker()
         .create_topics(specs, timeout(timeout_ms))
@@ -166,7 +166,7 @@ fn assignments(
 }
 
 fn affordable(
-    call: &Call,
+    call: &RequestContext,
     spec: TopicSpec,
     left: &mut u64,
 ) -> Result<TopicSpec, (ErrorCode, String)> {

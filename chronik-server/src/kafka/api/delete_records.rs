@@ -10,14 +10,14 @@ use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use tokio::time::{Instant, timeout_at};
 
 use super::convert::timeout;
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// "All that is committed."
 const HIGH_WATERMARK: i64 = -1;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
     let deadline = Instant::now() + timeout(request.timeout_ms);
@@ -42,7 +42,7 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn trim(
-    call: &Call,
+    call: &RequestContext,
     topic: Option<&Topic>,
     asked: &DeleteRecordsPartition,
 ) -> Result<i64, ErrorCode> {

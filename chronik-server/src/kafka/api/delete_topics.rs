@@ -10,8 +10,8 @@ use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicN
 
 use super::convert::{repeated, text, timeout, topic_id, topic_name, uuid};
 use crate::broker::{ProposeError, View};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 const BY_ID_FROM: i16 = 6;
 
@@ -26,7 +26,7 @@ struct Asked {
 }
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
     let view = call.broker().view();
@@ -57,7 +57,7 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn delete(
-    call: &Call,
+    call: &RequestContext,
     ids: Vec<TopicId>,
     timeout_ms: i32,
 ) -> Result<BTreeMap<TopicId, Option<Refused>>, ProposeError> {

@@ -8,15 +8,15 @@ use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 
 use super::convert::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, broker_id, text};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// The endpoint types that a client may request.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
     let view = call.broker().view();

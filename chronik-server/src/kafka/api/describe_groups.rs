@@ -5,14 +5,14 @@ use kafka_protocol::messages::describe_groups_response::{DescribedGroup, Describ
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 
 use super::convert::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, once, text};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// From this version on an unknown group is an error; earlier versions report it as Dead.
 const NOT_FOUND_FROM: i16 = 6;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
     let operations = if request.include_authorized_operations {

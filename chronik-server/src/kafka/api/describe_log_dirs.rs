@@ -11,13 +11,13 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 
 use super::convert::{text, topic_name};
 use crate::broker::View;
-use crate::kafka::call::Call;
+use crate::kafka::request_context::RequestContext;
 
 /// A topic and those of its partitions that are to be described.
 type Wanted = (Arc<Topic>, Vec<usize>);
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
     let view = call.broker().view();
@@ -80,7 +80,7 @@ fn groups((topic, indexes): &Wanted) -> impl Iterator<Item = GroupUid> {
 }
 
 /// Returns the file system's total and available bytes; -1 if unknown.
-fn space(call: &Call) -> (i64, i64) {
+fn space(call: &RequestContext) -> (i64, i64) {
     let Ok(space) = rustix::fs::statvfs(&call.kafka.log_dir) else {
         return (-1, -1);
     };

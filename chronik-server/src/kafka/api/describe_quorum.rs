@@ -7,8 +7,8 @@ use kafka_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 
 use super::convert::{broker_id, text};
 use crate::broker::{Quorum, QuorumMember};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// The only group that is described, and its only partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -18,7 +18,7 @@ const NODES_FROM: i16 = 2;
 const NO_TIMESTAMP: i64 = -1;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
     let quorum = call.broker().quorum().await;
@@ -76,7 +76,7 @@ fn failed(index: i32, error: ErrorCode) -> PartitionData {
 }
 
 /// Returns the peer listeners of the voters.
-fn nodes(call: &Call, quorum: Option<&Quorum>) -> Vec<Node> {
+fn nodes(call: &RequestContext, quorum: Option<&Quorum>) -> Vec<Node> {
     let view = call.broker().view();
     let members = quorum.into_iter().flat_map(|quorum| &quorum.members);
     let node = |member: &QuorumMember| {

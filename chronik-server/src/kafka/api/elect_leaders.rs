@@ -10,8 +10,8 @@ use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicN
 
 use super::convert::{text, timeout, topic_name};
 use crate::broker::View;
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// The kind of election that a client asks for.
 const PREFERRED: i8 = 0;
@@ -24,7 +24,7 @@ enum Verdict {
 }
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: ElectLeadersRequest,
 ) -> ElectLeadersResponse {
     let view = call.broker().view();

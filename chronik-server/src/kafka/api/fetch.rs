@@ -16,12 +16,12 @@ use super::convert::broker_id;
 use super::redirect;
 use crate::broker::{FetchLimits, Fetched, ReadError, ReadPartition, ReadSession, Source, View};
 use crate::kafka::budget::Share;
-use crate::kafka::call::Call;
 use crate::kafka::dispatch::Outcome;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::fetch_order::Turn;
+use crate::kafka::request_context::RequestContext;
 use crate::kafka::response::Hold;
-use crate::metrics::FetchPhase;
+use crate::telemetry::metrics::FetchPhase;
 pub(in crate::kafka) use request::FetchRequest;
 use request::{FetchPartition, FetchTopic, TopicKey};
 use response::{PartitionAnswer, TopicAnswer};
@@ -40,7 +40,11 @@ const FOLLOWERS_FROM: i16 = 11;
 /// Ends a session: such a request is complete in itself.
 const FINAL_EPOCH: i32 = -1;
 
-pub(in crate::kafka) async fn handle(call: Call, request: FetchRequest, mut turn: Turn) -> Outcome {
+pub(in crate::kafka) async fn handle(
+    call: RequestContext,
+    request: FetchRequest,
+    mut turn: Turn,
+) -> Outcome {
     let read_committed = request.read_committed;
     // This node opens no sessions, so any session that a client names is unknown.
     let continues_session = request.session_epoch != FINAL_EPOCH
@@ -78,7 +82,7 @@ pub(in crate::kafka) async fn handle(call: Call, request: FetchRequest, mut turn
 
 /// Reserves the records' size in the shared response budget. If slow readers have exhausted it, only the first records
 /// are sent, and the client fetches the rest again.
-fn take_share(call: &Call, topics: &mut [TopicAnswer]) -> Option<Share> {
+fn take_share(call: &RequestContext, topics: &mut [TopicAnswer]) -> Option<Share> {
     let rows = || topics.iter().flat_map(|topic| &topic.partitions);
     let share = call
         .kafka
@@ -97,7 +101,7 @@ fn take_share(call: &Call, topics: &mut [TopicAnswer]) -> Option<Share> {
     share
 }
 
-fn note(call: &Call, topics: &[TopicAnswer]) {
+fn note(call: &RequestContext, topics: &[TopicAnswer]) {
     let metrics = &call.kafka.metrics().fetch;
     metrics
         .latency
@@ -110,7 +114,7 @@ fn note(call: &Call, topics: &[TopicAnswer]) {
 }
 
 async fn fetch(
-    call: &Call,
+    call: &RequestContext,
     request: FetchRequest,
     read_session: &mut ReadSession,
 ) -> Vec<TopicAnswer> {
@@ -193,7 +197,7 @@ fn find_topic(view: &View, topic: &TopicKey) -> Result<Arc<Topic>, ErrorCode> {
 }
 
 fn resolve(
-    call: &Call,
+    call: &RequestContext,
     view: &View,
     topic: &Result<Arc<Topic>, ErrorCode>,
     rack: Option<&str>,

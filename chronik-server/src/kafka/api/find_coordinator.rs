@@ -5,8 +5,8 @@ use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinator
 use kafka_protocol::protocol::StrBytes;
 
 use super::convert::{broker_id, text};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 const GROUP: i8 = 0;
 const NO_NODE: BrokerId = BrokerId(-1);
@@ -14,7 +14,7 @@ const NO_NODE: BrokerId = BrokerId(-1);
 const MANY_FROM: i16 = 4;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     if call.version() < MANY_FROM {
@@ -33,7 +33,7 @@ pub(in crate::kafka) async fn handle(
     FindCoordinatorResponse::default().with_coordinators(coordinators)
 }
 
-async fn find(call: &Call, key_type: i8, key: StrBytes) -> Coordinator {
+async fn find(call: &RequestContext, key_type: i8, key: StrBytes) -> Coordinator {
     if key_type != GROUP {
         return refused(
             key,

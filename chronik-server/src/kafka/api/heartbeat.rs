@@ -4,10 +4,13 @@ use chronik_core::consumer_group::message::HeartbeatRequest as Beat;
 use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};
 
 use super::convert::member;
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
-pub(in crate::kafka) async fn handle(call: &Call, request: HeartbeatRequest) -> HeartbeatResponse {
+pub(in crate::kafka) async fn handle(
+    call: &RequestContext,
+    request: HeartbeatRequest,
+) -> HeartbeatResponse {
     let beat = Beat {
         group: request.group_id.to_string(),
         member: member(request.member_id, request.group_instance_id),

@@ -12,8 +12,8 @@ use kafka_protocol::protocol::StrBytes;
 use super::config_change::{self, Changes, Refusal};
 use super::config_entries::Resource;
 use super::convert::{repeated, text};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// What is done to a key, by Kafka's numbers.
 const SET: i8 = 0;
@@ -28,7 +28,7 @@ const THROTTLES: [&str; 3] = [
 ];
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let twice = repeated(request.resources.iter().map(key));
@@ -55,7 +55,7 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn alter(
-    call: &Call,
+    call: &RequestContext,
     resource: &AlterConfigsResource,
     validate_only: bool,
 ) -> Result<(), Refusal> {

@@ -9,8 +9,8 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::convert::text;
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// From this version on a client rejoins with the member id it is given (KIP-394).
 const NAME_FIRST_FROM: i16 = 4;
@@ -20,7 +20,10 @@ const NULL_PROTOCOL_FROM: i16 = 7;
 const SKIP_FROM: i16 = 9;
 const NO_GENERATION: i32 = -1;
 
-pub(in crate::kafka) async fn handle(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
+pub(in crate::kafka) async fn handle(
+    call: &RequestContext,
+    request: JoinGroupRequest,
+) -> JoinGroupResponse {
     let version = call.version();
     match call.coordinator().join(join_request(call, request)).await {
         Ok(joined) => accepted(version, joined),
@@ -33,7 +36,7 @@ pub(in crate::kafka) async fn handle(call: &Call, request: JoinGroupRequest) -> 
     }
 }
 
-fn join_request(call: &Call, request: JoinGroupRequest) -> JoinRequest {
+fn join_request(call: &RequestContext, request: JoinGroupRequest) -> JoinRequest {
     let version = call.version();
     let protocol =
         |protocol: kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol| {

@@ -6,14 +6,14 @@ use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
 use super::convert::{member, text};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// From this version on a request has several members, each with its own error.
 const MANY_FROM: i16 = 3;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
     let members = if call.version() >= MANY_FROM {

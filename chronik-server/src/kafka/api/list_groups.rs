@@ -6,14 +6,14 @@ use kafka_protocol::messages::{GroupId, ListGroupsRequest, ListGroupsResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::convert::text;
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// The only type of group there is here.
 const CLASSIC: &str = "classic";
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     if !wants(&request.types_filter, CLASSIC) {

@@ -13,9 +13,9 @@ use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use tracing::debug;
 
 use crate::broker::{Bounds, ReadError};
-use crate::kafka::call::Call;
 use crate::kafka::decompression::Lane;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 use crate::records::{self, RecordHead, RecordsError};
 
 /// Sentinel timestamps that select a position instead of a time.
@@ -48,7 +48,7 @@ const NOWHERE: Place = Place {
 };
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -68,7 +68,7 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn find(
-    call: &Call,
+    call: &RequestContext,
     topic: Option<&Topic>,
     asked: ListOffsetsPartition,
 ) -> ListOffsetsPartitionResponse {
@@ -86,7 +86,7 @@ fn group(topic: &Topic, index: i32) -> Option<GroupUid> {
 }
 
 async fn locate(
-    call: &Call,
+    call: &RequestContext,
     group: GroupUid,
     asked: &ListOffsetsPartition,
 ) -> Result<Place, ErrorCode> {
@@ -150,7 +150,7 @@ fn first_version(timestamp: i64) -> i16 {
 
 /// Returns the first record at or after a timestamp, or the first with the maximum timestamp.
 async fn at_time(
-    call: &Call,
+    call: &RequestContext,
     group: GroupUid,
     expected_epoch: Option<i32>,
     timestamp_ms: Option<i64>,
@@ -183,7 +183,7 @@ async fn at_time(
 
 /// Finds the record itself, on the decompression threads.
 async fn look_inside(
-    call: &Call,
+    call: &RequestContext,
     bounds: Bounds,
     bytes: Bytes,
     timestamp_ms: Option<i64>,

@@ -14,10 +14,10 @@ use kafka_protocol::messages::{
 };
 
 use super::convert::{broker_id, topic_name};
-use crate::kafka::call::Call;
+use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
     let view = call.broker().view();

@@ -17,10 +17,10 @@ use super::convert::{
     CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS, broker_id, once, text, topic_id,
     topic_name, uuid,
 };
-use crate::broker::coordinator::OFFSETS_TOPIC;
 use crate::broker::{CreateRefused, Settings, TopicSpec, View};
-use crate::kafka::call::Call;
+use crate::coordinator::OFFSETS_TOPIC;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// Maximum time for an automatic topic creation before the client is told to retry.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +42,10 @@ const INTERNAL_TOPICS: [&str; 2] = [OFFSETS_TOPIC, "__transaction_state"];
 /// The versions in which this API carries the cluster's authorized operations.
 const CLUSTER_OPERATIONS_IN: std::ops::RangeInclusive<i16> = 8..=10;
 
-pub(in crate::kafka) async fn handle(call: &Call, request: MetadataRequest) -> MetadataResponse {
+pub(in crate::kafka) async fn handle(
+    call: &RequestContext,
+    request: MetadataRequest,
+) -> MetadataResponse {
     let topics = request
         .topics
         .filter(|topics| call.version() >= NONE_FROM || !topics.is_empty())
@@ -85,17 +88,17 @@ pub(in crate::kafka) async fn handle(call: &Call, request: MetadataRequest) -> M
 
 /// Whether a client is refreshing its metadata from this node while the node is isolated. librdkafka asks the node that
 /// it used last, and would stay with this one although other nodes lead by now.
-pub(in crate::kafka) fn is_better_asked_elsewhere(call: &Call) -> bool {
+pub(in crate::kafka) fn is_better_asked_elsewhere(call: &RequestContext) -> bool {
     asks_again(call) && call.broker().view().is_cut_off()
 }
 
 /// Whether the connection is old enough that its client may be refreshing metadata after losing another connection.
-fn asks_again(call: &Call) -> bool {
+fn asks_again(call: &RequestContext) -> bool {
     call.arrived_at - call.connected_at >= ASKS_AGAIN_AFTER
 }
 
 /// Returns the cluster view once the partitions of a node that just failed have new leaders.
-async fn settled_view(call: &Call, asked: Option<&[MetadataRequestTopic]>) -> Arc<View> {
+async fn settled_view(call: &RequestContext, asked: Option<&[MetadataRequestTopic]>) -> Arc<View> {
     if asks_again(call) {
         call.broker().await_unrest(NEWS_WITHIN).await;
     }
@@ -113,14 +116,14 @@ async fn settled_view(call: &Call, asked: Option<&[MetadataRequestTopic]>) -> Ar
     call.broker().view()
 }
 
-fn may_create(call: &Call, client_wants_it: bool) -> bool {
+fn may_create(call: &RequestContext, client_wants_it: bool) -> bool {
     call.broker().settings().auto_create_topics
         && (call.version() < CREATION_FLAG_FROM || client_wants_it)
 }
 
 /// Creates the missing topics with valid names, and returns the errors of those that could not be created.
 async fn create_missing(
-    call: &Call,
+    call: &RequestContext,
     asked: &[MetadataRequestTopic],
 ) -> BTreeMap<StrBytes, ErrorCode> {
     let view = call.broker().view();
@@ -183,7 +186,7 @@ fn brokers(view: &View, settings: &Settings) -> Vec<MetadataResponseBroker> {
 
 /// What all topics of one response share.
 struct Answer<'a> {
-    call: &'a Call,
+    call: &'a RequestContext,
     view: &'a View,
     with_operations: bool,
 }

@@ -13,11 +13,11 @@ use kafka_protocol::messages::offset_commit_response::{
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 
 use super::convert::{member, topic_name};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     mut request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
     let asked = std::mem::take(&mut request.topics);
@@ -34,7 +34,10 @@ pub(in crate::kafka) async fn handle(
 }
 
 /// Filters the commit down to the partitions that exist.
-fn known_partitions(call: &Call, asked: &[OffsetCommitRequestTopic]) -> Vec<CommittedTopic> {
+fn known_partitions(
+    call: &RequestContext,
+    asked: &[OffsetCommitRequestTopic],
+) -> Vec<CommittedTopic> {
     let view = call.broker().view();
     let known = |topic: &OffsetCommitRequestTopic| {
         let count = view

@@ -8,11 +8,11 @@ use kafka_protocol::messages::offset_delete_response::{
 use kafka_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 
 use super::convert::topic_name;
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: OffsetDeleteRequest,
 ) -> OffsetDeleteResponse {
     let topic = |topic: OffsetDeleteRequestTopic| {
@@ -40,7 +40,7 @@ pub(in crate::kafka) async fn handle(
     }
 }
 
-fn deleted(call: &Call, outcome: TopicOutcome) -> OffsetDeleteResponseTopic {
+fn deleted(call: &RequestContext, outcome: TopicOutcome) -> OffsetDeleteResponseTopic {
     let count = call
         .broker()
         .topic(&outcome.topic)

@@ -14,15 +14,15 @@ use kafka_protocol::messages::offset_fetch_response::{
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest, OffsetFetchResponse};
 
 use super::convert::{once, text, topic_name};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 const MANY_FROM: i16 = 8;
 /// Before this version, a group error is reported per partition.
 const GROUP_ERROR_FROM: i16 = 2;
 
 pub(in crate::kafka) async fn handle(
-    call: &Call,
+    call: &RequestContext,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
     let stability = if request.require_stable {
@@ -42,7 +42,7 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn single(
-    call: &Call,
+    call: &RequestContext,
     request: OffsetFetchRequest,
     stability: Stability,
 ) -> OffsetFetchResponse {
@@ -72,7 +72,7 @@ async fn single(
 }
 
 async fn one_of_many(
-    call: &Call,
+    call: &RequestContext,
     group: OffsetFetchRequestGroup,
     stability: Stability,
 ) -> OffsetFetchResponseGroup {

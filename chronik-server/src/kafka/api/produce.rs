@@ -21,11 +21,11 @@ use crate::broker::{
     Acks, AppendError, Appended, Appends, PendingAppend, all_replicas, check_batch_size,
 };
 use crate::clock::wall_ms;
-use crate::kafka::call::Call;
 use crate::kafka::dispatch::{CloseReason, Outcome, Reply};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::fetch_order::Turns;
-use crate::metrics::{Operation, ProducePhase};
+use crate::kafka::request_context::RequestContext;
+use crate::telemetry::metrics::{Operation, ProducePhase};
 pub(in crate::kafka) use request::ProduceRequest;
 use request::{PartitionData, TopicData};
 use response::{PartitionAnswer, TopicAnswer};
@@ -40,7 +40,11 @@ const MAX_TIMEOUT_MS: i32 = 30_000;
 
 /// Requests of a connection reach the log in order: either the batches are submitted within this call, or the
 /// connection reads no further request until they are.
-pub(in crate::kafka) fn start(call: Call, request: ProduceRequest, turns: &mut Turns) -> Reply {
+pub(in crate::kafka) fn start(
+    call: RequestContext,
+    request: ProduceRequest,
+    turns: &mut Turns,
+) -> Reply {
     let timeout = Duration::from_millis(request.timeout_ms.clamp(0, MAX_TIMEOUT_MS) as u64);
     let deadline = Instant::now() + timeout;
     let acks = request.acks;
@@ -62,7 +66,7 @@ pub(in crate::kafka) fn start(call: Call, request: ProduceRequest, turns: &mut T
 }
 
 async fn respond(
-    call: Call,
+    call: RequestContext,
     acks: i16,
     topics: Vec<TopicRows>,
     progress: Vec<Progress>,
@@ -113,7 +117,7 @@ struct Terms {
 }
 
 /// Checks everything but the records themselves.
-fn check_headers(call: &Call, request: ProduceRequest) -> (Vec<TopicRows>, Vec<Row>) {
+fn check_headers(call: &RequestContext, request: ProduceRequest) -> (Vec<TopicRows>, Vec<Row>) {
     let broker = call.broker();
     let terms = Terms {
         refusal: refusal(&request),
@@ -141,7 +145,7 @@ fn check_headers(call: &Call, request: ProduceRequest) -> (Vec<TopicRows>, Vec<R
     (topics, rows)
 }
 
-fn hand_over(call: &Call, rows: Vec<Row>, now_ms: i64) -> Vec<Progress> {
+fn hand_over(call: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Vec<Progress> {
     let mut appends = Appends::default();
     let progress = rows.into_iter().map(|row| match row {
         Ok(batch) => push_batch(&mut appends, batch, now_ms),
@@ -247,7 +251,7 @@ fn refuse(index: i32, error: ErrorCode, message: Option<String>) -> Row {
 }
 
 async fn settle(
-    call: &Call,
+    call: &RequestContext,
     topics: Vec<TopicRows>,
     progress: Vec<Progress>,
     deadline: Instant,
@@ -270,7 +274,7 @@ async fn settle(
 }
 
 impl Pending {
-    async fn settle(self, call: &Call, deadline: Instant) -> PartitionAnswer {
+    async fn settle(self, call: &RequestContext, deadline: Instant) -> PartitionAnswer {
         let appended = timeout_at(deadline, self.append.wait()).await;
         let metrics = call.kafka.metrics();
         match appended {

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use chronik_core::ids::NodeId;
 
 use crate::broker::Hint;
-use crate::kafka::call::Call;
+use crate::kafka::request_context::RequestContext;
 use crate::kafka::wire::WireWriter;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,10 @@ pub(super) fn hint(hint: Hint) -> Option<LeaderHint> {
 }
 
 /// Returns the endpoints of the hinted nodes, without duplicates.
-pub(super) fn endpoints_of(call: &Call, hints: impl Iterator<Item = LeaderHint>) -> Vec<Endpoint> {
+pub(super) fn endpoints_of(
+    call: &RequestContext,
+    hints: impl Iterator<Item = LeaderHint>,
+) -> Vec<Endpoint> {
     let mut nodes: Vec<i32> = hints.map(|hint| hint.node).collect();
     if nodes.is_empty() {
         return Vec::new();

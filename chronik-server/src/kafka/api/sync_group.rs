@@ -6,13 +6,16 @@ use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 
 use super::convert::{member, text};
-use crate::kafka::call::Call;
 use crate::kafka::error_code::ErrorCode;
+use crate::kafka::request_context::RequestContext;
 
 /// From this version on a client must send its protocol type and name.
 const PROTOCOL_FROM: i16 = 5;
 
-pub(in crate::kafka) async fn handle(call: &Call, request: SyncGroupRequest) -> SyncGroupResponse {
+pub(in crate::kafka) async fn handle(
+    call: &RequestContext,
+    request: SyncGroupRequest,
+) -> SyncGroupResponse {
     let names_protocol = request.protocol_type.is_some() && request.protocol_name.is_some();
     let result = if call.version() >= PROTOCOL_FROM && !names_protocol {
         Err(GroupError::InconsistentGroupProtocol)

@@ -1,17 +1,17 @@
 //! Every frame is read as it was written, and no bytes make the reader panic or take memory they do not justify.
 
 use bytes::{Bytes, BytesMut};
-use chronik_core::group::eraftpb::{
+use chronik_core::ids::NodeId;
+use chronik_core::raft::eraftpb::{
     ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata,
 };
-use chronik_core::ids::NodeId;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::peer::frame::{Frame, Hello, Identity, NodeHeartbeat, Question};
+use crate::peer::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, Question};
 use crate::peer::{GroupMessage, Lane};
 
-fn encoded(frame: &Frame) -> Bytes {
+fn encoded(frame: &PeerFrame) -> Bytes {
     let mut bytes = BytesMut::new();
     frame.encode(&mut bytes);
     assert_eq!(bytes.len(), frame.encoded_len());
@@ -27,9 +27,9 @@ fn payloads_share_the_memory_of_their_frame() {
         ..Entry::default()
     };
     message.set_entries(vec![entry].into());
-    let frame = Frame::Messages(vec![GroupMessage { group: 9, message }]);
+    let frame = PeerFrame::Messages(vec![GroupMessage { group: 9, message }]);
     let bytes = encoded(&frame);
-    let Ok(Frame::Messages(read)) = Frame::decode(bytes.clone()) else {
+    let Ok(PeerFrame::Messages(read)) = PeerFrame::decode(bytes.clone()) else {
         panic!("messages were written");
     };
     let data = &read[0].message.entries[0].data;
@@ -57,14 +57,14 @@ fn a_count_that_the_bytes_do_not_justify_is_refused() {
     let mut bytes = vec![MESSAGES];
     bytes.extend(u32::MAX.to_le_bytes());
     bytes.extend([0; 64]);
-    assert!(Frame::decode(bytes.into()).is_err());
+    assert!(PeerFrame::decode(bytes.into()).is_err());
 }
 
 proptest! {
     #[test]
     fn what_is_written_is_read(frame in any_frame()) {
         let bytes = encoded(&frame);
-        prop_assert_eq!(Frame::decode(bytes), Ok(frame));
+        prop_assert_eq!(PeerFrame::decode(bytes), Ok(frame));
     }
 
     #[test]
@@ -73,16 +73,16 @@ proptest! {
         let mut longer = BytesMut::from(&bytes[..]);
         longer.extend([0]);
         // The body of a request has no length of its own: a shorter or longer one is another request.
-        let is_open_ended = matches!(frame, Frame::Ask { question: Question::Call(_), .. } | Frame::Answer { .. });
+        let is_open_ended = matches!(frame, PeerFrame::Ask { question: Question::Call(_), .. } | PeerFrame::Answer { .. });
         if !is_open_ended {
-            prop_assert!(Frame::decode(bytes.slice(..cut.index(bytes.len()))).is_err());
-            prop_assert!(Frame::decode(longer.freeze()).is_err());
+            prop_assert!(PeerFrame::decode(bytes.slice(..cut.index(bytes.len()))).is_err());
+            prop_assert!(PeerFrame::decode(longer.freeze()).is_err());
         }
     }
 
     #[test]
     fn no_bytes_panic(bytes in vec(any::<u8>(), 0..300)) {
-        let _ = Frame::decode(bytes.into());
+        let _ = PeerFrame::decode(bytes.into());
     }
 
     #[test]
@@ -90,14 +90,14 @@ proptest! {
         let mut bytes = BytesMut::from(&encoded(&frame)[..]);
         let place = place.index(bytes.len());
         bytes[place] = byte;
-        if let Ok(read) = Frame::decode(bytes.freeze()) {
+        if let Ok(read) = PeerFrame::decode(bytes.freeze()) {
             // What is read can be written again, whatever it is.
             encoded(&read);
         }
     }
 }
 
-fn any_frame() -> impl Strategy<Value = Frame> {
+fn any_frame() -> impl Strategy<Value = PeerFrame> {
     let hello = (
         any::<[u16; 2]>(),
         any::<bool>(),
@@ -105,7 +105,7 @@ fn any_frame() -> impl Strategy<Value = Frame> {
         any_identity(),
     );
     let hello = hello.prop_map(|(versions, is_bulk, to, identity)| {
-        Frame::Hello(Hello {
+        PeerFrame::Hello(Hello {
             oldest_version: versions[0],
             newest_version: versions[1],
             lane: if is_bulk { Lane::Bulk } else { Lane::Control },
@@ -115,22 +115,22 @@ fn any_frame() -> impl Strategy<Value = Frame> {
     });
     prop_oneof![
         hello,
-        vec(any_message(), 0..6).prop_map(Frame::Messages),
-        any_pulse().prop_map(Frame::Ping),
-        any_pulse().prop_map(Frame::Pong),
-        any::<u64>().prop_map(|id| Frame::Ask {
+        vec(any_message(), 0..6).prop_map(PeerFrame::Messages),
+        any_pulse().prop_map(PeerFrame::Ping),
+        any_pulse().prop_map(PeerFrame::Pong),
+        any::<u64>().prop_map(|id| PeerFrame::Ask {
             id,
             question: Question::Identity
         }),
-        (any::<u64>(), any_bytes()).prop_map(|(id, body)| Frame::Ask {
+        (any::<u64>(), any_bytes()).prop_map(|(id, body)| PeerFrame::Ask {
             id,
             question: Question::Call(body)
         }),
-        (any::<u64>(), any_bytes()).prop_map(|(id, body)| Frame::Answer {
+        (any::<u64>(), any_bytes()).prop_map(|(id, body)| PeerFrame::Answer {
             id,
             outcome: Ok(body)
         }),
-        (any::<u64>(), "\\PC{0,20}").prop_map(|(id, reason)| Frame::Answer {
+        (any::<u64>(), "\\PC{0,20}").prop_map(|(id, reason)| PeerFrame::Answer {
             id,
             outcome: Err(reason)
         }),

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::group::eraftpb::{Entry, Message, MessageType};
 use chronik_core::ids::NodeId;
+use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -16,11 +16,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::metrics::{Metrics, PeerNode};
 use crate::peer::{
     self, CallError, ClusterIdentity, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options,
     Peers, Refused,
 };
+use crate::telemetry::metrics::{Metrics, PeerNode};
 
 /// Far more than anything here takes; a test that waits longer has failed.
 const BOUND: Duration = Duration::from_secs(30);

@@ -15,7 +15,7 @@ use crate::session::Session;
 pub(crate) struct Args {
     /// Node ID
     node: u64,
-    /// A severity, or directives such as info,chronik_server::raft=debug
+    /// A severity, or directives such as info,chronik_server::shard=debug
     level: String,
     #[command(flatten)]
     consent: Consent,

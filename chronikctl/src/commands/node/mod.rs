@@ -29,7 +29,7 @@ pub(crate) enum Node {
     Describe(describe::Args),
     /// Changes a node's log level until its next restart
     #[command(
-        after_help = "Examples:\n  chronikctl node log-level 3 debug --yes\n  chronikctl node log-level 3 info,chronik_server::raft=debug"
+        after_help = "Examples:\n  chronikctl node log-level 3 debug --yes\n  chronikctl node log-level 3 info,chronik_server::shard=debug"
     )]
     LogLevel(log_level::Args),
     /// Moves all replicas off a node, and keeps new replicas away from it

@@ -5,7 +5,7 @@ use chronik_fault::Fault;
 use super::append::Purpose;
 use super::coordinator::Turn;
 use super::error::GroupError;
-use super::group::{Group, Phase};
+use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::message::{CommitRequest, CommittedPartition, Reply, Ticket, TopicOutcome};
 use super::records::{OffsetKey, OffsetValue, Record, TEXT_BYTES_MAX};
@@ -42,7 +42,7 @@ fn check(groups: &Groups, request: &CommitRequest) -> Result<(), GroupError> {
     Ok(())
 }
 
-impl Group {
+impl ConsumerGroup {
     fn check_commit(&mut self, now_ms: u64, request: &CommitRequest) -> Result<(), GroupError> {
         if matches!(self.phase, Phase::Deleting) {
             return Err(GroupError::CoordinatorNotAvailable);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::append::Purpose;
 use super::coordinator::Turn;
 use super::error::GroupError;
-use super::group::{Group, Phase};
+use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::message::{DeleteOffsetsRequest, Reply, Ticket, TopicOutcome};
 use super::records::{OffsetKey, Record};
@@ -58,7 +58,7 @@ pub(super) fn forget_topic(groups: &mut Groups, turn: &mut Turn<'_>, topic: &str
     }
 }
 
-impl Group {
+impl ConsumerGroup {
     fn delete(&mut self, turn: &mut Turn<'_>, ticket: Ticket) {
         let refusal = match self.phase {
             Phase::Empty if self.named.is_empty() => None,

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use super::coordinator::Turn;
-use super::group::{Group, Phase};
+use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::member::Member;
 use super::message::{GroupDescription, GroupListing, MemberDescription, MemberRef, Reply, Ticket};
 
 pub(super) fn describe(groups: &Groups, turn: &mut Turn<'_>, ticket: Ticket, group_id: &str) {
-    let description = groups.get(group_id).map(Group::describe);
+    let description = groups.get(group_id).map(ConsumerGroup::describe);
     turn.reply(ticket, Reply::Describe(description));
 }
 
@@ -22,7 +22,7 @@ pub(super) fn list(groups: &Groups, turn: &mut Turn<'_>, ticket: Ticket) {
     turn.reply(ticket, Reply::List(listing.collect()));
 }
 
-impl Group {
+impl ConsumerGroup {
     fn describe(&self) -> GroupDescription {
         let stable_protocol = self
             .protocol_name

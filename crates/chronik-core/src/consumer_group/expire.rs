@@ -2,7 +2,7 @@
 
 use super::append::Purpose;
 use super::coordinator::Turn;
-use super::group::{Group, Phase};
+use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::records::{OffsetValue, Record};
 
@@ -18,7 +18,7 @@ pub(super) fn expire(groups: &mut Groups, turn: &mut Turn<'_>) {
     }
 }
 
-impl Group {
+impl ConsumerGroup {
     fn expired(&self, turn: &Turn<'_>) -> Vec<Record> {
         let Some(image) = turn.image.group(&self.id) else {
             return Vec::new();

@@ -2,7 +2,7 @@
 
 use super::coordinator::Turn;
 use super::error::GroupError;
-use super::group::Group;
+use super::group::ConsumerGroup;
 use super::groups::Groups;
 use super::image::GroupImage;
 use super::message::{FetchRequest, FetchedPartition, FetchedTopic, Reply, Stability, Ticket};
@@ -36,7 +36,7 @@ fn all_topics(image: Option<&GroupImage>) -> Vec<(String, Vec<i32>)> {
 
 fn fetched(
     image: Option<&GroupImage>,
-    group: Option<&Group>,
+    group: Option<&ConsumerGroup>,
     topic: &str,
     partition: i32,
 ) -> FetchedPartition {

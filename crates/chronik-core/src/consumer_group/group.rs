@@ -14,7 +14,7 @@ use super::records::{GroupMetadata, MemberMetadata, Record};
 use super::subscription;
 
 #[derive(Clone, Debug)]
-pub(super) struct Group {
+pub(super) struct ConsumerGroup {
     pub(super) id: String,
     pub(super) generation: i32,
     pub(super) protocol_type: Option<String>,
@@ -63,9 +63,9 @@ pub(super) struct FirstRound {
     pub(super) member_came: bool,
 }
 
-impl Group {
-    pub(super) fn new(id: String, now_ms: u64) -> Group {
-        Group {
+impl ConsumerGroup {
+    pub(super) fn new(id: String, now_ms: u64) -> ConsumerGroup {
+        ConsumerGroup {
             id,
             generation: 0,
             protocol_type: None,
@@ -85,8 +85,8 @@ impl Group {
     }
 
     /// Restores the group from the log: the last stored generation continues uninterrupted.
-    pub(super) fn from_log(id: String, image: &GroupImage, now_ms: u64) -> Group {
-        let mut group = Group::new(id, now_ms);
+    pub(super) fn from_log(id: String, image: &GroupImage, now_ms: u64) -> ConsumerGroup {
+        let mut group = ConsumerGroup::new(id, now_ms);
         let Some(logged) = &image.metadata else {
             return group;
         };

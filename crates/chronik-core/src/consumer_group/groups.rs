@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::coordinator::{Action, Turn};
 use super::error::GroupError;
-use super::group::Group;
+use super::group::ConsumerGroup;
 use super::image::Image;
 use super::message::Reply;
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    by_id: BTreeMap<String, Group>,
+    by_id: BTreeMap<String, ConsumerGroup>,
     /// Each group's next deadline, soonest first.
     due: BTreeSet<(u64, String)>,
     /// Total memory used by all members.
@@ -23,7 +23,7 @@ impl Groups {
         for (id, logged) in image.groups() {
             groups.by_id.insert(
                 id.to_owned(),
-                Group::from_log(id.to_owned(), logged, now_ms),
+                ConsumerGroup::from_log(id.to_owned(), logged, now_ms),
             );
             groups.weigh(id);
             groups.schedule(id);
@@ -31,25 +31,25 @@ impl Groups {
         groups
     }
 
-    pub(super) fn get(&self, id: &str) -> Option<&Group> {
+    pub(super) fn get(&self, id: &str) -> Option<&ConsumerGroup> {
         self.by_id.get(id)
     }
 
-    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Group> {
+    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut ConsumerGroup> {
         self.by_id.get_mut(id)
     }
 
-    pub(super) fn get_or_new(&mut self, id: &str, now_ms: u64) -> &mut Group {
+    pub(super) fn get_or_new(&mut self, id: &str, now_ms: u64) -> &mut ConsumerGroup {
         self.by_id
             .entry(id.to_owned())
-            .or_insert_with(|| Group::new(id.to_owned(), now_ms))
+            .or_insert_with(|| ConsumerGroup::new(id.to_owned(), now_ms))
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Group> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ConsumerGroup> {
         self.by_id.values()
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Group> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ConsumerGroup> {
         self.by_id.values_mut()
     }
 

@@ -2,7 +2,7 @@
 
 use super::coordinator::Turn;
 use super::error::GroupError;
-use super::group::{Group, Phase};
+use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::message::{HeartbeatRequest, Reply, Ticket};
 
@@ -20,7 +20,7 @@ pub(super) fn heartbeat(
     groups.settle(turn, &request.group);
 }
 
-impl Group {
+impl ConsumerGroup {
     fn heartbeat(&mut self, now_ms: u64, request: &HeartbeatRequest) -> Result<(), GroupError> {
         self.check_member(&request.member)?;
         if request.generation != self.generation {

@@ -2,7 +2,7 @@
 
 use super::coordinator::Turn;
 use super::error::GroupError;
-use super::group::{Group, Phase};
+use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::member::Member;
 use super::message::{FirstJoin, JoinRefused, JoinRequest, Joined, MemberRef, Reply, Ticket};
@@ -77,7 +77,7 @@ fn refuse(turn: &mut Turn<'_>, ticket: Ticket, request: &JoinRequest, error: Gro
     turn.reply(ticket, Reply::Join(Err(refused)));
 }
 
-impl Group {
+impl ConsumerGroup {
     fn join(&mut self, turn: &mut Turn<'_>, ticket: Ticket, request: JoinRequest) {
         let refusal = if matches!(self.phase, Phase::Deleting) {
             Some(GroupError::CoordinatorNotAvailable)

@@ -2,7 +2,7 @@
 
 use super::coordinator::Turn;
 use super::error::GroupError;
-use super::group::{Group, Phase};
+use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::message::{LeaveRequest, LeftMember, MemberRef, Reply, Ticket};
 
@@ -27,7 +27,7 @@ pub(super) fn leave(
     groups.settle(turn, &request.group);
 }
 
-impl Group {
+impl ConsumerGroup {
     fn leave(&mut self, turn: &mut Turn<'_>, members: Vec<MemberRef>) -> Vec<LeftMember> {
         members
             .into_iter()

@@ -4,14 +4,14 @@
 use super::append::Purpose;
 use super::coordinator::Turn;
 use super::error::GroupError;
-use super::group::{FirstRound, Group, Phase};
+use super::group::{ConsumerGroup, FirstRound, Phase};
 use super::member::Member;
 use super::message::Reply;
 
 /// Minimum delay before the next check when no member has joined, because a member's own timeout may be zero.
 const LOOK_AGAIN_MIN_MS: u64 = 1_000;
 
-impl Group {
+impl ConsumerGroup {
     pub(super) fn prepare_unless_preparing(&mut self, turn: &mut Turn<'_>) {
         if matches!(
             self.phase,

@@ -4,7 +4,7 @@
 use super::append::Purpose;
 use super::coordinator::Turn;
 use super::error::GroupError;
-use super::group::{Group, Phase};
+use super::group::{ConsumerGroup, Phase};
 use super::member::Member;
 use super::message::{JoinRefused, JoinRequest, Joined, Reply, StableLeader, Ticket};
 
@@ -22,7 +22,7 @@ pub(super) struct Replacement {
     stable_leader: StableLeader,
 }
 
-impl Group {
+impl ConsumerGroup {
     /// Replaces `old_member_id` with `new_member_id`. Requests parked under the old id are fenced.
     pub(super) fn replace_static(
         &mut self,

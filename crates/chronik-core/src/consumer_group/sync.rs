@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::append::Purpose;
 use super::coordinator::Turn;
 use super::error::GroupError;
-use super::group::{Group, Phase};
+use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::message::{Reply, SyncRequest, Synced, Ticket};
 
@@ -22,7 +22,7 @@ pub(super) fn sync(groups: &mut Groups, turn: &mut Turn<'_>, ticket: Ticket, req
     }
 }
 
-impl Group {
+impl ConsumerGroup {
     fn sync(&mut self, turn: &mut Turn<'_>, ticket: Ticket, request: SyncRequest) {
         if let Err(error) = self.check_sync(&request) {
             return turn.reply(ticket, Reply::Sync(Err(error)));

@@ -8,9 +8,9 @@ use protobuf::ProtobufEnum;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::control::Expiry;
-use super::{Acks, BatchHeader, Control, Log, Order, Replica, Restore, batch};
-use crate::group::{Action, Install, Lag, Members, Settings, Trim};
+use super::{Acks, Action, BatchHeader, Control, Log, Replica, Restore, batch};
 use crate::ids::GroupUid;
+use crate::raft::{Install, Lag, Members, RaftAction, Settings, Trim};
 
 const SETTINGS: Settings = Settings {
     uid: GroupUid::FIRST_PARTITION,
@@ -77,14 +77,14 @@ fn win_election(replica: &mut Replica<()>) {
 /// Drains the replica with a disk that has no latency.
 fn persist(replica: &mut Replica<()>) {
     loop {
-        let mut orders = Vec::new();
-        replica.drain(&mut orders);
-        let newest = orders.iter().rev().find_map(|order| match order {
-            Order::Group(Action::Persist(persist)) => Some(persist.number),
+        let mut actions = Vec::new();
+        replica.drain(&mut actions);
+        let newest = actions.iter().rev().find_map(|order| match order {
+            Action::Raft(RaftAction::Persist(persist)) => Some(persist.number),
             _ => None,
         });
         match newest {
-            Some(number) => replica.persisted(number, &mut orders),
+            Some(number) => replica.persisted(number, &mut actions),
             None => return,
         }
     }

@@ -15,5 +15,5 @@ mod tests;
 pub use batch::{BatchError, BatchHeader};
 pub use control::Control;
 pub use log::{Appended, EpochStart, Log, Refused};
-pub use replica::{Acks, Answer, Order, Replica};
+pub use replica::{Acks, Action, Answer, Replica};
 pub use restore::Restore;

@@ -14,9 +14,9 @@ use super::batch::{self, BatchHeader};
 use super::control::Control;
 use super::log::{Appended, Log, Refused};
 use super::validate::validate;
-use crate::group::{
-    Action, Change, ChangeRefused, Fetch, Group, Install, InvalidMessage, Leadership, Persist,
-    ProposeRefused, Settings, TransferRefused, Trim,
+use crate::raft::{
+    Change, ChangeRefused, Fetch, Install, InvalidMessage, Leadership, Persist, ProposeRefused,
+    RaftAction, RaftGroup, Settings, TransferRefused, Trim,
 };
 use crate::wire::Writer;
 
@@ -50,9 +50,9 @@ pub enum Answer {
 
 /// An action for the owner of the I/O, to be executed in order. A ticket is the owner's handle for a waiting client.
 #[derive(Debug)]
-pub enum Order<T> {
+pub enum Action<T> {
     /// Any action of the Raft group except commit notifications, which the replica handles itself.
-    Group(Action),
+    Raft(RaftAction),
     Answer(T, Answer),
     /// Consumers may see the records below this offset.
     HighWatermark(i64),
@@ -62,7 +62,7 @@ pub enum Order<T> {
 
 /// A data group and its partition's log.
 pub struct Replica<T> {
-    group: Group,
+    group: RaftGroup,
     log: Log,
     /// Batches that have no offset yet. They wait here during a leadership transfer.
     arrived: VecDeque<Arrived<T>>,
@@ -73,7 +73,7 @@ pub struct Replica<T> {
     written: VecDeque<Proposed<T>>,
     /// Duplicate batches whose original is not committed yet.
     repeated: Vec<Repeated<T>>,
-    actions: Vec<Action>,
+    actions: Vec<RaftAction>,
     planted: Planted,
 }
 
@@ -103,10 +103,10 @@ struct Repeated<T> {
 impl<T> Replica<T> {
     pub(super) fn new(
         settings: &Settings,
-        stored: crate::group::Stored,
+        stored: crate::raft::Stored,
         mut log: Log,
     ) -> Replica<T> {
-        let group = Group::new(settings, stored);
+        let group = RaftGroup::new(settings, stored);
         log.committed(group.committed());
         Replica {
             group,
@@ -120,7 +120,7 @@ impl<T> Replica<T> {
         }
     }
 
-    pub fn group(&self) -> &Group {
+    pub fn group(&self) -> &RaftGroup {
         &self.group
     }
 
@@ -240,7 +240,7 @@ impl<T> Replica<T> {
         self.log.trim_entries(offset);
     }
 
-    pub fn persisted(&mut self, number: u64, out: &mut Vec<Order<T>>) {
+    pub fn persisted(&mut self, number: u64, out: &mut Vec<Action<T>>) {
         let mut actions = std::mem::take(&mut self.actions);
         self.group.persisted(number, &mut actions);
         self.actions = self.carry_out(actions, out);
@@ -249,19 +249,19 @@ impl<T> Replica<T> {
             .written
             .pop_front_if(|written| written.index <= durable)
         {
-            out.push(Order::Answer(written.ticket, written.answer));
+            out.push(Action::Answer(written.ticket, written.answer));
         }
     }
 
     /// Runs after every event: assigns offsets to batches, and turns Raft's pending output into actions.
-    pub fn drain(&mut self, out: &mut Vec<Order<T>>) {
+    pub fn drain(&mut self, out: &mut Vec<Action<T>>) {
         self.propose_arrived(out);
         loop {
             let mut actions = std::mem::take(&mut self.actions);
             self.group.drain(&mut actions);
             let offers = actions
                 .iter()
-                .any(|action| matches!(action, Action::SnapshotWanted));
+                .any(|action| matches!(action, RaftAction::SnapshotWanted));
             self.actions = self.carry_out(actions, out);
             if !offers {
                 self.answer_proposed(out);
@@ -285,7 +285,7 @@ impl<T> Replica<T> {
         self.group.snapshot(self.group.trim().index, state)
     }
 
-    fn propose_arrived(&mut self, out: &mut Vec<Order<T>>) {
+    fn propose_arrived(&mut self, out: &mut Vec<Action<T>>) {
         if self.arrived.is_empty() {
             return;
         }
@@ -297,7 +297,7 @@ impl<T> Replica<T> {
             Err(ProposeRefused::NotLeader) => {
                 let refused = Answer::NotLeader(self.group.leadership());
                 let tickets = self.arrived.drain(..).map(|arrived| arrived.ticket);
-                out.extend(tickets.map(|ticket| Order::Answer(ticket, refused)));
+                out.extend(tickets.map(|ticket| Action::Answer(ticket, refused)));
                 return;
             }
         }
@@ -312,7 +312,7 @@ impl<T> Replica<T> {
         {
             // Checked here and not on arrival, because the term can change while an entry is parked.
             if expected_epoch.is_some_and(|expected| expected != epoch(self.group.term())) {
-                out.push(Order::Answer(
+                out.push(Action::Answer(
                     ticket,
                     Answer::NotLeader(self.group.leadership()),
                 ));
@@ -321,7 +321,7 @@ impl<T> Replica<T> {
             let index = first + entries.len() as u64;
             match what {
                 What::Batch(_, _, Acks::All { least_replicas }) if in_sync < least_replicas => {
-                    out.push(Order::Answer(ticket, Answer::NotEnoughReplicas));
+                    out.push(Action::Answer(ticket, Answer::NotEnoughReplicas));
                 }
                 What::Batch(header, bytes, acks) => {
                     if let Some(bytes) = self.place(index, ticket, (header, bytes), acks, out) {
@@ -360,7 +360,7 @@ impl<T> Replica<T> {
         ticket: T,
         (mut header, mut bytes): (BatchHeader, BytesMut),
         acks: Acks,
-        out: &mut Vec<Order<T>>,
+        out: &mut Vec<Action<T>>,
     ) -> Option<Bytes> {
         let placed = match self.planted.is(Fault::NoDedup) {
             true => Ok(self.log.place_at_end()),
@@ -400,26 +400,30 @@ impl<T> Replica<T> {
                 None
             }
             Err(refused) => {
-                out.push(Order::Answer(ticket, Answer::Refused(refused)));
+                out.push(Action::Answer(ticket, Answer::Refused(refused)));
                 None
             }
         }
     }
 
-    fn carry_out(&mut self, mut actions: Vec<Action>, out: &mut Vec<Order<T>>) -> Vec<Action> {
+    fn carry_out(
+        &mut self,
+        mut actions: Vec<RaftAction>,
+        out: &mut Vec<Action<T>>,
+    ) -> Vec<RaftAction> {
         for action in actions.drain(..) {
             match action {
-                Action::Committed { index } => self.committed(index, out),
-                Action::SnapshotWanted => self.offer_snapshot(),
-                Action::Leadership(_) => {
+                RaftAction::Committed { index } => self.committed(index, out),
+                RaftAction::SnapshotWanted => self.offer_snapshot(),
+                RaftAction::Leadership(_) => {
                     self.leadership_changed(out);
-                    out.push(Order::Group(action));
+                    out.push(Action::Raft(action));
                 }
-                Action::Persist(persist) => {
+                RaftAction::Persist(persist) => {
                     self.accepted(&persist);
-                    out.push(Order::Group(Action::Persist(persist)));
+                    out.push(Action::Raft(RaftAction::Persist(persist)));
                 }
-                action => out.push(Order::Group(action)),
+                action => out.push(Action::Raft(action)),
             }
         }
         actions
@@ -439,7 +443,7 @@ impl<T> Replica<T> {
             if self.planted.is(Fault::TruncationSkipped) && self.log.replaces(entry.index, epoch) {
                 self.log.keep_producers(entry.index);
             }
-            let batches: &[u8] = match crate::group::changes_members(entry) {
+            let batches: &[u8] = match crate::raft::changes_members(entry) {
                 true => &[],
                 false => &entry.data,
             };
@@ -450,20 +454,20 @@ impl<T> Replica<T> {
         }
     }
 
-    fn committed(&mut self, index: u64, out: &mut Vec<Order<T>>) {
+    fn committed(&mut self, index: u64, out: &mut Vec<Action<T>>) {
         let start_offset = self.log.start_offset();
         if self.log.committed(index) {
-            out.push(Order::HighWatermark(self.log.high_watermark()));
+            out.push(Action::HighWatermark(self.log.high_watermark()));
         }
         if self.log.start_offset() > start_offset {
-            out.push(Order::LogStart(self.log.start_offset()));
+            out.push(Action::LogStart(self.log.start_offset()));
         }
         self.answer_proposed(out);
         self.answer_repeated(out);
     }
 
     /// Acknowledges proposals that are committed and held by the number of replicas that their request requires.
-    fn answer_proposed(&mut self, out: &mut Vec<Order<T>>) {
+    fn answer_proposed(&mut self, out: &mut Vec<Action<T>>) {
         let committed = self.group.committed();
         for (least_replicas, waiting) in &mut self.proposed {
             let first = waiting.front();
@@ -475,12 +479,12 @@ impl<T> Replica<T> {
                 least_replicas => committed.min(self.group.held_by(least_replicas)),
             };
             while let Some(proposed) = waiting.pop_front_if(|proposed| proposed.index <= held) {
-                out.push(Order::Answer(proposed.ticket, proposed.answer));
+                out.push(Action::Answer(proposed.ticket, proposed.answer));
             }
         }
     }
 
-    fn answer_repeated(&mut self, out: &mut Vec<Order<T>>) {
+    fn answer_repeated(&mut self, out: &mut Vec<Action<T>>) {
         let high_watermark = self.log.high_watermark();
         let answered = self
             .repeated
@@ -490,7 +494,7 @@ impl<T> Replica<T> {
 
     /// Handles a change of term or leader: another leader may still commit the proposed batches, so their outcome is
     /// unknown.
-    fn leadership_changed(&mut self, out: &mut Vec<Order<T>>) {
+    fn leadership_changed(&mut self, out: &mut Vec<Action<T>>) {
         let proposed = std::mem::take(&mut self.proposed).into_values().flatten();
         let proposed = proposed.chain(self.written.drain(..));
         let tickets = proposed.map(|proposed| proposed.ticket);
@@ -499,7 +503,7 @@ impl<T> Replica<T> {
             true => Answer::NotLeader(self.group.leadership()),
             false => Answer::Unknown,
         };
-        out.extend(tickets.map(|ticket| Order::Answer(ticket, answer)));
+        out.extend(tickets.map(|ticket| Action::Answer(ticket, answer)));
         if self.planted.is(Fault::DedupLostOnFailover) && self.group.is_leader() {
             self.log.forget_producers();
         }
@@ -512,9 +516,9 @@ impl<T> Replica<T> {
 }
 
 impl<T> Repeated<T> {
-    fn answer(self) -> Order<T> {
+    fn answer(self) -> Action<T> {
         let base_offset = self.base_offset;
-        Order::Answer(self.ticket, Answer::Appended { base_offset })
+        Action::Answer(self.ticket, Answer::Appended { base_offset })
     }
 }
 

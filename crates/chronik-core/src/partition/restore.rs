@@ -5,7 +5,7 @@ use raft::eraftpb::Entry;
 
 use super::log::Log;
 use super::replica::Replica;
-use crate::group::{HardState, Install, Members, Settings, Stored, Trim, changes_members};
+use crate::raft::{HardState, Install, Members, Settings, Stored, Trim, changes_members};
 use crate::wire::{Reader, WireError};
 
 /// A replica that is being read from its log.
@@ -68,7 +68,7 @@ impl Restore {
         self.stored.install(install);
         self.log = Log::installed(&install.state)?;
         if self.planted.is(Fault::StaleTailKept) && before.last_index > install.trim.index {
-            let above = |start: &&crate::group::TermStart| start.index > install.trim.index;
+            let above = |start: &&crate::raft::TermStart| start.index > install.trim.index;
             self.stored.terms.extend(before.terms.iter().filter(above));
             self.stored.last_index = before.last_index;
         }

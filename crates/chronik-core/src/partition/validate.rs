@@ -5,9 +5,13 @@ use raft::eraftpb::{Entry, Message};
 use super::batch::BatchHeader;
 use super::control::Control;
 use super::log::Log;
-use crate::group::{Group, Install, InvalidMessage, MAX_POSITION, changes_members};
+use crate::raft::{Install, InvalidMessage, MAX_POSITION, RaftGroup, changes_members};
 
-pub(super) fn validate(group: &Group, log: &Log, message: &Message) -> Result<(), InvalidMessage> {
+pub(super) fn validate(
+    group: &RaftGroup,
+    log: &Log,
+    message: &Message,
+) -> Result<(), InvalidMessage> {
     if let Some(install) = Install::from_message(message) {
         let is_valid = Log::installed(&install.state).is_ok_and(|log| {
             let is_past = |epoch: i32| u64::try_from(epoch).is_ok_and(|term| term <= message.term);
@@ -30,7 +34,7 @@ pub(super) fn validate(group: &Group, log: &Log, message: &Message) -> Result<()
 }
 
 /// Returns the end offset and the newest epoch of the log below `index`, including entries not yet applied to `log`.
-fn end_before(group: &Group, log: &Log, index: u64) -> (i64, i32) {
+fn end_before(group: &RaftGroup, log: &Log, index: u64) -> (i64, i32) {
     let (snapshot, undrained) = group.undrained();
     let installed = snapshot.and_then(|install| Log::installed(&install.state).ok());
     let undrained = &undrained[..undrained.partition_point(|entry| entry.index < index)];

@@ -4,8 +4,8 @@
 //! the same step, through a joint state, so that the number of reachable voters never drops.
 
 use crate::catalog::Catalog;
-use crate::group::{Change, Members, Peer};
 use crate::ids::{GroupUid, NodeId};
+use crate::raft::{Change, Members, Peer};
 
 /// Returns the changes to propose now; none if the group is at its target or must wait. `wanted` are the target voters,
 /// `learners` the target learners, `peers` the leader's view of the current members, `committed` the leader's commit

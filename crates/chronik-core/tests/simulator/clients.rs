@@ -215,7 +215,7 @@ impl Clients {
         match answer {
             Answer::Appended { .. } => who.acknowledged(name, coverage),
             Answer::Written { .. } => coverage.batches_written += 1,
-            Answer::Done => unreachable!("a client gives no orders"),
+            Answer::Done => unreachable!("a client gives no actions"),
             Answer::NotEnoughReplicas => {
                 coverage.replicas_missed += 1;
                 who.send_again();

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use chronik_core::group::eraftpb::Entry;
-use chronik_core::group::{HardState, Install, Members, Trim};
+use chronik_core::raft::eraftpb::Entry;
+use chronik_core::raft::{HardState, Install, Members, Trim};
 
 use crate::coverage::Coverage;
 use crate::machine::Restoring;

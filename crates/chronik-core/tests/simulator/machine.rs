@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use chronik_core::group::eraftpb::{Entry, Message};
-use chronik_core::group::{
-    Action, Change, ChangeRefused, Fetch, Group, HardState, Install, Members, ProposeRefused,
-    Settings, Stored, TransferRefused, Trim,
-};
 use chronik_core::partition::batch::{BatchHeader, HEADER_LEN};
-use chronik_core::partition::{Acks, Answer, Control, Log, Order, Replica, Restore};
+use chronik_core::partition::{Acks, Action, Answer, Control, Log, Replica, Restore};
+use chronik_core::raft::eraftpb::{Entry, Message};
+use chronik_core::raft::{
+    Change, ChangeRefused, Fetch, HardState, Install, Members, ProposeRefused, RaftAction,
+    RaftGroup, Settings, Stored, TransferRefused, Trim,
+};
 use chronik_core::wire::{Reader, Writer};
 use chronik_fault::Planted;
 
@@ -26,7 +26,7 @@ pub(crate) enum Machine {
 
 /// The state machine: a hash of the applied commands.
 pub(crate) struct State {
-    group: Group,
+    group: RaftGroup,
     applied: u64,
     hash: u64,
     arrived: Vec<(Ticket, Bytes)>,
@@ -46,7 +46,7 @@ pub(crate) enum Restoring {
 }
 
 impl Machine {
-    pub(crate) fn group(&self) -> &Group {
+    pub(crate) fn group(&self) -> &RaftGroup {
         match self {
             Machine::Records(replica) => replica.group(),
             Machine::State(state) => &state.group,
@@ -226,7 +226,7 @@ impl Machine {
         }
     }
 
-    pub(crate) fn persisted(&mut self, number: u64, out: &mut Vec<Order<Ticket>>) {
+    pub(crate) fn persisted(&mut self, number: u64, out: &mut Vec<Action<Ticket>>) {
         match self {
             Machine::Records(replica) => replica.persisted(number, out),
             Machine::State(state) => {
@@ -237,7 +237,7 @@ impl Machine {
         }
     }
 
-    pub(crate) fn drain(&mut self, out: &mut Vec<Order<Ticket>>) {
+    pub(crate) fn drain(&mut self, out: &mut Vec<Action<Ticket>>) {
         match self {
             Machine::Records(replica) => replica.drain(out),
             Machine::State(state) => state.drain(out),
@@ -258,7 +258,7 @@ impl Machine {
 }
 
 impl State {
-    fn drain(&mut self, out: &mut Vec<Order<Ticket>>) {
+    fn drain(&mut self, out: &mut Vec<Action<Ticket>>) {
         self.propose_arrived(out);
         loop {
             let mut actions = Vec::new();
@@ -270,7 +270,7 @@ impl State {
         }
     }
 
-    fn propose_arrived(&mut self, out: &mut Vec<Order<Ticket>>) {
+    fn propose_arrived(&mut self, out: &mut Vec<Action<Ticket>>) {
         if self.arrived.is_empty() {
             return;
         }
@@ -279,7 +279,7 @@ impl State {
             Err(ProposeRefused::NotLeader | ProposeRefused::NotReady) => {
                 let refused = Answer::NotLeader(self.group.leadership());
                 let tickets = self.arrived.drain(..).map(|(ticket, _)| ticket);
-                out.extend(tickets.map(|ticket| Order::Answer(ticket, refused)));
+                out.extend(tickets.map(|ticket| Action::Answer(ticket, refused)));
             }
             Ok(()) => {
                 let (tickets, commands): (Vec<_>, Vec<_>) = self.arrived.drain(..).unzip();
@@ -289,35 +289,35 @@ impl State {
         }
     }
 
-    fn carry_out(&mut self, actions: Vec<Action>, out: &mut Vec<Order<Ticket>>) {
+    fn carry_out(&mut self, actions: Vec<RaftAction>, out: &mut Vec<Action<Ticket>>) {
         for action in actions {
             match action {
-                Action::Committed { .. } => {}
-                Action::SnapshotWanted => {
+                RaftAction::Committed { .. } => {}
+                RaftAction::SnapshotWanted => {
                     let mut state = Writer::new();
                     state.u64(self.hash);
                     self.group.offer_snapshot(self.applied, state.finish());
                 }
-                Action::Apply(entries) => self.apply(&entries, out),
-                Action::Leadership(_) => {
-                    let unknown = |(_, ticket)| Order::Answer(ticket, Answer::Unknown);
+                RaftAction::Apply(entries) => self.apply(&entries, out),
+                RaftAction::Leadership(_) => {
+                    let unknown = |(_, ticket)| Action::Answer(ticket, Answer::Unknown);
                     out.extend(self.waiting.drain(..).map(unknown));
-                    out.push(Order::Group(action));
+                    out.push(Action::Raft(action));
                 }
-                Action::Persist(persist) => {
+                RaftAction::Persist(persist) => {
                     if let Some(install) = &persist.install {
                         self.applied = install.trim.index;
                         self.hash = state_of(install);
                         self.news.push((self.applied, self.hash));
                     }
-                    out.push(Order::Group(Action::Persist(persist)));
+                    out.push(Action::Raft(RaftAction::Persist(persist)));
                 }
-                action => out.push(Order::Group(action)),
+                action => out.push(Action::Raft(action)),
             }
         }
     }
 
-    fn apply(&mut self, entries: &[Entry], out: &mut Vec<Order<Ticket>>) {
+    fn apply(&mut self, entries: &[Entry], out: &mut Vec<Action<Ticket>>) {
         for entry in entries {
             assert_eq!(
                 entry.index,
@@ -331,7 +331,7 @@ impl State {
             self.news.push((self.applied, self.hash));
             if let Some((index, ticket)) = self.waiting.pop_front_if(|(at, _)| *at == entry.index) {
                 let base_offset = index as i64;
-                out.push(Order::Answer(ticket, Answer::Appended { base_offset }));
+                out.push(Action::Answer(ticket, Answer::Appended { base_offset }));
             }
         }
         self.group.applied(self.applied);
@@ -446,7 +446,7 @@ impl Restoring {
                 applied,
                 hash,
             } => Machine::State(Box::new(State {
-                group: Group::new(settings, *stored),
+                group: RaftGroup::new(settings, *stored),
                 applied,
                 hash,
                 arrived: Vec::new(),

@@ -6,11 +6,11 @@
 mod clients;
 mod coverage;
 mod disk;
+mod execute;
 mod machine;
 mod mutants;
 mod nemesis;
 mod network;
-mod obey;
 mod rng;
 mod run;
 mod script;

@@ -1,7 +1,7 @@
 //! Everything a seed determines: the cluster's configuration, the injected faults, and concurrent operator actions.
 
-use chronik_core::group::{Change, Members};
 use chronik_core::partition::{Acks, Control};
+use chronik_core::raft::{Change, Members};
 
 use crate::clients::Ticket;
 
@@ -402,7 +402,7 @@ impl World {
             return;
         }
         let committed = replica.group().committed();
-        let caught_up = |peer: &&chronik_core::group::Peer| {
+        let caught_up = |peer: &&chronik_core::raft::Peer| {
             members.learners.contains(&peer.replica) && peer.matched + 5 >= committed
         };
         let ready = replica.group().peers().iter().find(caught_up).copied();

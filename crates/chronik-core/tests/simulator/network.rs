@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::group::eraftpb::{Message, MessageType};
+use chronik_core::raft::eraftpb::{Message, MessageType};
 
 use crate::coverage::Coverage;
 use crate::rng::Rng;

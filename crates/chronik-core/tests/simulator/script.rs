@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use chronik_core::group::Change;
+use chronik_core::raft::Change;
 
 use crate::disk::Crash;
 use crate::machine::Machine;

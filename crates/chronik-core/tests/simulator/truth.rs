@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use chronik_core::group::Members;
-use chronik_core::group::changes_members;
-use chronik_core::group::eraftpb::Entry;
 use chronik_core::partition::{Control, batch};
+use chronik_core::raft::Members;
+use chronik_core::raft::changes_members;
+use chronik_core::raft::eraftpb::Entry;
 
 /// The history of one group.
 #[derive(Debug, Default)]

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
-use chronik_core::group::eraftpb::Message;
-use chronik_core::group::{Fetch, Lag, Members, Settings, payload_bytes};
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::{Acks, Answer, Log};
+use chronik_core::raft::eraftpb::Message;
+use chronik_core::raft::{Fetch, Lag, Members, Settings, payload_bytes};
 use chronik_core::throttle::Throttle;
 use chronik_fault::Planted;
 
@@ -377,7 +377,7 @@ impl World {
             return;
         }
         let term = group_state.term_of(index).expect("a kept entry has a term");
-        let trim = chronik_core::group::Trim { index, term };
+        let trim = chronik_core::raft::Trim { index, term };
         let replica = hosted.id;
         let offset = self.truths[group].end_offset(index);
         self.trace

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::consumer_group::group::{Group, Phase};
+use crate::consumer_group::group::{ConsumerGroup, Phase};
 use crate::consumer_group::image::Image;
 use crate::consumer_group::message::*;
 use crate::consumer_group::records::Record;
@@ -289,7 +289,7 @@ impl World {
             .coordinator
             .groups
             .iter()
-            .map(Group::weight_bytes)
+            .map(ConsumerGroup::weight_bytes)
             .sum();
         assert_eq!(weight, self.coordinator.groups.members_bytes());
         let groups = &self.coordinator.groups;
@@ -457,7 +457,7 @@ impl World {
     }
 }
 
-fn check_group(group: &Group) {
+fn check_group(group: &ConsumerGroup) {
     assert!(
         group.members.is_empty() == group.leader.is_none()
             || matches!(group.phase, Phase::Preparing { .. })

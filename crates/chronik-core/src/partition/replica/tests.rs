@@ -4,8 +4,8 @@ use bytes::BytesMut;
 use chronik_fault::Planted;
 
 use super::*;
-use crate::group::Lag;
 use crate::partition::Restore;
+use crate::raft::Lag;
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 /// Maximum message rounds until all replicas are quiet; needing more indicates a message loop.
@@ -66,18 +66,18 @@ impl Three {
             let mut messages = Vec::new();
             let mut is_quiet = true;
             for replica in &mut self.replicas[..up] {
-                let mut orders = Vec::new();
-                replica.drain(&mut orders);
-                is_quiet &= orders.is_empty();
-                while !orders.is_empty() {
-                    let order = orders.remove(0);
+                let mut actions = Vec::new();
+                replica.drain(&mut actions);
+                is_quiet &= actions.is_empty();
+                while !actions.is_empty() {
+                    let order = actions.remove(0);
                     match order {
-                        Order::Answer(ticket, answer) => self.answers.push((ticket, answer)),
-                        Order::Group(Action::Persist(persist)) => {
-                            replica.persisted(persist.number, &mut orders);
+                        Action::Answer(ticket, answer) => self.answers.push((ticket, answer)),
+                        Action::Raft(RaftAction::Persist(persist)) => {
+                            replica.persisted(persist.number, &mut actions);
                         }
-                        Order::Group(Action::Send(sent)) => messages.extend(sent),
-                        Order::Group(Action::Fetch(fetch)) => {
+                        Action::Raft(RaftAction::Send(sent)) => messages.extend(sent),
+                        Action::Raft(RaftAction::Fetch(fetch)) => {
                             self.fetches += 1;
                             replica.fetched(fetch, Vec::new());
                         }

@@ -10,8 +10,8 @@ use proptest::prelude::*;
 use super::election_priority::election_priority;
 use super::{membership, placement};
 use crate::catalog::{Catalog, Node};
-use crate::group::{Change, Members, Peer};
 use crate::ids::{GroupUid, NodeId};
+use crate::raft::{Change, Members, Peer};
 
 fn cluster(nodes: u64, racks: u64) -> Catalog {
     let mut catalog = Catalog::default();

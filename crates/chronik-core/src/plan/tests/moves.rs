@@ -9,9 +9,9 @@ use super::{cluster, make};
 use crate::catalog::{
     Catalog, Command, Destination, Expected, Move, NewTopic, Order, Outcome, Partition,
 };
-use crate::group::{Members, Peer};
 use crate::ids::{NodeId, TopicId};
 use crate::plan::membership;
+use crate::raft::{Members, Peer};
 
 const TOPIC: TopicId = TopicId([7; 16]);
 const NODES: u64 = 5;

@@ -1,0 +1,185 @@
+//! Snapshots of a node's in-memory state: the catalog, the start and end of each log, its producers, and the offsets of
+//! consumer groups. They do not contain the records, which come from other nodes.
+//!
+//! Only the [`SnapshotTask`] writes and removes files, one at a time. It asks the shard for a few groups at a time and passes
+//! the result to a blocking thread, so that neither the shard's latency nor memory use depends on the total size.
+//! [`Snapshots`] is the handle through which other components request and list snapshots; [`restore`] builds a data
+//! directory from snapshot files.
+
+mod due;
+mod folder;
+pub mod format;
+mod make;
+mod part;
+mod read;
+mod registry;
+pub mod restore;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use chronik_core::ids::{GroupUid, NodeId};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::broker::Broker;
+use crate::clock;
+use crate::config::{Config, SnapshotCompression};
+use crate::shard::{ShardHandle, StateLog};
+use crate::telemetry::metrics::Metrics;
+use folder::Folder;
+use format::Cause;
+
+pub(crate) use make::SnapshotTask;
+pub use part::Part;
+pub use read::is_sound;
+pub(crate) use read::{Check, Content, GroupSummary, Verified, inspect, verify};
+pub(crate) use registry::{Row, SnapshotRegistry, State};
+pub(crate) use restore::{Restored, RestoredError};
+
+/// The snapshot settings of a node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) node: NodeId,
+    limits: due::Limits,
+    keep: usize,
+    codec: SnapshotCompression,
+}
+
+/// The node's components that the snapshot task needs.
+pub(crate) struct Sources {
+    pub(crate) broker: Broker,
+    pub(crate) shard: ShardHandle,
+    pub(crate) state_log: Arc<StateLog>,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+/// A handle to request, list and read this node's snapshots.
+#[derive(Clone)]
+pub(crate) struct Snapshots {
+    folder: Folder,
+    shelf: watch::Sender<SnapshotRegistry>,
+    orders: mpsc::Sender<Order>,
+}
+
+/// A request to the snapshot task.
+enum Order {
+    Make {
+        id: u64,
+    },
+    Remove {
+        id: u64,
+        reply: oneshot::Sender<std::io::Result<u64>>,
+    },
+}
+
+/// The snapshot task's queue is full.
+#[derive(Debug)]
+pub(crate) struct Busy;
+
+/// Capacity of the snapshot task's queue.
+const ORDERS: usize = 8;
+
+/// Returns the handle and the snapshot task. No snapshot is created until [`SnapshotTask::run`] runs.
+pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, SnapshotTask) {
+    let settings = Settings {
+        node: NodeId(config.node.id.into()),
+        limits: due::Limits {
+            log_bytes: config.raft.snapshot_log_size.bytes(),
+            log_entries: config.raft.snapshot_log_entries,
+            interval: config.raft.snapshot_interval,
+        },
+        keep: config.raft.snapshot_keep as usize,
+        codec: config.raft.snapshot_compression,
+    };
+    let (orders, inbox) = mpsc::channel(ORDERS);
+    let snapshots = Snapshots {
+        folder: Folder::of(&config.node.data_dir),
+        shelf: watch::Sender::new(SnapshotRegistry::default()),
+        orders,
+    };
+    let maker = SnapshotTask::new(settings, sources, snapshots.clone(), inbox);
+    (snapshots, maker)
+}
+
+impl Snapshots {
+    /// Returns the existing snapshots and those being created.
+    pub(crate) fn shelf(&self) -> SnapshotRegistry {
+        self.shelf.borrow().clone()
+    }
+
+    /// Starts a snapshot of the node, or of one of its groups, and returns its id.
+    pub(crate) fn create(
+        &self,
+        group: Option<(GroupUid, String)>,
+        cause: Cause,
+    ) -> Result<u64, Busy> {
+        let permit = self.orders.try_reserve().map_err(|_| Busy)?;
+        let id = self.reserve(group, cause);
+        permit.send(Order::Make { id });
+        Ok(id)
+    }
+
+    /// Deletes a snapshot permanently and returns the bytes freed; `None` if the node is stopping or overloaded.
+    pub(crate) async fn remove(&self, id: u64) -> Option<std::io::Result<u64>> {
+        let (reply, removed) = oneshot::channel();
+        self.orders.try_send(Order::Remove { id, reply }).ok()?;
+        removed.await.ok()
+    }
+
+    /// Runs `read` on a snapshot's file, to inspect or verify it.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        id: u64,
+        read: impl FnOnce(&Path) -> T + Send + 'static,
+    ) -> T {
+        let file = self.folder.file(id);
+        blocking(move || read(&file)).await
+    }
+
+    /// Reads `most` bytes of a snapshot from an offset, or fewer at its end.
+    pub(crate) async fn chunk(
+        &self,
+        id: u64,
+        offset: u64,
+        most: usize,
+    ) -> std::io::Result<Vec<u8>> {
+        let folder = self.folder.clone();
+        blocking(move || folder.chunk(id, offset, most)).await
+    }
+
+    /// Updates the recorded state of a snapshot.
+    pub(crate) fn note(&self, id: u64, state: State) {
+        self.shelf.send_modify(|shelf| shelf.note(id, state));
+    }
+
+    fn reserve(&self, group: Option<(GroupUid, String)>, cause: Cause) -> u64 {
+        let now_ms = clock::wall_ms().unsigned_abs();
+        let row = Row {
+            group,
+            cause,
+            state: State::Making { done: 0, total: 0 },
+        };
+        let mut id = 0;
+        self.shelf
+            .send_modify(|shelf| id = shelf.reserve(now_ms, row));
+        id
+    }
+}
+
+/// Runs file I/O on a thread that may block.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.expect("reading and writing files does not panic")
+}
+
+/// Formats bytes as `sha256sum` does.
+fn hex(bytes: &[u8]) -> String {
+    use std::fmt::Write;
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        // Writing to a string cannot fail.
+        _ = write!(text, "{byte:02x}");
+        text
+    })
+}

@@ -1,0 +1,304 @@
+//! Bootstrap of a node with an empty data directory: it forms a new cluster with other empty nodes, or joins an
+//! existing one.
+//!
+//! Founding nodes take part in their first incarnation, all with the same list of voters, so a node may be a founder
+//! only if it cannot be mistaken for a wiped node. A founder lists the data directories that it saw empty; a node that
+//! is missing from that list waits for the cluster and joins it with its own incarnation number.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::ids::NodeId;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use crate::cluster::fencing::ask_member_status;
+use crate::config::{Bootstrap, Config};
+use crate::peer::Peers;
+use crate::rpc::{BootstrapState, Directory, MemberStatus, Reply, Request};
+use crate::storage::data_dir::Identity;
+
+/// The bootstrap state that an empty node exchanges with its peers.
+pub(crate) struct Bootstrapper<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) peers: &'a Peers,
+    pub(crate) boot: u64,
+    pub(crate) standing: &'a watch::Sender<BootstrapState>,
+    /// What the node is waiting for, shown to operators.
+    pub(crate) waiting_for: &'a watch::Sender<Option<String>>,
+}
+
+/// Another live process has this node's id.
+pub(crate) struct IdInUse;
+
+/// Timeout for a status request: one round trip, which a running node completes within this time.
+const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for a join request, which needs a commit in the cluster being joined.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Poll interval for unreachable nodes: there is no notification when they start.
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// How long a majority waits for the remaining nodes, so that nodes started together bootstrap together.
+const WAIT_FOR_ALL: Duration = Duration::from_secs(1);
+/// How often the reason for waiting is logged again.
+const SAY_AGAIN: Duration = Duration::from_secs(10);
+
+impl Bootstrapper<'_> {
+    /// Waits until this node belongs to a cluster, and returns its identity in that cluster.
+    pub(crate) async fn belong(&self, identity: Identity) -> Result<Identity, IdInUse> {
+        let mut majority_since = None;
+        let mut said_at: Option<Instant> = None;
+        loop {
+            let answers = self.ask_all().await;
+            if let Some(joined) = self.try_join(&identity, &answers).await? {
+                return Ok(joined);
+            }
+            match self.may_found(&identity, &answers) {
+                Founding::Now => return Ok(self.found(identity, &answers)),
+                Founding::OnceAllHadTime => {
+                    let since = *majority_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() >= WAIT_FOR_ALL {
+                        return Ok(self.found(identity, &answers));
+                    }
+                }
+                Founding::Not => majority_since = None,
+            }
+            let reason = self.what_is_missing(&identity, &answers);
+            if said_at.is_none_or(|at| at.elapsed() >= SAY_AGAIN) {
+                info!("{reason}");
+                said_at = Some(Instant::now());
+            }
+            self.waiting_for.send_replace(Some(reason));
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    fn others(&self) -> impl Iterator<Item = NodeId> {
+        let me = self.config.node.id;
+        let peers = self.config.cluster.peers.iter();
+        peers
+            .filter(move |peer| peer.id != me)
+            .map(|peer| NodeId(peer.id.into()))
+    }
+
+    async fn ask_all(&self) -> BTreeMap<NodeId, BootstrapState> {
+        let probe = Request::Probe {
+            peers: peers_hash(self.config),
+        };
+        let probe = &probe;
+        let asked = self.others().map(|node| async move {
+            let answer = probe.send(self.peers, node, ASK_TIMEOUT).await;
+            (node, answer)
+        });
+        let mut standings = BTreeMap::new();
+        for (node, answer) in futures_util::future::join_all(asked).await {
+            match answer {
+                Some(Reply::BootstrapState(standing)) => _ = standings.insert(node, standing),
+                Some(Reply::Refused(reason)) => warn!(%node, "{reason}"),
+                _ => {}
+            }
+        }
+        standings
+    }
+
+    /// Asks the peers that already belong to a cluster to admit this node with a new incarnation number.
+    async fn try_join(
+        &self,
+        identity: &Identity,
+        answers: &BTreeMap<NodeId, BootstrapState>,
+    ) -> Result<Option<Identity>, IdInUse> {
+        let members = answers
+            .iter()
+            .filter_map(|(node, standing)| match standing {
+                BootstrapState::Member { cluster_id } => Some((*node, cluster_id)),
+                _ => None,
+            });
+        let members: Vec<(NodeId, &Arc<str>)> = members.collect();
+        let Some((_, id)) = members.first() else {
+            return Ok(None);
+        };
+        if let Some((node, other)) = members.iter().find(|(_, other)| other != id) {
+            warn!(%node, "two clusters meet here, {id} and {other}: this node joins neither");
+            return Ok(None);
+        }
+        if let Some(configured) = &self.config.cluster.id
+            && **configured != ***id
+        {
+            warn!(
+                "`cluster.id` is {configured}, but the nodes of `cluster.peers` belong to {id}: this node does not join"
+            );
+            return Ok(None);
+        }
+        if identity.is_expected() && identity.cluster_id != ***id {
+            let own = &identity.cluster_id;
+            warn!(
+                "this node was restored for cluster {own}, but the nodes of `cluster.peers` belong to {id}: it does not join"
+            );
+            return Ok(None);
+        }
+        // Admission ends the node's previous incarnation for good.
+        match ask_member_status(self.peers, 0, self.boot).await {
+            Some(MemberStatus::Current) => {}
+            Some(MemberStatus::InUse) => return Err(IdInUse),
+            _ => return Ok(None),
+        }
+        let join = Request::Join {
+            directory: identity.node_uuid,
+        };
+        for (node, _) in &members {
+            match join.send(self.peers, *node, JOIN_TIMEOUT).await {
+                Some(Reply::Admitted {
+                    incarnation,
+                    cluster_id,
+                }) => {
+                    info!(cluster = %cluster_id, incarnation, "this node joins a cluster");
+                    return Ok(Some(Identity {
+                        cluster_id: cluster_id.to_string(),
+                        incarnation,
+                        founders: Vec::new(),
+                        ..identity.clone()
+                    }));
+                }
+                Some(Reply::Refused(reason)) => warn!(%node, "not admitted: {reason}"),
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    fn may_found(
+        &self,
+        identity: &Identity,
+        answers: &BTreeMap<NodeId, BootstrapState>,
+    ) -> Founding {
+        let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
+        let founders: Vec<&Vec<(NodeId, Directory)>> = answers
+            .values()
+            .filter_map(|standing| match standing {
+                BootstrapState::Founding { seen } => Some(seen),
+                _ => None,
+            })
+            .collect();
+        let is_member =
+            |standing: &BootstrapState| matches!(standing, BootstrapState::Member { .. });
+        if identity.is_expected()
+            || answers.values().any(is_member)
+            || founders.iter().any(|seen| !seen.contains(&me))
+        {
+            return Founding::Not;
+        }
+        let nodes = self.config.cluster.nodes();
+        let present = answers.len() + 1;
+        match present > nodes / 2 {
+            // Another node has started the bootstrap and counts on this node.
+            _ if !founders.is_empty() => Founding::Now,
+            true if present == nodes => Founding::Now,
+            true if self.needs_all().is_some() => Founding::Not,
+            true => Founding::OnceAllHadTime,
+            false => Founding::Not,
+        }
+    }
+
+    /// The setting that forbids forming a cluster without every node, if there is one.
+    fn needs_all(&self) -> Option<&'static str> {
+        let cluster = &self.config.cluster;
+        match cluster.bootstrap {
+            Bootstrap::All => Some("`cluster.bootstrap` is \"all\""),
+            // A missing node may belong to a cluster with this id, and the two could not be told apart.
+            Bootstrap::Majority => cluster.id.is_some().then_some("`cluster.id` is set"),
+        }
+    }
+
+    /// The configured nodes that did not answer, as "node 3" or "nodes 2 and 3".
+    fn unreachable(&self, answers: &BTreeMap<NodeId, BootstrapState>) -> Option<String> {
+        let silent = self.others().filter(|node| !answers.contains_key(node));
+        let silent: Vec<String> = silent.map(|node| node.to_string()).collect();
+        let noun = if silent.len() == 1 { "node" } else { "nodes" };
+        (!silent.is_empty()).then(|| format!("{noun} {}", silent.join(" and ")))
+    }
+
+    fn found(&self, identity: Identity, answers: &BTreeMap<NodeId, BootstrapState>) -> Identity {
+        let empty = answers
+            .iter()
+            .filter_map(|(node, standing)| match standing {
+                BootstrapState::Empty { directory } => Some((*node, *directory)),
+                _ => None,
+            });
+        let seen: Vec<_> = empty.collect();
+        info!(with = ?seen.iter().map(|(node, _)| node.0).collect::<Vec<_>>(), "this node founds a cluster");
+        if let Some(missing) = self.unreachable(answers) {
+            warn!(
+                "forming a new, empty cluster without {missing}: data there from an earlier cluster will not be part of \
+                 it; in production set `cluster.bootstrap = \"all\"`"
+            );
+        }
+        self.standing
+            .send_replace(BootstrapState::Founding { seen: seen.clone() });
+        let mut founders: Vec<u32> = self
+            .config
+            .cluster
+            .peers
+            .iter()
+            .map(|peer| peer.id)
+            .collect();
+        founders.sort_unstable();
+        Identity {
+            cluster_id: String::new(),
+            incarnation: 1,
+            founders,
+            seen: seen
+                .into_iter()
+                .filter_map(|(node, directory)| Some((u32::try_from(node.0).ok()?, directory)))
+                .collect(),
+            ..identity
+        }
+    }
+
+    fn what_is_missing(
+        &self,
+        identity: &Identity,
+        answers: &BTreeMap<NodeId, BootstrapState>,
+    ) -> String {
+        if identity.is_expected() {
+            return format!(
+                "the node has no current data and waits until a majority of cluster {} admits it; if all nodes are lost, restore a snapshot with --new-cluster",
+                identity.cluster_id
+            );
+        }
+        let is_member =
+            |standing: &BootstrapState| matches!(standing, BootstrapState::Member { .. });
+        if answers.values().any(is_member) {
+            return "the node has no data and waits until its cluster admits it, which takes a majority of nodes with their data; see `chronikctl doctor`".to_owned();
+        }
+        match (self.unreachable(answers), self.needs_all()) {
+            (Some(missing), Some(setting)) => format!(
+                "the node has no data and waits for {missing} of `cluster.peers`: {setting}, so a cluster is formed only when every node answers"
+            ),
+            (Some(missing), None) => format!(
+                "the node has no data and waits for its cluster: no answer from {missing} of `cluster.peers`"
+            ),
+            (None, _) => {
+                "the node has no data and waits while the other nodes form the cluster".to_owned()
+            }
+        }
+    }
+}
+
+enum Founding {
+    Now,
+    OnceAllHadTime,
+    Not,
+}
+
+/// Hash of the peer list, so that nodes with different lists do not form different clusters.
+pub(crate) fn peers_hash(config: &Config) -> u64 {
+    let mut ids: Vec<u32> = config.cluster.peers.iter().map(|peer| peer.id).collect();
+    ids.sort_unstable();
+    // FNV-1a: identical on every platform, and the input is not adversarial.
+    ids.into_iter()
+        .flat_map(u32::to_be_bytes)
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+        })
+}

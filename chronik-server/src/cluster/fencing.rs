@@ -1,0 +1,138 @@
+//! Finds out that this process may no longer act as its node: the id is in use by another process, the node was
+//! decommissioned, or its data directory is an older copy.
+
+use std::time::Duration;
+
+use chronik_core::catalog::Ending;
+use chronik_core::ids::NodeId;
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tracing::error;
+
+use crate::broker::Broker;
+use crate::peer::Peers;
+use crate::rpc::{MemberStatus, Reply, Request, RollbackVerdict};
+use crate::shard::{Health, LostEntries};
+
+/// Why this process must stop acting as its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fenced {
+    /// Another live process has this node id.
+    IdInUse,
+    /// The node was decommissioned.
+    Removed,
+    /// The data directory is an older copy, and every Raft group has a majority without it.
+    RolledBack,
+}
+
+pub(crate) struct FenceMonitor {
+    pub(crate) incarnation: u64,
+    pub(crate) broker: Broker,
+    pub(crate) peers: Peers,
+    pub(crate) health: watch::Receiver<Health>,
+    /// Why the node is not ready.
+    pub(crate) waiting_for: watch::Sender<Option<String>>,
+}
+
+/// Covers the two calls that the other node makes before it answers.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// A fenced node gets no messages, so it has to ask.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+impl FenceMonitor {
+    /// Returns once the node is fenced. It asks other nodes only while something is wrong.
+    pub(crate) async fn run(mut self) -> Fenced {
+        let mut views = self.broker.view_changes();
+        loop {
+            views.mark_unchanged();
+            let health = self.health.borrow_and_update().clone();
+            let status = self.status(&health).await;
+            let is_rolled_back = status == MemberStatus::Replaced || health.lost_entries.is_some();
+            let verdict = match status {
+                MemberStatus::InUse => return Fenced::IdInUse,
+                MemberStatus::Removed => return Fenced::Removed,
+                MemberStatus::Undecided => None,
+                _ if is_rolled_back => self.ask_metadata_leader(health.lost_entries).await,
+                _ => Some(RollbackVerdict::Unconfirmed),
+            };
+            match verdict {
+                Some(RollbackVerdict::Rejoin) => return Fenced::RolledBack,
+                Some(RollbackVerdict::NoMajority(group)) => self.report_blocked(Some(&group)),
+                Some(RollbackVerdict::Unconfirmed) => self.report_blocked(None),
+                None => {}
+            }
+            if is_rolled_back || !health.has_metadata_leader {
+                tokio::time::sleep(ASK_EVERY).await;
+                continue;
+            }
+            tokio::select! {
+                Ok(()) = views.changed() => {}
+                Ok(()) = self.health.changed() => {}
+                // The shard has stopped.
+                else => return std::future::pending().await,
+            }
+        }
+    }
+
+    async fn status(&self, health: &Health) -> MemberStatus {
+        let settings = self.broker.settings();
+        let view = self.broker.view();
+        match view.catalog.ending(settings.node, self.incarnation) {
+            Some(Ending::Removed) => MemberStatus::Removed,
+            None if health.has_metadata_leader => MemberStatus::Current,
+            _ => ask_member_status(&self.peers, self.incarnation, settings.boot)
+                .await
+                .unwrap_or(MemberStatus::Undecided),
+        }
+    }
+
+    async fn ask_metadata_leader(&self, lost: Option<LostEntries>) -> Option<RollbackVerdict> {
+        let (node, incarnation) = (self.broker.settings().node, self.incarnation);
+        let here = self.broker.confirm_rollback(node, incarnation, lost).await;
+        if here.is_some() {
+            return here;
+        }
+        let request = Request::ConfirmRollback { incarnation, lost };
+        let replies = ask_all(&self.peers, &request).await;
+        replies.into_iter().find_map(|reply| match reply {
+            Reply::Rollback(verdict) => Some(verdict),
+            _ => None,
+        })
+    }
+
+    /// `group` would have no majority if this node gave up its data.
+    fn report_blocked(&self, group: Option<&str>) {
+        let reason = group.map(|group| {
+            format!(
+                "the data directory is an older copy, but the node cannot rejoin with an empty one: {group} has no \
+                 in-sync majority without it; see docs/runbooks/cluster-down.md"
+            )
+        });
+        let before = self.waiting_for.send_replace(reason.clone());
+        if let Some(reason) = reason.filter(|_| before.is_none()) {
+            error!("{reason}");
+        }
+    }
+}
+
+/// Asks every reachable peer whether the process `boot` may act as this node. Returns the most restrictive
+/// answer, if there is any.
+pub(crate) async fn ask_member_status(
+    peers: &Peers,
+    incarnation: u64,
+    boot: u64,
+) -> Option<MemberStatus> {
+    let request = Request::MemberStatus { incarnation, boot };
+    let replies = ask_all(peers, &request).await;
+    let statuses = replies.into_iter().filter_map(|reply| match reply {
+        Reply::MemberStatus(status) => Some(status),
+        _ => None,
+    });
+    statuses.max()
+}
+
+async fn ask_all(peers: &Peers, request: &Request) -> Vec<Reply> {
+    let ask = |node: NodeId| request.send(peers, node, CALL_TIMEOUT);
+    let replies = join_all(peers.members().into_iter().map(ask)).await;
+    replies.into_iter().flatten().collect()
+}

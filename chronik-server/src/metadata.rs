@@ -1,0 +1,236 @@
+//! The cluster state shared by all components: the catalog and the leader of each group.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use chronik_core::catalog::{Catalog, Node, Partition};
+use chronik_core::ids::{GroupUid, NodeId};
+use imbl::OrdMap;
+
+/// Apache Kafka takes as long to notice that a broker is gone.
+const LISTED_FOR: Duration = Duration::from_secs(9);
+
+/// One published state of the cluster as this node knows it.
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    pub catalog: Catalog,
+    pub groups: OrdMap<GroupUid, Arc<GroupStatus>>,
+    /// Nodes that clients cannot reach, as seen from this node, and since when.
+    pub unreachable: BTreeMap<NodeId, Instant>,
+    /// Nodes that just failed or are suspected, with the time by which failover is expected to finish.
+    pub failover_pending: BTreeMap<NodeId, Instant>,
+}
+
+/// The leader and term of a group as one value, so that the term never decreases and both are read consistently.
+#[derive(Debug, Default)]
+pub struct GroupStatus {
+    /// The term in the upper half; the leader's id plus one in the lower half, or 0 for no leader.
+    packed: AtomicU64,
+    /// Nodes that the leader reports as out of sync. Almost always empty, and locked only briefly.
+    lagging: Mutex<Vec<NodeId>>,
+}
+
+/// A leader and its epoch, as reported to clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leader {
+    pub node: Option<NodeId>,
+    pub epoch: i32,
+}
+
+impl View {
+    /// Whether a replica is in sync; true if nothing is known about it.
+    pub fn is_in_sync(&self, group: GroupUid, node: NodeId) -> bool {
+        let status = self.groups.get(&group);
+        status.is_none_or(|status| status.is_in_sync(node))
+    }
+
+    /// Returns the leader of a partition; no leader if its group does not exist on this node yet.
+    pub fn leader(&self, group: GroupUid) -> Leader {
+        self.groups.get(&group).map_or(
+            Leader {
+                node: None,
+                epoch: -1,
+            },
+            |status| status.leader(),
+        )
+    }
+
+    /// Returns the leader to report to clients: none if this node considers it unreachable.
+    pub fn reachable_leader(&self, group: GroupUid) -> Leader {
+        let leader = self.leader(group);
+        Leader {
+            node: leader
+                .node
+                .filter(|node| !self.unreachable.contains_key(node)),
+            ..leader
+        }
+    }
+
+    /// Returns the time until which leaders may change because a node just failed.
+    pub fn unrest_until(&self) -> Option<Instant> {
+        let until = self.failover_pending.values().copied().max();
+        until.filter(|until| Instant::now() < *until)
+    }
+
+    /// Whether the partition has no leader, or one that just failed, and the reachable replicas can elect a new one.
+    pub fn awaits_leader(&self, partition: &Partition) -> bool {
+        let now = Instant::now();
+        let is_failover_pending = |node: &NodeId| {
+            self.failover_pending
+                .get(node)
+                .is_some_and(|until| now < *until)
+        };
+        let is_there =
+            |node: &&NodeId| !is_failover_pending(node) && !self.unreachable.contains_key(node);
+        let holders = partition.holders();
+        let leader = self.leader(partition.group).node;
+        leader.as_ref().is_none_or(is_failover_pending)
+            && 2 * holders.iter().filter(is_there).count() > holders.len()
+    }
+
+    /// Whether this node cannot reach a majority of the metadata voters.
+    pub fn is_cut_off(&self) -> bool {
+        let voters = &self.catalog.meta_voters;
+        let away = voters
+            .iter()
+            .filter(|node| self.unreachable.contains_key(node));
+        2 * away.count() >= voters.len().max(1)
+    }
+
+    /// Returns the nodes that clients can reach, plus those that failed recently: librdkafka forgets the new leader of
+    /// a partition if the old one leaves the broker list in the same response. A node that sees no majority is probably
+    /// isolated itself and lists all nodes: clients that learned only of it would never find the others.
+    pub fn present_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+        let is_cut_off = self.is_cut_off();
+        let nodes = self.catalog.nodes.values();
+        let is_lost = |node| {
+            let since = self.unreachable.get(node);
+            since.is_some_and(|since| since.elapsed() >= LISTED_FOR)
+        };
+        nodes.filter(move |node| is_cut_off || !is_lost(&node.id))
+    }
+}
+
+impl GroupStatus {
+    pub fn leader(&self) -> Leader {
+        let packed = self.packed.load(Ordering::Acquire);
+        let node = packed & u64::from(u32::MAX);
+        Leader {
+            node: node.checked_sub(1).map(NodeId),
+            epoch: (packed >> 32) as i32,
+        }
+    }
+
+    /// Whether a replica of the group is in sync with its leader, as far as this node knows.
+    pub fn is_in_sync(&self, node: NodeId) -> bool {
+        let lagging = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
+        !lagging.contains(&node)
+    }
+
+    /// Whether all replicas of the group are in sync.
+    pub(crate) fn is_complete(&self) -> bool {
+        let lagging = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
+        lagging.is_empty()
+    }
+
+    pub(crate) fn set_lagging(&self, nodes: &[NodeId]) {
+        let mut lagging = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
+        if *lagging != nodes {
+            *lagging = nodes.to_vec();
+        }
+    }
+
+    pub(crate) fn add_lagging(&self, node: NodeId) {
+        let mut lagging = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
+        if !lagging.contains(&node) {
+            lagging.push(node);
+        }
+    }
+
+    /// Only the owner of the group publishes.
+    pub(crate) fn publish(&self, epoch: i32, node: Option<NodeId>) {
+        let node = node.map_or(0, |node| node.0 + 1);
+        let packed = (u64::from(epoch as u32) << 32)
+            | u64::from(u32::try_from(node).expect("node ids fit 32 bits"));
+        self.packed.store(packed, Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupUid = GroupUid(1024);
+
+    /// Three voters, and one partition replicated on them and led by node 1.
+    fn led() -> (View, Partition) {
+        let nodes = [1, 2, 3].map(NodeId);
+        let mut view = View::default();
+        view.catalog.meta_voters = nodes.to_vec();
+        for id in nodes {
+            let node = Node {
+                id,
+                incarnation: 1,
+                peer_address: String::new(),
+                kafka_host: String::new(),
+                kafka_port: 0,
+                rack: None,
+            };
+            view.catalog.nodes.insert(id, Arc::new(node));
+        }
+        let status = GroupStatus::default();
+        status.publish(1, Some(nodes[0]));
+        view.groups.insert(GROUP, Arc::new(status));
+        let partition = Partition {
+            group: GROUP,
+            replicas: nodes.to_vec(),
+            born: Vec::new(),
+            before: Vec::new(),
+            home: Vec::new(),
+            moved_at: 0,
+            left: Vec::new(),
+        };
+        (view, partition)
+    }
+
+    #[test]
+    fn who_is_cut_off_names_all_nodes_and_others_only_those_that_are_there() {
+        let (mut view, _) = led();
+        let ids = |view: &View| {
+            let nodes = view.present_nodes();
+            nodes.map(|node| node.id.0).collect::<Vec<_>>()
+        };
+        let now = Instant::now();
+        view.unreachable.insert(NodeId(1), now);
+        assert_eq!(ids(&view), [1, 2, 3]);
+        let long_ago = now - LISTED_FOR;
+        view.unreachable.insert(NodeId(1), long_ago);
+        assert_eq!(ids(&view), [2, 3]);
+        view.unreachable.insert(NodeId(2), long_ago);
+        assert_eq!(ids(&view), [1, 2, 3]);
+    }
+
+    #[test]
+    fn heirs_are_expected_where_they_can_be_elected_and_not_for_ever() {
+        let (mut view, partition) = led();
+        assert!(view.unrest_until().is_none() && !view.awaits_leader(&partition));
+        let soon = Instant::now() + Duration::from_secs(60);
+        view.failover_pending.insert(NodeId(1), soon);
+        assert!(view.unrest_until() == Some(soon) && view.awaits_leader(&partition));
+        let status = Arc::clone(&view.groups[&GROUP]);
+        status.publish(2, Some(NodeId(2)));
+        assert!(!view.awaits_leader(&partition));
+        status.publish(3, None);
+        assert!(view.awaits_leader(&partition));
+        // A single remaining replica cannot elect a leader.
+        view.unreachable.insert(NodeId(2), Instant::now());
+        assert!(!view.awaits_leader(&partition));
+        view.unreachable.clear();
+        // A connection that broke long ago does not indicate a failover.
+        status.publish(4, Some(NodeId(1)));
+        view.failover_pending.insert(NodeId(1), Instant::now());
+        assert!(view.unrest_until().is_none() && !view.awaits_leader(&partition));
+    }
+}

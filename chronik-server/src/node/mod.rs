@@ -1,0 +1,6 @@
+//! The process: its command line, the wiring of all components, and the order of startup and shutdown.
+
+pub mod cli;
+mod peer_runtime;
+pub mod server;
+pub mod watchdog;

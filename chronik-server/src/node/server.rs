@@ -1,0 +1,728 @@
+//! Binds all listeners first, then builds the components, and sequences the shutdown.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::catalog::Node;
+use chronik_core::consumer_group;
+use chronik_core::ids::{NodeId, ReplicaId};
+use chronik_fault::Planted;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tracing::{debug, error, info, warn};
+
+use crate::admin::{self, About, Desk, Readiness};
+use crate::backup::{self, Restored, Sources};
+use crate::broker::{self, Broker};
+use crate::cluster::bootstrap::{self, Bootstrapper, IdInUse};
+use crate::cluster::fencing::{FenceMonitor, Fenced};
+use crate::cluster::registration::Registration;
+use crate::config::{Config, Endpoint, IoMode, Loaded, Setting};
+use crate::coordinator;
+use crate::kafka::{self, KafkaContext};
+use crate::limits::{self, ConnectionCaps};
+use crate::node::peer_runtime::PeerRuntime;
+use crate::node::watchdog::Guard;
+use crate::peer::{self, ClusterIdentity, Member, Peers, Transport};
+use crate::rpc::{BootstrapState, Directory, PeerRequestHandler};
+use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatch};
+use crate::storage::data_dir::{DataDir, DataDirError, Identity};
+use crate::telemetry::logging::LogControl;
+use crate::telemetry::metrics::Metrics;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    #[error("cannot listen on {address} ({key}); is another server running there?")]
+    Listen {
+        key: &'static str,
+        address: String,
+        #[source]
+        source: io::Error,
+    },
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error("the node cannot start from its data")]
+    Start(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error("the system gives no address, no signals or no thread")]
+    System(#[source] io::Error),
+    #[error("a part of the node ended by itself; the log says why")]
+    Ended,
+    #[error(
+        "node id {0} is in use by another running process of this cluster; give this node another `node.id`, or stop that process first"
+    )]
+    IdInUse(u32),
+}
+
+/// What the process does after an orderly shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    Stop,
+    /// Start again, to rejoin the cluster as a new incarnation.
+    Restart,
+}
+
+/// Timeout for transferring this node's leadership to other nodes at shutdown.
+const HAND_OVER: Duration = Duration::from_secs(3);
+/// How long clients are still served after the leadership transfer, so that they learn the new leaders over their
+/// existing connection. A client that loses all its connections at once in a fast rolling restart has to bootstrap
+/// again.
+const FAREWELL: Duration = Duration::from_millis(500);
+/// Timeout for draining client requests at shutdown.
+const DRAIN: Duration = Duration::from_secs(10);
+
+/// Serves until a signal requests shutdown. All listeners are bound before anything else is awaited.
+pub async fn run(
+    loaded: Loaded,
+    planted: Planted,
+    metrics: Arc<Metrics>,
+    log: LogControl,
+) -> Result<Exit, ServerError> {
+    let Loaded {
+        config, settings, ..
+    } = loaded;
+    let caps = ConnectionCaps::establish(&config);
+    let listeners = Listeners::bind(&config).await?;
+    let mut signals = Signals::new().map_err(ServerError::System)?;
+    let (stop, stopping) = watch::channel(false);
+    let (readiness, ready) = watch::channel(Readiness::starting());
+    // These run until the very end: the admin API reports that the node is stopping, and peer messages are still
+    // received.
+    let mut side = JoinSet::new();
+    let peer_runtime = PeerRuntime::start().map_err(ServerError::System)?;
+    let about = about(&config, settings, &listeners.addresses);
+    let desk = Arc::new(Desk::new(about, metrics.clone(), ready.clone(), log));
+    let state = admin::State {
+        metrics: metrics.clone(),
+        readiness: ready,
+        desk: desk.clone(),
+    };
+    side.spawn(admin::serve(
+        listeners.admin,
+        caps.admin,
+        state,
+        std::future::pending(),
+    ));
+    if let Some(guard) = guard(&config, &listeners.addresses) {
+        peer_runtime.spawn(guard.beat());
+    }
+
+    let (data_dir, identity) = DataDir::open(&config)?;
+    let data_dir = Arc::new(data_dir);
+    let (peer_context, transport) = PeerContext::new(&config, &identity, caps, &metrics);
+    let (closing, closed) = watch::channel(false);
+    peer_runtime.spawn(transport.run(listeners.peer, peer_context.request_handler.clone(), closed));
+    let started = tokio::select! {
+        started = recover(&config, planted, &identity, &peer_context, metrics.clone()) => started?,
+        () = signals.next() => {
+            info!("stopped while starting: nothing was served yet");
+            return Ok(Exit::Stop);
+        }
+    };
+    let shard = started.shard.clone();
+    let addresses = listeners.addresses;
+    let broker = Broker::new(
+        broker_settings(&config, &addresses, peer_context.boot),
+        started.shard,
+        peer_context.peers.clone(),
+        started.view,
+        started.leader_changes,
+        started.reader,
+        metrics.clone(),
+    );
+    let (groups, coordinators) =
+        coordinator::new(broker.clone(), coordinator_options(&config, planted));
+    let sources = Sources {
+        broker: broker.clone(),
+        shard: shard.clone(),
+        state_log: started.state_log,
+        metrics: metrics.clone(),
+    };
+    let (snapshots, maker) = backup::new(&config, sources);
+    desk.open(
+        shard.clone(),
+        broker.clone(),
+        peer_context.peers.clone(),
+        groups.clone(),
+        snapshots,
+    );
+    let watch = desk.clone().watch(stopping.clone());
+    peer_context
+        .request_handler
+        .open(shard.clone(), broker.clone(), desk);
+    let bootstrap = kafka_address(&config, &addresses);
+    let (waiting_for, waits_for) = watch::channel(None);
+    let (stop_clients, clients_stopping) = watch::channel(false);
+    let (exit, exit_wanted) = oneshot::channel();
+    let life = NodeLifecycle {
+        config: config.clone(),
+        identity,
+        data_dir,
+        addresses,
+        peer_context,
+        broker: broker.clone(),
+        shard: shard.clone(),
+        news: started.news,
+        health: started.health.clone(),
+        waiting_for,
+        stop_clients: stop_clients.clone(),
+    };
+    let leaves_clients_to_others = {
+        let (broker, metrics) = (broker.clone(), metrics.clone());
+        move || {
+            let view = broker.view();
+            let has_others = view.catalog.nodes.len() > 1 && !view.is_cut_off();
+            has_others && metrics.kafka.connections.get() > 0
+        }
+    };
+    let log_dir = config.node.data_dir.clone();
+    let kafka_context = Arc::new(KafkaContext::new(
+        broker,
+        groups,
+        log_dir,
+        limits::kafka(&config, caps),
+        metrics,
+    ));
+    let mut services = JoinSet::new();
+    services.spawn(life.run(exit, stopping.clone()));
+    services.spawn(coordinators.run(stopping.clone()));
+    services.spawn(watch);
+    services.spawn(maker.run(stopping.clone()));
+    services.spawn(async move {
+        let mut stopping = stopping;
+        kafka::listener::serve(listeners.kafka, kafka_context, clients_stopping).await;
+        // A decommissioned node keeps running without its Kafka listener.
+        _ = stopping.wait_for(|stopping| *stopping).await;
+    });
+    side.spawn(announce(
+        started.health,
+        waits_for,
+        readiness.clone(),
+        bootstrap,
+    ));
+
+    let outcome = tokio::select! {
+        biased;
+        Ok(exit) = exit_wanted => exit,
+        () = signals.next() => {
+            info!("stopping: others lead, then clients are answered; a second signal stops at once");
+            Ok(Exit::Stop)
+        }
+        Some(ended) = services.join_next() => {
+            error!(?ended, "a room of the node ended by itself: the node stops");
+            Err(ServerError::Ended)
+        }
+    };
+    readiness.send_replace(Readiness::stopping());
+    let drain = async {
+        _ = tokio::time::timeout(HAND_OVER, shard.hand_over()).await;
+        if leaves_clients_to_others() {
+            tokio::time::sleep(FAREWELL).await;
+        }
+        stop_clients.send_replace(true);
+        stop.send_replace(true);
+        _ = tokio::time::timeout(DRAIN, async {
+            while services.join_next().await.is_some() {}
+        })
+        .await;
+        shard.stop().await;
+        _ = tokio::task::spawn_blocking(move || started.thread.join()).await;
+        closing.send_replace(true);
+    };
+    tokio::select! {
+        () = drain => info!("stopped"),
+        () = signals.next() => {
+            warn!("stopped at once: the next start replays the end of the log");
+            return outcome.map(|_| Exit::Stop);
+        }
+    }
+    outcome
+}
+
+/// Starts the watchdog, except in a single-node cluster: no other node could take over, so its clients may as well
+/// wait.
+fn guard(config: &Config, listening: &Addresses) -> Option<Guard> {
+    if !config.node.guard || config.cluster.peers.len() < 2 {
+        return None;
+    }
+    let guard = Guard::start(listening.kafka, config.raft.suspect_after);
+    guard
+        .inspect_err(|error| warn!(%error, "there is no guard: should this process freeze, clients wait for it"))
+        .ok()
+}
+
+/// This node's handles for communicating with the other nodes.
+struct PeerContext {
+    boot: u64,
+    peers: Peers,
+    request_handler: Arc<PeerRequestHandler>,
+    belonging: watch::Sender<ClusterIdentity>,
+    standing: watch::Sender<BootstrapState>,
+    sync_watch: Arc<SyncWatch>,
+}
+
+impl PeerContext {
+    fn new(
+        config: &Config,
+        identity: &Identity,
+        caps: ConnectionCaps,
+        metrics: &Arc<Metrics>,
+    ) -> (Self, Transport) {
+        // Unique for every start of the process.
+        let boot = uuid::Uuid::new_v4().as_u64_pair().0;
+        let standing = watch::Sender::new(standing_of(identity));
+        let belonging = watch::Sender::new(ClusterIdentity {
+            cluster_id: cluster_of(identity),
+            incarnation: identity.incarnation,
+        });
+        let sync_watch = Arc::new(SyncWatch::new(config.raft.suspect_after));
+        let options = peer::Options {
+            node: NodeId(config.node.id.into()),
+            boot,
+            belonging: belonging.subscribe(),
+            wal_ok: {
+                let sync_watch = sync_watch.clone();
+                Arc::new(move || sync_watch.is_ok())
+            },
+            ping: config.raft.peer_ping,
+            suspect_after: config.raft.suspect_after,
+            limits: peer::Limits {
+                connections: caps.peer,
+                ..peer::Limits::default()
+            },
+            metrics: metrics.clone(),
+        };
+        let (peers, transport) = peer::new(options);
+        peers.set_members(configured(config));
+        let hash = bootstrap::peers_hash(config);
+        let request_handler = PeerRequestHandler::new(standing.subscribe(), hash, metrics.clone());
+        let peer_context = PeerContext {
+            boot,
+            peers,
+            request_handler: Arc::new(request_handler),
+            belonging,
+            standing,
+            sync_watch,
+        };
+        (peer_context, transport)
+    }
+}
+
+/// The node's lifecycle: bootstrapping or joining its cluster, then running as a member.
+struct NodeLifecycle {
+    config: Config,
+    identity: Identity,
+    data_dir: Arc<DataDir>,
+    addresses: Addresses,
+    peer_context: PeerContext,
+    broker: Broker,
+    shard: shard::ShardHandle,
+    news: mpsc::Receiver<NodeUpdate>,
+    health: watch::Receiver<Health>,
+    waiting_for: watch::Sender<Option<String>>,
+    /// Closes the Kafka listener and its connections.
+    stop_clients: watch::Sender<bool>,
+}
+
+impl NodeLifecycle {
+    /// Runs until the node stops. Requests shutdown through `exit` if this process may not act as its node.
+    async fn run(
+        self,
+        exit: oneshot::Sender<Result<Exit, ServerError>>,
+        mut stopping: watch::Receiver<bool>,
+    ) {
+        let identity = tokio::select! {
+            identity = self.belong() => identity,
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+        };
+        let identity = match identity {
+            Ok(identity) => identity,
+            Err(error) => {
+                _ = exit.send(Err(error));
+                return;
+            }
+        };
+        let monitor = FenceMonitor {
+            incarnation: identity.incarnation,
+            broker: self.broker.clone(),
+            peers: self.peer_context.peers.clone(),
+            health: self.health,
+            waiting_for: self.waiting_for.clone(),
+        };
+        let (node, data_dir) = (self.config.node.id, self.data_dir.clone());
+        let fence = async {
+            match monitor.run().await {
+                Fenced::IdInUse => _ = exit.send(Err(ServerError::IdInUse(node))),
+                Fenced::RolledBack => _ = exit.send(prepare_rejoin(data_dir).await),
+                // The metadata group may still need this node's vote to commit its removal.
+                Fenced::Removed => {
+                    warn!("{REMOVED}");
+                    self.waiting_for.send_replace(Some(REMOVED.to_owned()));
+                    self.stop_clients.send_replace(true);
+                }
+            }
+            std::future::pending().await
+        };
+        self.shard.belong(belong(&self.config, &identity));
+        let registration = Registration {
+            node: this_node(&self.config, &identity, &self.addresses),
+            identity,
+            data_dir: self.data_dir,
+            configured: configured(&self.config),
+            broker: self.broker,
+            peers: self.peer_context.peers,
+            news: self.news,
+            belonging: self.peer_context.belonging,
+            standing: self.peer_context.standing,
+        };
+        tokio::select! {
+            () = registration.run(stopping) => {}
+            () = fence => {}
+        }
+    }
+
+    /// Returns once this node is a member of a cluster and has persisted its identity.
+    async fn belong(&self) -> Result<Identity, ServerError> {
+        if self.identity.incarnation > 0 {
+            return Ok(self.identity.clone());
+        }
+        let birth = Bootstrapper {
+            config: &self.config,
+            peers: &self.peer_context.peers,
+            boot: self.peer_context.boot,
+            standing: &self.peer_context.standing,
+            waiting_for: &self.waiting_for,
+        };
+        let identity = birth.belong(self.identity.clone()).await;
+        let identity = identity.map_err(|IdInUse| ServerError::IdInUse(self.config.node.id))?;
+        let (data_dir, written) = (self.data_dir.clone(), identity.clone());
+        let write = move || data_dir.belongs(&written);
+        let wrote = tokio::task::spawn_blocking(write).await;
+        wrote.expect("writing does not panic")?;
+        self.peer_context.belonging.send_replace(ClusterIdentity {
+            cluster_id: cluster_of(&identity),
+            incarnation: identity.incarnation,
+        });
+        if !identity.cluster_id.is_empty() {
+            self.peer_context
+                .standing
+                .send_replace(standing_of(&identity));
+        }
+        self.waiting_for.send_replace(None);
+        Ok(identity)
+    }
+}
+
+const REMOVED: &str = "this node was decommissioned and serves no clients; stop it, and empty its data directory before it joins a cluster again";
+
+async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
+    warn!(
+        "the metadata leader confirms that the data directory is an older copy; restarting to rejoin as a new incarnation"
+    );
+    let marked = tokio::task::spawn_blocking(move || data_dir.mark_rolled_back()).await;
+    marked.expect("writing does not panic")?;
+    Ok(Exit::Restart)
+}
+
+/// Returns this node's identity in the Raft groups of its cluster.
+fn belong(config: &Config, identity: &Identity) -> Membership {
+    let founders = identity.founders.iter().map(|id| NodeId((*id).into()));
+    let known = [Some(&identity.cluster_id), config.cluster.id.as_ref()];
+    let cluster_id = known.into_iter().flatten().find(|id| !id.is_empty());
+    Membership {
+        replica: ReplicaId::new(NodeId(config.node.id.into()), identity.incarnation),
+        meta: match identity.founders.is_empty() {
+            true => MetaBootstrap::Joined,
+            false => MetaBootstrap::Founded {
+                founders: founders.collect(),
+                seen: seen(identity),
+            },
+        },
+        cluster_id: cluster_id
+            .cloned()
+            .unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
+    }
+}
+
+fn standing_of(identity: &Identity) -> BootstrapState {
+    match cluster_of(identity) {
+        Some(cluster_id) => BootstrapState::Member { cluster_id },
+        None if identity.incarnation > 0 => BootstrapState::Founding {
+            seen: seen(identity),
+        },
+        None => BootstrapState::Empty {
+            directory: identity.node_uuid,
+        },
+    }
+}
+
+fn seen(identity: &Identity) -> Vec<(NodeId, Directory)> {
+    let seen = identity.seen.iter();
+    seen.map(|(node, directory)| (NodeId((*node).into()), *directory))
+        .collect()
+}
+
+fn cluster_of(identity: &Identity) -> Option<Arc<str>> {
+    (!identity.cluster_id.is_empty()).then(|| identity.cluster_id.as_str().into())
+}
+
+/// The nodes that the configuration names, this one included.
+fn configured(config: &Config) -> Vec<Member> {
+    let member = |peer: &crate::config::Peer| Member {
+        node: NodeId(peer.id.into()),
+        peer_address: peer.endpoint.to_string(),
+    };
+    config.cluster.peers.iter().map(member).collect()
+}
+
+/// The three bound listeners.
+struct Listeners {
+    kafka: TcpListener,
+    peer: TcpListener,
+    admin: TcpListener,
+    addresses: Addresses,
+}
+
+/// The addresses of the listeners, as reported to other nodes and clients.
+struct Addresses {
+    kafka: SocketAddr,
+    peer: SocketAddr,
+    admin: SocketAddr,
+}
+
+impl Listeners {
+    async fn bind(config: &Config) -> Result<Listeners, ServerError> {
+        let kafka = bind("kafka.listen", &config.kafka.listen).await?;
+        bound_send_buffers(&kafka, config.kafka.send_buffer_bytes.in_memory());
+        let peer = bind("peer.listen", &config.peer.listen).await?;
+        let admin = bind("admin.listen", &config.admin.listen).await?;
+        let address = |listener: &TcpListener| listener.local_addr().map_err(ServerError::System);
+        let addresses = Addresses {
+            kafka: address(&kafka)?,
+            peer: address(&peer)?,
+            admin: address(&admin)?,
+        };
+        info!(kafka = %addresses.kafka, peer = %addresses.peer, admin = %addresses.admin, "listening");
+        Ok(Listeners {
+            kafka,
+            peer,
+            admin,
+            addresses,
+        })
+    }
+}
+
+async fn bind(key: &'static str, endpoint: &Endpoint) -> Result<TcpListener, ServerError> {
+    let address = endpoint.to_string();
+    let listener = TcpListener::bind(&address).await.and_then(|listener| {
+        rustix::net::listen(&listener, limits::LISTEN_BACKLOG)?;
+        Ok(listener)
+    });
+    listener.map_err(|source| ServerError::Listen {
+        key,
+        address,
+        source,
+    })
+}
+
+/// Accepted connections inherit the listener's send buffer size. A failure only costs speed and kernel memory.
+fn bound_send_buffers(listener: &TcpListener, bytes: usize) {
+    if bytes == 0 {
+        return;
+    }
+    if let Err(error) = rustix::net::sockopt::set_socket_send_buffer_size(listener, bytes) {
+        warn!(%error, "send buffers keep the kernel's size");
+    }
+}
+
+/// Treats SIGTERM and SIGINT alike. Catches SIGXFSZ, so that reaching the file size limit fails the write instead of
+/// silently killing the process.
+struct Signals {
+    terminate: tokio::signal::unix::Signal,
+    interrupt: tokio::signal::unix::Signal,
+    _file_size: tokio::signal::unix::Signal,
+}
+
+impl Signals {
+    fn new() -> io::Result<Signals> {
+        Ok(Signals {
+            terminate: signal(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+            _file_size: signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?,
+        })
+    }
+
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+    }
+}
+
+async fn recover(
+    config: &Config,
+    planted: Planted,
+    identity: &Identity,
+    peer_context: &PeerContext,
+    metrics: Arc<Metrics>,
+) -> Result<shard::Started, ServerError> {
+    let start = shard::Start {
+        log: log_options(config, planted, identity),
+        planted,
+        node: NodeId(config.node.id.into()),
+        boot: peer_context.boot,
+        peers: peer_context.peers.clone(),
+        sync_watch: peer_context.sync_watch.clone(),
+        lag_max: config.replica.lag_max_time,
+        tick: config.raft.tick,
+        gather_max: config.wal.gather_max,
+        election_ticks: config.raft.election_ticks as usize,
+        heartbeat_ticks: config.raft.heartbeat_ticks as usize,
+        suspect_after: config.raft.suspect_after,
+        cache_bytes: config.cache.tail_bytes.bytes() as usize,
+        retention_interval: config.retention.check_interval,
+        producer_id_expiration: config.retention.producer_id_expiration,
+        compaction_interval: config.compaction.check_interval,
+        key_bytes: config.compaction.key_bytes.in_memory(),
+        min_insync_replicas: config.cluster.in_sync_minimum().into(),
+        snapshot_log_entries: config.raft.snapshot_log_entries,
+        restored: Restored::of(&config.node.data_dir, identity),
+        metrics,
+    };
+    let started = tokio::task::spawn_blocking(move || shard::start(start)).await;
+    started
+        .expect("recovery does not panic")
+        .map_err(|error| ServerError::Start(Box::new(error)))
+}
+
+fn log_options(config: &Config, planted: Planted, identity: &Identity) -> chronik_wal::Options {
+    let mut options = chronik_wal::Options::new(&config.node.data_dir, identity.node_uuid);
+    options.segment_bytes = config.wal.segment_size.bytes();
+    options.pool_segments = config.wal.pool_segments as usize;
+    options.frame_max = config.wal.frame_max.bytes() as usize;
+    options.linger_max = config.wal.linger_max;
+    options.read_bytes = config.cache.read_bytes.bytes() as usize;
+    options.open_files = limits::open_log_files();
+    options.planted = planted;
+    options.io = match config.wal.io {
+        IoMode::Auto => chronik_wal::IoMode::Auto,
+        IoMode::Direct => chronik_wal::IoMode::Direct,
+        IoMode::Buffered => chronik_wal::IoMode::Buffered,
+    };
+    options
+}
+
+fn this_node(config: &Config, identity: &Identity, listening: &Addresses) -> Node {
+    let (kafka_host, kafka_port) = kafka_address(config, listening);
+    let peer = config.peer_address();
+    let peer_port = match peer.port() {
+        0 => listening.peer.port(),
+        port => port,
+    };
+    Node {
+        id: NodeId(config.node.id.into()),
+        incarnation: identity.incarnation,
+        peer_address: format!("{}:{peer_port}", peer.host()),
+        kafka_host,
+        kafka_port,
+        rack: config.node.rack.clone(),
+    }
+}
+
+/// Returns the node information that is available to operators in any state.
+fn about(config: &Config, settings: Vec<Setting>, listening: &Addresses) -> About {
+    let (kafka_host, kafka_port) = kafka_address(config, listening);
+    let peer = config.peer_address();
+    // A node that listens on a wildcard address is reached at the host advertised to clients.
+    let listens_everywhere = |ip: IpAddr| ip.is_unspecified();
+    let admin_host = match config.admin.listen.host() {
+        host if host.parse().is_ok_and(listens_everywhere) => &kafka_host,
+        host => host,
+    };
+    About {
+        node: NodeId(config.node.id.into()),
+        kafka_address: format!("{kafka_host}:{kafka_port}"),
+        peer_address: format!("{}:{}", peer.host(), listening.peer.port()),
+        admin_address: format!("{admin_host}:{}", listening.admin.port()),
+        rack: config.node.rack.clone(),
+        data_dir: config.node.data_dir.clone(),
+        settings,
+    }
+}
+
+/// Returns the address advertised to clients.
+fn kafka_address(config: &Config, listening: &Addresses) -> (String, u16) {
+    match &config.kafka.advertised {
+        Some(endpoint) => (endpoint.host().to_owned(), endpoint.port()),
+        None => (
+            config.kafka.listen.host().to_owned(),
+            listening.kafka.port(),
+        ),
+    }
+}
+
+fn broker_settings(config: &Config, listening: &Addresses, boot: u64) -> broker::Settings {
+    let others = config.cluster.peers.iter().map(|peer| peer.id);
+    let others = others.filter(|id| *id != config.node.id);
+    broker::Settings {
+        node: NodeId(config.node.id.into()),
+        kafka_address: kafka_address(config, listening),
+        boot,
+        peers: others.map(|id| NodeId(id.into())).collect(),
+        auto_create_topics: config.topic.auto_create,
+        default_partitions: config.topic.default_partitions,
+        default_replication_factor: config.cluster.replication_factor().into(),
+        raise_replication_factor: config.topic.raise_replication_factor,
+        min_insync_replicas: config.cluster.in_sync_minimum().into(),
+        offsets_partitions: config.group.offsets_partitions,
+        max_partitions: config.cluster.max_partitions,
+    }
+}
+
+fn coordinator_options(config: &Config, planted: Planted) -> coordinator::Options {
+    let delay = config.group.initial_rebalance_delay.as_millis();
+    let groups = consumer_group::Config {
+        initial_rebalance_delay_ms: u64::try_from(delay).unwrap_or(u64::MAX),
+        planted,
+        ..consumer_group::Config::default()
+    };
+    coordinator::Options {
+        groups,
+        ..coordinator::Options::default()
+    }
+}
+
+/// Publishes to operators whether clients can be served, and if not, what is missing, until the node stops.
+async fn announce(
+    mut health: watch::Receiver<Health>,
+    mut waits_for: watch::Receiver<Option<String>>,
+    readiness: watch::Sender<Readiness>,
+    (host, port): (String, u16),
+) {
+    loop {
+        let not_ready = health.borrow_and_update().not_ready.clone();
+        let reason = waits_for.borrow_and_update().clone().or(not_ready);
+        let told = reason.map_or_else(Readiness::serving, Readiness::waiting_for);
+        let was_ready = readiness.borrow().ready;
+        let changed = readiness.send_if_modified(|present| {
+            let may_change = *present != Readiness::stopping();
+            may_change && std::mem::replace(present, told.clone()) != told
+        });
+        match (changed, told.ready, was_ready) {
+            (true, true, _) => info!(bootstrap = %format!("{host}:{port}"), "serving"),
+            (true, false, true) => warn!("no longer ready: {}", told.reasons.join("; ")),
+            (true, false, false) => debug!("{}", told.reasons.join("; ")),
+            (false, ..) => {}
+        }
+        tokio::select! {
+            changed = health.changed() => if changed.is_err() {
+                return;
+            },
+            Ok(()) = waits_for.changed() => {}
+        }
+    }
+}

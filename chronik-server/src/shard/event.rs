@@ -1,0 +1,473 @@
+//! The events that a shard handles, and its response types.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::{Bytes, BytesMut};
+use chronik_core::catalog::{Outcome, Proposal};
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::partition::producers::{Producer, SequenceRefused};
+use chronik_core::partition::{Acks, BatchHeader};
+use chronik_core::raft::Fetch;
+use chronik_core::raft::eraftpb::Entry;
+use tokio::sync::{Notify, oneshot};
+
+use super::compaction::{CleanLog, Surveyed};
+use super::history::Change;
+use super::inspect::{Inspection, Sight, Transfer};
+use super::leader_updates::LeaderAndIsr;
+use super::recovery::Membership;
+use super::snapshot_source::Captured;
+use crate::peer::{GroupMessage, Liveness};
+use crate::telemetry::metrics::EventKind;
+
+/// The closed list of events that a shard handles.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// All batches of one produce request.
+    Append(Vec<Append>),
+    Read(Box<Read>),
+    Find(Find),
+    /// This node is now a member of a cluster.
+    Membership(Membership),
+    /// Raft messages from another node's replicas.
+    Peer {
+        from: NodeId,
+        messages: Vec<GroupMessage>,
+    },
+    /// A node became alive or suspected, or messages to it were lost.
+    Liveness(Liveness),
+    /// Leader and ISR updates from another node for the groups that it leads.
+    LeaderAndIsr {
+        from: NodeId,
+        news: Vec<LeaderAndIsr>,
+    },
+    /// The clean offsets of another node's compacted logs.
+    Clean {
+        from: NodeId,
+        logs: Vec<CleanLog>,
+    },
+    /// The result of a compaction key scan.
+    Surveyed(Surveyed),
+    /// Entries that were read from disk for a replica of another node.
+    Fetched {
+        group: GroupUid,
+        fetch: Fetch,
+        entries: Vec<Entry>,
+    },
+    /// Registers the caller waiting for a proposal of this node, before the proposal is sent anywhere.
+    Await {
+        number: u64,
+        reply: oneshot::Sender<Outcome>,
+    },
+    /// A proposal of any node, for the leader of the metadata group.
+    Propose {
+        proposal: Box<Proposal>,
+        taken: oneshot::Sender<Result<(), ProposeError>>,
+    },
+    /// Requests a producer id from this node's block; `None` if the block is exhausted.
+    ProducerId {
+        reply: oneshot::Sender<Option<i64>>,
+    },
+    /// A new block of producer ids.
+    ProducerIds(Range<i64>),
+    /// Deletes the records below `offset`; -1 means the high watermark.
+    Trim {
+        group: GroupUid,
+        offset: i64,
+        reply: oneshot::Sender<Result<i64, TrimError>>,
+    },
+    Describe {
+        groups: Vec<GroupUid>,
+        reply: oneshot::Sender<Vec<Option<Description>>>,
+    },
+    /// Requests all state that is visible to operators.
+    Inspect {
+        reply: oneshot::Sender<Inspection>,
+    },
+    /// Captures the current state of the first few of these groups, for a snapshot.
+    Capture {
+        groups: Vec<GroupUid>,
+        reply: oneshot::Sender<Captured>,
+    },
+    /// Another node reports whether its disk is full.
+    Full {
+        from: NodeId,
+        is_full: bool,
+    },
+    /// All groups whose replica on another node is damaged.
+    Damaged {
+        from: NodeId,
+        groups: Vec<GroupUid>,
+    },
+    /// This node is about to lead a group at an operator's request.
+    Hold(GroupUid),
+    /// Requests this node's view of the liveness of the other nodes.
+    Sights {
+        reply: oneshot::Sender<Vec<Sight>>,
+    },
+    /// Requests the history of leader changes.
+    History {
+        reply: oneshot::Sender<Vec<Change>>,
+    },
+    /// An operator requests a leadership transfer.
+    Transfer(Transfer),
+    Producers {
+        group: GroupUid,
+        reply: oneshot::Sender<Result<Vec<(i64, Producer)>, GroupError>>,
+    },
+    /// The state that replaces all records below `offset`, which may then be trimmed.
+    KeepState {
+        group: GroupUid,
+        /// The leader epoch in which the state was built; in any other it is dropped.
+        epoch: i32,
+        offset: i64,
+        state: Bytes,
+    },
+    KeptState {
+        group: GroupUid,
+        source: Source,
+        reply: oneshot::Sender<Result<KeptState, GroupError>>,
+    },
+    Log(chronik_wal::WalEvent<super::Token>),
+    /// Transfers leadership away; answered once this node leads no group that another node could lead.
+    HandOver {
+        reply: oneshot::Sender<()>,
+    },
+    /// Transfers these groups to these nodes, if they are led here and can be transferred immediately.
+    HandTo(Vec<(GroupUid, NodeId)>),
+    /// Requests the leader's view of the metadata quorum; `None` if another node leads it.
+    Quorum {
+        reply: oneshot::Sender<Option<Quorum>>,
+    },
+    /// Flushes pending writes, takes a final checkpoint and stops.
+    Stop {
+        reply: oneshot::Sender<()>,
+    },
+}
+
+impl Event {
+    /// Returns the kind under which the event is counted in metrics.
+    pub(crate) fn kind(&self) -> EventKind {
+        match self {
+            Event::Append(_) => EventKind::Append,
+            Event::Read(_) => EventKind::Read,
+            Event::Find(_) => EventKind::Find,
+            Event::Membership(_) => EventKind::Membership,
+            Event::Peer { .. } => EventKind::Peer,
+            Event::Liveness(_) | Event::Full { .. } | Event::Damaged { .. } => EventKind::Liveness,
+            Event::LeaderAndIsr { .. } => EventKind::LeaderAndIsr,
+            Event::Clean { .. } => EventKind::Clean,
+            Event::Surveyed(_) => EventKind::Surveyed,
+            Event::Fetched { .. } => EventKind::Fetched,
+            Event::Await { .. } | Event::Propose { .. } => EventKind::Propose,
+            Event::ProducerId { .. } | Event::ProducerIds(_) => EventKind::ProducerId,
+            Event::Trim { .. } => EventKind::Trim,
+            Event::Describe { .. } => EventKind::Describe,
+            Event::Inspect { .. }
+            | Event::Capture { .. }
+            | Event::Sights { .. }
+            | Event::History { .. } => EventKind::Inspect,
+            Event::Transfer(_) | Event::Hold(_) => EventKind::Transfer,
+            Event::Producers { .. } => EventKind::Producers,
+            Event::KeepState { .. } => EventKind::KeepState,
+            Event::KeptState { .. } => EventKind::KeptState,
+            Event::Log(_) => EventKind::Log,
+            Event::HandOver { .. } | Event::HandTo(_) => EventKind::HandOver,
+            Event::Quorum { .. } => EventKind::Describe,
+            Event::Stop { .. } => EventKind::Stop,
+        }
+    }
+}
+
+/// One batch for one partition. Its header was checked; its bytes are patched in place.
+#[derive(Debug)]
+pub(crate) struct Append {
+    pub(crate) group: GroupUid,
+    pub(crate) header: BatchHeader,
+    pub(crate) batch: BytesMut,
+    pub(crate) acks: Acks,
+    /// The batch is rejected in any other leader epoch.
+    pub(crate) expected_epoch: Option<i32>,
+    pub(crate) reply: oneshot::Sender<Result<Appended, AppendError>>,
+}
+
+/// The response to an append, sent once it is durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Appended {
+    pub base_offset: i64,
+    pub log_start_offset: i64,
+}
+
+/// A read from several partitions at once.
+#[derive(Debug)]
+pub(crate) struct Read {
+    pub(crate) partitions: Vec<ReadPartition>,
+    pub(crate) source: Source,
+    /// Limit across all partitions; the first batch is returned even if it is larger (KIP-74).
+    pub(crate) max_bytes: usize,
+    /// If fewer than its minimum bytes are available, the waiter is notified when more arrive.
+    pub(crate) waiter: Option<Arc<Waiter>>,
+    pub(crate) reply: oneshot::Sender<Vec<Result<Found, ReadError>>>,
+}
+
+/// Which replicas may answer a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    Leader,
+    /// Any replica, once it exposes everything that was acknowledged before the read arrived.
+    AnyReplica,
+    /// Any replica: that has already been confirmed for this read attempt.
+    Confirmed,
+    /// The local replica, up to the commit index it knows, regardless of which node leads.
+    Own,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ReadPartition {
+    pub group: GroupUid,
+    pub offset: i64,
+    pub max_bytes: usize,
+    /// The client's current leader epoch, if it sent one.
+    pub expected_epoch: Option<i32>,
+}
+
+/// The data of a partition from an offset onward.
+#[derive(Debug)]
+pub(crate) struct Found {
+    pub(crate) bounds: Bounds,
+    pub(crate) data: Data,
+}
+
+/// The offset bounds of a partition's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bounds {
+    pub start_offset: i64,
+    pub high_watermark: i64,
+    pub end_offset: i64,
+    pub epoch: i32,
+}
+
+#[derive(Debug)]
+pub(crate) enum Data {
+    /// Whole batches from memory.
+    Cached(Vec<Bytes>),
+    /// Whole batches on disk, to be read by the caller.
+    Stored(chronik_wal::Plan),
+}
+
+/// An offset query for one partition.
+#[derive(Debug)]
+pub(crate) struct Find {
+    pub(crate) group: GroupUid,
+    pub(crate) expected_epoch: Option<i32>,
+    pub(crate) what: OffsetQuery,
+    pub(crate) reply: oneshot::Sender<Result<Position, ReadError>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OffsetQuery {
+    /// The offset bounds as this node knows them.
+    Bounds,
+    /// The bounds, with the end confirmed by a majority: no previously acknowledged record lies beyond it.
+    End,
+    /// The first batch, of those that end after `from`, with a record at or after this time.
+    Timestamp { from: i64, timestamp: i64 },
+    /// The same, for the record with the highest timestamp.
+    MaxTimestamp { from: i64 },
+    /// The end of the largest epoch at or below this one.
+    EpochEnd(i32),
+    /// The epoch of the record at this offset.
+    EpochAt(i64),
+}
+
+#[derive(Debug)]
+pub(crate) enum Position {
+    Bounds(Bounds),
+    /// The batch to search; `None` if there is no such record.
+    Batch(Bounds, Option<chronik_wal::Plan>),
+    EpochEnd(Option<(i32, i64)>),
+    Epoch(Option<i32>),
+}
+
+/// A summary of a group for operators.
+#[derive(Clone, Copy, Debug)]
+pub struct Description {
+    pub bounds: Bounds,
+    pub bytes: u64,
+    pub leads: bool,
+}
+
+/// The metadata group and the replication progress of its members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Quorum {
+    pub leader: NodeId,
+    pub epoch: i32,
+    pub committed: u64,
+    pub members: Vec<QuorumMember>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QuorumMember {
+    pub node: NodeId,
+    pub votes: bool,
+    /// The highest index at which its log is known to match the leader's.
+    pub matched: u64,
+}
+
+/// A state that replaces records, and the first offset that it does not cover.
+#[derive(Clone, Debug, Default)]
+pub struct KeptState {
+    pub offset: i64,
+    pub state: Option<Bytes>,
+    pub bounds: Option<Bounds>,
+}
+
+/// The leader that the client should use instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hint {
+    pub leader: Option<NodeId>,
+    pub epoch: i32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AppendError {
+    #[error("this node does not lead the partition")]
+    NotLeader(Hint),
+    #[error("this node does not know the partition")]
+    UnknownGroup,
+    #[error(transparent)]
+    Sequence(#[from] SequenceRefused),
+    #[error("fewer replicas are in sync than min.insync.replicas asks for")]
+    NotEnoughReplicas,
+    #[error("the node has as much work as it may take")]
+    Overloaded,
+    #[error("the disk is full")]
+    DiskFull,
+    #[error("it is not known whether the batch was appended")]
+    Unknown,
+    #[error("the batch has {bytes} bytes, the topic takes {most}")]
+    TooLarge { bytes: usize, most: u32 },
+    #[error("the node is shutting down")]
+    Stopping,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    #[error("this node does not lead the partition")]
+    NotLeader(Hint),
+    #[error("no majority has confirmed the leader yet")]
+    NotReady,
+    #[error("this node does not know the partition")]
+    UnknownGroup,
+    #[error("the client's epoch is older than {0}")]
+    FencedEpoch(i32),
+    #[error("the client's epoch is newer than {0}")]
+    UnknownEpoch(i32),
+    #[error("the log has no such offset")]
+    OutOfRange(Bounds),
+    #[error("the records could not be read: {0}")]
+    Storage(String),
+    #[error("the node is shutting down")]
+    Stopping,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    #[error("the metadata group has another leader, or none")]
+    NotLeader(Option<NodeId>),
+    #[error("the change was not confirmed in time")]
+    TimedOut,
+    #[error("the node is shutting down")]
+    Stopping,
+    #[error("the disk is full")]
+    DiskFull,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TrimError {
+    #[error("the offset is above the high watermark {0}")]
+    AboveHighWatermark(i64),
+    #[error(transparent)]
+    Group(#[from] GroupError),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GroupError {
+    #[error("this node does not lead the partition")]
+    NotLeader(Hint),
+    #[error("this node does not know the partition")]
+    Unknown,
+    #[error("the node is shutting down")]
+    Stopping,
+}
+
+/// A fetch that waits for bytes. The shard counts what becomes visible and wakes it once there is enough.
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    missing_bytes: AtomicU64,
+    /// The response to the initial read had enough bytes, so the fetch does not wait.
+    settled: AtomicBool,
+    done: AtomicBool,
+    woken: Notify,
+}
+
+impl Waiter {
+    pub(crate) fn new(min_bytes: u64) -> Arc<Waiter> {
+        Arc::new(Waiter {
+            missing_bytes: AtomicU64::new(min_bytes),
+            settled: AtomicBool::new(false),
+            done: AtomicBool::new(false),
+            woken: Notify::new(),
+        })
+    }
+
+    /// Marks the fetch as satisfied without waiting.
+    pub(crate) fn settle(&self) {
+        self.settled.store(true, Ordering::Release);
+    }
+
+    /// Whether the response already satisfies the fetch. A fetch that was woken since must read again, because its
+    /// response is stale.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.settled.load(Ordering::Acquire)
+    }
+
+    /// Whether `present` bytes satisfy the fetch; subtracts them from the bytes still missing.
+    pub(crate) fn has_enough(&self, present: u64) -> bool {
+        let missing = self
+            .missing_bytes
+            .load(Ordering::Relaxed)
+            .saturating_sub(present);
+        self.missing_bytes.store(missing, Ordering::Relaxed);
+        missing == 0
+    }
+
+    /// Counts newly visible bytes. Only the shard calls this, hence no read-modify-write race.
+    pub(crate) fn add(&self, bytes: u64) {
+        let missing = self
+            .missing_bytes
+            .load(Ordering::Relaxed)
+            .saturating_sub(bytes);
+        self.missing_bytes.store(missing, Ordering::Relaxed);
+        if missing == 0 {
+            self.wake();
+        }
+    }
+
+    /// Wakes the fetch for a change that it must see immediately.
+    pub(crate) fn wake(&self) {
+        self.done.store(true, Ordering::Release);
+        self.woken.notify_one();
+    }
+
+    /// Whether the shard may drop this waiter.
+    pub(crate) fn is_done(&self) -> bool {
+        self.done.load(Ordering::Acquire)
+    }
+
+    pub(crate) async fn woken(&self) {
+        self.woken.notified().await;
+    }
+}

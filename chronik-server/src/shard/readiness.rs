@@ -1,0 +1,192 @@
+//! Decides when a node that has just started is ready: from then on an operator may stop or wipe the next node.
+
+use std::time::{Duration, Instant};
+
+use chronik_core::ids::{GroupUid, ReplicaId};
+use chronik_core::raft::RaftGroup;
+use rustc_hash::{FxHashMap, FxHashSet};
+
+use super::meta::Meta;
+use super::replica::{Replica, State};
+
+type Replicas = FxHashMap<GroupUid, Replica>;
+
+/// A node is ready once it is a caught-up voter in the metadata group and in each of its partitions that has a leader.
+pub(super) struct Readiness {
+    /// A partition without a leader for this long no longer delays readiness.
+    leaderless_after: Duration,
+    /// Partitions that have not caught up yet, and when each was last known to have a leader on any node.
+    pending: FxHashMap<GroupUid, Instant>,
+    /// Partitions under reassignment whose leader has reported that no earlier incarnation of this node votes in them.
+    without_old_voter: FxHashSet<GroupUid>,
+    /// Since when the metadata replica has been current without interruption. Before that, the list of partitions may be
+    /// incomplete, and a missing leader may be this node's own isolation.
+    metadata_current_since: Option<Instant>,
+    is_ready: bool,
+}
+
+impl Readiness {
+    pub(super) fn new(leaderless_after: Duration) -> Readiness {
+        Readiness {
+            leaderless_after,
+            pending: FxHashMap::default(),
+            without_old_voter: FxHashSet::default(),
+            metadata_current_since: None,
+            is_ready: false,
+        }
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.is_ready
+    }
+
+    /// A replica was recovered or created. Before readiness it has to learn the commit index from its leader.
+    pub(super) fn add_replica(&mut self, replica: &mut Replica) {
+        if self.is_ready {
+            return;
+        }
+        replica.read_index();
+        if replica.uid() != GroupUid::META {
+            self.pending.insert(replica.uid(), Instant::now());
+        }
+    }
+
+    pub(super) fn remove_replica(&mut self, group: GroupUid) {
+        self.pending.remove(&group);
+    }
+
+    /// Another node reports that it leads this partition. It may not have added this node's replica yet.
+    pub(super) fn note_leader(&mut self, me: ReplicaId, group: GroupUid, voters: &[ReplicaId]) {
+        let Some(led_at) = self.pending.get_mut(&group) else {
+            return;
+        };
+        *led_at = Instant::now();
+        let is_old =
+            |voter: &ReplicaId| voter.node() == me.node() && voter.incarnation() < me.incarnation();
+        if !voters.is_empty() && !voters.iter().any(is_old) {
+            self.without_old_voter.insert(group);
+        }
+    }
+
+    /// Checks one Raft group after it changed. Returns whether the node became ready.
+    pub(super) fn check_group(
+        &mut self,
+        me: ReplicaId,
+        replicas: &Replicas,
+        group: GroupUid,
+    ) -> bool {
+        if self.is_ready {
+            return false;
+        }
+        if self.metadata_current_since.is_none() {
+            return group == GroupUid::META && self.check_all(me, replicas);
+        }
+        let replica = &replicas[&group];
+        if self.pending.contains_key(&group) && replica.moving.is_none() && is_settled(me, replica)
+        {
+            self.pending.remove(&group);
+        }
+        self.pending.is_empty() && self.check_all(me, replicas)
+    }
+
+    /// Checks every pending partition. Returns whether the node became ready.
+    pub(super) fn check_all(&mut self, me: ReplicaId, replicas: &Replicas) -> bool {
+        if self.is_ready {
+            return false;
+        }
+        if missing_in_metadata(me, replicas).is_some() {
+            self.metadata_current_since = None;
+            return false;
+        }
+        let now = Instant::now();
+        let current_since = *self.metadata_current_since.get_or_insert(now);
+        let reassigned = self.may_have_old_voter(me, replicas);
+        for group in &reassigned {
+            self.pending.entry(*group).or_insert(now);
+        }
+        self.pending.retain(|group, led_at| {
+            let Some(replica) = replicas.get(group) else {
+                return reassigned.contains(group);
+            };
+            // A voter relies on the leader's reports, which only a leader that can commit sends.
+            if replica.group().leadership().leader != 0 && !is_voter(replica.group()) {
+                *led_at = now;
+            }
+            reassigned.contains(group) || !is_settled(me, replica)
+        });
+        let stays_leaderless =
+            |led_at: &Instant| now - current_since.max(*led_at) >= self.leaderless_after;
+        self.is_ready = self.pending.values().all(stays_leaderless);
+        if self.is_ready {
+            self.pending = FxHashMap::default();
+            self.without_old_voter = FxHashSet::default();
+        }
+        self.is_ready
+    }
+
+    /// Returns what the node is waiting for; `None` once it is ready.
+    pub(super) fn missing(&self, me: ReplicaId, replicas: &Replicas) -> Option<String> {
+        if self.is_ready {
+            return None;
+        }
+        let count = self.pending.len();
+        Some(missing_in_metadata(me, replicas).map_or_else(
+            || format!("it is not yet a caught-up voter in {count} of its partitions"),
+            str::to_owned,
+        ))
+    }
+
+    /// Partitions that are being moved to or from this node and may still count on data that it lost in a wipe.
+    fn may_have_old_voter(&self, me: ReplicaId, replicas: &Replicas) -> FxHashSet<GroupUid> {
+        let meta = meta_of(replicas).filter(|_| me.incarnation() > 1);
+        let moving = meta.into_iter().flat_map(|meta| meta.catalog.moving());
+        let here = moving.filter(|(_, _, partition)| partition.holders().contains(&me.node()));
+        let is_open = |group: &GroupUid| {
+            let votes = replicas.get(group).is_some_and(|own| is_voter(own.group()));
+            !votes && !self.without_old_voter.contains(group)
+        };
+        let groups = here.map(|(_, _, partition)| partition.group);
+        groups.filter(is_open).collect()
+    }
+}
+
+fn meta_of(replicas: &Replicas) -> Option<&Meta> {
+    match &replicas.get(&GroupUid::META)?.state {
+        State::Meta(meta) => Some(meta),
+        State::Records(_) => None,
+    }
+}
+
+fn missing_in_metadata(me: ReplicaId, replicas: &Replicas) -> Option<&'static str> {
+    let Some(meta) = meta_of(replicas) else {
+        return Some("it has not joined a cluster yet");
+    };
+    let registered = meta.catalog.nodes.get(&me.node());
+    if meta.group.leadership().leader == 0 {
+        Some("it knows no leader of the metadata log")
+    } else if !meta.group.is_caught_up() {
+        Some("it has not caught up with the metadata log")
+    } else if registered.is_none_or(|node| node.incarnation != me.incarnation()) {
+        Some("it is not registered in its cluster yet")
+    } else if meta.catalog.meta_voters.contains(&me.node()) && !is_voter(&meta.group) {
+        Some("it is not yet a voter of the metadata log")
+    } else {
+        None
+    }
+}
+
+/// A replica that a reassignment adds or removes need not catch up: the reassignment may be throttled or paused.
+fn is_settled(me: ReplicaId, replica: &Replica) -> bool {
+    let node = me.node();
+    let is_assigned = replica.preference.contains(&node) && !replica.coming.contains(&node);
+    !is_assigned || (replica.group().is_caught_up() && is_voter(replica.group()))
+}
+
+/// Whether this replica votes, and no earlier incarnation of its node still counts towards a majority.
+fn is_voter(group: &RaftGroup) -> bool {
+    let me = group.replica();
+    let members = group.members();
+    let voters = members.voters.iter().chain(&members.voters_outgoing);
+    let mut on_this_node = voters.filter(|voter| ReplicaId(**voter).node() == ReplicaId(me).node());
+    members.voters.contains(&me) && on_this_node.all(|voter| *voter == me)
+}

@@ -1,0 +1,326 @@
+//! The local replica of one Raft group: the metadata group or a partition.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use chronik_core::catalog::{Catalog, Partition, Topic};
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::partition::Action;
+use chronik_core::raft::eraftpb::{Entry, Message};
+use chronik_core::raft::{
+    Change, ChangeRefused, Fetch, InvalidMessage, RaftGroup, TransferRefused, Trim,
+};
+
+use super::catch_up::Flow;
+use super::event::{Bounds, Hint};
+use super::history;
+use super::inspect::LagHistory;
+use super::meta::Meta;
+use super::records::{Records, Ticket};
+use crate::metadata::GroupStatus;
+
+/// A Raft group and the state built from its log.
+pub(super) struct Replica {
+    pub(super) state: State,
+    pub(super) status: Arc<GroupStatus>,
+    /// The nodes assigned to the group, preferred leader first.
+    pub(super) preference: Vec<NodeId>,
+    /// Nodes that held the group and destroyed their replica, and how many times.
+    pub(super) left: Vec<(NodeId, u32)>,
+    /// Its records store internal state, such as consumer group offsets.
+    is_internal: bool,
+    /// The catalog version in which the ongoing reassignment started.
+    pub(super) moving: Option<u64>,
+    /// Nodes that this reassignment adds.
+    pub(super) coming: Vec<NodeId>,
+    /// The rate of catch-up traffic from this node to those nodes.
+    pub(super) flow: Flow,
+    /// Queued among the groups that wait for the throttle to open.
+    pub(super) is_in_line: bool,
+    /// Something changed since the last checkpoint.
+    pub(super) dirty: bool,
+    /// In the shard's list of groups to process in this cycle.
+    pub(super) touched: bool,
+    /// Whether it was serving at the last check.
+    pub(super) served: bool,
+    /// Since when its current term and leader have been known.
+    pub(super) led_since: Instant,
+    /// The most recent election of a leader since the process started.
+    pub(super) last_election: Option<history::Change>,
+    /// When a follower last sent this leader a ReadIndex request.
+    pub(super) read_elsewhere: Option<Instant>,
+    /// The growth of the leader's log over time.
+    pub(super) trail: LagHistory,
+    /// The last index of each proposal in flight, and when it was proposed.
+    proposed: VecDeque<(u64, Instant)>,
+}
+
+pub(super) enum State {
+    Meta(Box<Meta>),
+    Records(Box<Records>),
+}
+
+impl Replica {
+    pub(super) fn new(state: State, preference: Vec<NodeId>) -> Replica {
+        Replica {
+            state,
+            status: Arc::default(),
+            preference,
+            left: Vec::new(),
+            is_internal: false,
+            moving: None,
+            coming: Vec::new(),
+            flow: Flow::default(),
+            is_in_line: false,
+            dirty: true,
+            touched: false,
+            served: false,
+            led_since: Instant::now(),
+            last_election: None,
+            read_elsewhere: None,
+            trail: LagHistory::default(),
+            proposed: VecDeque::new(),
+        }
+    }
+
+    /// Updates the replica from its partition's catalog entry.
+    pub(super) fn follow(&mut self, topic: &Topic, partition: &Partition) {
+        self.is_internal = topic.internal;
+        self.preference.clone_from(&partition.replicas);
+        self.left.clone_from(&partition.left);
+        self.moving = partition.is_moving().then_some(partition.moved_at);
+        self.coming = partition.adding();
+    }
+
+    /// Returns a node's current replica id in this group.
+    pub(super) fn number_of(&self, node: NodeId, catalog: &Catalog) -> ReplicaId {
+        let left = self.left.iter().find(|(other, _)| *other == node);
+        let times = left.map_or(0, |(_, times)| *times);
+        catalog.replica_on(node).again(times)
+    }
+
+    /// Whether its log holds state that is included in snapshots.
+    pub(super) fn keeps_state(&self) -> bool {
+        self.is_internal || matches!(self.state, State::Meta(_))
+    }
+
+    pub(super) fn group(&self) -> &RaftGroup {
+        match &self.state {
+            State::Meta(meta) => &meta.group,
+            State::Records(records) => records.replica.group(),
+        }
+    }
+
+    pub(super) fn uid(&self) -> GroupUid {
+        self.group().uid()
+    }
+
+    pub(super) fn records(&mut self) -> Option<&mut Records> {
+        match &mut self.state {
+            State::Records(records) => Some(records),
+            State::Meta(_) => None,
+        }
+    }
+
+    pub(super) fn epoch(&self) -> i32 {
+        i32::try_from(self.group().term()).expect("a term fits the epochs of Kafka")
+    }
+
+    pub(super) fn hint(&self) -> Hint {
+        let leader = self.status.leader();
+        Hint {
+            leader: leader.node,
+            epoch: leader.epoch,
+        }
+    }
+
+    /// Whether it may serve requests for its group.
+    pub(super) fn serves(&self) -> bool {
+        self.group().serves()
+    }
+
+    pub(super) fn bounds(&self, records: &Records) -> Bounds {
+        let log = records.log();
+        Bounds {
+            start_offset: log.start_offset(),
+            high_watermark: records.visible_end(),
+            end_offset: log.end_offset(),
+            epoch: self.epoch(),
+        }
+    }
+
+    pub(super) fn drain(&mut self, out: &mut Vec<Action<Ticket>>) {
+        let before = self.group().last_index();
+        match &mut self.state {
+            State::Meta(meta) => meta.drain(out),
+            State::Records(records) => records.replica.drain(out),
+        }
+        let last_index = self.group().last_index();
+        if last_index > before && self.group().is_leader() {
+            self.proposed.push_back((last_index, Instant::now()));
+        }
+        // Otherwise a follower would keep these timestamps forever.
+        if !self.group().is_leader() {
+            self.proposed.clear();
+        }
+    }
+
+    /// Returns the commit latency of each newly committed proposal.
+    pub(super) fn commit_latencies(&mut self) -> impl Iterator<Item = Duration> {
+        let committed = self.group().committed();
+        let count = self
+            .proposed
+            .partition_point(|(last, _)| *last <= committed);
+        self.proposed
+            .drain(..count)
+            .map(|(_, proposed_at)| proposed_at.elapsed())
+    }
+
+    pub(super) fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
+        match &mut self.state {
+            State::Meta(meta) => meta.step(message),
+            State::Records(records) => records.replica.step(message),
+        }
+    }
+
+    pub(super) fn tick(&mut self) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.tick(),
+            State::Records(records) => records.replica.tick(),
+        }
+        match self.group().is_leader() {
+            true => self.trail.note(Instant::now(), self.group().last_index()),
+            false => self.trail.forget(),
+        }
+    }
+
+    pub(super) fn campaign(&mut self) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.campaign(),
+            State::Records(records) => records.replica.campaign(),
+        }
+    }
+
+    /// Assumes the initial leadership of a newly created partition.
+    pub(super) fn assume_initial_leadership(&mut self) {
+        if let State::Records(records) = &mut self.state {
+            records.replica.assume_initial_leadership();
+        }
+    }
+
+    pub(super) fn suspect(&mut self, leader: u64) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.suspect(leader),
+            State::Records(records) => records.replica.suspect(leader),
+        }
+    }
+
+    pub(super) fn step_down_without_quorum(&mut self) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.step_down_without_quorum(),
+            State::Records(records) => records.replica.step_down_without_quorum(),
+        }
+    }
+
+    /// Starts a ReadIndex request and returns its round; the response confirms this round or a later one.
+    pub(super) fn read_index(&mut self) -> u64 {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.read_index(),
+            State::Records(records) => records.replica.read_index(),
+        }
+    }
+
+    pub(super) fn tell_commit(&mut self, index: u64) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.tell_commit(index),
+            State::Records(records) => records.replica.tell_commit(index),
+        }
+    }
+
+    pub(super) fn on_peer_dead(&mut self, peer: u64) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.on_peer_dead(peer),
+            State::Records(records) => records.replica.on_peer_dead(peer),
+        }
+    }
+
+    pub(super) fn on_peer_restart(&mut self, peer: u64) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.on_peer_restart(peer),
+            State::Records(records) => records.replica.on_peer_restart(peer),
+        }
+    }
+
+    pub(super) fn unreachable(&mut self, peer: u64) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.unreachable(peer),
+            State::Records(records) => records.replica.unreachable(peer),
+        }
+    }
+
+    pub(super) fn snapshot_sent(&mut self, peer: u64, has_arrived: bool) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.snapshot_sent(peer, has_arrived),
+            State::Records(records) => records.replica.snapshot_sent(peer, has_arrived),
+        }
+    }
+
+    pub(super) fn fetched(&mut self, fetch: Fetch, entries: Vec<Entry>) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.fetched(fetch.id, entries),
+            State::Records(records) => records.replica.fetched(fetch, entries),
+        }
+    }
+
+    pub(super) fn transfer(&mut self, to: u64) -> Result<(), TransferRefused> {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.transfer(to),
+            State::Records(records) => records.replica.transfer(to),
+        }
+    }
+
+    pub(super) fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRefused> {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.change_members(changes),
+            State::Records(records) => records.replica.change_members(changes),
+        }
+    }
+
+    pub(super) fn pace(&mut self, peers: &[u64]) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.pace(peers),
+            State::Records(records) => records.replica.pace(peers),
+        }
+    }
+
+    pub(super) fn release(&mut self) -> Option<Message> {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.release(),
+            State::Records(records) => records.replica.release(),
+        }
+    }
+
+    pub(super) fn persisted(&mut self, number: u64, out: &mut Vec<Action<Ticket>>) {
+        match &mut self.state {
+            State::Meta(meta) => meta.persisted(number, out),
+            State::Records(records) => records.replica.persisted(number, out),
+        }
+    }
+
+    pub(super) fn trimmed(&mut self, trim: Trim, offset: i64) {
+        match &mut self.state {
+            State::Meta(meta) => meta.group.trimmed(trim),
+            State::Records(records) => records.replica.trimmed(trim, offset),
+        }
+    }
+
+    /// Encodes the group's state for a checkpoint, exactly as of the appended log.
+    pub(super) fn encode(&self) -> Bytes {
+        match &self.state {
+            State::Meta(meta) => meta.encode(),
+            State::Records(records) => records.replica.encode(),
+        }
+    }
+}

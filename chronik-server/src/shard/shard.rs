@@ -1,0 +1,394 @@
+//! The thread that owns every Raft group of this node: one inbox, one cycle, no lock.
+//!
+//! A cycle handles the events that have arrived, drains each touched group, and submits all their entries to the log at
+//! once, so that one fsync serves many groups.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, SyncSender};
+use std::time::{Duration, Instant};
+
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::partition::Action;
+use chronik_fault::{Fault, Planted};
+use chronik_inbox::Inbox;
+use chronik_wal::{Index, RefusedReason, Task, Writer};
+use imbl::OrdMap;
+use rustc_hash::FxHashMap;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::Token;
+use super::catch_up::CatchUp;
+use super::commit_notifier::CommitNotifier;
+use super::compaction::Compaction;
+use super::crowd::{Crowd, Unanswered};
+use super::damage::DamagedReplicas;
+use super::dropped::DroppedMessages;
+use super::elections::Elections;
+use super::event::{Append, AppendError, Appended, Event};
+use super::health::{Health, SyncWatch};
+use super::history::History;
+use super::leader_updates::{LeaderUpdates, NodeUpdate};
+use super::maintenance::Maintenance;
+use super::meta::Proposals;
+use super::peers::{EarlyMessages, Job};
+use super::read_index::ReadIndexQueue;
+use super::readiness::Readiness;
+use super::record_budget::RecordBudget;
+use super::records::{PendingAck, Ticket};
+use super::recovery::Membership;
+use super::replica::Replica;
+use super::restored_state::RestoredState;
+use super::snapshot_source::StateLog;
+use crate::metadata::{GroupStatus, View};
+use crate::peer::Peers;
+use crate::telemetry::metrics::{Metrics, Queue};
+
+/// A shard's settings, fixed at startup.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    pub(super) node: NodeId,
+    /// Different for every start of the process.
+    pub(super) boot: u64,
+    pub(super) election_ticks: usize,
+    pub(super) heartbeat_ticks: usize,
+    /// A process that stalled for this long may have been deposed as leader.
+    pub(super) absence: Duration,
+    /// A replica that lags longer leaves the ISR, and must keep up for the second period to rejoin it.
+    pub(super) lag_ticks: u64,
+    pub(super) lag_return_ticks: u64,
+    pub(super) cache_bytes: usize,
+    pub(super) retention_interval: Duration,
+    pub(super) producer_id_expiration: Duration,
+    pub(super) min_insync_replicas: u32,
+    pub(super) snapshot_log_entries: u64,
+    /// The largest batch that fits into a segment, whatever else is in its frame.
+    pub(super) max_batch_bytes: u32,
+    pub(super) planted: Planted,
+}
+
+pub(super) struct Shard {
+    pub(super) settings: Settings,
+    pub(super) inbox: Inbox<Event>,
+    pub(super) crowd: Crowd,
+    /// This node's identity in its cluster, once it has one.
+    pub(super) belong: Option<Membership>,
+    /// On a restored node, the initial state of the replicas that have not been created yet.
+    pub(super) seeds: RestoredState,
+    pub(super) state_log: Arc<StateLog>,
+    pub(super) replicas: FxHashMap<GroupUid, Replica>,
+    pub(super) touched: Vec<GroupUid>,
+    pub(super) actions: Vec<Action<Ticket>>,
+    /// Responses sent to clients at the end of the cycle.
+    pub(super) answers: Vec<PendingAck>,
+    /// Tasks not yet submitted to the log.
+    pub(super) tasks: Vec<Task<Token>>,
+    pub(super) writer: Writer<Token>,
+    pub(super) index: Index,
+    /// The group, index and size of each cached entry, oldest first.
+    pub(super) cache_order: VecDeque<(GroupUid, u64, usize)>,
+    pub(super) cached_bytes: usize,
+    pub(super) proposals: Proposals,
+    pub(super) elections: Elections,
+    pub(super) peers: Peers,
+    pub(super) held: EarlyMessages,
+    pub(super) confirming: ReadIndexQueue,
+    pub(super) fetches: SyncSender<Job>,
+    pub(super) maintenance: Maintenance,
+    pub(super) compaction: Compaction,
+    pub(super) catch_up: CatchUp,
+    pub(super) commits: CommitNotifier,
+    /// The leader of each group, shared with the published views.
+    pub(super) statuses: OrdMap<GroupUid, Arc<GroupStatus>>,
+    pub(super) view: watch::Sender<Arc<View>>,
+    /// Counts leader changes, for tasks that wait for one.
+    pub(super) leader_changes: watch::Sender<u64>,
+    pub(super) health: watch::Sender<Health>,
+    pub(super) leaderless_warning_due: Option<Instant>,
+    pub(super) sync_watch: Arc<SyncWatch>,
+    /// Number of tasks submitted to the log that are not durable yet.
+    pub(super) unsynced: usize,
+    pub(super) gossip: LeaderUpdates,
+    pub(super) history: History,
+    /// Channel to the task that sends updates to other nodes.
+    pub(super) news: mpsc::Sender<NodeUpdate>,
+    pub(super) readiness: Readiness,
+    pub(super) dropped: DroppedMessages,
+    pub(super) disk_full: bool,
+    pub(super) record_budget: RecordBudget,
+    pub(super) damaged: DamagedReplicas,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+/// Maximum events per cycle: enough to fill a frame, few enough to keep the cycle short.
+const MAX_CYCLE_EVENTS: usize = 4096;
+/// Delay before rejected tasks are resubmitted while the log's queue is full.
+const RESUBMIT_AFTER: Duration = Duration::from_millis(1);
+
+impl Shard {
+    /// Runs until it receives a stop event or all senders are dropped.
+    pub(super) fn run(mut self) {
+        self.settle();
+        let stop = loop {
+            let max_wait = self.max_wait();
+            self.crowd.expect(&mut self.inbox, max_wait);
+            match self.inbox.recv_timeout(self.max_wait()) {
+                Ok(event) => {
+                    if matches!(event, Event::Append(_)) {
+                        self.crowd.gather(&mut self.inbox);
+                    }
+                    if let Some(reply) = self.cycle(event) {
+                        break Some(reply);
+                    }
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break None,
+            }
+            self.on_tick();
+            self.run_elections();
+            self.tell_commits();
+            self.settle();
+        };
+        self.finish();
+        if let Some(reply) = stop {
+            let _ = reply.send(());
+        }
+    }
+
+    /// Marks a group to be settled in this cycle.
+    pub(super) fn touch(&mut self, group: GroupUid) {
+        if let Some(replica) = self
+            .replicas
+            .get_mut(&group)
+            .filter(|replica| !replica.touched)
+        {
+            replica.touched = true;
+            self.touched.push(group);
+        }
+    }
+
+    /// Handles the queued events, then settles their effects. Returns the reply channel of a stop request, if there was
+    /// one.
+    fn cycle(&mut self, first: Event) -> Option<oneshot::Sender<()>> {
+        let begun = Instant::now();
+        self.notice_absence(begun);
+        self.watch_disk();
+        let mut stop = self.handle(first);
+        let mut handled = 1;
+        for _ in 1..MAX_CYCLE_EVENTS {
+            if stop.is_some() {
+                break;
+            }
+            match self.inbox.try_recv() {
+                Ok(event) => stop = self.handle(event),
+                Err(_) => break,
+            }
+            handled += 1;
+        }
+        self.settle();
+        self.metrics.queue.note(Queue::Shard, handled);
+        let spent = begun.elapsed();
+        self.metrics.shard.busy.add(spent);
+        self.metrics.shard.cycle.observe(spent);
+        stop
+    }
+
+    fn handle(&mut self, event: Event) -> Option<oneshot::Sender<()>> {
+        self.metrics.shard.events.at(event.kind()).increment();
+        match event {
+            Event::Append(appends) => {
+                let mut request = Some(self.crowd.join());
+                for append in appends {
+                    self.append(append, request.take());
+                }
+            }
+            Event::Read(read) => self.read(read),
+            Event::Find(find) => self.find(find),
+            Event::Membership(belong) => self.belongs(belong),
+            Event::Peer { from, messages } => self.receive(from, messages),
+            Event::Liveness(change) => self.liveness(change),
+            Event::LeaderAndIsr { from, news } => self.hear(from, news),
+            Event::Full { from, is_full } => self.hear_full(from, is_full),
+            Event::Damaged { from, groups } => self.damaged.set_remote(from, groups),
+            Event::Clean { from, logs } => self.hear_clean(from, logs),
+            Event::Surveyed(survey) => self.surveyed(survey),
+            Event::Fetched {
+                group,
+                fetch,
+                entries,
+            } => self.fetched(group, fetch, entries),
+            Event::Await { number, reply } => self.await_proposal(number, reply),
+            Event::Propose { proposal, taken } => _ = taken.send(self.propose(&proposal)),
+            Event::ProducerId { reply } => _ = reply.send(self.producer_id()),
+            Event::ProducerIds(ids) => self.take_producer_ids(ids),
+            Event::Trim {
+                group,
+                offset,
+                reply,
+            } => self.trim_records(group, offset, reply),
+            Event::Describe { groups, reply } => _ = reply.send(self.describe(&groups)),
+            Event::Inspect { reply } => _ = reply.send(self.inspect()),
+            Event::Capture { groups, reply } => _ = reply.send(self.capture(&groups)),
+            Event::Sights { reply } => _ = reply.send(self.elections.sights(Instant::now())),
+            Event::History { reply } => _ = reply.send(self.history.changes()),
+            Event::Hold(group) => self.keep_leading(group),
+            Event::Transfer(transfer) => self.transfer_for_operator(transfer),
+            Event::Producers { group, reply } => _ = reply.send(self.producers(group)),
+            Event::KeepState {
+                group,
+                epoch,
+                offset,
+                state,
+            } => self.keep_state(group, epoch, offset, state),
+            Event::KeptState {
+                group,
+                source,
+                reply,
+            } => _ = reply.send(self.kept_state(group, source)),
+            Event::Log(notice) => self.noticed(notice),
+            Event::HandOver { reply } => self.hand_over(reply),
+            Event::HandTo(wanted) => self.hand_to(wanted),
+            Event::Quorum { reply } => _ = reply.send(self.quorum()),
+            Event::Stop { reply } => return Some(reply),
+        }
+        None
+    }
+
+    fn append(&mut self, append: Append, request: Option<Unanswered>) {
+        let (bytes, most) = (append.batch.len(), self.settings.max_batch_bytes);
+        if bytes > most as usize {
+            let _ = append
+                .reply
+                .send(Err(AppendError::TooLarge { bytes, most }));
+            return;
+        }
+        if !self.record_budget.admit_batch(bytes) {
+            let answer = match self.settings.planted.is(Fault::FullDiskAcked) {
+                true => Ok(Appended {
+                    base_offset: -1,
+                    log_start_offset: 0,
+                }),
+                false => Err(AppendError::DiskFull),
+            };
+            let _ = append.reply.send(answer);
+            return;
+        }
+        let Some(replica) = self.replicas.get_mut(&append.group) else {
+            let _ = append.reply.send(Err(AppendError::UnknownGroup));
+            return;
+        };
+        let group = append.group;
+        match replica.records() {
+            Some(records) => records.append(append, request),
+            None => _ = append.reply.send(Err(AppendError::UnknownGroup)),
+        }
+        self.touch(group);
+    }
+
+    /// Runs after every cycle: groups propose and their actions are executed, tasks are submitted to the log, and the
+    /// cache is trimmed to its limit.
+    pub(super) fn settle(&mut self) {
+        while let Some(group) = self.touched.pop() {
+            let Some(replica) = self.replicas.get_mut(&group) else {
+                continue;
+            };
+            replica.touched = false;
+            let mut actions = std::mem::take(&mut self.actions);
+            replica.drain(&mut actions);
+            self.execute(group, &mut actions);
+            self.actions = actions;
+            self.look_at(group);
+            self.note_untold(group);
+            self.line_up(group);
+        }
+        self.release_catch_up();
+        self.peers.flush();
+        self.submit();
+        self.tell_clients();
+        self.bound_cache();
+        self.crowd.look();
+    }
+
+    /// Submits all tasks to the log at once. If its queue is full, they stay here, in order, for the next cycle.
+    fn submit(&mut self) {
+        if self.tasks.is_empty() {
+            return;
+        }
+        let count = self.tasks.len();
+        match self.writer.submit(std::mem::take(&mut self.tasks)) {
+            Ok(()) => self.note_submitted(count),
+            Err(refused) => {
+                assert_ne!(
+                    refused.reason,
+                    RefusedReason::TooLarge,
+                    "batches are bounded when they are taken"
+                );
+                self.tasks = refused.returned;
+            }
+        }
+    }
+
+    /// Completes acks in reverse order. A task waiting for several awaits the first one first, so it wakes once, when
+    /// all are ready.
+    fn tell_clients(&mut self) {
+        self.answers.drain(..).rev().for_each(PendingAck::tell);
+    }
+
+    fn bound_cache(&mut self) {
+        while self.cached_bytes > self.settings.cache_bytes {
+            let Some((group, index, bytes)) = self.cache_order.pop_front() else {
+                break;
+            };
+            self.cached_bytes -= bytes;
+            if let Some(records) = self.replicas.get_mut(&group).and_then(Replica::records) {
+                records.evict(index);
+            }
+        }
+    }
+
+    fn max_wait(&self) -> Duration {
+        let now = Instant::now();
+        let others = [
+            self.elections.next_due(),
+            self.catch_up.next_due(now),
+            self.commits.next_due(),
+        ];
+        let due = others
+            .into_iter()
+            .flatten()
+            .fold(self.maintenance.due, Instant::min);
+        let until_upkeep = due.saturating_duration_since(now);
+        if self.tasks.is_empty() {
+            until_upkeep
+        } else {
+            until_upkeep.min(RESUBMIT_AFTER)
+        }
+    }
+
+    /// Writes the accepted tasks, takes a checkpoint and acknowledges every request whose bytes are durable. A full
+    /// disk accepts no more, and the rejected writes were never acknowledged.
+    fn finish(mut self) {
+        while !self.tasks.is_empty() && !self.writer.is_disk_full() {
+            self.submit();
+            std::thread::sleep(RESUBMIT_AFTER);
+        }
+        self.checkpoint_everything();
+        // Closing waits for the log's thread, which may be blocked on a full inbox, so keep draining it.
+        let writer = self.writer;
+        let closing = std::thread::spawn(move || writer.close());
+        let mut durable = Vec::new();
+        loop {
+            let ended = closing.is_finished();
+            while let Ok(event) = self.inbox.try_recv() {
+                if let Event::Log(chronik_wal::WalEvent::Durable(tasks)) = event {
+                    durable.extend(tasks);
+                }
+            }
+            if ended {
+                break;
+            }
+            std::thread::sleep(RESUBMIT_AFTER);
+        }
+        super::effects::answer_last(&mut self.replicas, durable);
+    }
+}

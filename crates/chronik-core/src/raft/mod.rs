@@ -1,0 +1,790 @@
+//! One Raft group: it takes messages and proposals, emits actions, and acknowledges nothing before it is durable.
+//!
+//! raft-rs makes the decisions; this module drives it asynchronously: a ready is *accepted* within one call, and
+//! *persisted* when [`RaftGroup::persisted`] reports its number. Between the two, no message that promises durability is
+//! sent. The rules behind the order of steps in [`RaftGroup::drain`] are in the architecture notes.
+
+mod catch_up;
+mod in_sync;
+mod initial_leader;
+mod install;
+mod members;
+mod reads;
+mod ready;
+mod storage;
+mod stored;
+mod transfer;
+mod validate;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use chronik_fault::{Fault, Planted};
+use raft::eraftpb::{Entry, Message, MessageType};
+use raft::{Config, Progress, ProgressState, RawNode, SnapshotStatus, StateRole};
+
+use crate::ids::GroupUid;
+use crate::wire::{Reader, WireError, Writer};
+use catch_up::CatchUp;
+pub use catch_up::payload_bytes;
+use in_sync::InSync;
+pub use in_sync::Lag;
+pub use initial_leader::announces_initial_leader;
+pub use install::Install;
+pub use members::{Change, ChangeRefused, Members};
+pub use raft::eraftpb;
+use reads::Reads;
+use storage::View;
+pub use storage::{TermStart, Trim};
+pub use stored::{HardState, Stored, changes_members};
+pub use transfer::TransferRefused;
+pub use validate::InvalidMessage;
+pub(crate) use validate::MAX_POSITION;
+
+/// The settings of a Raft group: its identity in the cluster and the kind of its owner.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub uid: GroupUid,
+    /// This replica, in one incarnation: never a plain node id.
+    pub replica: u64,
+    /// Different for every run of the process.
+    pub boot: u64,
+    /// Ticks without a leader before this replica campaigns; different on every voter of the group, because equal
+    /// values collide for ever.
+    pub election_ticks: usize,
+    pub heartbeat_ticks: usize,
+    /// A state group applies its entries; a data group's entries are records, which are never applied.
+    pub applies_entries: bool,
+    pub lag: Lag,
+    /// A deliberately injected bug, for tests that must detect it.
+    pub planted: Planted,
+}
+
+/// The leader, as far as this replica knows. `term` and `leader` change as a pair.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    pub term: u64,
+    /// 0 when no leader is known.
+    pub leader: u64,
+}
+
+/// An action for the owner of the I/O, to be executed in order.
+#[derive(Debug)]
+pub enum RaftAction {
+    /// The known term or leader changed.
+    Leadership(Leadership),
+    /// Send now: these messages promise nothing that is not durable.
+    Send(Vec<Message>),
+    /// Make this durable, then report `number`.
+    Persist(Persist),
+    /// Write the membership to the log, after everything that was to be persisted so far. Nothing waits for this write.
+    Members { as_of: u64, members: Members },
+    /// The commit index moved.
+    Committed { index: u64 },
+    /// Entries of a state group to apply, in order.
+    Apply(Vec<Entry>),
+    /// Read these entries from the log for a peer and hand them to [`RaftGroup::fetched`].
+    Fetch(Fetch),
+    /// A peer needs a snapshot: hand one to [`RaftGroup::offer_snapshot`].
+    SnapshotWanted,
+    /// All reads of this round and before may be answered as of `index`, which is committed here.
+    ReadConfirmed { round: u64, index: u64 },
+}
+
+#[derive(Debug)]
+pub struct Persist {
+    pub number: u64,
+    /// Written before everything else, and invalidates all earlier entries.
+    pub install: Option<Install>,
+    /// Written before the entries, in the same frame.
+    pub hard_state: Option<HardState>,
+    pub entries: Vec<Entry>,
+}
+
+/// Entries that a peer needs and that are no longer in memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fetch {
+    pub id: u64,
+    /// The first index wanted, and the one after the last.
+    pub low: u64,
+    pub high: u64,
+    /// Size limit: fewer entries may be returned, but at least one.
+    pub max_bytes: u64,
+}
+
+/// A peer's replication progress, as seen by the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Peer {
+    pub replica: u64,
+    /// Its log is known to match the leader's durably up to this index.
+    pub matched: u64,
+    /// Whether it has responded within the current election timeout.
+    pub is_active: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeRefused {
+    #[error("this replica does not lead the group")]
+    NotLeader,
+    #[error("this replica leads, but its term has no committed entry yet")]
+    NotReady,
+    #[error("leadership is being handed over: the proposal may wait until that has ended")]
+    Transferring,
+}
+
+/// One replica of one Raft group.
+pub struct RaftGroup {
+    uid: GroupUid,
+    node: RawNode<View>,
+    applies_entries: bool,
+    leadership: Leadership,
+    committed: u64,
+    /// The commit index last broadcast to all peers.
+    told: u64,
+    /// Membership changes up to this index are in effect.
+    members_as_of: u64,
+    /// Readies that are being written, with the messages that wait for them.
+    unpersisted: VecDeque<Unpersisted>,
+    /// A commit index that is not worth a write of its own: it goes with the next one.
+    unwritten: Option<HardState>,
+    /// The ready that installs a snapshot, until it is durable.
+    installing: Option<u64>,
+    reads: Reads,
+    /// The first commit index that a current leader confirmed since this replica was built.
+    confirmed_commit: Option<u64>,
+    in_sync: InSync,
+    catch_up: CatchUp,
+    planted: Planted,
+}
+
+struct Unpersisted {
+    number: u64,
+    messages: Vec<Message>,
+}
+
+const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
+const MAX_IN_FLIGHT: usize = 64;
+const STATE_VERSION: u8 = 1;
+
+impl RaftGroup {
+    /// Builds a replica from its stored state alone.
+    pub fn new(settings: &Settings, stored: Stored) -> RaftGroup {
+        let applied = match settings.applies_entries {
+            true => stored.applied.max(stored.trim.index),
+            false => applied_records(&stored),
+        };
+        let commit = stored.commit(applied);
+        let config = Config {
+            id: settings.replica,
+            election_tick: settings.election_ticks,
+            heartbeat_tick: settings.heartbeat_ticks,
+            // raft-rs draws a random number in between: this leaves it one choice.
+            min_election_tick: settings.election_ticks,
+            max_election_tick: settings.election_ticks + 1,
+            applied,
+            max_size_per_msg: MAX_MESSAGE_BYTES,
+            max_inflight_msgs: MAX_IN_FLIGHT,
+            check_quorum: true,
+            pre_vote: !settings.planted.is(Fault::NoPreVote),
+            max_uncommitted_size: raft::NO_LIMIT,
+            max_committed_size_per_ready: raft::NO_LIMIT,
+            // The next proposal carries the commit index, or `tell_commit` sends it.
+            skip_bcast_commit: !settings.applies_entries,
+            ..Config::default()
+        };
+        let members_as_of = stored.members_as_of;
+        let view = View::new(stored, commit, settings.applies_entries);
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        let node = RawNode::new(&config, view, &logger)
+            .expect("the configuration is valid by construction");
+        let term = node.raft.term;
+        RaftGroup {
+            uid: settings.uid,
+            node,
+            applies_entries: settings.applies_entries,
+            leadership: Leadership { term, leader: 0 },
+            committed: commit,
+            told: 0,
+            members_as_of,
+            unpersisted: VecDeque::new(),
+            unwritten: None,
+            installing: None,
+            reads: Reads::new(settings.boot),
+            confirmed_commit: None,
+            in_sync: InSync::new(settings.lag),
+            catch_up: CatchUp::default(),
+            planted: settings.planted,
+        }
+    }
+
+    pub fn planted(&self) -> Planted {
+        self.planted
+    }
+
+    pub fn uid(&self) -> GroupUid {
+        self.uid
+    }
+
+    pub fn replica(&self) -> u64 {
+        self.node.raft.id
+    }
+
+    pub fn leadership(&self) -> Leadership {
+        self.leadership
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.node.raft.state == StateRole::Leader
+    }
+
+    /// Returns whether this replica has requested votes in its own term; campaigning again would start another term.
+    pub fn is_candidate(&self) -> bool {
+        self.node.raft.state == StateRole::Candidate
+    }
+
+    /// Returns whether this replica voted for another replica in this term.
+    pub fn backs_another(&self) -> bool {
+        let vote = self.node.raft.vote;
+        vote != 0 && vote != self.replica()
+    }
+
+    pub fn term(&self) -> u64 {
+        self.node.raft.term
+    }
+
+    pub fn last_index(&self) -> u64 {
+        self.node.raft.raft_log.last_index()
+    }
+
+    /// Returns the index of the last entry submitted for writing.
+    pub fn stored_last_index(&self) -> u64 {
+        self.node.store().stored_last_index()
+    }
+
+    pub fn committed(&self) -> u64 {
+        self.committed
+    }
+
+    /// Returns the term, vote and commit index as of all actions emitted so far. A caller that writes it makes the
+    /// commit index as durable as whatever follows it in the log.
+    pub fn hard_state(&self) -> HardState {
+        HardState {
+            commit: self.committed,
+            ..self.node.store().hard_state()
+        }
+    }
+
+    pub fn trim(&self) -> Trim {
+        self.node.store().trim()
+    }
+
+    pub fn members(&self) -> Members {
+        Members::from_raft(self.node.store().conf_state())
+    }
+
+    /// Returns the index up to which membership changes are in effect.
+    pub fn members_as_of(&self) -> u64 {
+        self.members_as_of
+    }
+
+    /// Returns whether this replica is the only member and voter; such a group needs no ticks and has a leader as soon
+    /// as it exists.
+    pub fn is_alone(&self) -> bool {
+        self.wins_alone() && self.node.raft.prs().iter().count() == 1
+    }
+
+    /// Returns each peer's progress, sorted by replica; empty unless this replica is the leader.
+    pub fn peers(&self) -> Vec<Peer> {
+        if !self.is_leader() {
+            return Vec::new();
+        }
+        let progress = self.node.raft.prs().iter();
+        let mut peers: Vec<Peer> = progress
+            .map(|(replica, progress)| Peer {
+                replica: *replica,
+                matched: progress.matched,
+                is_active: progress.recent_active || *replica == self.replica(),
+            })
+            .collect();
+        peers.sort_unstable_by_key(|peer| peer.replica);
+        peers
+    }
+
+    /// Returns whether this replica may serve requests for the group: it is the leader, and its owner has been notified
+    /// of everything ever committed. Raft itself knows this a moment earlier, when the state visible to readers is
+    /// still stale.
+    pub fn serves(&self) -> bool {
+        self.is_leader() && self.term_of(self.committed) == Some(self.term())
+    }
+
+    /// Whether the commit index is at least what it was anywhere when this replica started. The stored one may be far
+    /// lower. A follower learns it through [`RaftGroup::read_index`].
+    pub fn has_current_commit(&self) -> bool {
+        self.confirmed_commit.is_some()
+    }
+
+    /// Whether everything that was committed when this replica started is durable and applied here.
+    pub fn is_caught_up(&self) -> bool {
+        let applied = self.node.raft.raft_log.applied;
+        self.confirmed_commit.is_some_and(|index| index <= applied)
+    }
+
+    /// The last entry that is durable here.
+    pub fn persisted_index(&self) -> u64 {
+        self.node.raft.raft_log.persisted
+    }
+
+    /// Returns the number of in-sync voters, this one included; meaningful only on the leader.
+    pub fn in_sync_count(&self) -> usize {
+        let voters = self.node.raft.prs().conf().voters().ids().len();
+        self.in_sync.count(self.term(), voters)
+    }
+
+    /// Returns whether a voter is in the ISR, as seen by the leader.
+    pub fn is_in_sync(&self, replica: u64) -> bool {
+        self.in_sync.contains(self.term(), replica)
+    }
+
+    /// The last entry that at least `count` voters hold durably, as far as the leader knows.
+    pub fn held_by(&self, count: usize) -> u64 {
+        // The commit index cannot answer this: the majority that committed an entry may have had fewer voters than
+        // there are now.
+        let voters = self.node.raft.prs().conf().voters().ids();
+        let progress = self.node.raft.prs();
+        let mut matched: Vec<u64> = voters
+            .iter()
+            .map(|voter| progress.get(voter).map_or(0, |progress| progress.matched))
+            .collect();
+        matched.sort_unstable_by(|one, other| other.cmp(one));
+        matched.get(count - 1).copied().unwrap_or(0)
+    }
+
+    /// Returns whether a proposal would be accepted now.
+    pub fn readiness(&self) -> Result<(), ProposeRefused> {
+        if !self.is_leader() {
+            return Err(ProposeRefused::NotLeader);
+        }
+        if self.node.raft.lead_transferee.is_some() {
+            return Err(ProposeRefused::Transferring);
+        }
+        match self.node.raft.commit_to_current_term() {
+            true => Ok(()),
+            false => Err(ProposeRefused::NotReady),
+        }
+    }
+
+    /// Proposes all of `entries` at once and returns the index of the first.
+    pub fn propose(
+        &mut self,
+        entries: impl IntoIterator<Item = Bytes>,
+    ) -> Result<u64, ProposeRefused> {
+        self.readiness()?;
+        let entries = entries.into_iter().map(|data| Entry {
+            data,
+            ..Entry::default()
+        });
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgPropose);
+        message.set_from(self.node.raft.id);
+        message.set_entries(entries.collect::<Vec<_>>().into());
+        let first = self.last_index() + 1;
+        self.node
+            .raft
+            .step(message)
+            .expect("a ready leader takes proposals of any size");
+        self.told = self.node.raft.raft_log.committed;
+        Ok(first)
+    }
+
+    /// Returns the commit index, if this replica is the leader and has not broadcast it yet.
+    pub fn untold_commit(&self) -> Option<u64> {
+        let committed = self.node.raft.raft_log.committed;
+        let tells = self.is_leader() && !self.applies_entries && !self.is_alone();
+        (tells && committed > self.told).then_some(committed)
+    }
+
+    /// Broadcasts the commit index, unless a proposal already carried this index.
+    pub fn tell_commit(&mut self, index: u64) {
+        if self.told < index
+            && let Some(committed) = self.untold_commit()
+        {
+            self.told = committed;
+            self.node.raft.bcast_append();
+        }
+    }
+
+    /// Proposes a membership change: a single change directly, several through a joint state.
+    pub fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRefused> {
+        match self.readiness() {
+            Ok(()) => {}
+            Err(ProposeRefused::NotLeader) => return Err(ChangeRefused::NotLeader),
+            Err(ProposeRefused::NotReady) => return Err(ChangeRefused::Unfinished),
+            Err(ProposeRefused::Transferring) => return Err(ChangeRefused::Transferring),
+        }
+        let members = self.members();
+        if members.is_joint() || self.node.raft.has_pending_conf() {
+            return Err(ChangeRefused::Unfinished);
+        }
+        if changes.is_empty() {
+            return Err(ChangeRefused::Nothing);
+        }
+        if members.voters_after(changes).is_empty() {
+            return Err(ChangeRefused::NoVoters);
+        }
+        self.node
+            .propose_conf_change(Vec::new(), members::proposal(changes))
+            .expect("a ready leader takes changes of any size");
+        Ok(())
+    }
+
+    /// Takes a peer's message. An invalid one is dropped without any effect.
+    pub fn step(&mut self, mut message: Message) -> Result<(), InvalidMessage> {
+        // Routine: a message for an earlier replica on this node, or its own ReadIndex request forwarded back.
+        if message.to != self.replica() || message.from == self.replica() {
+            return Ok(());
+        }
+        self.validate(&message)?;
+        let cannot_take_over =
+            message.get_msg_type() == MessageType::MsgTimeoutNow && !self.may_campaign();
+        if cannot_take_over || self.is_early(&message) || self.is_stale_rejection(&message) {
+            return Ok(());
+        }
+        if self.planted.is(Fault::StaleTermAccepted) && message.term != 0 {
+            message.term = message.term.max(self.term());
+        }
+        let from = message.from;
+        if asks_for_vote(message.get_msg_type()) && message.term > self.term() {
+            // A replica that requests votes is no longer the leader, so its own lease must not block it.
+            self.suspect(from);
+        }
+        // An error means that the sender is not a member, or that there is no leader to forward to.
+        let _ = self.node.step(message);
+        self.clamp_progress(from);
+        Ok(())
+    }
+
+    /// Returns whether this is a vote request from a candidate whose log is behind this one, which is therefore
+    /// rejected.
+    pub fn has_more_than(&self, message: &Message) -> bool {
+        let log = &self.node.raft.raft_log;
+        asks_for_vote(message.get_msg_type()) && !log.is_up_to_date(message.index, message.log_term)
+    }
+
+    /// One tick of time.
+    pub fn tick(&mut self) {
+        if self.is_leader() || self.may_campaign() {
+            self.node.tick();
+        }
+        self.reads.tick();
+        let raft = &mut self.node.raft;
+        // A learner never campaigns, so raft-rs would let it report a lost leader forever.
+        if !raft.promotable() && raft.pass_election_timeout() {
+            raft.leader_id = 0;
+        }
+        if self.is_leader() {
+            self.watch_peers();
+        }
+    }
+
+    /// Returns whether the group is quiescent: it is idle and the failure detector reports its peers alive. That is a
+    /// leader whose members all have every entry, or a follower that has a leader. It may then be ticked less often.
+    pub fn is_quiescent(&self, is_there: impl Fn(u64) -> bool) -> bool {
+        let raft = &self.node.raft;
+        if !self.reads.are_done() {
+            return false;
+        }
+        match raft.state {
+            StateRole::Leader => {
+                let last_index = self.last_index();
+                let has_all = |(replica, progress): (&u64, &Progress)| {
+                    let is_heard = progress.recent_active && is_there(*replica);
+                    progress.matched == last_index && (is_heard || *replica == raft.id)
+                };
+                raft.raft_log.committed == last_index
+                    && raft.lead_transferee.is_none()
+                    && self.in_sync.is_complete()
+                    && raft.prs().iter().all(has_all)
+            }
+            StateRole::Follower => raft.leader_id != 0 && is_there(raft.leader_id),
+            StateRole::Candidate | StateRole::PreCandidate => false,
+        }
+    }
+
+    /// Starts an election if this replica is eligible.
+    pub fn campaign(&mut self) {
+        if self.node.raft.promotable() && !self.is_leader() && self.may_campaign() {
+            // An error means that this replica cannot become leader now, which the next tick also detects.
+            let _ = self.node.campaign();
+        }
+    }
+
+    /// The failure detector reports this leader's node dead: its lease no longer blocks an election.
+    pub fn suspect(&mut self, leader: u64) {
+        if !self.is_leader() && self.node.raft.leader_id == leader {
+            self.node.raft.leader_id = 0;
+        }
+    }
+
+    /// Steps down because the failure detector sees too few live peers to commit anything. Waiting requests learn it
+    /// now instead of at Raft's next quorum check.
+    pub fn step_down_without_quorum(&mut self) {
+        if self.is_leader() && !self.wins_alone() {
+            let term = self.term();
+            self.node.raft.become_follower(term, 0);
+        }
+    }
+
+    /// Asks for a linearizable read; [`RaftAction::ReadConfirmed`] of this round or a later one answers it.
+    pub fn read_index(&mut self) -> u64 {
+        self.reads.want()
+    }
+
+    /// Messages to this peer may have been lost.
+    pub fn unreachable(&mut self, peer: u64) {
+        self.node.report_unreachable(peer);
+    }
+
+    /// The failure detector reports this peer reachable again: if messages were lost, it gets the missing entries and
+    /// learns the leader now instead of at the next heartbeat.
+    pub fn on_peer_restart(&mut self, peer: u64) {
+        if !self.is_leader() {
+            return;
+        }
+        let progress = self.node.raft.mut_prs().get_mut(peer);
+        if let Some(progress) = progress.filter(|progress| progress.state == ProgressState::Probe) {
+            progress.resume();
+            self.node.raft.send_append(peer);
+        }
+    }
+
+    /// The failure detector reports this peer's node dead: a leadership transfer to it is aborted, so that proposals no
+    /// longer wait for it.
+    pub fn on_peer_dead(&mut self, peer: u64) {
+        if self.node.raft.lead_transferee == Some(peer) {
+            self.node.raft.abort_leader_transfer();
+        }
+        self.unreachable(peer);
+    }
+
+    /// Reports the outcome of sending a snapshot; nothing else is sent to that peer until then.
+    pub fn snapshot_sent(&mut self, peer: u64, has_arrived: bool) {
+        let status = match has_arrived {
+            true => SnapshotStatus::Finish,
+            false => SnapshotStatus::Failure,
+        };
+        self.node.report_snapshot(peer, status);
+        self.clamp_progress(peer);
+    }
+
+    /// Builds a snapshot after which the log continues with the entry after `index`: a data group's trim point, or the
+    /// index of a state group's state. Returns none if the log was trimmed since that state was captured, or while
+    /// another snapshot is being installed, because that one is not applied until it is durable.
+    pub fn snapshot(&self, index: u64, state: Bytes) -> Option<Install> {
+        if self.installing.is_some() {
+            return None;
+        }
+        let applied = self.node.raft.raft_log.applied;
+        assert!(index <= applied, "what is not applied is in no snapshot");
+        let term = self.term_of(index).filter(|_| index >= self.trim().index)?;
+        let trim = Trim { index, term };
+        Some(Install {
+            trim,
+            members: self.members(),
+            members_as_of: self.members_as_of.max(trim.index),
+            state,
+        })
+    }
+
+    /// Offers a [snapshot](RaftGroup::snapshot) to one peer that needs it.
+    pub fn offer_snapshot(&mut self, index: u64, state: Bytes) {
+        let Some(install) = self.snapshot(index, state) else {
+            // The peer will ask again.
+            return;
+        };
+        self.node.mut_store().offer(install);
+        for peer in self.peers() {
+            let trimmed = self.trim().index;
+            let behind = |next: u64| next <= trimmed;
+            let progress = self.node.raft.prs().get(peer.replica);
+            if peer.replica != self.replica() && progress.is_some_and(|p| behind(p.next_idx)) {
+                self.node.raft.send_append(peer.replica);
+            }
+        }
+    }
+
+    /// The entries of a [`Fetch`], from its lowest index on; none if they could not be read.
+    pub fn fetched(&mut self, id: u64, entries: Vec<Entry>) {
+        let Some(contexts) = self.node.mut_store().lend(id, entries) else {
+            return;
+        };
+        contexts
+            .into_iter()
+            .for_each(|context| self.node.on_entries_fetched(context));
+        self.node.mut_store().end_loan();
+    }
+
+    /// The owner reports that entries are applied, so that they need not be kept in memory.
+    pub fn applied(&mut self, index: u64) {
+        self.node.advance_apply_to(index);
+    }
+
+    /// Forgets entries up to `trim`, which are trimmed in storage.
+    pub fn trimmed(&mut self, trim: Trim) {
+        assert!(
+            trim.index <= self.node.raft.raft_log.applied,
+            "only applied entries are trimmed"
+        );
+        self.node.mut_store().trim_to(trim);
+    }
+
+    /// Returns the highest index up to which entries may be trimmed.
+    pub fn trimmable(&self) -> u64 {
+        self.node.raft.raft_log.applied
+    }
+
+    /// The term of an entry that is kept, or of the trim point.
+    pub fn term_of(&self, index: u64) -> Option<u64> {
+        self.node
+            .raft
+            .raft_log
+            .term(index)
+            .ok()
+            .filter(|term| *term > 0)
+    }
+
+    /// The entries of a state group that are not applied yet: no state covers them.
+    pub fn unapplied(&self) -> impl ExactSizeIterator<Item = &Entry> {
+        self.node.store().after(self.node.raft.raft_log.applied)
+    }
+
+    /// Drops cached entries up to `index`; durable ones only, and of a state group applied ones.
+    pub fn evict(&mut self, index: u64) {
+        let log = &self.node.raft.raft_log;
+        let evictable = match self.applies_entries {
+            true => log.persisted.min(log.applied),
+            false => log.persisted,
+        };
+        self.node.mut_store().evict(index.min(evictable));
+    }
+
+    /// Returns everything that storage must remember, as of all actions emitted so far.
+    pub fn stored(&self) -> Stored {
+        let view = self.node.store();
+        let tail = match self.applies_entries {
+            true => self.unapplied().cloned().collect(),
+            false => Vec::new(),
+        };
+        Stored {
+            hard_state: view.hard_state(),
+            members: self.members(),
+            members_as_of: self.members_as_of,
+            trim: view.trim(),
+            last_index: view.stored_last_index(),
+            terms: view.terms().to_vec(),
+            applied: self.node.raft.raft_log.applied,
+            tail,
+            changes: view.changes_after(self.members_as_of).cloned().collect(),
+        }
+    }
+
+    /// The terms of the log, for the checkpoint.
+    pub fn encode(&self, out: &mut Writer) {
+        out.u8(STATE_VERSION);
+        let terms = self.node.store().terms();
+        out.count(terms.len());
+        for start in terms {
+            out.u64(start.index).u64(start.term);
+        }
+    }
+
+    /// Decodes what [`RaftGroup::encode`] wrote.
+    pub fn decode_terms(input: &mut Reader<'_>) -> Result<Vec<TermStart>, WireError> {
+        match input.u8()? {
+            STATE_VERSION => {}
+            other => return Err(input.unknown("group state version", other.into())),
+        }
+        let count = input.count(16)?;
+        (0..count)
+            .map(|_| {
+                Ok(TermStart {
+                    index: input.u64()?,
+                    term: input.u64()?,
+                })
+            })
+            .collect()
+    }
+
+    fn watch_peers(&mut self) {
+        let (me, last_index, term) = (self.replica(), self.last_index(), self.term());
+        let progress = self.node.raft.prs();
+        let voters = progress.conf().voters().ids();
+        let peer = |voter: u64| {
+            let progress = progress.get(voter);
+            Peer {
+                replica: voter,
+                matched: match voter == me {
+                    true => last_index,
+                    false => progress.map_or(0, |progress| progress.matched),
+                },
+                is_active: voter == me || progress.is_some_and(|progress| progress.recent_active),
+            }
+        };
+        self.in_sync.tick(term, last_index, voters.iter().map(peer));
+    }
+
+    /// Returns whether this replica's own vote is a majority.
+    fn wins_alone(&self) -> bool {
+        let voters = self.node.raft.prs().conf().voters();
+        voters.contains(self.replica()) && voters.ids().iter().all(|voter| voter == self.replica())
+    }
+
+    /// raft-rs wins an election without a message when one vote is enough, and then expects every entry to be durable;
+    /// it also reads the log below a snapshot that is still being written to disk.
+    fn may_campaign(&self) -> bool {
+        let log = &self.node.raft.raft_log;
+        self.installing.is_none() && (!self.wins_alone() || log.persisted == log.last_index())
+    }
+
+    /// A follower rejects an entry that it has acknowledged: the message was delayed, or the follower lost data. Sending
+    /// the same append again at once would make a busy loop.
+    fn is_stale_rejection(&self, message: &Message) -> bool {
+        let is_rejection =
+            message.get_msg_type() == MessageType::MsgAppendResponse && message.reject;
+        let progress = self.node.raft.prs().get(message.from);
+        is_rejection
+            && self.is_leader()
+            && message.term == self.term()
+            && progress.is_some_and(|progress| message.index <= progress.matched)
+    }
+
+    /// raft-rs 0.7 may set the next index to what is matched or below, after a rejection that was delayed (#557).
+    fn clamp_progress(&mut self, peer: u64) {
+        if !self.is_leader() {
+            return;
+        }
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(peer) {
+            progress.next_idx = progress.next_idx.max(progress.matched + 1);
+        }
+    }
+}
+
+/// Returns whether this is a vote or pre-vote request.
+pub fn asks_for_vote(kind: MessageType) -> bool {
+    matches!(
+        kind,
+        MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+    )
+}
+
+/// Records are never applied, so committed entries count as applied, up to the next membership change.
+fn applied_records(stored: &Stored) -> u64 {
+    let commit = stored.commit(0);
+    let next_change = stored
+        .changes
+        .iter()
+        .find(|change| change.index > stored.members_as_of.max(stored.trim.index));
+    next_change.map_or(commit, |change| commit.min(change.index - 1))
+}

@@ -1,0 +1,229 @@
+//! Turns raft-rs readies into actions: acceptance, durability, commitment.
+
+use raft::StateRole;
+use raft::eraftpb::{self, Entry};
+
+use super::{
+    Fault, HardState, Install, Leadership, Members, Persist, RaftAction, RaftGroup, Unpersisted,
+    changes_members, members,
+};
+
+impl RaftGroup {
+    /// Reports that all readies up to this number are durable.
+    pub fn persisted(&mut self, number: u64, out: &mut Vec<RaftAction>) {
+        while let Some(ready) = self
+            .unpersisted
+            .pop_front_if(|ready| ready.number <= number)
+        {
+            self.send(ready.messages, out);
+        }
+        self.node.on_persist_ready(number);
+        if self.installing.take_if(|ready| *ready <= number).is_some() {
+            let trimmed = self.trim().index;
+            if self.node.raft.raft_log.applied < trimmed {
+                self.node.advance_apply_to(trimmed);
+            }
+        }
+    }
+
+    /// Runs after every event: turns Raft's pending output into actions.
+    pub fn drain(&mut self, out: &mut Vec<RaftAction>) {
+        loop {
+            self.confirm_reads();
+            if !self.node.has_ready() {
+                break;
+            }
+            self.accept_ready(out);
+        }
+        self.send_freed(out);
+        self.note_commit(out);
+        let view = self.node.mut_store();
+        out.extend(view.take_fetches().into_iter().map(RaftAction::Fetch));
+        if view.take_snapshot_want() {
+            out.push(RaftAction::SnapshotWanted);
+        }
+        if self.confirmed_commit.is_none() && self.serves() {
+            self.confirmed_commit = Some(self.committed);
+        }
+        if let Some((round, index)) = self.reads.answered(self.committed) {
+            self.confirmed_commit.get_or_insert(index);
+            out.push(RaftAction::ReadConfirmed { round, index });
+        }
+    }
+
+    /// Starts a ReadIndex round. A leader that has not yet committed in its term drops such requests, so rounds wait
+    /// here until it has.
+    fn confirm_reads(&mut self) {
+        if self.reads.are_due() && self.node.raft.commit_to_current_term() {
+            self.node.read_index(self.reads.ask());
+        }
+    }
+
+    /// Accepts one ready and emits the messages that may be sent now. No I/O happens between `ready` and `advance`.
+    fn accept_ready(&mut self, out: &mut Vec<RaftAction>) {
+        let mut ready = self.node.ready();
+        let number = ready.number();
+        let hard_state = ready.hs().map(HardState::from_raft);
+        let turns_term = ready.hs().is_some_and(|hs| self.turns_term(hs));
+        let mut at_once = ready.take_messages();
+        let mut after_persist = ready.take_persisted_messages();
+        let install = self.accept_snapshot(&ready);
+        let entries = ready.take_entries();
+        let committed = ready.take_committed_entries();
+        for read in ready.take_read_states() {
+            self.reads.confirm(&read.request_ctx, read.index);
+        }
+
+        self.node.mut_store().append(&entries);
+        if let Some(hard_state) = hard_state {
+            self.node.mut_store().set_hard_state(hard_state);
+            self.unwritten = Some(hard_state);
+        }
+        self.note_leadership(out);
+        if turns_term {
+            // A single voter with learners wins inside `campaign`: its appends wait until its term is durable.
+            after_persist.splice(0..0, at_once.drain(..));
+        }
+        if self.planted.is(Fault::AckBeforeSync) {
+            at_once.append(&mut after_persist);
+        }
+        self.send(at_once, out);
+
+        let writes = ready.must_sync();
+        let waits = writes || !self.unpersisted.is_empty();
+        if writes {
+            if install.is_some() {
+                self.installing = Some(number);
+            }
+            self.unpersisted.push_back(Unpersisted {
+                number,
+                messages: after_persist,
+            });
+            let hard_state =
+                match turns_term || install.is_some() || entries.iter().any(changes_members) {
+                    true => self.hard_state_to_write(),
+                    false => None,
+                };
+            out.push(RaftAction::Persist(Persist {
+                number,
+                install,
+                hard_state,
+                entries,
+            }));
+        } else if let Some(last) = self.unpersisted.back_mut() {
+            // A ready with nothing to write may acknowledge entries of one that is still being written.
+            last.messages.append(&mut after_persist);
+        } else {
+            self.send(after_persist, out);
+        }
+
+        self.node.advance_append_async(ready);
+        if !waits {
+            self.node.on_persist_ready(number);
+        }
+        self.hand_out_committed(committed, out);
+    }
+
+    fn accept_snapshot(&mut self, ready: &raft::Ready) -> Option<Install> {
+        if ready.snapshot().is_empty() {
+            return None;
+        }
+        let install = Install::from_raft(ready.snapshot())
+            .expect("a snapshot is checked before Raft sees it");
+        self.node.mut_store().install(&install);
+        self.members_as_of = install.members_as_of;
+        Some(install)
+    }
+
+    /// A commit index alone is not worth a record, because the leader sends it again. But a replica must not
+    /// acknowledge a membership change if it could forget that the previous change is committed.
+    fn hard_state_to_write(&mut self) -> Option<HardState> {
+        let mut hard_state = self.unwritten.take();
+        if self.planted.is(Fault::VoteNotPersisted)
+            && let Some(hard_state) = &mut hard_state
+        {
+            hard_state.vote = 0;
+        }
+        hard_state
+    }
+
+    fn hand_out_committed(&mut self, mut committed: Vec<Entry>, out: &mut Vec<RaftAction>) {
+        let Some(last) = committed.last().map(|entry| entry.index) else {
+            return;
+        };
+        for entry in committed.iter_mut().filter(|entry| changes_members(entry)) {
+            self.change_committed(entry, out);
+            // The owner of a state group sees it as an empty entry.
+            *entry = Entry {
+                index: entry.index,
+                term: entry.term,
+                ..Entry::default()
+            };
+        }
+        if self.applies_entries {
+            out.push(RaftAction::Apply(committed));
+        } else {
+            self.node.advance_apply_to(last);
+        }
+        self.leave_if_removed();
+    }
+
+    fn change_committed(&mut self, entry: &Entry, out: &mut Vec<RaftAction>) {
+        if entry.index <= self.members_as_of {
+            return;
+        }
+        self.members_as_of = entry.index;
+        // Every replica rejects it alike, because all of them apply the same changes in the same order.
+        let Ok(conf_state) = self
+            .node
+            .apply_conf_change(&members::committed(&entry.data))
+        else {
+            return;
+        };
+        let members = Members::from_raft(&conf_state);
+        self.node.mut_store().set_conf_state(members.to_raft());
+        self.fit_windows();
+        out.push(RaftAction::Members {
+            as_of: entry.index,
+            members,
+        });
+    }
+
+    /// Steps down if this leader is no longer a voter: it would otherwise lead forever, and raft-rs 0.7 panics at its
+    /// next commit.
+    fn leave_if_removed(&mut self) {
+        let raft = &mut self.node.raft;
+        if raft.state == StateRole::Leader && !raft.promotable() {
+            raft.become_follower(raft.term, 0);
+        }
+    }
+
+    fn turns_term(&self, hard_state: &eraftpb::HardState) -> bool {
+        let stored = self.node.store().hard_state();
+        hard_state.term != stored.term || hard_state.vote != stored.vote
+    }
+
+    fn note_leadership(&mut self, out: &mut Vec<RaftAction>) {
+        let known = Leadership {
+            term: self.node.raft.term,
+            leader: self.node.raft.leader_id,
+        };
+        assert!(known.term >= self.leadership.term, "a term never falls");
+        if known != self.leadership {
+            self.leadership = known;
+            self.node.mut_store().forget_wants();
+            self.reads.forgotten();
+            self.forget_waiting();
+            out.push(RaftAction::Leadership(known));
+        }
+    }
+
+    fn note_commit(&mut self, out: &mut Vec<RaftAction>) {
+        let committed = self.node.raft.raft_log.committed;
+        assert!(committed >= self.committed, "a commit index never falls");
+        if committed > self.committed {
+            self.committed = committed;
+            out.push(RaftAction::Committed { index: committed });
+        }
+    }
+}

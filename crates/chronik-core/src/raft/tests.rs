@@ -1,0 +1,418 @@
+//! Tests of a group with one voter: when it leads, what it writes, and what it may acknowledge.
+
+use bytes::Bytes;
+
+use super::*;
+
+const SETTINGS: Settings = Settings {
+    uid: GroupUid(9),
+    replica: 1,
+    boot: 1,
+    election_ticks: 10,
+    heartbeat_ticks: 2,
+    applies_entries: false,
+    lag: Lag {
+        most_ticks: 40,
+        return_ticks: 8,
+    },
+    planted: Planted::NOTHING,
+};
+
+/// Executes actions immediately and in order, like a disk with no latency.
+fn execute(group: &mut RaftGroup, stored: &mut Stored) -> Vec<String> {
+    let mut trace = Vec::new();
+    loop {
+        let mut actions = Vec::new();
+        group.drain(&mut actions);
+        if actions.is_empty() {
+            return trace;
+        }
+        for action in actions {
+            match action {
+                RaftAction::Persist(persist) => {
+                    trace.push(format!("persist {} entries", persist.entries.len()));
+                    remember(stored, &persist);
+                    let mut out = Vec::new();
+                    group.persisted(persist.number, &mut out);
+                    assert!(out.is_empty(), "there is no peer to send to");
+                }
+                RaftAction::ReadConfirmed { round, index } => {
+                    trace.push(format!("round {round} reads as of {index}"));
+                }
+                RaftAction::Committed { index } => trace.push(format!("committed {index}")),
+                RaftAction::Leadership(l) => {
+                    trace.push(format!("leader {} term {}", l.leader, l.term))
+                }
+                RaftAction::Apply(entries) => {
+                    let last = entries.last().expect("never empty").index;
+                    trace.push(format!("apply to {last}"));
+                    stored.applied = last;
+                    group.applied(last);
+                }
+                other => panic!("{other:?} in a group of one voter"),
+            }
+        }
+    }
+}
+
+fn remember(stored: &mut Stored, persist: &Persist) {
+    if let Some(hard_state) = persist.hard_state {
+        stored.hard_state = hard_state;
+    }
+    persist.entries.iter().for_each(|entry| stored.entry(entry));
+}
+
+fn payload(text: &'static str) -> Bytes {
+    Bytes::from_static(text.as_bytes())
+}
+
+#[test]
+fn a_single_voter_leads_after_its_own_sync_and_not_before() {
+    let mut stored = Stored::new(vec![1]);
+    let mut group = RaftGroup::new(&SETTINGS, stored.clone());
+    assert!(group.is_alone());
+    group.campaign();
+    assert_eq!(
+        group.propose([payload("early")]),
+        Err(ProposeRefused::NotReady)
+    );
+    let trace = execute(&mut group, &mut stored);
+    assert_eq!(
+        trace,
+        ["leader 1 term 2", "persist 1 entries", "committed 2"]
+    );
+    assert_eq!(group.propose([payload("a"), payload("b")]), Ok(3));
+    assert_eq!(
+        execute(&mut group, &mut stored),
+        ["persist 2 entries", "committed 4"]
+    );
+}
+
+#[test]
+fn a_read_that_comes_before_the_first_commit_waits_for_that_and_no_longer() {
+    let mut stored = Stored::new(vec![1]);
+    let mut group = RaftGroup::new(&SETTINGS, stored.clone());
+    group.campaign();
+    assert_eq!(group.read_index(), 1);
+    assert_eq!(
+        execute(&mut group, &mut stored),
+        [
+            "leader 1 term 2",
+            "persist 1 entries",
+            "committed 2",
+            "round 1 reads as of 2"
+        ]
+    );
+}
+
+#[test]
+fn a_round_of_reads_is_asked_again_when_its_leader_has_gone_and_when_time_has_passed() {
+    let mut reads = Reads::new(7);
+    assert!(!reads.are_due());
+    assert_eq!((reads.want(), reads.want()), (1, 1));
+    let lost = reads.ask();
+    assert!(!reads.are_due());
+    assert_eq!(reads.want(), 2, "it comes too late for the first round");
+    reads.forgotten();
+    assert!(reads.are_due());
+    let late = reads.ask();
+    reads.tick();
+    assert!(!reads.are_due());
+    reads.tick();
+    assert!(reads.are_due());
+    let newest = reads.ask();
+    reads.confirm(&late, 9);
+    assert_eq!(reads.answered(8), None, "entry 9 is not here yet");
+    assert!(!reads.are_due(), "the second round waits for the first");
+    assert_eq!(reads.answered(9), Some((1, 9)));
+    assert!(reads.are_due());
+    reads.ask();
+    for context in [&lost, &newest] {
+        reads.confirm(context, 3);
+        assert_eq!(reads.answered(9), None, "it was asked before round 2");
+    }
+}
+
+#[test]
+fn elections_go_on_after_the_largest_plausible_term() {
+    const TERM: u64 = 1 << 30;
+    let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
+    let mut heartbeat = |from, term| group.step(message(MessageType::MsgHeartbeat, from, term));
+    assert_eq!(heartbeat(2, TERM + 1), Err(InvalidMessage::Term(TERM + 1)));
+    assert_eq!(heartbeat(2, TERM), Ok(()));
+    assert_eq!(heartbeat(3, TERM + 1), Ok(()));
+}
+
+#[test]
+fn a_leader_serves_once_its_owner_was_told_what_is_committed() {
+    let mut stored = Stored::new(vec![1]);
+    let mut group = RaftGroup::new(&SETTINGS, stored.clone());
+    group.campaign();
+    execute(&mut group, &mut stored);
+    group.propose([payload("kept")]).expect("it leads");
+    execute(&mut group, &mut stored);
+    // The commit index is not on disk, so the replica relearns it after a restart.
+    stored.hard_state.commit = 2;
+    let mut group = RaftGroup::new(&SETTINGS, stored.clone());
+    group.campaign();
+    let mut actions = Vec::new();
+    group.drain(&mut actions);
+    for action in std::mem::take(&mut actions) {
+        if let RaftAction::Persist(persist) = action {
+            group.persisted(persist.number, &mut actions);
+        }
+    }
+    assert!(!group.serves(), "its owner does not know of entry 3 yet");
+    group.drain(&mut actions);
+    assert!(
+        actions
+            .iter()
+            .any(|action| matches!(action, RaftAction::Committed { index: 4 }))
+    );
+    assert!(group.serves());
+}
+
+#[test]
+fn nothing_is_committed_before_it_is_persisted() {
+    let mut stored = Stored::new(vec![1]);
+    let mut group = RaftGroup::new(&SETTINGS, stored.clone());
+    group.campaign();
+    execute(&mut group, &mut stored);
+    group.propose([payload("a")]).unwrap();
+    let mut first = Vec::new();
+    group.drain(&mut first);
+    group.propose([payload("b")]).unwrap();
+    let mut second = Vec::new();
+    group.drain(&mut second);
+    let number = |actions: &[RaftAction]| match actions {
+        [RaftAction::Persist(persist)] => persist.number,
+        other => panic!("only a write was expected, not {other:?}"),
+    };
+    let (first, second) = (number(&first), number(&second));
+    let mut out = Vec::new();
+    group.persisted(first, &mut out);
+    group.drain(&mut out);
+    assert!(
+        matches!(out[..], [RaftAction::Committed { index: 3 }]),
+        "{out:?}"
+    );
+    out.clear();
+    group.persisted(second, &mut out);
+    group.drain(&mut out);
+    assert!(
+        matches!(out[..], [RaftAction::Committed { index: 4 }]),
+        "{out:?}"
+    );
+}
+
+#[test]
+fn a_restart_raises_the_term_and_keeps_the_log() {
+    let mut stored = Stored::new(vec![1]);
+    for round in 1..4 {
+        let mut group = RaftGroup::new(&SETTINGS, stored.clone());
+        group.campaign();
+        execute(&mut group, &mut stored);
+        assert_eq!(group.term(), 1 + round);
+        group.propose([payload("x")]).unwrap();
+        execute(&mut group, &mut stored);
+        let mut out = Writer::new();
+        group.encode(&mut out);
+        assert_eq!(
+            RaftGroup::decode_terms(&mut Reader::new(&out.finish())).unwrap(),
+            stored.terms
+        );
+        group.evict(u64::MAX);
+        let trim = Trim {
+            index: stored.last_index - 1,
+            term: group.term_of(stored.last_index - 1).unwrap(),
+        };
+        group.trimmed(trim);
+        stored.trim(trim);
+    }
+    assert_eq!(stored.last_index, 7);
+}
+
+#[test]
+fn a_state_group_applies_what_it_had_not() {
+    let mut stored = Stored::new(vec![1]);
+    let settings = Settings {
+        applies_entries: true,
+        ..SETTINGS
+    };
+    let mut group = RaftGroup::new(&settings, stored.clone());
+    group.campaign();
+    execute(&mut group, &mut stored);
+    let applied = stored.applied;
+    group.propose([payload("a"), payload("b")]).unwrap();
+    let trace = execute(&mut group, &mut stored);
+    assert!(trace.contains(&"apply to 4".to_owned()), "{trace:?}");
+
+    // Crashed before it applied the last two: their entries come from the log.
+    stored.applied = applied;
+    let entry = |index, text| Entry {
+        index,
+        term: 2,
+        data: payload(text),
+        ..Entry::default()
+    };
+    stored.tail = vec![entry(3, "a"), entry(4, "b")];
+    let mut group = RaftGroup::new(&settings, stored.clone());
+    group.campaign();
+    let trace = execute(&mut group, &mut stored);
+    assert_eq!(stored.applied, 5, "{trace:?}");
+}
+
+#[test]
+fn a_follower_believes_its_leader_that_it_wants_to_be_elected_again() {
+    let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
+    group
+        .step(message(MessageType::MsgHeartbeat, 2, 5))
+        .unwrap();
+    assert_eq!(group.node.raft.leader_id, 2);
+    sent(&mut group);
+    // The leader's remaining lease blocks other candidates, but not the leader itself.
+    group
+        .step(message(MessageType::MsgRequestPreVote, 3, 6))
+        .unwrap();
+    assert_eq!(sent(&mut group), []);
+    group
+        .step(message(MessageType::MsgRequestPreVote, 2, 5))
+        .unwrap();
+    assert_eq!(group.node.raft.leader_id, 2, "it asked before it led");
+    sent(&mut group);
+    group
+        .step(message(MessageType::MsgRequestPreVote, 2, 6))
+        .unwrap();
+    assert_eq!(sent(&mut group), [MessageType::MsgRequestPreVoteResponse]);
+}
+
+#[test]
+fn a_candidate_that_lacks_entries_is_told_from_others() {
+    let group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
+    let mut question = message(MessageType::MsgRequestPreVote, 2, 6);
+    assert!(!group.has_more_than(&question));
+    question.index = 0;
+    assert!(group.has_more_than(&question));
+    question.set_msg_type(MessageType::MsgHeartbeat);
+    assert!(!group.has_more_than(&question));
+}
+
+#[test]
+fn a_follower_rests_while_its_leader_is_there() {
+    let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
+    assert!(!group.is_quiescent(|_| true), "no leader");
+    group
+        .step(message(MessageType::MsgHeartbeat, 2, 5))
+        .unwrap();
+    assert!(group.is_quiescent(|replica| replica == 2));
+    assert!(!group.is_quiescent(|replica| replica != 2));
+    sent(&mut group);
+    group.read_index();
+    assert_eq!(sent(&mut group), [], "its leader has committed nothing yet");
+    assert!(group.is_quiescent(|_| true));
+    let mut first = message(MessageType::MsgAppend, 2, 5);
+    first.commit = 2;
+    first.entries.push(raft::prelude::Entry {
+        index: 2,
+        term: 5,
+        ..Default::default()
+    });
+    group.step(first).unwrap();
+    let answers = [MessageType::MsgAppendResponse, MessageType::MsgReadIndex];
+    assert_eq!(sent(&mut group), answers);
+    assert!(
+        !group.is_quiescent(|_| true),
+        "it may have to ask again what it reads"
+    );
+}
+
+#[test]
+fn who_is_there_again_gets_at_once_what_it_lacks() {
+    let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
+    group.campaign();
+    sent(&mut group);
+    group
+        .step(message(MessageType::MsgRequestPreVoteResponse, 2, 2))
+        .unwrap();
+    sent(&mut group);
+    group
+        .step(message(MessageType::MsgRequestVoteResponse, 2, 2))
+        .unwrap();
+    assert_eq!(sent(&mut group), [MessageType::MsgAppend; 2]);
+    group
+        .propose([payload("lost")])
+        .expect_err("no peer answered");
+    assert_eq!(sent(&mut group), []);
+    group.on_peer_restart(3);
+    assert_eq!(sent(&mut group), [MessageType::MsgAppend]);
+}
+
+#[test]
+fn an_heir_leads_without_a_question() {
+    let born = |replica| {
+        let settings = Settings {
+            replica,
+            ..SETTINGS
+        };
+        RaftGroup::new(&settings, Stored::new(vec![1, 2, 3]))
+    };
+    let [mut initial_leader, mut follower] = [1, 2].map(born);
+    initial_leader.assume_initial_leadership();
+    let mut actions = Vec::new();
+    initial_leader.drain(&mut actions);
+    assert!(
+        initial_leader.serves(),
+        "nothing was committed before its term"
+    );
+    let Some(RaftAction::Send(messages)) = actions
+        .iter()
+        .find(|action| matches!(action, RaftAction::Send(_)))
+    else {
+        panic!("it says so before anything is durable: {actions:?}")
+    };
+    assert!(messages.iter().all(announces_initial_leader));
+    let first = messages.iter().find(|message| message.to == 2);
+    follower.step(first.expect("one for each").clone()).unwrap();
+    follower.drain(&mut Vec::new());
+    let led = Leadership { term: 1, leader: 1 };
+    assert_eq!(
+        [initial_leader.leadership(), follower.leadership()],
+        [led; 2]
+    );
+    follower.assume_initial_leadership();
+    assert!(!follower.is_leader(), "there is one initial leader");
+}
+
+fn message(kind: MessageType, from: u64, term: u64) -> Message {
+    let mut message = Message::default();
+    message.set_msg_type(kind);
+    message.to = SETTINGS.replica;
+    message.from = from;
+    message.term = term;
+    // The candidate has every entry.
+    message.index = 1;
+    message.log_term = 1;
+    message
+}
+
+/// Returns the message types that the group sends now, on a disk with no latency.
+fn sent(group: &mut RaftGroup) -> Vec<MessageType> {
+    let mut actions = Vec::new();
+    group.drain(&mut actions);
+    let numbers = actions.iter().filter_map(|action| match action {
+        RaftAction::Persist(persist) => Some(persist.number),
+        _ => None,
+    });
+    for number in numbers.collect::<Vec<_>>() {
+        group.persisted(number, &mut actions);
+    }
+    group.drain(&mut actions);
+    let messages = actions.into_iter().filter_map(|action| match action {
+        RaftAction::Send(messages) => Some(messages),
+        _ => None,
+    });
+    messages
+        .flatten()
+        .map(|message| message.get_msg_type())
+        .collect()
+}
