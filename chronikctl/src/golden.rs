@@ -2,9 +2,10 @@
 //! replica and some reassignments.
 
 use chronik_admin::v1::{
-    ClusterView, Disk, Health, Leader, Move, MoveCheck, MoveState, NodeRow, NodeStatus, Operation,
-    OperationList, PlacementPlan, Progress, RaftGroup, RaftNode, RaftStatus, RaftView, Reason,
-    Sender, SnapshotFile, SnapshotList, SnapshotNode, Verification,
+    ClusterView, Disk, Health, Leader, NodeRow, NodeStatus, Operation, OperationList,
+    PlacementPlan, Progress, RaftGroup, RaftNode, RaftStatus, RaftView, Reason, Reassignment,
+    ReassignmentCheck, ReassignmentProgress, Sender, SnapshotFile, SnapshotList, SnapshotNode,
+    Verification,
 };
 
 use crate::commands::{raft, rebalance, snapshot, status};
@@ -44,13 +45,13 @@ fn a_status_with_a_dead_node() {
     let dead = NodeRow {
         node_id: 3,
         error: Some("it is not connected".to_owned()),
-        silent_ms: Some(12_300),
+        unreachable_ms: Some(12_300),
         kafka_address: "127.0.0.1:9094".to_owned(),
         ..NodeRow::default()
     };
     let view = ClusterView {
         cluster_id: "c-1".to_owned(),
-        asked_node: 1,
+        queried_node: 1,
         metadata_leader: Some(Leader {
             node_id: Some(2),
             term: 5,
@@ -129,7 +130,7 @@ fn groups_with_problems() {
         silent,
     ];
     let status = RaftStatus {
-        asked_node: 1,
+        queried_node: 1,
         total_groups: 9,
         healthy_groups: 7,
         nodes: vec![
@@ -177,15 +178,15 @@ orders/1     3  UNREACHABLE     -       -       -     -    -  -       -      LEA
 
 #[test]
 fn operations_that_go_slowly_or_not_at_all() {
-    let one = |group: &str, bytes_done: u64, waits_for: &str| MoveState {
+    let one = |group: &str, bytes_done: u64, waiting_for: &str| ReassignmentProgress {
         group: group.to_owned(),
         from: vec![1, 2, 3],
         to: vec![4, 2, 3],
-        coming: vec![4],
+        adding: vec![4],
         bytes_total: Some(100 << 20),
         bytes_done: Some(bytes_done << 20),
-        waits_for: waits_for.to_owned(),
-        ..MoveState::default()
+        waiting_for: waiting_for.to_owned(),
+        ..ReassignmentProgress::default()
     };
     let slow = Operation {
         operation_id: 77,
@@ -194,8 +195,8 @@ fn operations_that_go_slowly_or_not_at_all() {
         bytes_total: 200 << 20,
         bytes_done: 50 << 20,
         bytes_per_second: 1 << 20,
-        left_ms: Some(150_000),
-        moves: vec![
+        remaining_ms: Some(150_000),
+        reassignments: vec![
             one("orders/2", 50, "the throttle of node 2"),
             one("orders/5", 0, ""),
         ],
@@ -206,7 +207,7 @@ fn operations_that_go_slowly_or_not_at_all() {
         partitions: 1,
         bytes_total: 100 << 20,
         paused: true,
-        moves: vec![one("pay/0", 0, "operation 81 is paused")],
+        reassignments: vec![one("pay/0", 0, "operation 81 is paused")],
         ..Operation::default()
     };
     let sender = |node_id, bytes_per_second| Sender {
@@ -234,35 +235,36 @@ OPERATION  PARTITION  FROM   TO     COMING  COPIED            WAITS FOR
 
 #[test]
 fn a_plan_held_against_the_cluster() {
-    let wanted = |group: &str, to: &[u64]| Move {
+    let wanted = |group: &str, to: &[u64]| Reassignment {
         group: group.to_owned(),
         from: vec![1, 2, 3],
         to: to.to_vec(),
     };
     let plan = PlacementPlan {
         catalog_version: 70,
-        moves: vec![wanted("a/0", &[4, 2, 3]), wanted("a/1", &[1, 4, 3])],
+        reassignments: vec![wanted("a/0", &[4, 2, 3]), wanted("a/1", &[1, 4, 3])],
         ..PlacementPlan::default()
     };
-    let check = |one: &Move, present: &[u64], state: &str, message: &str| MoveCheck {
-        group: one.group.clone(),
-        from: one.from.clone(),
-        to: one.to.clone(),
-        present: present.to_vec(),
-        state: state.to_owned(),
-        message: message.to_owned(),
-        ..MoveCheck::default()
-    };
+    let check =
+        |one: &Reassignment, present: &[u64], state: &str, message: &str| ReassignmentCheck {
+            group: one.group.clone(),
+            from: one.from.clone(),
+            to: one.to.clone(),
+            current: present.to_vec(),
+            state: state.to_owned(),
+            message: message.to_owned(),
+            ..ReassignmentCheck::default()
+        };
     let found = Verification {
         catalog_version: 90,
-        moves: vec![
+        reassignments: vec![
             check(
-                &plan.moves[0],
+                &plan.reassignments[0],
                 &[4, 2, 3],
                 "done",
                 "it is where the plan wants it",
             ),
-            check(&plan.moves[1], &[1, 2, 3], "pending", "not begun"),
+            check(&plan.reassignments[1], &[1, 2, 3], "pending", "not begun"),
         ],
         ..Verification::default()
     };
@@ -287,8 +289,8 @@ a/0        moved  1,2,3  4,2,3  4,2,3    it is where the plan wants it
 ";
     assert_eq!(printed(&diff), expected);
     let untouched = Verification {
-        moves: plan
-            .moves
+        reassignments: plan
+            .reassignments
             .iter()
             .map(|one| check(one, &one.from, "pending", "not begun"))
             .collect(),
@@ -298,7 +300,7 @@ a/0        moved  1,2,3  4,2,3  4,2,3    it is where the plan wants it
     assert_eq!(same.verdict, Verdict::Yes);
     assert_eq!(printed(&same), "the plan fits, and would be made again\n");
     let fresh = PlacementPlan {
-        moves: vec![wanted("a/0", &[5, 2, 3]), wanted("a/2", &[1, 2, 4])],
+        reassignments: vec![wanted("a/0", &[5, 2, 3]), wanted("a/2", &[1, 2, 4])],
         ..plan.clone()
     };
     let other = rebalance::diff::told(&plan, &untouched, Some(&fresh));
@@ -340,7 +342,7 @@ fn snapshots_of_a_node_that_is_silent_are_a_row() {
                 1,
                 vec![
                     file(1000, "complete", None, 10),
-                    file(2000, "making", None, 3),
+                    file(2000, "creating", None, 3),
                 ],
             ),
             node(
@@ -358,7 +360,7 @@ fn snapshots_of_a_node_that_is_silent_are_a_row() {
     let expected = "\
 SNAPSHOT STATE OF CAUSE AGE GROUPS INDEX TERM SIZE
 1/1000 complete node operator 1m01s 10 77 4 2.0 KiB
-1/2000 making 3/10 node operator 1m00s - - - -
+1/2000 creating 3/10 node operator 1m00s - - - -
 2/1500 complete orders/0 operator 1m00s 1 77 4 2.0 KiB
 2/2500 FAILED: the disk is full node operator 59.5s - - - -
 3/- UNREACHABLE - - - - - - -";

@@ -61,8 +61,7 @@ fn order(world: &World, number: u32, mark: Mark) -> Result<String, String> {
     let plan =
         probe::http_ok(listener, &path).ok_or_else(|| format!("no plan to {goal} n{number}"))?;
     let plan: Value = serde_json::from_str(&plan).map_err(|error| error.to_string())?;
-    let mut apply =
-        json!({ "moves": plan["moves"], "request_id": format!("chaos-{goal}-{number}") });
+    let mut apply = json!({ "reassignments": plan["reassignments"], "request_id": format!("chaos-{goal}-{number}") });
     if is_drained {
         apply["mark"] = marked["mark"].clone();
     }

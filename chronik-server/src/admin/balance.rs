@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chronik_admin::AdminError;
-use chronik_admin::v1::{BalanceLeadersRequest, LeaderMove, LeadersBalanced};
+use chronik_admin::v1::{BalanceLeadersRequest, LeaderTransfer, LeadersBalanced};
 use chronik_core::ids::{GroupUid, NodeId};
 use tracing::info;
 
@@ -61,16 +61,16 @@ impl Desk {
             } else {
                 &mut left
             };
-            list.push(LeaderMove {
+            list.push(LeaderTransfer {
                 group: one.name,
                 from: one.leader.map(|leader| leader.0),
                 to: one.preferred.0,
-                why: why.to_owned(),
+                reason: why.to_owned(),
             });
         }
         Ok(LeadersBalanced {
-            moved,
-            left,
+            transferred: moved,
+            not_transferred: left,
             dry_run: request.dry_run,
         })
     }

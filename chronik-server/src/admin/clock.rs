@@ -1,8 +1,8 @@
 //! Measures clock skew: every node is asked for its time, and the round-trip time gives the uncertainty.
 
 use chronik_admin::AdminError;
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{ClockRequest, Clocks, NodeClock};
 use chronik_core::ids::NodeId;
 
@@ -16,7 +16,7 @@ impl Desk {
         let others = others.map(|(node, heard)| compare(node, &heard));
         let own = NodeClock {
             ahead_ms: Some(0),
-            uncertain_ms: Some(0),
+            uncertainty_ms: Some(0),
             ..self.clock_here()
         };
         let mut nodes: Vec<NodeClock> = others.chain([own]).collect();
@@ -29,7 +29,7 @@ impl Desk {
                 .catalog
                 .cluster_id
                 .to_string(),
-            asked_node: self.about.node.0,
+            queried_node: self.about.node.0,
             nodes,
         })
     }
@@ -65,7 +65,7 @@ fn compare(node: NodeId, heard: &Heard) -> NodeClock {
         now_ms: Some(now_ms),
         ahead_ms: Some(i64::try_from(now_ms).unwrap_or(i64::MAX) - middle),
         // Both clocks are read in whole milliseconds.
-        uncertain_ms: Some(doubt_ms.unsigned_abs() + 1),
+        uncertainty_ms: Some(doubt_ms.unsigned_abs() + 1),
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
             at_ms: 10_020,
         };
         let told = compare(NodeId(2), &heard);
-        assert_eq!((told.ahead_ms, told.uncertain_ms), (Some(500), Some(21)));
+        assert_eq!((told.ahead_ms, told.uncertainty_ms), (Some(500), Some(21)));
         let silent = Heard {
             answer: Err("it is not connected".to_owned()),
             ..heard

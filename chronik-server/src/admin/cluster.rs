@@ -39,8 +39,8 @@ impl Desk {
                 node_id: node.0,
                 reachable: asked.outcome.is_ok(),
                 error: asked.outcome.as_ref().err().cloned(),
-                silent_ms: silences.get(&node.0).copied(),
-                answered_in_ms: (asked.outcome.is_ok())
+                unreachable_ms: silences.get(&node.0).copied(),
+                response_time_ms: (asked.outcome.is_ok())
                     .then_some(asked.answered_in.as_millis() as u64),
                 kafka_address: member
                     .map(|member| format!("{}:{}", member.kafka_host, member.kafka_port))
@@ -67,7 +67,7 @@ impl Desk {
         let metadata = groups.first();
         Ok(ClusterView {
             cluster_id,
-            asked_node: self.about.node.0,
+            queried_node: self.about.node.0,
             catalog_version: catalog.version,
             metadata_leader: metadata.and_then(|group| {
                 Some(Leader {
@@ -86,9 +86,10 @@ impl Desk {
     /// Returns how long this node has not heard from each unreachable node.
     fn silences(&self, words: &Words<'_>) -> BTreeMap<u64, u64> {
         let own = words.get(&self.about.node).and_then(|words| words.ok());
-        let sees = own.and_then(|snapshot| snapshot.status.as_ref());
-        let sees = sees.into_iter().flat_map(|status| &status.sees);
-        sees.filter(|sight| !sight.alive)
+        let peers = own.and_then(|snapshot| snapshot.status.as_ref());
+        let peers = peers.into_iter().flat_map(|status| &status.peers);
+        peers
+            .filter(|sight| !sight.alive)
             .filter_map(|sight| Some((sight.node_id, sight.since_ms?)))
             .collect()
     }

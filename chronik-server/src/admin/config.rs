@@ -1,8 +1,8 @@
 //! Reports a node's configuration.
 
 use chronik_admin::AdminError;
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{NodeConfig, NodeConfigRequest, Setting};
 
 use super::desk::{Desk, ask_there};
@@ -36,21 +36,21 @@ impl Desk {
             name: definition.path.to_owned(),
             value: setting.text.clone(),
             default: definition.default.to_owned(),
-            from: word(&setting.origin).to_owned(),
+            source: word(&setting.origin).to_owned(),
             change: definition.change.word().to_owned(),
-            about: definition.sentence.to_owned(),
+            description: definition.sentence.to_owned(),
         };
         if definition.path != LOG_LEVEL {
             return told;
         }
         let level = self.log.level();
         let from = match level == told.value {
-            true => told.from,
+            true => told.source,
             false => "operator".to_owned(),
         };
         Setting {
             value: level,
-            from,
+            source: from,
             change: "nothing".to_owned(),
             ..told
         }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{
     ConfigAlterRequest, ConfigDescribeRequest, ConfigDiff, ConfigDiffRequest, NodeConfig,
     NodeConfigRequest, Setting, SettingDiff, TopicConfig,
@@ -48,11 +48,11 @@ impl Desk {
     ) -> Result<ConfigDiff, AdminError> {
         let question = Question::Config(NodeConfigRequest::default());
         let mut configs = vec![self.node_config_here()];
-        let mut silent_nodes = Vec::new();
+        let mut unreachable_nodes = Vec::new();
         for (node, heard) in self.ask_others(question).await? {
             match heard.answer {
                 Ok(Answer::Config(config)) => configs.push(config),
-                _ => silent_nodes.push(node.0),
+                _ => unreachable_nodes.push(node.0),
             }
         }
         configs.sort_unstable_by_key(|config| config.node_id);
@@ -67,7 +67,7 @@ impl Desk {
                 .cluster_id
                 .to_string(),
             nodes: configs.iter().map(|config| config.node_id).collect(),
-            silent_nodes,
+            unreachable_nodes,
             settings,
         })
     }
@@ -119,9 +119,9 @@ impl Desk {
                 name: row.name.to_owned(),
                 value: set.map_or_else(|| default.clone(), ToString::to_string),
                 default,
-                from: if set.is_some() { "topic" } else { "default" }.to_owned(),
+                source: if set.is_some() { "topic" } else { "default" }.to_owned(),
                 change: "nothing".to_owned(),
-                about: row.sentence.to_owned(),
+                description: row.sentence.to_owned(),
             }
         };
         Ok(TopicConfig {

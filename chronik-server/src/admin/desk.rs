@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{
-    ClusterEvent, EventsRequest, Expect, Held, NodeWords, NodeWordsRequest, PeerAnswer,
-    PeerQuestion,
+    ClusterEvent, EventsRequest, Expect, LeaderHold, NodeReport, NodeReportRequest, PeerRequest,
+    PeerResponse,
 };
 use chronik_admin::{AdminError, Code};
 use chronik_core::ids::{GroupUid, NodeId};
@@ -99,7 +99,7 @@ pub(super) struct Services {
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
     pub(super) answered_in: Duration,
-    pub(super) outcome: Result<NodeWords, String>,
+    pub(super) outcome: Result<NodeReport, String>,
 }
 
 /// Another member's response, or the reason why there is none.
@@ -220,12 +220,12 @@ impl Desk {
     /// Queries all members concurrently, including this node; an unresponsive one costs its timeout only once.
     pub(super) async fn ask_all(&self) -> Result<BTreeMap<NodeId, Asked>, AdminError> {
         let own = self.snapshot().await?;
-        let question = Question::Words(NodeWordsRequest {});
+        let question = Question::Report(NodeReportRequest {});
         let others = self.ask_others(question).await?.into_iter();
         let others = others.map(|(node, heard)| {
             let answered_in = heard.answered_in;
             let outcome = match heard.answer {
-                Ok(Answer::Words(snapshot)) => Ok(snapshot),
+                Ok(Answer::Report(snapshot)) => Ok(snapshot),
                 Ok(_) => Err("it answered something else".to_owned()),
                 Err(why) => Err(why),
             };
@@ -349,9 +349,9 @@ impl Desk {
     /// Serves a request that another node sends on an operator's behalf. It is never forwarded further, so requests do
     /// not cascade.
     pub(crate) async fn answer(&self, question: &[u8]) -> Vec<u8> {
-        let answer = match PeerQuestion::decode(question) {
-            Ok(PeerQuestion {
-                question: Some(question),
+        let answer = match PeerRequest::decode(question) {
+            Ok(PeerRequest {
+                request: Some(question),
             }) => self.answer_question(question).await,
             _ => Err(AdminError::new(
                 Code::InvalidArgument,
@@ -359,18 +359,18 @@ impl Desk {
             )),
         };
         let answer = answer.unwrap_or_else(|error| Answer::Error(error.to_json()));
-        let answer = PeerAnswer {
-            answer: Some(answer),
+        let answer = PeerResponse {
+            response: Some(answer),
         };
         answer.encode_to_vec()
     }
 
     async fn answer_question(&self, question: Question) -> Result<Answer, AdminError> {
         Ok(match question {
-            Question::Words(_) => Answer::Words(self.snapshot().await?),
-            Question::Hold(hold) => {
+            Question::Report(_) => Answer::Report(self.snapshot().await?),
+            Question::LeaderHold(hold) => {
                 self.services()?.shard.hold(GroupUid(hold.group_id));
-                Answer::Held(Held {})
+                Answer::LeaderHold(LeaderHold {})
             }
             Question::History(_) => Answer::History(self.history_here().await?),
             Question::StepDown(request) => Answer::Transfer(self.step_down_here(&request).await?),
@@ -381,7 +381,9 @@ impl Desk {
             Question::System(_) => Answer::System(self.system_here().await),
             Question::Clock(_) => Answer::Clock(self.clock_here()),
             Question::LogDigest(request) => Answer::LogDigest(self.log_digest_here(&request)),
-            Question::Edges(request) => Answer::Edges(self.edges_here(&request).await),
+            Question::OffsetBounds(request) => {
+                Answer::OffsetBounds(self.edges_here(&request).await)
+            }
             Question::Producers(request) => Answer::Producers(self.producers_here(&request).await?),
             Question::Trim(request) => Answer::Trimmed(self.trim_here(&request).await?),
             Question::Groups(_) => Answer::Groups(self.group_list_here().await?),
@@ -406,14 +408,14 @@ impl Desk {
         question: Question,
         bound: Duration,
     ) -> Result<Answer, AdminError> {
-        let question = PeerQuestion {
-            question: Some(question),
+        let question = PeerRequest {
+            request: Some(question),
         };
         let request = Request::Admin(question.encode_to_vec().into()).encode();
         let answer = services.peers.call(node, request, bound).await;
         let answer = answer.map_err(|error| unreachable_node(node, &error))?;
         let answer = match Reply::decode(&answer) {
-            Ok(Reply::Admin(answer)) => PeerAnswer::decode(answer).map_err(|_| strange(node))?,
+            Ok(Reply::Admin(answer)) => PeerResponse::decode(answer).map_err(|_| strange(node))?,
             _ => {
                 return Err(AdminError::new(
                     Code::NotReady,
@@ -421,7 +423,7 @@ impl Desk {
                 ));
             }
         };
-        match answer.answer {
+        match answer.response {
             Some(Answer::Error(error)) => {
                 Err(serde_json::from_str(&error).unwrap_or_else(|_| strange(node)))
             }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{AdminEndpoint, AdminEndpointRequest};
 use chronik_admin::{AdminError, Code};
 use chronik_core::ids::NodeId;

@@ -250,8 +250,8 @@ fn about_nodes(before: &Picture, after: &Picture) -> Vec<ClusterEvent> {
         .map(|node| event("NODE_UNDRAINED", node, "may get replicas again"));
     let joined = joined.map(|node| event("NODE_JOINED", node, "joined the cluster"));
     let left = left.map(|node| event("NODE_LEFT", node, "left the cluster"));
-    let silent = silent.map(|node| event("NODE_SILENT", node, "does not answer"));
-    let back = back.map(|node| event("NODE_BACK", node, "answers again"));
+    let silent = silent.map(|node| event("NODE_UNREACHABLE", node, "does not answer"));
+    let back = back.map(|node| event("NODE_REACHABLE", node, "answers again"));
     let opened = after.signs.refused.difference(&before.signs.refused);
     let closed = before.signs.refused.difference(&after.signs.refused);
     let opened = opened.map(|node| event("BREAKER_OPENED", node, "is sent nothing any more"));
@@ -289,10 +289,14 @@ fn about_catalog(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
             let group = format!("{}/{number}", topic.name);
             let (from, to) = (listed(new.way_back()), listed(&new.replicas));
             let told = match (old.moved_at == new.moved_at, new.is_moving()) {
-                (false, _) => ("MOVE_BEGUN", format!("{group} moves from {from} to {to}")),
-                (true, false) if old.is_moving() => {
-                    ("MOVE_DONE", format!("{group} has moved to {to}"))
-                }
+                (false, _) => (
+                    "REASSIGNMENT_STARTED",
+                    format!("{group} moves from {from} to {to}"),
+                ),
+                (true, false) if old.is_moving() => (
+                    "REASSIGNMENT_COMPLETED",
+                    format!("{group} has moved to {to}"),
+                ),
                 _ => continue,
             };
             news.push(ClusterEvent {
@@ -325,14 +329,14 @@ fn about_moves(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
             None => "no limit".to_owned(),
         };
         news.push(event(
-            "MOVES_THROTTLED",
+            "REASSIGNMENT_THROTTLED",
             format!("moves are throttled: {limit}"),
         ));
     }
     let (was, is) = (&before.paused, &after.paused);
     for id in is.iter().filter(|id| !was.contains(*id)) {
         news.push(event(
-            "MOVES_PAUSED",
+            "REASSIGNMENT_PAUSED",
             format!("operation {id} stands still"),
         ));
     }
@@ -341,7 +345,10 @@ fn about_moves(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
         !is.contains(*id) && moving.any(|(_, _, partition)| partition.moved_at == **id)
     };
     for id in was.iter().filter(goes_on) {
-        news.push(event("MOVES_RESUMED", format!("operation {id} goes on")));
+        news.push(event(
+            "REASSIGNMENT_RESUMED",
+            format!("operation {id} goes on"),
+        ));
     }
     news
 }
@@ -377,11 +384,11 @@ fn about_group(name: &str, before: &Group, after: &Group) -> Vec<ClusterEvent> {
         .filter(|node| !after.lagging.contains(node));
     news.extend(fell.map(|node| {
         let message = format!("{name}: node {node} does not keep up");
-        about("IN_SYNC_SHRUNK", Some(*node), message)
+        about("ISR_SHRUNK", Some(*node), message)
     }));
     news.extend(rose.map(|node| {
         let message = format!("{name}: node {node} keeps up again");
-        about("IN_SYNC_GREW", Some(*node), message)
+        about("ISR_EXPANDED", Some(*node), message)
     }));
     news
 }
@@ -431,16 +438,16 @@ mod tests {
         after.signs.silent.insert(NodeId(1));
         after.signs.refused.insert(NodeId(1));
         let told = [
-            "NODE_SILENT",
+            "NODE_UNREACHABLE",
             "BREAKER_OPENED",
             "LEADER_LOST",
-            "IN_SYNC_SHRUNK",
-            "IN_SYNC_GREW",
+            "ISR_SHRUNK",
+            "ISR_EXPANDED",
         ];
         assert_eq!(kinds(&before, &after), told);
         assert_eq!(
             kinds(&after, &led(Some(2), 5, &[3])),
-            ["NODE_BACK", "BREAKER_CLOSED", "LEADER_CHANGED"]
+            ["NODE_REACHABLE", "BREAKER_CLOSED", "LEADER_CHANGED"]
         );
         let again = differences(&before, &led(Some(1), 4, &[2]));
         assert_eq!(
@@ -475,9 +482,12 @@ mod tests {
         after.catalog.version += 1;
         after.catalog.throttle = Some(1 << 20);
         after.catalog.paused.insert(7);
-        assert_eq!(kinds(&before, &after), ["MOVES_THROTTLED", "MOVES_PAUSED"]);
+        assert_eq!(
+            kinds(&before, &after),
+            ["REASSIGNMENT_THROTTLED", "REASSIGNMENT_PAUSED"]
+        );
         // The operation has no reassignments left to resume.
-        assert_eq!(kinds(&after, &before), ["MOVES_THROTTLED"]);
+        assert_eq!(kinds(&after, &before), ["REASSIGNMENT_THROTTLED"]);
     }
 
     #[tokio::test]

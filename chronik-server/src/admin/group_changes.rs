@@ -1,8 +1,8 @@
 //! Commands that change consumer groups: resetting offsets and deleting groups.
 
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
-use chronik_admin::v1::{Group, GroupDeleteRequest, GroupDeleted, GroupPosition, GroupSeekRequest};
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
+use chronik_admin::v1::{Group, GroupDeleteRequest, GroupDeleted, GroupOffset, GroupSeekRequest};
 use chronik_admin::{AdminError, Code};
 use chronik_core::consumer_group::message::{
     CommitRequest, CommittedPartition, CommittedTopic, MemberRef,
@@ -66,7 +66,7 @@ impl Desk {
         }
         Ok(GroupDeleted {
             group: group.group,
-            positions: group.positions.len() as u64,
+            offsets: group.offsets.len() as u64,
             dry_run: request.dry_run,
         })
     }
@@ -79,17 +79,17 @@ impl Desk {
         let mut group = self.group_here(&request.group).await?;
         check_empty(&group)?;
         self.add_positions(&mut group, request)?;
-        group.positions.retain(|position| {
+        group.offsets.retain(|position| {
             let is_topic = request.topic.is_empty() || request.topic == position.topic;
             let partition = request.partition;
             is_topic && partition.is_none_or(|partition| partition == position.partition)
         });
-        if group.positions.is_empty() {
+        if group.offsets.is_empty() {
             let message = format!("group {} has no such position", request.group);
             return Err(AdminError::new(Code::NotFound, message).hint("name a topic"));
         }
         self.measure(&mut group).await?;
-        for position in &mut group.positions {
+        for position in &mut group.offsets {
             position.committed = target(position, place)?;
         }
         if !request.dry_run {
@@ -117,15 +117,14 @@ impl Desk {
             AdminError::new(Code::NotFound, message).hint("chronikctl topic list")
         })?;
         for partition in 0..topic.partitions.len() as u32 {
-            let mut known = group.positions.iter();
-            let is_known = |known: &GroupPosition| {
-                known.topic == request.topic && known.partition == partition
-            };
+            let mut known = group.offsets.iter();
+            let is_known =
+                |known: &GroupOffset| known.topic == request.topic && known.partition == partition;
             if !known.any(is_known) {
-                group.positions.push(GroupPosition {
+                group.offsets.push(GroupOffset {
                     topic: request.topic.clone(),
                     partition,
-                    ..GroupPosition::default()
+                    ..GroupOffset::default()
                 });
             }
         }
@@ -134,7 +133,7 @@ impl Desk {
 
     async fn commit(&self, group: &Group) -> Result<(), AdminError> {
         let mut topics: Vec<CommittedTopic> = Vec::new();
-        for position in &group.positions {
+        for position in &group.offsets {
             let partition = CommittedPartition {
                 partition: position.partition.cast_signed(),
                 offset: position.committed,
@@ -189,7 +188,7 @@ fn place(text: &str) -> Result<Place, AdminError> {
 }
 
 /// Returns the target offset, clamped to the partition's start and end offsets, which must be known.
-fn target(position: &GroupPosition, place: Place) -> Result<i64, AdminError> {
+fn target(position: &GroupOffset, place: Place) -> Result<i64, AdminError> {
     let Some((start, end)) = position.start.zip(position.end) else {
         let name = format!("{}/{}", position.topic, position.partition);
         return Err(
@@ -210,10 +209,10 @@ mod tests {
 
     #[test]
     fn positions_stay_within_the_log() {
-        let position = GroupPosition {
+        let position = GroupOffset {
             start: Some(40),
             end: Some(100),
-            ..GroupPosition::default()
+            ..GroupOffset::default()
         };
         for (text, expected) in [
             ("start", 40),
@@ -232,7 +231,7 @@ mod tests {
                 "{text}"
             );
         }
-        let unknown = GroupPosition::default();
+        let unknown = GroupOffset::default();
         assert_eq!(
             target(&unknown, Place::End).unwrap_err().code,
             Code::NoLeader

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{
-    Edge, Group, GroupDescribeRequest, GroupLag, GroupLagRequest, GroupLags, GroupList,
-    GroupListRequest, GroupMember, GroupPosition, GroupSummary,
+    Group, GroupDescribeRequest, GroupLag, GroupLagRequest, GroupLags, GroupList, GroupListRequest,
+    GroupMember, GroupOffset, GroupSummary, PartitionBounds,
 };
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Catalog;
@@ -30,7 +30,7 @@ impl Desk {
         for (node, heard) in self.ask_others(Question::Groups(request)).await? {
             match heard.answer {
                 Ok(Answer::Groups(theirs)) => list.groups.extend(theirs.groups),
-                _ => list.silent_nodes.push(node.0),
+                _ => list.unreachable_nodes.push(node.0),
             }
         }
         list.groups
@@ -51,7 +51,7 @@ impl Desk {
         Ok(GroupList {
             cluster_id: services.broker.view().catalog.cluster_id.to_string(),
             groups: groups.collect(),
-            silent_nodes: Vec::new(),
+            unreachable_nodes: Vec::new(),
         })
     }
 
@@ -88,7 +88,7 @@ impl Desk {
                         .cluster_id
                         .to_string(),
                     groups: vec![summary],
-                    silent_nodes: Vec::new(),
+                    unreachable_nodes: Vec::new(),
                 }
             }
         };
@@ -114,7 +114,7 @@ impl Desk {
         Ok(GroupLags {
             cluster_id: std::mem::take(&mut list.cluster_id),
             groups,
-            silent_nodes: list.silent_nodes,
+            unreachable_nodes: list.unreachable_nodes,
         })
     }
 
@@ -136,7 +136,7 @@ impl Desk {
             group: name.to_owned(),
             state: GroupState::Dead.name().to_owned(),
             coordinator: self.about.node.0,
-            positions: fetched.into_iter().flat_map(positions).collect(),
+            offsets: fetched.into_iter().flat_map(offsets).collect(),
             ..Group::default()
         };
         if let Some(described) = described {
@@ -161,7 +161,7 @@ impl Desk {
     pub(super) async fn measure(&self, group: &mut Group) -> Result<(), AdminError> {
         let view = self.services()?.broker.view();
         let mut uids: BTreeMap<(String, u32), GroupUid> = BTreeMap::new();
-        for position in &group.positions {
+        for position in &group.offsets {
             if let Some(uid) = uid(&view.catalog, &position.topic, position.partition) {
                 uids.insert((position.topic.clone(), position.partition), uid);
             }
@@ -169,14 +169,14 @@ impl Desk {
         let wanted: BTreeSet<GroupUid> = uids.values().copied().collect();
         let wanted: Vec<GroupUid> = wanted.into_iter().collect();
         let edges = self.edges(&wanted).await;
-        for position in &mut group.positions {
+        for position in &mut group.offsets {
             let place = (position.topic.clone(), position.partition);
             let edge = uids.get(&place).and_then(|uid| edges.get(uid));
             if let Some(edge) = edge {
                 set(position, edge);
             }
         }
-        group.lag = group.positions.iter().filter_map(|it| it.lag).sum();
+        group.lag = group.offsets.iter().filter_map(|it| it.lag).sum();
         Ok(())
     }
 }
@@ -223,18 +223,18 @@ fn tell(group: &mut Group, described: GroupDescription) {
     group.members = members.collect();
 }
 
-fn positions(fetched: FetchedTopic) -> impl Iterator<Item = GroupPosition> {
+fn offsets(fetched: FetchedTopic) -> impl Iterator<Item = GroupOffset> {
     let topic = fetched.topic;
     let committed = fetched.partitions.into_iter().filter(|it| it.offset >= 0);
-    committed.map(move |committed| GroupPosition {
+    committed.map(move |committed| GroupOffset {
         topic: topic.clone(),
         partition: committed.partition.unsigned_abs(),
         committed: committed.offset,
-        ..GroupPosition::default()
+        ..GroupOffset::default()
     })
 }
 
-fn set(position: &mut GroupPosition, edge: &Edge) {
+fn set(position: &mut GroupOffset, edge: &PartitionBounds) {
     position.start = Some(edge.start);
     position.end = Some(edge.end);
     let lag = edge.end - position.committed.max(edge.start);
@@ -243,15 +243,15 @@ fn set(position: &mut GroupPosition, edge: &Edge) {
 }
 
 fn lag(group: &Group) -> GroupLag {
-    let positions = || group.positions.iter();
-    let behind = positions().filter(|position| position.lag.is_some_and(|lag| lag > 0));
+    let offsets = || group.offsets.iter();
+    let behind = offsets().filter(|position| position.lag.is_some_and(|lag| lag > 0));
     GroupLag {
         group: group.group.clone(),
         state: group.state.clone(),
         members: group.members.len() as u64,
         lag: group.lag,
         behind: behind.count() as u64,
-        below_start: positions().filter(|position| position.below_start).count() as u64,
+        below_start: offsets().filter(|position| position.below_start).count() as u64,
     }
 }
 
@@ -261,14 +261,14 @@ mod tests {
 
     #[test]
     fn what_is_gone_is_not_waited_for() {
-        let edge = Edge {
+        let edge = PartitionBounds {
             group_id: 1024,
             start: 40,
             end: 100,
         };
-        let mut position = GroupPosition {
+        let mut position = GroupOffset {
             committed: 10,
-            ..GroupPosition::default()
+            ..GroupOffset::default()
         };
         set(&mut position, &edge);
         assert_eq!((position.lag, position.below_start), (Some(60), true));
@@ -276,7 +276,7 @@ mod tests {
         set(&mut position, &edge);
         assert_eq!((position.lag, position.below_start), (Some(0), false));
         let group = Group {
-            positions: vec![position],
+            offsets: vec![position],
             ..Group::default()
         };
         assert_eq!((lag(&group).behind, lag(&group).below_start), (0, 0));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::v1::{
-    Health, HealthRequest, Lag, LeaderChanged, NodeRow, NodeWords, Progress, RaftGroup, RaftNode,
+    Health, HealthRequest, Lag, LeaderChanged, NodeReport, NodeRow, Progress, RaftGroup, RaftNode,
     RaftStatus, RaftView, Reason,
 };
 use chronik_core::ids::{GroupUid, NodeId};
@@ -12,7 +12,7 @@ use super::history;
 use super::names::Wanted;
 
 /// The report of every member, or an error message where there is none.
-pub(super) type Words<'a> = BTreeMap<NodeId, Result<&'a NodeWords, &'a str>>;
+pub(super) type Words<'a> = BTreeMap<NodeId, Result<&'a NodeReport, &'a str>>;
 
 /// A member that has been behind for this long counts as lagging.
 const LAGS_AFTER_MS: u64 = 5_000;
@@ -179,9 +179,9 @@ fn assess_group(
             // A replica that is still catching up for a reassignment is not a problem; a departing one counts as long
             // as it is a voter.
             let votes = |node: u64| leader.voters.contains(&node);
-            let copies = |node: u64| wanted.coming.contains(&NodeId(node)) && !votes(node);
+            let copies = |node: u64| wanted.adding.contains(&NodeId(node)) && !votes(node);
             let stay = wanted.nodes.iter().filter(|node| !copies(node.0));
-            let leave = wanted.going.iter().filter(|node| votes(node.0));
+            let leave = wanted.removing.iter().filter(|node| votes(node.0));
             if !stay.chain(leave).all(keeps_up) {
                 problems.push("UNDER_REPLICATED");
             }
@@ -217,7 +217,7 @@ fn unheard(node: NodeId, words: &Words<'_>) -> RaftView {
     }
 }
 
-fn raft_node((node, words): (&NodeId, &Result<&NodeWords, &str>)) -> RaftNode {
+fn raft_node((node, words): (&NodeId, &Result<&NodeReport, &str>)) -> RaftNode {
     let status = words.ok().and_then(|snapshot| snapshot.status.as_ref());
     RaftNode {
         node_id: node.0,

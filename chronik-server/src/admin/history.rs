@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{LeaderChanged, RaftHistory, RaftHistoryRequest};
 use chronik_admin::{AdminError, Code};
 use chronik_core::ids::{GroupUid, NodeId};
@@ -59,8 +59,8 @@ impl Desk {
         changes.drain(..changes.len().saturating_sub(most));
         Ok(RaftHistory {
             cluster_id: view.catalog.cluster_id.to_string(),
-            asked_node: self.about.node.0,
-            silent_nodes: silent,
+            queried_node: self.about.node.0,
+            unreachable_nodes: silent,
             changes,
         })
     }
@@ -69,11 +69,11 @@ impl Desk {
     pub(super) async fn history_here(&self) -> Result<RaftHistory, AdminError> {
         let busy = || AdminError::new(Code::Overloaded, "the node has too much to do, or stops");
         let changes = self.services()?.shard.history().await.ok_or_else(busy)?;
-        let noticed_by = self.about.node;
+        let observed_by = self.about.node;
         Ok(RaftHistory {
             changes: changes
                 .iter()
-                .map(|change| told(noticed_by, change))
+                .map(|change| told(observed_by, change))
                 .collect(),
             ..RaftHistory::default()
         })
@@ -90,16 +90,16 @@ pub(super) fn merge(all: Vec<LeaderChanged>) -> Vec<LeaderChanged> {
             merged.insert(key, change);
             continue;
         };
-        let (why, because_of) = match weight(&change) > weight(known) {
-            true => (change.why.clone(), change.because_of),
-            false => (known.why.clone(), known.because_of),
+        let (why, cause_node) = match weight(&change) > weight(known) {
+            true => (change.cause.clone(), change.cause_node),
+            false => (known.cause.clone(), known.cause_node),
         };
         let leaderless_ms = known.leaderless_ms.max(change.leaderless_ms);
         if change.at_ms < known.at_ms {
             *known = change;
         }
-        known.why = why;
-        known.because_of = because_of;
+        known.cause = why;
+        known.cause_node = cause_node;
         known.leaderless_ms = leaderless_ms;
     }
     let mut changes: Vec<LeaderChanged> = merged.into_values().collect();
@@ -109,34 +109,34 @@ pub(super) fn merge(all: Vec<LeaderChanged>) -> Vec<LeaderChanged> {
 
 /// Ranks causes by how much they explain: "leaderless" says less than a specific reason.
 fn weight(change: &LeaderChanged) -> u8 {
-    match change.why.as_str() {
+    match change.cause.as_str() {
         "" => 0,
         LEADERLESS => 1,
         _ => 2,
     }
 }
 
-pub(super) fn told(noticed_by: NodeId, change: &Change) -> LeaderChanged {
-    let (why, because_of) = match change.why {
+pub(super) fn told(observed_by: NodeId, change: &Change) -> LeaderChanged {
+    let (why, cause_node) = match change.why {
         None => ("", None),
         Some(Why::Operator) => ("operator", None),
         Some(Why::Suspected(node)) => ("suspected", Some(node.0)),
-        Some(Why::Stopping) => ("stopping", Some(noticed_by.0)),
-        Some(Why::Moved) => ("moved", Some(noticed_by.0)),
-        Some(Why::Storage) => ("storage", Some(noticed_by.0)),
+        Some(Why::Stopping) => ("stopping", Some(observed_by.0)),
+        Some(Why::Moved) => ("reassigned", Some(observed_by.0)),
+        Some(Why::Storage) => ("storage", Some(observed_by.0)),
         Some(Why::Preferred) => ("preferred", None),
         Some(Why::Leaderless) => (LEADERLESS, None),
     };
     LeaderChanged {
         at_ms: change.at_ms.unsigned_abs(),
-        noticed_by: noticed_by.0,
+        observed_by: observed_by.0,
         group_id: change.group.0,
         group: String::new(),
         term: change.term,
         leader: change.leader.map(|leader| leader.0),
         leaderless_ms: change.leaderless.map(|span| span.as_millis() as u64),
-        why: why.to_owned(),
-        because_of,
+        cause: why.to_owned(),
+        cause_node,
     }
 }
 
@@ -146,14 +146,14 @@ mod tests {
 
     #[test]
     fn what_several_nodes_noticed_is_one_change_with_the_cause_that_one_knows() {
-        let seen = |noticed_by, at_ms, why: &str| LeaderChanged {
-            noticed_by,
+        let seen = |observed_by, at_ms, why: &str| LeaderChanged {
+            observed_by,
             at_ms,
             group_id: 1024,
             term: 8,
             leader: Some(2),
             leaderless_ms: Some(at_ms),
-            why: why.to_owned(),
+            cause: why.to_owned(),
             ..LeaderChanged::default()
         };
         let merged = merge(vec![
@@ -163,9 +163,9 @@ mod tests {
             seen(4, 50, LEADERLESS),
         ]);
         assert_eq!(merged.len(), 1);
-        assert_eq!((merged[0].noticed_by, merged[0].at_ms), (2, 20));
+        assert_eq!((merged[0].observed_by, merged[0].at_ms), (2, 20));
         assert_eq!(
-            (merged[0].why.as_str(), merged[0].leaderless_ms),
+            (merged[0].cause.as_str(), merged[0].leaderless_ms),
             ("suspected", Some(50))
         );
     }

@@ -1,9 +1,9 @@
 //! A digest of the problems that a node logged recently.
 
 use chronik_admin::AdminError;
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
-use chronik_admin::v1::{Complaint, LogDigest, LogDigestRequest};
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
+use chronik_admin::v1::{LogDigest, LogDigestRequest, LogSummary};
 
 use super::desk::{Desk, ask_there};
 use crate::clock;
@@ -25,16 +25,16 @@ impl Desk {
             0 => 0,
             within => clock::wall_ms().unsigned_abs().saturating_sub(within),
         };
-        let complaints = self.log.digest().since(since).into_iter();
+        let summaries = self.log.digest().since(since).into_iter();
         LogDigest {
             node_id: self.about.node.0,
-            complaints: complaints.map(told).collect(),
+            summaries: summaries.map(told).collect(),
         }
     }
 }
 
-fn told(complaint: logging::Complaint) -> Complaint {
-    Complaint {
+fn told(complaint: logging::Complaint) -> LogSummary {
+    LogSummary {
         level: complaint.level.to_string(),
         target: complaint.target.to_owned(),
         message: complaint.message,

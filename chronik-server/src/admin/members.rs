@@ -159,12 +159,12 @@ fn wanted(members: &Members, node: NodeId, change: Change) -> Result<Vec<NodeId>
     match change {
         Change::Add | Change::Promote if votes => {
             let message = format!("node {node} votes in {name} already");
-            return blocked("VOTES_ALREADY", message, look);
+            return blocked("ALREADY_VOTER", message, look);
         }
         Change::Add if learns => {
             let message = format!("node {node} learns in {name} already");
             let hint = format!("chronikctl raft member promote {node} --group {name}");
-            return blocked("LEARNS_ALREADY", message, hint);
+            return blocked("ALREADY_LEARNER", message, hint);
         }
         Change::Promote if !learns => {
             let message = format!("node {node} does not learn in {name}");
@@ -231,9 +231,9 @@ mod tests {
         assert_eq!(check(4, Change::Promote), "[1, 2, 3, 4]");
         assert_eq!(check(5, Change::Add), "[1, 2, 3, 5]");
         assert_eq!(check(2, Change::Remove), "[1, 3]");
-        assert_eq!(check(4, Change::Add), "LEARNS_ALREADY");
-        assert_eq!(check(1, Change::Add), "VOTES_ALREADY");
-        assert_eq!(check(1, Change::Promote), "VOTES_ALREADY");
+        assert_eq!(check(4, Change::Add), "ALREADY_LEARNER");
+        assert_eq!(check(1, Change::Add), "ALREADY_VOTER");
+        assert_eq!(check(1, Change::Promote), "ALREADY_VOTER");
         assert_eq!(check(5, Change::Promote), "NOT_A_LEARNER");
         assert_eq!(check(4, Change::Remove), "NOT_A_VOTER");
         let last = Members {

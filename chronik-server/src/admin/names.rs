@@ -12,8 +12,8 @@ pub(super) struct Wanted {
     pub(super) name: String,
     pub(super) nodes: Vec<NodeId>,
     /// The replicas that a reassignment is adding (these are among the assigned nodes), and those that it is removing.
-    pub(super) coming: Vec<NodeId>,
-    pub(super) going: Vec<NodeId>,
+    pub(super) adding: Vec<NodeId>,
+    pub(super) removing: Vec<NodeId>,
 }
 
 /// Returns every Raft group in the catalog, the metadata group first.
@@ -21,8 +21,8 @@ pub(super) fn all(catalog: &Catalog) -> BTreeMap<GroupUid, Wanted> {
     let meta = Wanted {
         name: "meta".to_owned(),
         nodes: catalog.meta_voters.clone(),
-        coming: Vec::new(),
-        going: Vec::new(),
+        adding: Vec::new(),
+        removing: Vec::new(),
     };
     let partitions = catalog.topics.values().flat_map(|topic| {
         let numbered = topic.partitions.iter().enumerate();
@@ -30,8 +30,8 @@ pub(super) fn all(catalog: &Catalog) -> BTreeMap<GroupUid, Wanted> {
             let wanted = Wanted {
                 name: format!("{}/{number}", topic.name),
                 nodes: partition.replicas.clone(),
-                coming: partition.adding(),
-                going: partition.removing(),
+                adding: partition.adding(),
+                removing: partition.removing(),
             };
             (partition.group, wanted)
         })

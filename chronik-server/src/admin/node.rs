@@ -1,10 +1,10 @@
 //! A node's report on itself: its identity, its status, and its log level.
 
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{
-    CatchUp, Disk, LogLevel, NodeReplica, NodeStatus, NodeStatusRequest, NodeWords, Progress,
-    RaftView, SetLogLevelRequest, Sight,
+    CatchUp, Disk, LogLevel, NodeReplica, NodeReport, NodeStatus, NodeStatusRequest, PeerLiveness,
+    Progress, RaftView, SetLogLevelRequest,
 };
 use chronik_admin::{AdminError, Code};
 use chronik_core::ids::{NodeId, ReplicaId};
@@ -23,7 +23,7 @@ impl Desk {
     }
 
     /// Returns this node's status together with all its replicas.
-    pub(super) async fn snapshot(&self) -> Result<NodeWords, AdminError> {
+    pub(super) async fn snapshot(&self) -> Result<NodeReport, AdminError> {
         let inspection = self.inspect().await?;
         let replica = |view: &GroupView| NodeReplica {
             group_id: view.group.0,
@@ -34,7 +34,7 @@ impl Desk {
                 .as_ref()
                 .map(|change| history::told(self.about.node, change)),
         };
-        Ok(NodeWords {
+        Ok(NodeReport {
             status: Some(self.status_of(&inspection).await),
             replicas: inspection.groups.iter().map(replica).collect(),
         })
@@ -103,7 +103,7 @@ impl Desk {
             disk: Some(self.disk()),
             resident_bytes: self.metrics.process_now().await.resident_bytes,
             log_level: self.log.level(),
-            sees: inspection.sights.iter().map(sight_of).collect(),
+            peers: inspection.sights.iter().map(sight_of).collect(),
             now_ms: clock::wall_ms().unsigned_abs(),
             produced_records: self.metrics.produce.records.get(),
             produced_bytes: self.metrics.produce.bytes.get(),
@@ -129,8 +129,8 @@ impl Desk {
     }
 }
 
-fn sight_of(sight: &crate::shard::inspect::Sight) -> Sight {
-    Sight {
+fn sight_of(sight: &crate::shard::inspect::Sight) -> PeerLiveness {
+    PeerLiveness {
         node_id: sight.node.0,
         alive: sight.is_alive,
         since_ms: Some(sight.since.as_millis() as u64),
@@ -141,8 +141,8 @@ fn catch_up_of(known: &inspect::CatchUp) -> CatchUp {
     CatchUp {
         log_bytes: known.log_bytes,
         bytes_per_second: known.bytes_per_second,
-        held_back: known.held_back.iter().map(|node| node.0).collect(),
-        waits_for_turn: known.waits_for_turn,
+        throttled_nodes: known.held_back.iter().map(|node| node.0).collect(),
+        queued: known.waits_for_turn,
     }
 }
 

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use chronik_admin::v1::{
-    CatchUp, MoveState, NodeReplica, Operation, OperationList, OperationsRequest, RaftView, Sender,
+    CatchUp, NodeReplica, Operation, OperationList, OperationsRequest, RaftView,
+    ReassignmentProgress, Sender,
 };
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{Catalog, Partition};
@@ -73,7 +74,7 @@ fn operations(catalog: &Catalog, wanted: Option<u64>, words: &Words<'_>) -> Vec<
                 operation.paused = catalog.is_paused(partition);
                 let mut state = state(name, partition, leader, words);
                 if operation.paused {
-                    state.waits_for = format!("operation {id} is paused");
+                    state.waiting_for = format!("operation {id} is paused");
                 }
                 add(operation, state);
             } else {
@@ -81,26 +82,26 @@ fn operations(catalog: &Catalog, wanted: Option<u64>, words: &Words<'_>) -> Vec<
             }
         }
     }
-    let is_shown = |operation: &Operation| wanted.is_some() || !operation.moves.is_empty();
+    let is_shown = |operation: &Operation| wanted.is_some() || !operation.reassignments.is_empty();
     let operations = operations.into_values().filter(is_shown);
     let with_rest = operations.map(|operation| Operation {
-        left_ms: left_ms(&operation),
+        remaining_ms: remaining_ms(&operation),
         catalog_version: catalog.version,
         ..operation
     });
     with_rest.collect()
 }
 
-fn add(operation: &mut Operation, state: MoveState) {
+fn add(operation: &mut Operation, state: ReassignmentProgress) {
     operation.entries_total += state.entries_total.unwrap_or(0);
     operation.entries_done += state.entries_done.unwrap_or(0);
     operation.bytes_total += state.bytes_total.unwrap_or(0);
     operation.bytes_done += state.bytes_done.unwrap_or(0);
-    operation.moves.push(state);
+    operation.reassignments.push(state);
 }
 
 /// Estimates the remaining time at the current rate.
-fn left_ms(operation: &Operation) -> Option<u64> {
+fn remaining_ms(operation: &Operation) -> Option<u64> {
     let left = operation.bytes_total.saturating_sub(operation.bytes_done);
     let is_going = !operation.paused && left > 0;
     let ms = left
@@ -129,16 +130,16 @@ fn state(
     partition: &Partition,
     leader: Option<&NodeReplica>,
     words: &Words<'_>,
-) -> MoveState {
-    let (coming, going) = (partition.adding(), partition.removing());
-    let state = MoveState {
+) -> ReassignmentProgress {
+    let (adding, removing) = (partition.adding(), partition.removing());
+    let state = ReassignmentProgress {
         group,
         from: numbers(partition.way_back()),
         to: numbers(&partition.replicas),
-        coming: numbers(&coming),
-        going: numbers(&going),
-        waits_for: waits_for(&coming, leader, words),
-        ..MoveState::default()
+        adding: numbers(&adding),
+        removing: numbers(&removing),
+        waiting_for: waiting_for(&adding, leader, words),
+        ..ReassignmentProgress::default()
     };
     let view = leader.and_then(|leader| leader.view.as_ref());
     let Some((view, (first, last))) =
@@ -148,15 +149,15 @@ fn state(
     };
     // Anything older than the first entry is sent as a snapshot, which is small.
     let skipped = first.saturating_sub(1);
-    let total = last.saturating_sub(skipped) * coming.len() as u64;
-    let copied = coming
+    let total = last.saturating_sub(skipped) * adding.len() as u64;
+    let copied = adding
         .iter()
         .map(|node| held(partition, *node, view, words).saturating_sub(skipped));
     let done: u64 = copied.sum();
     let known = leader.and_then(|leader| leader.catch_up.as_ref());
-    let bytes_total = known.map(|known| known.log_bytes * coming.len() as u64);
+    let bytes_total = known.map(|known| known.log_bytes * adding.len() as u64);
     let share = done as f64 / total.max(1) as f64;
-    MoveState {
+    ReassignmentProgress {
         entries_total: Some(total),
         entries_done: Some(done),
         bytes_total,
@@ -190,18 +191,20 @@ fn leader<'a>(partition: &Partition, words: &Words<'a>) -> Option<&'a NodeReplic
     replicas.filter(leads).max_by_key(term)
 }
 
-fn waits_for(coming: &[NodeId], leader: Option<&NodeReplica>, words: &Words<'_>) -> String {
+fn waiting_for(adding: &[NodeId], leader: Option<&NodeReplica>, words: &Words<'_>) -> String {
     let Some(leader) = leader else {
         return "the group has no leader".to_owned();
     };
     let is_silent = |node: &&NodeId| words.get(node).is_none_or(Result::is_err);
-    if let Some(node) = coming.iter().find(is_silent) {
+    if let Some(node) = adding.iter().find(is_silent) {
         return format!("node {node} does not answer");
     }
     let sender = leader.view.as_ref().map_or(0, |view| view.node_id);
     match &leader.catch_up {
-        Some(known) if known.waits_for_turn => format!("its turn on node {sender}"),
-        Some(known) if !known.held_back.is_empty() => format!("the throttle of node {sender}"),
+        Some(known) if known.queued => format!("its turn on node {sender}"),
+        Some(known) if !known.throttled_nodes.is_empty() => {
+            format!("the throttle of node {sender}")
+        }
         _ => String::new(),
     }
 }
@@ -210,7 +213,7 @@ fn waits_for(coming: &[NodeId], leader: Option<&NodeReplica>, words: &Words<'_>)
 mod tests {
     use std::sync::Arc;
 
-    use chronik_admin::v1::{NodeWords, Progress};
+    use chronik_admin::v1::{NodeReport, Progress};
     use chronik_core::catalog::{Command, Destination, Expected, Move, NewTopic, Node, Order};
     use chronik_core::ids::TopicId;
 
@@ -259,7 +262,7 @@ mod tests {
         catalog
     }
 
-    fn copied(matched: u64) -> NodeWords {
+    fn copied(matched: u64) -> NodeReport {
         let view = RaftView {
             node_id: 2,
             role: "leader".to_owned(),
@@ -275,17 +278,17 @@ mod tests {
         let catch_up = CatchUp {
             log_bytes: 2000,
             bytes_per_second: 40,
-            held_back: vec![4],
-            waits_for_turn: false,
+            throttled_nodes: vec![4],
+            queued: false,
         };
-        NodeWords {
+        NodeReport {
             replicas: vec![NodeReplica {
                 group_id: 1024,
                 view: Some(view),
                 catch_up: Some(catch_up),
                 last_election: None,
             }],
-            ..NodeWords::default()
+            ..NodeReport::default()
         }
     }
 
@@ -294,7 +297,7 @@ mod tests {
         let mut catalog = moving();
         let id = catalog.version;
         let one = copied(60);
-        let other = NodeWords::default();
+        let other = NodeReport::default();
         let words = Words::from([(NodeId(2), Ok(&one)), (NodeId(4), Ok(&other))]);
         let found = operations(&catalog, None, &words);
         assert_eq!(found.len(), 1);
@@ -303,18 +306,27 @@ mod tests {
         assert_eq!((operation.entries_total, operation.entries_done), (100, 50));
         assert_eq!((operation.bytes_total, operation.bytes_done), (2000, 1000));
         assert_eq!(operation.bytes_per_second, 40);
-        assert_eq!(operation.left_ms, Some(25_000));
+        assert_eq!(operation.remaining_ms, Some(25_000));
         let sends = Sender {
             node_id: 2,
             bytes_per_second: 40,
         };
         assert_eq!(senders(&words), [sends]);
-        assert_eq!(operation.moves[0].waits_for, "the throttle of node 2");
-        assert_eq!(operation.moves[1].waits_for, "the group has no leader");
-        assert_eq!(operation.moves[1].entries_total, None);
+        assert_eq!(
+            operation.reassignments[0].waiting_for,
+            "the throttle of node 2"
+        );
+        assert_eq!(
+            operation.reassignments[1].waiting_for,
+            "the group has no leader"
+        );
+        assert_eq!(operation.reassignments[1].entries_total, None);
         let silent = Words::from([(NodeId(2), Ok(&one)), (NodeId(4), Err("silent"))]);
         let found = operations(&catalog, Some(id), &silent);
-        assert_eq!(found[0].moves[0].waits_for, "node 4 does not answer");
+        assert_eq!(
+            found[0].reassignments[0].waiting_for,
+            "node 4 does not answer"
+        );
         for partition in 0..2 {
             catalog.apply(Command::FinishMove {
                 topic: TOPIC,

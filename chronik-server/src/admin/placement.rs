@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use chronik_admin::v1::{
-    ApplyRequest, Limit, Move, NodeRemoved, NodeShare, Operation, PlacementPlan, PlanRequest,
-    RemoveNodeRequest,
+    ApplyRequest, Limit, NodeAssignment, NodeRemoved, Operation, PlacementPlan, PlanRequest,
+    Reassignment, RemoveNodeRequest,
 };
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{
@@ -42,7 +42,7 @@ impl Desk {
         let layout = Layout::of(catalog, may_get);
         let changes = rebalance::plan(&layout, goal).map_err(impossible)?;
         let names = names::all(catalog);
-        let wanted = |change: &Change| Move {
+        let wanted = |change: &Change| Reassignment {
             group: names[&change.group].name.clone(),
             from: numbers(&change.from),
             to: numbers(&change.to),
@@ -55,11 +55,11 @@ impl Desk {
             catalog_version: catalog.version,
             goal: request.goal,
             node_id: request.node_id,
-            moves: changes.iter().map(wanted).collect(),
+            reassignments: changes.iter().map(wanted).collect(),
             copies: copies.sum(),
             reorders: reorders.count() as u64,
             nodes: shares(catalog, is_alive, &layout, &layout.after(&changes)),
-            moving: moving.count() as u64,
+            in_progress: moving.count() as u64,
         })
     }
 
@@ -68,17 +68,17 @@ impl Desk {
         let services = self.services()?;
         let view = services.broker.view();
         self.check_cluster(request.expect.as_ref())?;
-        let stale: Vec<String> = differences(&view.catalog, &request.moves)?;
+        let stale: Vec<String> = differences(&view.catalog, &request.reassignments)?;
         if !stale.is_empty() {
             let message = format!("the layout has changed: {}", stale.join("; "));
             return Err(AdminError::new(Code::Stale, message).hint("chronikctl rebalance plan"));
         }
         let throttle = request.throttle.map(limit).transpose()?;
-        if request.moves.is_empty() && request.mark.is_none() {
+        if request.reassignments.is_empty() && request.mark.is_none() {
             let message = "there is nothing to move";
             return Err(AdminError::new(Code::InvalidArgument, message));
         }
-        let moves = request.moves.iter().map(|one| {
+        let moves = request.reassignments.iter().map(|one| {
             let (topic, partition, _) = locate(&view.catalog, &one.group)?;
             Ok(catalog::Move {
                 topic: topic.id,
@@ -103,7 +103,7 @@ impl Desk {
             return match trial.apply(Command::MoveReplicas(order)) {
                 Outcome::Refused(why) => Err(refused(why)),
                 _ => Ok(Operation {
-                    partitions: request.moves.len() as u64,
+                    partitions: request.reassignments.len() as u64,
                     ..Operation::default()
                 }),
             };
@@ -112,7 +112,7 @@ impl Desk {
         info!(
             request = request.request_id,
             operation,
-            partitions = request.moves.len(),
+            partitions = request.reassignments.len(),
             ?mark,
             ?throttle,
             "an operator moves partitions"
@@ -189,7 +189,7 @@ fn node_ids(nodes: &[u64]) -> Vec<NodeId> {
 }
 
 /// Describes the partitions that are not where the reassignments expect them.
-fn differences(catalog: &Catalog, moves: &[Move]) -> Result<Vec<String>, AdminError> {
+fn differences(catalog: &Catalog, moves: &[Reassignment]) -> Result<Vec<String>, AdminError> {
     let mut found = Vec::new();
     for one in moves {
         let name = &one.group;
@@ -232,13 +232,13 @@ fn shares(
     is_alive: impl Fn(NodeId) -> bool,
     before: &Layout,
     after: &Layout,
-) -> Vec<NodeShare> {
+) -> Vec<NodeAssignment> {
     let (old, new) = (before.shares(), after.shares());
     let share = |node: &NodeId| {
         let member = catalog.nodes.get(node);
         let (held, led) = old.get(node).copied().unwrap_or_default();
         let (holds, leads) = new.get(node).copied().unwrap_or_default();
-        NodeShare {
+        NodeAssignment {
             node_id: node.0,
             rack: member.and_then(|member| member.rack.clone()),
             reachable: is_alive(*node),
@@ -272,7 +272,8 @@ fn impossible(refused: Impossible) -> AdminError {
             AdminError::new(Code::NotFound, refused.to_string()).hint("chronikctl node list")
         }
         Impossible::NoRoom { .. } => {
-            AdminError::new(Code::Blocked, format!("NO_ROOM: {refused}")).hint("add a node first")
+            AdminError::new(Code::Blocked, format!("NOT_ENOUGH_NODES: {refused}"))
+                .hint("add a node first")
         }
         Impossible::Moving { .. } => {
             let message = format!("OPERATION_RUNNING: {refused}");
@@ -306,7 +307,7 @@ pub(super) fn refused(refused: Refused) -> AdminError {
             AdminError::new(Code::NotFound, refused.to_string()).hint("chronikctl topic list")
         }
         Refused::StillHolds { node, .. } => {
-            let message = format!("STILL_HOLDS: {refused}");
+            let message = format!("NODE_HAS_REPLICAS: {refused}");
             AdminError::new(Code::Blocked, message).hint(format!("chronikctl node drain {node}"))
         }
         Refused::NoMove | Refused::NoOperation(_) | Refused::OtherThrottle => {

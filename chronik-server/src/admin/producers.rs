@@ -1,8 +1,8 @@
 //! Lists the idempotent producers that a partition has state for.
 
 use chronik_admin::AdminError;
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{Producer, ProducerList, ProducersRequest};
 use chronik_core::partition::producers;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{
-    Expect, Hold, RaftGroup, RaftStatus, RaftStatusRequest, StepDownRequest, Transfer,
+    Expect, LeaderHoldRequest, RaftGroup, RaftStatus, RaftStatusRequest, StepDownRequest, Transfer,
     TransferRequest,
 };
 use chronik_admin::{AdminError, Code};
@@ -39,7 +39,7 @@ impl Desk {
         };
         Ok(RaftStatus {
             cluster_id: view.catalog.cluster_id.to_string(),
-            asked_node: self.about.node.0,
+            queried_node: self.about.node.0,
             ..health::raft_status(groups, &words, is_shown)
         })
     }
@@ -98,7 +98,7 @@ impl Desk {
         if !order.dry_run {
             // Without a hold, the preferred leader would get leadership back at once. If the request fails, that is the
             // only consequence.
-            let hold = Question::Hold(Hold { group_id: group.0 });
+            let hold = Question::LeaderHold(LeaderHoldRequest { group_id: group.0 });
             _ = self.forward(plan.to, hold).await;
             let transfer = services.shard.transfer(group, Some(plan.to), term, false);
             let outcome = transfer.await.ok_or_else(busy)?;
@@ -175,7 +175,7 @@ impl Desk {
             TransferError::Stale { .. } => {
                 AdminError::new(Code::Stale, refused.to_string()).hint(look)
             }
-            TransferError::LeadsAlready(_) => blocked("LEADS_ALREADY").hint(look),
+            TransferError::LeadsAlready(_) => blocked("ALREADY_LEADER").hint(look),
             TransferError::NotAVoter(_) => blocked("NOT_A_VOTER").hint(look),
             TransferError::Unreachable(_) => {
                 blocked("TARGET_UNREACHABLE").hint("chronikctl node list")

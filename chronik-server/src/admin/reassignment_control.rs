@@ -1,8 +1,8 @@
 //! Control of started reassignment operations: throttle, pause, resume, cancel, roll back and verify.
 
 use chronik_admin::v1::{
-    self, Limit, Move, MoveCheck, MoveState, Operation, OperationRequest, Throttle,
-    ThrottleRequest, Verification, VerifyRequest,
+    self, Limit, Operation, OperationRequest, Reassignment, ReassignmentCheck,
+    ReassignmentProgress, Throttle, ThrottleRequest, Verification, VerifyRequest,
 };
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{
@@ -94,7 +94,7 @@ impl Desk {
         if request.dry_run {
             return Ok(present);
         }
-        let groups = present.moves.iter().map(|one| one.group.as_str());
+        let groups = present.reassignments.iter().map(|one| one.group.as_str());
         let order = Order {
             moves: headed(
                 &view.catalog,
@@ -142,7 +142,7 @@ impl Desk {
         if request.dry_run {
             return Ok(Operation {
                 partitions: ways.len() as u64,
-                moves: ways,
+                reassignments: ways,
                 mark,
                 ..Operation::default()
             });
@@ -164,20 +164,27 @@ impl Desk {
     /// Reports where the partitions of a plan are now.
     pub(super) async fn verify(&self, request: VerifyRequest) -> Result<Verification, AdminError> {
         let view = self.services()?.broker.view();
-        let checks = request.moves.iter().map(|one| check(&view.catalog, one));
+        let checks = request
+            .reassignments
+            .iter()
+            .map(|one| check(&view.catalog, one));
         Ok(Verification {
             cluster_id: view.catalog.cluster_id.to_string(),
             catalog_version: view.catalog.version,
-            moves: checks.collect::<Result<_, AdminError>>()?,
+            reassignments: checks.collect::<Result<_, AdminError>>()?,
         })
     }
 
     /// Returns the operation if it has unfinished reassignments.
     async fn under_way(&self, id: u64) -> Result<Operation, AdminError> {
         let present = self.operation(id).await?;
-        match present.moves.is_empty() {
+        match present.reassignments.is_empty() {
             false => Ok(present),
-            true => Err(nothing_left("NOTHING_UNDER_WAY", id, "has arrived already")),
+            true => Err(nothing_left(
+                "OPERATION_COMPLETE",
+                id,
+                "has arrived already",
+            )),
         }
     }
 }
@@ -208,7 +215,7 @@ fn headed<'a>(
 }
 
 /// Returns the source and destination replicas for rolling back each partition of an operation.
-fn ways_back(catalog: &Catalog, id: u64) -> Result<Vec<MoveState>, AdminError> {
+fn ways_back(catalog: &Catalog, id: u64) -> Result<Vec<ReassignmentProgress>, AdminError> {
     let topics = catalog.topics.values();
     let partitions = topics.flat_map(|topic| {
         let numbered = topic.partitions.iter().enumerate();
@@ -223,21 +230,22 @@ fn ways_back(catalog: &Catalog, id: u64) -> Result<Vec<MoveState>, AdminError> {
     for (group, partition) in own {
         let to = partition.way_back();
         if to.is_empty() {
-            let message = format!("NO_WAY_BACK: it is not known where {group} was before");
+            let message =
+                format!("PREVIOUS_REPLICAS_UNKNOWN: it is not known where {group} was before");
             return Err(AdminError::new(Code::Blocked, message)
                 .hint(format!("chronikctl partition move {group} --to NODES")));
         }
         let mut gone = to.iter().filter(|node| !catalog.nodes.contains_key(*node));
         if let Some(node) = gone.next().filter(|_| !partition.is_moving()) {
-            let message = format!("NODE_GONE: {group} was on node {node}, which has left");
+            let message = format!("NODE_REMOVED: {group} was on node {node}, which has left");
             return Err(AdminError::new(Code::Blocked, message).hint("chronikctl rebalance plan"));
         }
         if to != partition.replicas {
-            ways.push(MoveState {
+            ways.push(ReassignmentProgress {
                 group,
                 from: numbers(&partition.replicas),
                 to: numbers(to),
-                ..MoveState::default()
+                ..ReassignmentProgress::default()
             });
         }
     }
@@ -252,9 +260,13 @@ fn ways_back(catalog: &Catalog, id: u64) -> Result<Vec<MoveState>, AdminError> {
 }
 
 /// Returns the drained node that gets a replica back; one command can clear the drain mark of only one node.
-fn undrained(catalog: &Catalog, ways: &[MoveState]) -> Result<Option<DrainMark>, AdminError> {
-    let comes =
-        |way: &&MoveState, node: &NodeId| way.to.contains(&node.0) && !way.from.contains(&node.0);
+fn undrained(
+    catalog: &Catalog,
+    ways: &[ReassignmentProgress],
+) -> Result<Option<DrainMark>, AdminError> {
+    let comes = |way: &&ReassignmentProgress, node: &NodeId| {
+        way.to.contains(&node.0) && !way.from.contains(&node.0)
+    };
     let gets = |node: &&NodeId| ways.iter().any(|way| comes(&way, node));
     let mut drained = catalog.drained.iter().filter(gets);
     let first = drained.next().map(|node| DrainMark {
@@ -267,12 +279,12 @@ fn undrained(catalog: &Catalog, ways: &[MoveState]) -> Result<Option<DrainMark>,
     }
 }
 
-fn check(catalog: &Catalog, wanted: &Move) -> Result<MoveCheck, AdminError> {
-    let told = MoveCheck {
+fn check(catalog: &Catalog, wanted: &Reassignment) -> Result<ReassignmentCheck, AdminError> {
+    let told = ReassignmentCheck {
         group: wanted.group.clone(),
         from: wanted.from.clone(),
         to: wanted.to.clone(),
-        ..MoveCheck::default()
+        ..ReassignmentCheck::default()
     };
     let (state, partition, message) = match locate(catalog, &wanted.group) {
         Err(error) if error.code == Code::NotFound => {
@@ -285,8 +297,8 @@ fn check(catalog: &Catalog, wanted: &Move) -> Result<MoveCheck, AdminError> {
         }
     };
     let moving = partition.filter(|partition| partition.is_moving());
-    Ok(MoveCheck {
-        present: partition.map_or_else(Vec::new, |partition| numbers(&partition.replicas)),
+    Ok(ReassignmentCheck {
+        current: partition.map_or_else(Vec::new, |partition| numbers(&partition.replicas)),
         state: state.to_owned(),
         operation_id: moving.map(|partition| partition.moved_at),
         message,
@@ -294,7 +306,7 @@ fn check(catalog: &Catalog, wanted: &Move) -> Result<MoveCheck, AdminError> {
     })
 }
 
-fn compare(partition: &Partition, wanted: &Move) -> (&'static str, String) {
+fn compare(partition: &Partition, wanted: &Reassignment) -> (&'static str, String) {
     let present = numbers(&partition.replicas);
     match (partition.is_moving(), present == wanted.to) {
         (false, true) => ("done", "it is where the plan wants it".to_owned()),

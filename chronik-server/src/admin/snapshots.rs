@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{
     ChunkRequest, SnapshotCheck, SnapshotChunk, SnapshotContent, SnapshotCreateRequest,
     SnapshotDeleteRequest, SnapshotDeleted, SnapshotDownloadRequest, SnapshotFile, SnapshotGroup,
@@ -338,7 +338,7 @@ impl Desk {
         let view = self.services()?.broker.view();
         Ok(SnapshotList {
             cluster_id: view.catalog.cluster_id.to_string(),
-            asked_node: self.about.node.0,
+            queried_node: self.about.node.0,
             nodes,
         })
     }
@@ -446,7 +446,7 @@ fn verification_of(verified: &Verified) -> SnapshotVerification {
     SnapshotVerification {
         node_id: 0,
         snapshot_id: 0,
-        sound: verified.is_sound(),
+        valid: verified.is_sound(),
         checks: verified.checks.iter().map(check).collect(),
         bytes: made.bytes,
         sha256: made.sha256,
@@ -462,7 +462,7 @@ fn file_of(id: u64, row: &Row) -> SnapshotFile {
     };
     match &row.state {
         State::Making { done, total } => {
-            file.state = "making".to_owned();
+            file.state = "creating".to_owned();
             (file.groups, file.groups_total) = (*done as u64, *total as u64);
         }
         State::Complete(made) => {

@@ -3,8 +3,8 @@
 use std::fs;
 
 use chronik_admin::AdminError;
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{System, SystemRequest};
 use rustix::process::{Resource, getrlimit};
 use rustix::system::uname;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use chronik_admin::v1::peer_answer::Answer;
-use chronik_admin::v1::peer_question::Question;
+use chronik_admin::v1::peer_request::Request as Question;
+use chronik_admin::v1::peer_response::Response as Answer;
 use chronik_admin::v1::{
     AddPartitionsRequest, CreateTopicRequest, DeleteTopicRequest, Topic, TopicDeleted, TrimRequest,
     Trimmed,

@@ -267,14 +267,14 @@ async fn about_consumers(session: &Session) -> Result<Heard, Failure> {
         cluster_id: lags.cluster_id,
         figure,
         message,
-        silent: lags.silent_nodes,
+        silent: lags.unreachable_nodes,
     })
 }
 
 /// Returns the largest skew between two clocks, less the measurement uncertainty.
 pub(crate) fn apart(clocks: &Clocks) -> (u64, String) {
     let known = clocks.nodes.iter().filter_map(|clock| {
-        let doubt = i64::try_from(clock.uncertain_ms?).unwrap_or(i64::MAX);
+        let doubt = i64::try_from(clock.uncertainty_ms?).unwrap_or(i64::MAX);
         Some((clock.node_id, clock.ahead_ms?, doubt))
     });
     let known: Vec<(u64, i64, i64)> = known.collect();
@@ -454,10 +454,10 @@ mod tests {
 
     #[test]
     fn clocks_are_apart_only_beyond_doubt() {
-        let clock = |node_id, ahead_ms, uncertain_ms| NodeClock {
+        let clock = |node_id, ahead_ms, uncertainty_ms| NodeClock {
             node_id,
             ahead_ms: Some(ahead_ms),
-            uncertain_ms: Some(uncertain_ms),
+            uncertainty_ms: Some(uncertainty_ms),
             ..NodeClock::default()
         };
         let clocks = |nodes| Clocks {

@@ -158,9 +158,9 @@ fn line(printer: &Printer, event: &ClusterEvent) -> String {
 /// Returns the severity of an event.
 pub(crate) fn tone(kind: &str) -> Tone {
     match kind {
-        "LEADER_LOST" | "NODE_SILENT" => Tone::Bad,
-        "IN_SYNC_SHRUNK" | "NODE_LEFT" | "TOPIC_DELETED" => Tone::Warn,
-        "IN_SYNC_GREW" | "NODE_BACK" | "NODE_JOINED" | "MOVE_DONE" => Tone::Good,
+        "LEADER_LOST" | "NODE_UNREACHABLE" => Tone::Bad,
+        "ISR_SHRUNK" | "NODE_LEFT" | "TOPIC_DELETED" => Tone::Warn,
+        "ISR_EXPANDED" | "NODE_REACHABLE" | "NODE_JOINED" | "REASSIGNMENT_COMPLETED" => Tone::Good,
         _ => Tone::Plain,
     }
 }

@@ -114,7 +114,7 @@ fn extra_table(extra: &Extra) -> Table {
     for system in &extra.systems {
         let mut clocks = extra.clocks.nodes.iter();
         let clock = clocks.find(|clock| clock.node_id == system.node_id);
-        let apart = clock.and_then(|clock| Some((clock.ahead_ms?, clock.uncertain_ms?)));
+        let apart = clock.and_then(|clock| Some((clock.ahead_ms?, clock.uncertainty_ms?)));
         let apart = apart.map(|(ahead, doubt)| format!("{ahead:+}ms (within {doubt}ms)"));
         let (free, total) = (system.memory_available_bytes, system.memory_total_bytes);
         table.row(vec![
@@ -165,7 +165,7 @@ pub(crate) async fn look_directly(
             message: format!(
                 "node {} does not answer node {}: {}",
                 row.node_id,
-                view.asked_node,
+                view.queried_node,
                 row.error.as_deref().unwrap_or_default()
             ),
         })
@@ -195,7 +195,7 @@ pub(crate) async fn look_directly(
                 code: "REACHED_DIRECTLY".to_owned(),
                 message: format!(
                     "node {} does not answer node {}, but it answers here: the network between them is cut",
-                    status.node_id, view.asked_node
+                    status.node_id, view.queried_node
                 ),
             });
         }
@@ -225,7 +225,7 @@ fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
         view.nodes.len(),
         plural(view.topics, "topic"),
         plural(view.partitions, "partition"),
-        view.asked_node,
+        view.queried_node,
     );
     vec![
         (Tone::Strong, format!("cluster {id}")),
@@ -280,7 +280,7 @@ fn reasons(view: &ClusterView) -> Vec<(Tone, String)> {
 
 fn node(row: &NodeRow) -> Vec<Cell> {
     let Some(status) = &row.status else {
-        let silent = row.silent_ms.map(duration_ms);
+        let silent = row.unreachable_ms.map(duration_ms);
         let mut state = match silent {
             Some(silent) => format!("UNREACHABLE for {silent}"),
             None => "UNREACHABLE".to_owned(),

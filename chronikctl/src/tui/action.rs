@@ -195,7 +195,7 @@ impl State {
     fn operation_in_question(&self) -> Option<&Operation> {
         let group = self.selected_id()?;
         let mut operations = self.data().operations.operations.iter();
-        let has_it = |known: &&Operation| known.moves.iter().any(|one| one.group == group);
+        let has_it = |known: &&Operation| known.reassignments.iter().any(|one| one.group == group);
         operations.find(|known| self.page().screen == Screen::Moves && has_it(known))
     }
 

@@ -273,8 +273,8 @@ impl State {
             }
             (Screen::Moves, _) => {
                 let operations = data.operations.operations.iter();
-                let mut moves = operations.flat_map(|operation| &operation.moves);
-                serde_json::to_value(moves.find(|one| one.group == id)?)
+                let mut reassignments = operations.flat_map(|operation| &operation.reassignments);
+                serde_json::to_value(reassignments.find(|one| one.group == id)?)
             }
             (Screen::Group, _) => {
                 let node = self.node_in_question()?;

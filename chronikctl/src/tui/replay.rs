@@ -328,7 +328,7 @@ mod tests {
             if minute % 60 == 0 {
                 writeln!(
                     file,
-                    r#"{{"at_ms":{0},"news":{{"happened":[{{"at_ms":{0},"kind":"NODE_BACK"}}]}}}}"#,
+                    r#"{{"at_ms":{0},"news":{{"happened":[{{"at_ms":{0},"kind":"NODE_REACHABLE"}}]}}}}"#,
                     at(55)
                 )
                 .unwrap();

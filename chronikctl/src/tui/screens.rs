@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use chronik_admin::v1::{ClusterEvent, MoveState, NodeRow, RaftGroup, RaftView, TopicSummary};
+use chronik_admin::v1::{
+    ClusterEvent, NodeRow, RaftGroup, RaftView, ReassignmentProgress, TopicSummary,
+};
 use compact_str::{CompactString, ToCompactString};
 
 use super::data::{Data, GroupRow};
@@ -75,7 +77,7 @@ pub(crate) fn grid(state: &State, screen: Screen, scope: Option<&Scope>) -> Grid
         Screen::Partitions => partitions(data, scope),
         Screen::Topics => topics(data),
         Screen::Groups => groups(state),
-        Screen::Moves => moves(data),
+        Screen::Moves => reassignments(data),
         Screen::Events => happened(state, scope),
         Screen::Metrics => metrics::grid(state),
         Screen::Node => scope.map(|scope| node(data, scope)).unwrap_or_default(),
@@ -384,7 +386,7 @@ fn positions(state: &State, scope: &Scope) -> Grid {
     grid
 }
 
-fn moves(data: &Data) -> Grid {
+fn reassignments(data: &Data) -> Grid {
     let mut grid = Grid::new(&[
         "operation#",
         "partition",
@@ -395,14 +397,14 @@ fn moves(data: &Data) -> Grid {
         "waits for",
     ]);
     for operation in &data.operations.operations {
-        for one in &operation.moves {
+        for one in &operation.reassignments {
             grid.rows.push(move_row(operation.operation_id, one));
         }
     }
     grid
 }
 
-fn move_row(operation: u64, one: &MoveState) -> Row {
+fn move_row(operation: u64, one: &ReassignmentProgress) -> Row {
     let copied = one.entries_done.zip(one.entries_total);
     let share = copied.map(|(done, total)| done as f64 / total.max(1) as f64);
     let cells = vec![
@@ -414,13 +416,13 @@ fn move_row(operation: u64, one: &MoveState) -> Row {
         copied.map_or_else(Cell::none, |(done, total)| {
             Cell::measured(done as f64, format!("{done}/{total}"))
         }),
-        match one.waits_for.as_str() {
+        match one.waiting_for.as_str() {
             "" => Cell::none(),
             why => Cell::text(why).toned(Tone::Warn),
         },
     ];
     Row {
-        is_problem: !one.waits_for.is_empty(),
+        is_problem: !one.waiting_for.is_empty(),
         ..Row::new(&one.group, cells)
     }
 }
@@ -467,7 +469,8 @@ fn node(data: &Data, scope: &Scope) -> Grid {
         tell("why", row.error.clone().unwrap_or_default());
         tell(
             "silent for",
-            row.silent_ms.map_or_else(|| "-".to_owned(), duration_ms),
+            row.unreachable_ms
+                .map_or_else(|| "-".to_owned(), duration_ms),
         );
         tell("kafka", row.kafka_address.clone());
         tell("peer", row.peer_address.clone());
@@ -483,7 +486,7 @@ fn node(data: &Data, scope: &Scope) -> Grid {
     if row.drained {
         tell("replicas", "it gets none: it is drained".to_owned());
     }
-    if let Some(ms) = row.answered_in_ms {
+    if let Some(ms) = row.response_time_ms {
         tell("answered in", duration_ms(ms));
     }
     tell("life", status.incarnation.to_string());
@@ -507,7 +510,7 @@ fn node(data: &Data, scope: &Scope) -> Grid {
     tell("peer", status.peer_address.clone());
     tell("admin", status.admin_address.clone());
     tell("logs", status.log_level.clone());
-    for sight in &status.sees {
+    for sight in &status.peers {
         let alive = if sight.alive { "alive" } else { "SILENT" };
         let since = sight.since_ms.map(duration_ms).unwrap_or_default();
         tell(

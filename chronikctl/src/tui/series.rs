@@ -72,7 +72,7 @@ impl History {
                 status.map(|status| status.resident_bytes as f64),
             );
             told(Figure::Led, status.map(|status| status.leaders as f64));
-            told(Figure::Answer, row.answered_in_ms.map(|ms| ms as f64));
+            told(Figure::Answer, row.response_time_ms.map(|ms| ms as f64));
             let counters = [
                 (
                     Figure::Produced,

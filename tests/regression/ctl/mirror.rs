@@ -123,7 +123,7 @@ fn sensible(path: &str) -> (&'static str, &'static str) {
         | "/v1/placement/rollback" => ("", r#"{"operation_id":7,"dry_run":true}"#),
         "/v1/placement/verify" => (
             "",
-            r#"{"moves":[{"group":"orders/0","from":[1,2,3],"to":[2,3,1]}]}"#,
+            r#"{"reassignments":[{"group":"orders/0","from":[1,2,3],"to":[2,3,1]}]}"#,
         ),
         "/v1/placement/balance-leaders" => ("", r#"{"dry_run":true}"#),
         "/v1/topics/create" => ("", r#"{"name":"fresh","configs":{"retention.ms":"1"}}"#),

@@ -29,7 +29,7 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
     // With three nodes for three replicas, no node can be drained.
     let refused = four.run(&["node", "drain", "2", "--yes", "-o", "json"]);
     assert_eq!(refused.refusal(), (BLOCKED, "BLOCKED".to_owned()));
-    assert!(refused.stdout.contains("NO_ROOM"), "{refused:?}");
+    assert!(refused.stdout.contains("NOT_ENOUGH_NODES"), "{refused:?}");
 
     begin_the_fourth(&mut four);
     let file = four.dir.path().join("plan.json");
@@ -37,7 +37,7 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
     let plan = four.data(&["rebalance", "plan", "--save", file, "-o", "json"]);
     // Every node holds 9 of 36 replicas then, and nothing moves between the old ones.
     assert_eq!(plan["copies"], 9, "{plan}");
-    for one in plan["moves"].as_array().unwrap() {
+    for one in plan["reassignments"].as_array().unwrap() {
         let comes = strangers(&one["to"], &one["from"]);
         assert!(comes.is_empty() || comes == [4], "{one}");
     }
@@ -61,7 +61,7 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
     await_done(&four, &id);
     goes_back_and_comes_again(&four, file, &id, &plan["reorders"]);
     let again = four.data(&["rebalance", "plan", "-o", "json"]);
-    assert_eq!(again["moves"], Value::Array(Vec::new()));
+    assert_eq!(again["reassignments"], Value::Array(Vec::new()));
     assert!(
         again["nodes"]
             .as_array()
@@ -72,7 +72,7 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
 
     let holds = four.run(&["node", "decommission", "1", "--yes", "-o", "json"]);
     assert_eq!(holds.refusal(), (BLOCKED, "BLOCKED".to_owned()));
-    assert!(holds.stdout.contains("STILL_HOLDS"), "{holds:?}");
+    assert!(holds.stdout.contains("NODE_HAS_REPLICAS"), "{holds:?}");
     let drained = four.run(&["node", "drain", "1", "--yes"]);
     assert_eq!(drained.code, 0, "{drained:?}");
     let left = four.run(&["node", "decommission", "1", "--yes", "-o", "json"]);
@@ -93,11 +93,11 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
     );
     for kind in [
         "NODE_JOINED",
-        "MOVE_BEGUN",
-        "MOVE_DONE",
-        "MOVES_THROTTLED",
-        "MOVES_PAUSED",
-        "MOVES_RESUMED",
+        "REASSIGNMENT_STARTED",
+        "REASSIGNMENT_COMPLETED",
+        "REASSIGNMENT_THROTTLED",
+        "REASSIGNMENT_PAUSED",
+        "REASSIGNMENT_RESUMED",
         "LEADER_CHANGED",
         "NODE_LEFT",
     ] {
@@ -139,7 +139,7 @@ fn a_move_that_stands_still_says_why_and_is_brought_back() {
     assert_eq!(begun.code, 0, "{begun:?}");
     wait::until("a cause", CHANGE_BOUND, || {
         let status = four.data(&["rebalance", "status", &id, "-o", "json"]);
-        let waits_for = &status["operations"][0]["moves"][0]["waits_for"];
+        let waits_for = &status["operations"][0]["reassignments"][0]["waiting_for"];
         (waits_for == "node 4 does not answer").then_some(())
     })
     .unwrap();
@@ -179,7 +179,7 @@ fn a_few_great_batches_wait_for_the_throttle_too() {
     let id = moves(&four, &[(0, from.clone(), vec![from[0], from[1], 4])]);
     let waits = format!("the throttle of node {leader}");
     wait::until("batches that wait", CHANGE_BOUND, || {
-        let waits_for = &operation(&four, &id)["moves"][0]["waits_for"];
+        let waits_for = &operation(&four, &id)["reassignments"][0]["waiting_for"];
         waits_for.as_str()?.starts_with(&waits).then_some(())
     })
     .unwrap();
@@ -237,7 +237,7 @@ fn a_drained_node_gets_nothing_until_it_is_undrained() {
     assert_eq!(three.run(&new).code, 0);
     let plan = three.data(&["rebalance", "plan", "-o", "json"]);
     assert_eq!(held_by(&plan, 3), 0, "{plan}");
-    assert_eq!(plan["moves"], Value::Array(Vec::new()));
+    assert_eq!(plan["reassignments"], Value::Array(Vec::new()));
     let three_of_two = ["topic", "create", "wide", "-r", "3", "--yes"];
     let refused = three.run(&three_of_two);
     assert_ne!(refused.code, 0, "{refused:?}");
@@ -385,8 +385,8 @@ fn half_of_it_is_rolled_back(four: &Three, before: &[u64], wanted: &[u64]) {
 
 /// Another operator changes one of the partitions: the whole plan is rejected.
 fn refuses_what_is_stale(four: &Three, plan: &Value, file: &str) {
-    let group = plan["moves"][0]["group"].as_str().unwrap();
-    let from = &plan["moves"][0]["from"];
+    let group = plan["reassignments"][0]["group"].as_str().unwrap();
+    let from = &plan["reassignments"][0]["from"];
     let turned = format!("{},{},{}", from[1], from[0], from[2]);
     let moved = four.run(&["partition", "move", group, "--to", &turned, "--yes"]);
     assert_eq!(moved.code, 0, "{moved:?}");
@@ -447,10 +447,10 @@ fn crawls(four: &Three, id: &str) {
         CHANGE_BOUND,
         || {
             let operation = operation(four, id);
-            let mut moves = operation["moves"].as_array().unwrap().iter();
+            let mut moves = operation["reassignments"].as_array().unwrap().iter();
             moves
                 .any(|one| {
-                    one["waits_for"]
+                    one["waiting_for"]
                         .as_str()
                         .unwrap()
                         .starts_with("the throttle of node")
@@ -524,10 +524,10 @@ fn stands_still(four: &mut Three, id: &str) {
     };
     let (done, copied, _) = grows(four, "copies that do not grow any more");
     assert_eq!(
-        operation(four, id)["moves"][0]["waits_for"],
+        operation(four, id)["reassignments"][0]["waiting_for"],
         format!("operation {id} is paused")
     );
-    let group = operation(four, id)["moves"][0]["group"]
+    let group = operation(four, id)["reassignments"][0]["group"]
         .as_str()
         .unwrap()
         .to_owned();
@@ -580,9 +580,9 @@ fn is_back(four: &Three, file: &str) {
     let verified = four.run(&["rebalance", "verify", file, "-o", "json"]);
     assert_eq!(verified.code, NO, "{verified:?}");
     let verified = verified.json();
-    for one in verified["data"]["moves"].as_array().unwrap() {
+    for one in verified["data"]["reassignments"].as_array().unwrap() {
         assert_eq!(one["state"], "pending", "{one}");
-        assert_eq!(one["present"], one["from"], "{one}");
+        assert_eq!(one["current"], one["from"], "{one}");
     }
     let diff = four.run(&["rebalance", "diff", file, "-o", "json"]);
     assert_eq!(diff.code, 0, "{diff:?}");

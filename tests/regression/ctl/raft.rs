@@ -60,7 +60,7 @@ fn leaders_step_down_and_every_node_says_so_itself() {
         assert!(is_told, "{moved} is not among {told:?}");
         let elected = &group_of(&three, group)["last_election"];
         assert_eq!(
-            (&elected["leader"], &elected["term"], &elected["why"]),
+            (&elected["leader"], &elected["term"], &elected["cause"]),
             (&moved["to"], &moved["new_term"], &json!("operator")),
             "{elected}"
         );
@@ -105,7 +105,7 @@ fn leaders_step_down_and_every_node_says_so_itself() {
         .iter()
         .find(|change| change["term"] == moved["new_term"] && change["leader"] == json!(other))
         .unwrap_or_else(|| panic!("{moved} is not in {history}"));
-    assert_eq!(taken["why"], "operator", "{history}");
+    assert_eq!(taken["cause"], "operator", "{history}");
     three.finish();
 }
 
@@ -129,7 +129,7 @@ fn transfers_that_cannot_be_are_refused_with_a_reason() {
     let unknown = transfer(&three, "9", &["--yes"]);
     assert_eq!(told(&unknown, "NOT_A_VOTER"), blocked);
     let leads = transfer(&three, &leader.to_string(), &["--yes"]);
-    assert_eq!(told(&leads, "LEADS_ALREADY"), blocked);
+    assert_eq!(told(&leads, "ALREADY_LEADER"), blocked);
     let other = leader % 3 + 1;
     let stale = transfer(
         &three,
@@ -181,7 +181,7 @@ fn nothing_is_handed_to_a_replica_that_lags() {
     };
     let led = hand_to("1");
     assert!(
-        led.code == 0 || led.stderr.contains("LEADS_ALREADY"),
+        led.code == 0 || led.stderr.contains("ALREADY_LEADER"),
         "{led:?}"
     );
     three.cluster.node(3).pause().expect("a running node");
@@ -219,7 +219,7 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
     ];
     let moved = three.run(&line);
     assert!(
-        moved.code == 0 || moved.stderr.contains("LEADS_ALREADY"),
+        moved.code == 0 || moved.stderr.contains("ALREADY_LEADER"),
         "{moved:?}"
     );
     let created = three.run(&["topic", "create", "many", "-p", "30", "-r", "3", "--yes"]);
@@ -271,7 +271,8 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
         "{led:?}"
     );
     let history = three.data(&["raft", "history", "--count", "1000", "-o", "json"]);
-    let put_down_to_it = |change: &Value| change["why"] == "suspected" && change["because_of"] == 2;
+    let put_down_to_it =
+        |change: &Value| change["cause"] == "suspected" && change["cause_node"] == 2;
     let changes = history["changes"].as_array().expect("changes").clone();
     assert!(changes.iter().any(put_down_to_it), "{history}");
     three.cluster.node_mut(2).begin().unwrap();
@@ -420,7 +421,7 @@ fn a_node_with_a_full_disk_leads_nothing_that_others_could() {
     loaded.expect("two of three nodes have room");
     assert_eq!(leaders_of(&three, "orders").get(&1), None);
     let history = three.data(&["raft", "history", "-o", "json"]);
-    let is_told = |change: &Value| change["why"] == "storage" && change["because_of"] == 1;
+    let is_told = |change: &Value| change["cause"] == "storage" && change["cause_node"] == 1;
     let mut changes = history["changes"].as_array().expect("changes").iter();
     assert!(changes.any(is_told), "{history}");
     three.finish();

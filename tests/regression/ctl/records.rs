@@ -61,7 +61,7 @@ fn topics_are_made_changed_described_and_deleted() {
         .unwrap()
         .clone();
     assert_eq!(
-        (&retention["value"], &retention["from"]),
+        (&retention["value"], &retention["source"]),
         (&json!("2000000"), &json!("topic"))
     );
     let wrong = three.run(&[

@@ -131,7 +131,7 @@ fn nodes_and_clusters_come_back_from_snapshots() {
     );
     let verified = three.data(&["snapshot", "verify", name, "-o", "json"]);
     assert_eq!(
-        (&verified["sound"], &verified["sha256"]),
+        (&verified["valid"], &verified["sha256"]),
         (&json!(true), &made[1].1["sha256"])
     );
     let copy = three.dir.path().join("copy.snap").display().to_string();
@@ -148,7 +148,7 @@ fn nodes_and_clusters_come_back_from_snapshots() {
     damage(&three, 3, third);
     let damaged = three.run(&["snapshot", "verify", third, "-o", "json"]);
     assert_eq!(
-        (damaged.code, &damaged.json()["data"]["sound"]),
+        (damaged.code, &damaged.json()["data"]["valid"]),
         (10, &json!(false))
     );
     let listed = three.snapshots(&["snapshot", "list", "--node", "3"]);
@@ -208,7 +208,7 @@ fn a_wiped_node_comes_back(three: &mut Three, copy: &str) {
     let led_by_it = || {
         let moved = three.run(&transfer);
         // It may already be the leader, as it is one of the preferred leaders.
-        (moved.code == 0 || moved.stderr.contains("LEADS_ALREADY")).then_some(())
+        (moved.code == 0 || moved.stderr.contains("ALREADY_LEADER")).then_some(())
     };
     wait::until("the restored node leads", CHANGE_BOUND, led_by_it).unwrap();
     assert_eq!(three.records(), before);

@@ -31,10 +31,10 @@ fn members_come_and_go_and_the_quorum_is_told() {
         (&json!(0), &json!(1))
     );
     assert_eq!(replicas(&three).len(), 3);
-    assert_eq!(told(&member("add", &third, "orders/0")), "VOTES_ALREADY");
+    assert_eq!(told(&member("add", &third, "orders/0")), "ALREADY_VOTER");
     assert_eq!(
         told(&member("promote", &third, "orders/0")),
-        "VOTES_ALREADY"
+        "ALREADY_VOTER"
     );
     for node in held.iter().map(ToString::to_string) {
         let removed = member("remove", &node, "orders/0").data();
@@ -48,10 +48,10 @@ fn members_come_and_go_and_the_quorum_is_told() {
     let leader = meta(&three)["leader"].as_u64().expect("a leader");
     let voter = leader % 3 + 1;
     let other = voter.to_string();
-    assert_eq!(told(&member("add", &other, "meta")), "VOTES_ALREADY");
+    assert_eq!(told(&member("add", &other, "meta")), "ALREADY_VOTER");
     let demoted = member("remove", &other, "meta").data();
     assert_eq!(demoted["verified"], true, "{demoted}");
-    assert_eq!(told(&member("add", &other, "meta")), "LEARNS_ALREADY");
+    assert_eq!(told(&member("add", &other, "meta")), "ALREADY_LEARNER");
     wait::until("a learner", CHANGE_BOUND, || {
         let views = meta(&three)["views"].clone();
         let learns = |view: &Value| {
@@ -131,7 +131,7 @@ fn settings(three: &Three) {
     let of_node = three.data(&["config", "get", "--node", "2", "node.id", "-o", "json"]);
     let node_id = of_node["settings"][0].clone();
     assert_eq!(
-        (&node_id["value"], &node_id["from"]),
+        (&node_id["value"], &node_id["source"]),
         (&json!("2"), &json!("environment"))
     );
     let late = three.run(&[
@@ -154,7 +154,7 @@ fn settings(three: &Three) {
     logged.unwrap();
     let level = three.data(&["config", "get", "--node", "2", "log.level", "-o", "json"]);
     assert_eq!(level["settings"][0]["value"], "debug");
-    assert_eq!(level["settings"][0]["from"], "operator");
+    assert_eq!(level["settings"][0]["source"], "operator");
     let set = [
         "config",
         "set",

@@ -147,7 +147,7 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
     // With three nodes for three replicas, no node can be drained; the command would report the same.
     screen.keys(&[":", "drain 1", "Enter"]);
     screen.await_text("a refusal", |text| {
-        text.contains("Refused: drain node 1") && text.contains("NO_ROOM")
+        text.contains("Refused: drain node 1") && text.contains("NOT_ENOUGH_NODES")
     });
     screen.keys(&["Escape"]);
     screen.await_text("a closed plan", |text| !text.contains("Refused"));

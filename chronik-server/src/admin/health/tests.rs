@@ -10,13 +10,13 @@ fn wanted() -> BTreeMap<GroupUid, Wanted> {
     let wanted = Wanted {
         name: "orders/0".to_owned(),
         nodes: [1, 2, 3].map(NodeId).to_vec(),
-        coming: Vec::new(),
-        going: Vec::new(),
+        adding: Vec::new(),
+        removing: Vec::new(),
     };
     BTreeMap::from([(GROUP, wanted)])
 }
 
-fn snapshot(node: u64, role: &str, term: u64, leader: Option<u64>) -> NodeWords {
+fn snapshot(node: u64, role: &str, term: u64, leader: Option<u64>) -> NodeReport {
     let progress = |node_id| Progress {
         node_id,
         active: true,
@@ -36,7 +36,7 @@ fn snapshot(node: u64, role: &str, term: u64, leader: Option<u64>) -> NodeWords 
         },
         ..RaftView::default()
     };
-    NodeWords {
+    NodeReport {
         status: Some(NodeStatus {
             node_id: node,
             ready: true,
@@ -55,7 +55,7 @@ fn problems(words: &Words<'_>) -> Vec<String> {
     groups(&wanted(), words, None).remove(0).problems
 }
 
-fn row(node_id: u64, snapshot: Option<&NodeWords>) -> NodeRow {
+fn row(node_id: u64, snapshot: Option<&NodeReport>) -> NodeRow {
     NodeRow {
         node_id,
         reachable: snapshot.is_some(),
@@ -96,11 +96,11 @@ fn the_newest_election_is_told_as_those_who_noticed_it_know_it() {
     let knows = |node, term, leader, why: &str| {
         let mut words = snapshot(node, "follower", term, Some(leader));
         words.replicas[0].last_election = Some(LeaderChanged {
-            noticed_by: node,
+            observed_by: node,
             group_id: GROUP.0,
             term,
             leader: Some(leader),
-            why: why.to_owned(),
+            cause: why.to_owned(),
             ..LeaderChanged::default()
         });
         words
@@ -119,7 +119,7 @@ fn the_newest_election_is_told_as_those_who_noticed_it_know_it() {
     let election = group.last_election.unwrap();
     assert_eq!((election.term, election.leader), (7, Some(3)));
     assert_eq!(
-        (&*election.group, &*election.why),
+        (&*election.group, &*election.cause),
         ("orders/0", "suspected")
     );
 }
@@ -223,7 +223,7 @@ fn a_move_is_no_problem_and_hides_none() {
     let mut wanted = wanted();
     let moving = wanted.get_mut(&GROUP).unwrap();
     moving.nodes = [4, 2, 3].map(NodeId).to_vec();
-    (moving.coming, moving.going) = (vec![NodeId(4)], vec![NodeId(1)]);
+    (moving.adding, moving.removing) = (vec![NodeId(4)], vec![NodeId(1)]);
     let mut one = snapshot(1, "leader", 7, Some(1));
     let others = [2, 3].map(|node| snapshot(node, "follower", 7, Some(1)));
     let learner = snapshot(4, "learner", 7, Some(1));
@@ -236,7 +236,7 @@ fn a_move_is_no_problem_and_hides_none() {
     };
     let view = one.replicas[0].view.as_mut().unwrap();
     view.progress.push(copies);
-    let problems = |one: &NodeWords, second: Result<(), &'static str>| {
+    let problems = |one: &NodeReport, second: Result<(), &'static str>| {
         let words = Words::from([
             (NodeId(1), Ok(one)),
             (NodeId(2), second.map(|()| &others[0])),

@@ -71,7 +71,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         "ts": taken_at,
         "cluster_id": view.cluster_id,
         "chronikctl": env!("CARGO_PKG_VERSION"),
-        "asked_node": view.asked_node,
+        "queried_node": view.queried_node,
         "files": written.files,
         "withheld": written.withheld,
     });

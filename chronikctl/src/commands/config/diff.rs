@@ -34,7 +34,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         Kind::Chronik => by_admin(session, args.all).await?,
         Kind::Kafka => by_kafka(session, args.all).await?,
     };
-    let silent = diff.silent_nodes.iter();
+    let silent = diff.unreachable_nodes.iter();
     let warnings = silent.map(|node| Warning {
         code: "NODE_UNREACHABLE".to_owned(),
         message: format!("node {node} does not answer: its settings are missing"),
@@ -68,7 +68,7 @@ async fn by_admin(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
 async fn by_kafka(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
     let mut kafka = session.own_kafka().await?;
     let mut answers: BTreeMap<u64, Values> = BTreeMap::new();
-    let mut silent_nodes = Vec::new();
+    let mut unreachable_nodes = Vec::new();
     for broker in kafka.nodes() {
         let node = u64::try_from(broker).unwrap_or_default();
         match of_broker(&mut kafka, broker).await {
@@ -77,7 +77,7 @@ async fn by_kafka(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
                 let pairs = pairs.map(|setting| (setting.name, setting.value));
                 answers.insert(node, pairs.collect());
             }
-            Err(_) => silent_nodes.push(node),
+            Err(_) => unreachable_nodes.push(node),
         }
     }
     let mut settings = compare(&answers);
@@ -85,7 +85,7 @@ async fn by_kafka(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
     Ok(ConfigDiff {
         cluster_id: kafka.cluster_id,
         nodes: answers.keys().copied().collect(),
-        silent_nodes,
+        unreachable_nodes,
         settings,
     })
 }

@@ -74,7 +74,7 @@ fn chosen(settings: Vec<Setting>, args: &Args) -> Result<Vec<Setting>, Failure> 
     }
     let is_wanted = |setting: &Setting| {
         let is_named = args.names.is_empty() || args.names.contains(&setting.name);
-        let is_changed = !args.changed || setting.from != "default";
+        let is_changed = !args.changed || setting.source != "default";
         is_named && is_changed
     };
     Ok(settings.into_iter().filter(is_wanted).collect())
@@ -170,14 +170,14 @@ fn setting(config: DescribeConfigsResourceResult) -> Setting {
         name: config.name.to_string(),
         default: default.map_or_else(|| value.clone(), |default| default.to_string()),
         value,
-        from: from.to_owned(),
+        source: from.to_owned(),
         change: if config.read_only {
             "restart"
         } else {
             "nothing"
         }
         .to_owned(),
-        about: String::new(),
+        description: String::new(),
     }
 }
 
@@ -193,7 +193,7 @@ pub(crate) fn told(cluster_id: &str, of: &Of<'_>, settings: Vec<Setting>) -> Ans
     ];
     let mut table = Table::new(&columns);
     for setting in &settings {
-        let from = match setting.from.as_str() {
+        let from = match setting.source.as_str() {
             "default" => Cell::toned(Tone::Dim, "default"),
             from => Cell::toned(Tone::Good, from),
         };
@@ -204,7 +204,7 @@ pub(crate) fn told(cluster_id: &str, of: &Of<'_>, settings: Vec<Setting>) -> Ans
             some(&setting.default),
             from,
             some(&setting.change),
-            some(&setting.about),
+            some(&setting.description),
         ]);
     }
     let settings = Settings {

@@ -243,7 +243,7 @@ fn unknown_lives(of: &Evidence, group: &RaftGroup, leader: &RaftView) -> Option<
         "its life {}, and node {node} lives its {}.",
         ended.incarnation, lives[&node]
     );
-    let cause = Cause::new("ENDED_LIFE", message).with([said]);
+    let cause = Cause::new("STALE_INCARNATION", message).with([said]);
     Some(cause.next(format!("chronikctl wait caught-up {name}")))
 }
 
@@ -254,7 +254,7 @@ fn about_elections(of: &Evidence) -> Vec<Cause> {
     let mut by_group: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     let lately = changes.iter().filter(|change| change.at_ms >= since);
     // Changes requested by an operator are not a problem.
-    for change in lately.filter(|change| change.leader.is_some() && change.why != "operator") {
+    for change in lately.filter(|change| change.leader.is_some() && change.cause != "operator") {
         by_group
             .entry(&change.group)
             .or_default()
@@ -333,9 +333,9 @@ fn about_moves(of: &Evidence) -> Vec<Cause> {
     for operation in &of.operations.operations {
         let id = operation.operation_id;
         let stuck = operation
-            .moves
+            .reassignments
             .iter()
-            .filter(|one| !one.waits_for.is_empty());
+            .filter(|one| !one.waiting_for.is_empty());
         let stuck: Vec<_> = stuck.collect();
         let (done, all) = (operation.done, operation.partitions);
         if stuck.is_empty() {
@@ -345,7 +345,7 @@ fn about_moves(of: &Evidence) -> Vec<Cause> {
             continue;
         }
         let shown = stuck.iter().take(MOST_EXAMPLES);
-        let shown = shown.map(|one| format!("{}: {}", one.group, one.waits_for));
+        let shown = shown.map(|one| format!("{}: {}", one.group, one.waiting_for));
         let message = format!(
             "{} of operation {id} held up",
             plural(stuck.len() as u64, "move")
@@ -427,15 +427,15 @@ fn about_process(node: u64, own: &OfNode) -> Vec<Cause> {
         causes.push(cause.next(format!("chronikctl api get node/log-digest node_id={node}")));
     }
     for (level, code) in [("ERROR", "LOG_ERRORS"), ("WARN", "LOG_WARNINGS")] {
-        let complaints = own.digest.complaints.iter();
-        let complaints: Vec<_> = complaints.filter(|one| one.level == level).collect();
-        if complaints.is_empty() {
+        let summaries = own.digest.summaries.iter();
+        let summaries: Vec<_> = summaries.filter(|one| one.level == level).collect();
+        if summaries.is_empty() {
             continue;
         }
-        let lines: u64 = complaints.iter().map(|one| one.count).sum();
-        let places = plural(complaints.len() as u64, "kind");
+        let lines: u64 = summaries.iter().map(|one| one.count).sum();
+        let places = plural(summaries.len() as u64, "kind");
         let message = format!("node {node} logged {lines} lines of {places}");
-        let shown = complaints.iter().take(MOST_EXAMPLES).map(|one| {
+        let shown = summaries.iter().take(MOST_EXAMPLES).map(|one| {
             let last = clock::rfc3339(one.last_at_ms);
             format!(
                 "{}x, last {last}: {} {}",
@@ -459,7 +459,7 @@ fn percent(part: u64, whole: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use chronik_admin::v1::{
-        Clocks, Complaint, LeaderChanged, LogDigest, NodeClock, NodeRow, NodeStatus, Progress,
+        Clocks, LeaderChanged, LogDigest, LogSummary, NodeClock, NodeRow, NodeStatus, Progress,
         SettingDiff, System,
     };
 
@@ -547,7 +547,7 @@ mod tests {
         evidence.view.nodes[1].status.as_mut().unwrap().cluster_id = "c-2".to_owned();
         assert_eq!(
             codes(&evidence),
-            ["OTHER_CLUSTER", "TERMS_APART", "ENDED_LIFE"]
+            ["OTHER_CLUSTER", "TERMS_APART", "STALE_INCARNATION"]
         );
     }
 
@@ -558,14 +558,14 @@ mod tests {
             at_ms,
             group: "orders/0".to_owned(),
             leader: Some(1),
-            why: why.to_owned(),
+            cause: why.to_owned(),
             ..LeaderChanged::default()
         };
         evidence.history.changes = (1..=5).map(|at| change(at, "suspected")).collect();
         let clock = |node_id, ahead_ms| NodeClock {
             node_id,
             ahead_ms: Some(ahead_ms),
-            uncertain_ms: Some(1),
+            uncertainty_ms: Some(1),
             ..NodeClock::default()
         };
         evidence.clocks = Clocks {
@@ -585,11 +585,11 @@ mod tests {
                 ..System::default()
             },
             digest: LogDigest {
-                complaints: vec![Complaint {
+                summaries: vec![LogSummary {
                     level: "ERROR".to_owned(),
                     message: "the log stalls".to_owned(),
                     count: 3,
-                    ..Complaint::default()
+                    ..LogSummary::default()
                 }],
                 ..LogDigest::default()
             },

@@ -58,12 +58,12 @@ pub(crate) fn of_itself(row: &NodeRow, view: &ClusterView) -> Vec<Cause> {
 fn silent(row: &NodeRow, view: &ClusterView) -> Cause {
     let node = row.node_id;
     let why = row.error.clone().into_iter();
-    let since = row.silent_ms.map(duration_ms);
-    let since = since.map(|since| format!("node {} heard nothing for {since}", view.asked_node));
+    let since = row.unreachable_ms.map(duration_ms);
+    let since = since.map(|since| format!("node {} heard nothing for {since}", view.queried_node));
     let statuses = view.nodes.iter().filter_map(|row| row.status.as_ref());
     let others = statuses.flat_map(|status| {
-        let sees = status.sees.iter().filter(|sight| sight.node_id == node);
-        sees.map(|sight| match sight.alive {
+        let peers = status.peers.iter().filter(|sight| sight.node_id == node);
+        peers.map(|sight| match sight.alive {
             true => format!(
                 "node {} hears it: the network between nodes is cut",
                 status.node_id
@@ -71,7 +71,8 @@ fn silent(row: &NodeRow, view: &ClusterView) -> Cause {
             false => format!("node {} does not hear it either", status.node_id),
         })
     });
-    let others = others.filter(|line| !line.starts_with(&format!("node {} does", view.asked_node)));
+    let others =
+        others.filter(|line| !line.starts_with(&format!("node {} does", view.queried_node)));
     let cause = Cause::new("NODE_UNREACHABLE", format!("node {node} does not answer"));
     let cause = cause.with(why.chain(since).chain(others));
     cause.next(format!("look at the process and the log of node {node}"))
@@ -104,7 +105,7 @@ fn own_words(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
         let mut silent = view.nodes.iter().filter(|row| !row.reachable);
         silent.any(|row| row.node_id == node)
     };
-    let deaf = status.sees.iter();
+    let deaf = status.peers.iter();
     let deaf = deaf.filter(|sight| !sight.alive && !is_silent(sight.node_id));
     causes.extend(deaf.map(|sight| {
         let other = sight.node_id;
@@ -136,19 +137,19 @@ fn behind(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
 
 #[cfg(test)]
 mod tests {
-    use chronik_admin::v1::{Progress, RaftGroup, RaftView, Sight};
+    use chronik_admin::v1::{PeerLiveness, Progress, RaftGroup, RaftView};
 
     use super::*;
 
     #[test]
     fn a_silent_node_is_told_by_those_that_answer() {
-        let sees = |node_id, alive| NodeRow {
+        let peers = |node_id, alive| NodeRow {
             node_id,
             reachable: true,
             status: Some(NodeStatus {
                 node_id,
                 ready: true,
-                sees: vec![Sight {
+                peers: vec![PeerLiveness {
                     node_id: 3,
                     alive,
                     since_ms: Some(900),
@@ -160,13 +161,13 @@ mod tests {
         let gone = NodeRow {
             node_id: 3,
             error: Some("it is not connected".to_owned()),
-            silent_ms: Some(900),
+            unreachable_ms: Some(900),
             drained: true,
             ..NodeRow::default()
         };
         let view = ClusterView {
-            asked_node: 1,
-            nodes: vec![sees(1, false), sees(2, true), gone.clone()],
+            queried_node: 1,
+            nodes: vec![peers(1, false), peers(2, true), gone.clone()],
             ..ClusterView::default()
         };
         let groups = RaftStatus {

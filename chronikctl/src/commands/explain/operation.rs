@@ -1,6 +1,6 @@
 //! `chronikctl explain operation`: what each unfinished partition reassignment is waiting for.
 
-use chronik_admin::v1::MoveState;
+use chronik_admin::v1::ReassignmentProgress;
 
 use super::{Cause, Explanation, told};
 use crate::commands::rebalance::{self, listed};
@@ -25,22 +25,26 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
             operation.done,
             plural(operation.partitions, "partition")
         ),
-        causes: operation.moves.iter().map(|one| moving(id, one)).collect(),
+        causes: operation
+            .reassignments
+            .iter()
+            .map(|one| moving(id, one))
+            .collect(),
     };
     Ok(told(&list.cluster_id, &explanation))
 }
 
 /// Explains why a partition's reassignment is still in progress.
-pub(super) fn moving(operation: u64, one: &MoveState) -> Cause {
+pub(super) fn moving(operation: u64, one: &ReassignmentProgress) -> Cause {
     let (from, to) = (listed(&one.from), listed(&one.to));
     let mut evidence = Vec::new();
     let copied = one.entries_done.zip(one.entries_total);
-    if let Some((done, total)) = copied.filter(|_| !one.coming.is_empty()) {
-        let nodes = listed(&one.coming);
+    if let Some((done, total)) = copied.filter(|_| !one.adding.is_empty()) {
+        let nodes = listed(&one.adding);
         evidence.push(format!("node {nodes} has copied {done} of {total} entries"));
     }
-    if !one.waits_for.is_empty() {
-        evidence.push(format!("it waits: {}", one.waits_for));
+    if !one.waiting_for.is_empty() {
+        evidence.push(format!("it waits: {}", one.waiting_for));
     }
     let message = format!("{} moves from {from} to {to}", one.group);
     let cause = Cause::new("MOVES", message).with(evidence);

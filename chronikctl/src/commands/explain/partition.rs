@@ -60,18 +60,21 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
         let mut rows = view.nodes.iter();
         let row = rows.find(|row| row.node_id == silent.node_id)?;
         let (node, why) = (row.node_id, row.error.as_deref().unwrap_or("it is silent"));
-        let since = row.silent_ms.map(duration_ms);
+        let since = row.unreachable_ms.map(duration_ms);
         let since =
-            since.map(|since| format!("node {} heard nothing for {since}", view.asked_node));
+            since.map(|since| format!("node {} heard nothing for {since}", view.queried_node));
         let cause = Cause::new("NODE_UNREACHABLE", format!("node {node} does not answer"));
         let cause = cause.with([why.to_owned()].into_iter().chain(since));
         Some(cause.next(format!("chronikctl explain node {node}")))
     });
-    let moves = operations.iter().flat_map(|operation| {
-        let own = operation.moves.iter().filter(|one| one.group == group.name);
+    let reassignments = operations.iter().flat_map(|operation| {
+        let own = operation
+            .reassignments
+            .iter()
+            .filter(|one| one.group == group.name);
         own.map(|one| operation::moving(operation.operation_id, one))
     });
-    problems.chain(silent).chain(moves).collect()
+    problems.chain(silent).chain(reassignments).collect()
 }
 
 /// A damaged replica is replaced only while a sound one leads: otherwise it may be the best copy there is.
@@ -118,7 +121,7 @@ fn sentence(problem: &str, group: &RaftGroup) -> String {
 
 #[cfg(test)]
 mod tests {
-    use chronik_admin::v1::{MoveState, NodeRow, RaftView};
+    use chronik_admin::v1::{NodeRow, RaftView, ReassignmentProgress};
 
     use super::*;
 
@@ -139,23 +142,23 @@ mod tests {
             ..RaftGroup::default()
         };
         let cluster = ClusterView {
-            asked_node: 1,
+            queried_node: 1,
             nodes: vec![NodeRow {
                 node_id: 2,
                 error: Some("it is not connected".to_owned()),
-                silent_ms: Some(12_300),
+                unreachable_ms: Some(12_300),
                 ..NodeRow::default()
             }],
             ..ClusterView::default()
         };
         let operation = Operation {
             operation_id: 9,
-            moves: vec![MoveState {
+            reassignments: vec![ReassignmentProgress {
                 group: "orders/0".to_owned(),
                 from: vec![1, 2, 3],
                 to: vec![1, 2, 4],
-                waits_for: "the group has no leader".to_owned(),
-                ..MoveState::default()
+                waiting_for: "the group has no leader".to_owned(),
+                ..ReassignmentProgress::default()
             }],
             ..Operation::default()
         };

@@ -37,7 +37,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let mut plan = Plan::new(session, &cluster_id, format!("delete group {group}"));
     let members = described.members.len();
     plan.check(
-        "GROUP_EMPTY",
+        "GROUP_NOT_EMPTY",
         members == 0,
         format!("group {group} has {members} members"),
     );

@@ -55,7 +55,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     );
     let members = described.members.len();
     plan.check(
-        "GROUP_EMPTY",
+        "GROUP_NOT_EMPTY",
         members == 0,
         format!(
             "group {} has {members} members, and only one without any can be moved",

@@ -36,7 +36,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     );
     plan.look_with = "chronikctl node list".to_owned();
     plan.check(
-        "STILL_HOLDS",
+        "NODE_HAS_REPLICAS",
         holds == 0,
         match holds {
             0 => "the node holds no replica".to_owned(),

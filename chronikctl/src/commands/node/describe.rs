@@ -19,7 +19,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let row = list::find(&view, args.node)?;
     let Some(status) = &row.status else {
         let why = row.error.as_deref().unwrap_or("it does not answer");
-        let silent = row.silent_ms.map(duration_ms);
+        let silent = row.unreachable_ms.map(duration_ms);
         let silent = silent.map_or(String::new(), |silent| format!("; silent for {silent}"));
         return Err(Failure::new(
             Code::Unreachable,
@@ -89,7 +89,7 @@ fn facts(row: &NodeRow, status: &NodeStatus) -> Table {
     }
     fact("catalog", format!("version {}", status.catalog_version));
     fact("log level", status.log_level.clone());
-    if let Some(ms) = row.answered_in_ms {
+    if let Some(ms) = row.response_time_ms {
         fact("answered in", duration_ms(ms));
     }
     table
@@ -102,7 +102,7 @@ fn sights(status: &NodeStatus) -> Table {
         Column::text("since"),
     ];
     let mut table = Table::new(&columns);
-    for sight in &status.sees {
+    for sight in &status.peers {
         let state = match sight.alive {
             true => Cell::toned(Tone::Good, "alive"),
             false => Cell::toned(Tone::Bad, "SILENT"),

@@ -1,7 +1,7 @@
 //! `chronikctl node drain` and `undrain`: move all replicas off a node and keep new ones away, or give it its share
 //! again.
 
-use chronik_admin::v1::{DrainMark, MoveState};
+use chronik_admin::v1::{DrainMark, ReassignmentProgress};
 
 use crate::cli::Consent;
 use crate::commands::rebalance::carry::{self, Order};
@@ -59,14 +59,15 @@ async fn carry_out(
         node_id: args.node,
         drained,
     };
-    let is_done = is_marked && wanted.moves.is_empty();
+    let is_done = is_marked && wanted.reassignments.is_empty();
     if is_done && !args.consent.dry_run {
         // Plans count replicas that are being moved away as gone, but they are still on the node.
-        let leaves = |one: &MoveState| drained && one.going.contains(&args.node);
+        let leaves = |one: &ReassignmentProgress| drained && one.removing.contains(&args.node);
         loop {
             let running = status::operations(session, None).await?.operations;
             let mut running = running.into_iter();
-            let Some(operation) = running.find(|known| known.moves.iter().any(leaves)) else {
+            let Some(operation) = running.find(|known| known.reassignments.iter().any(leaves))
+            else {
                 break;
             };
             let answer = carry::finish(session, operation, &args.max_wait).await?;

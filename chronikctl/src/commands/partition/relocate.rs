@@ -96,8 +96,8 @@ async fn act(
         let left = deadline.saturating_duration_since(Instant::now());
         let now = replicas(kafka, topic, *number).await?;
         let mut moving = moves::read(kafka).await?.into_iter();
-        let moves = moving.any(|one| one.topic == *topic && one.partition == *number);
-        if now == args.to && !moves {
+        let reassignments = moving.any(|one| one.topic == *topic && one.partition == *number);
+        if now == args.to && !reassignments {
             break misplaced(kafka, args).await?;
         }
         if args.no_wait || left.is_zero() {
@@ -156,8 +156,8 @@ async fn operation_of(
         .collect();
     // The responding node may only know of an earlier reassignment.
     let is_it = |operation: &Operation| {
-        let mut moves = operation.moves.iter();
-        moves.any(|one| one.group == group && one.to == to)
+        let mut reassignments = operation.reassignments.iter();
+        reassignments.any(|one| one.group == group && one.to == to)
     };
     let mut found = list.operations.into_iter().filter(is_it);
     Ok(found.next().filter(|_| list.cluster_id == cluster_id))

@@ -61,7 +61,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         note("no changes of leaders");
     }
     answer.tables.push(table);
-    let silent = history.silent_nodes.iter();
+    let silent = history.unreachable_nodes.iter();
     answer.warnings = silent.map(|node| warning(*node)).collect();
     Ok(answer)
 }
@@ -75,13 +75,13 @@ fn warning(node: u64) -> Warning {
 
 /// Returns the cause of a leader change.
 pub(super) fn why(change: &LeaderChanged) -> Cell {
-    match (change.why.as_str(), change.because_of) {
+    match (change.cause.as_str(), change.cause_node) {
         ("", _) => Cell::none(),
         ("operator", _) => "an operator asked for it".into(),
         ("preferred", _) => "the preferred node was back".into(),
         ("leaderless", _) => "no leader".into(),
         ("suspected", Some(node)) => format!("node {node} did not answer").into(),
-        ("moved", Some(node)) => format!("its replica leaves node {node}").into(),
+        ("reassigned", Some(node)) => format!("its replica leaves node {node}").into(),
         ("stopping", Some(node)) => format!("node {node} stopped").into(),
         ("storage", Some(node)) => format!("node {node} could not write").into(),
         (other, _) => other.into(),
@@ -99,6 +99,6 @@ fn row(change: &LeaderChanged) -> Vec<Cell> {
         },
         Cell::maybe(change.leaderless_ms.map(duration_ms)),
         why(change),
-        change.noticed_by.into(),
+        change.observed_by.into(),
     ]
 }

@@ -162,7 +162,7 @@ async fn is_over(
     let group = look_at(session, &change.group).await?;
     match (consists_of(&group, wanted), change.operation_id) {
         // The catalog is updated last.
-        (true, Some(id)) => Ok(carry::look(session, id).await?.moves.is_empty()),
+        (true, Some(id)) => Ok(carry::look(session, id).await?.reassignments.is_empty()),
         (is_so, _) => Ok(is_so),
     }
 }

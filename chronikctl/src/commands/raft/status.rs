@@ -97,7 +97,7 @@ fn headline(status: &RaftStatus) -> (Tone, String) {
     };
     let line = format!(
         "{healthy}/{total} groups healthy   nodes {reachable}/{nodes}   (asked node {})",
-        status.asked_node
+        status.queried_node
     );
     (tone, line)
 }
@@ -110,7 +110,7 @@ fn silent(status: &RaftStatus) -> Vec<Warning> {
             message: format!(
                 "node {} does not answer node {}: {}",
                 node.node_id,
-                status.asked_node,
+                status.queried_node,
                 node.error.as_deref().unwrap_or_default()
             ),
         })

@@ -21,7 +21,7 @@ pub(super) async fn run(session: &Session, args: &GoBack) -> Result<Answer, Fail
         "{} partitions that have arrived stay where they are",
         present.done
     ));
-    for one in &present.moves {
+    for one in &present.reassignments {
         plan.change(format!("{}: back to {}", one.group, listed(&one.from)));
     }
     let request = order_about(args.operation, &plan);

@@ -46,7 +46,7 @@ pub(crate) async fn out(
     consent: &Consent,
 ) -> Result<Answer, Failure> {
     let wanted = &ordered.wanted;
-    if wanted.moves.is_empty() && ordered.mark.is_none() {
+    if wanted.reassignments.is_empty() && ordered.mark.is_none() {
         return Ok(told(wanted, session.settings.printer.is_for_people()));
     }
     let (client, view) = node::view(session).await?;
@@ -63,7 +63,7 @@ pub(crate) async fn out(
     let request = plan.clone();
     let act = async {
         let operation = order(&client, &ordered, &request, false).await?;
-        let answer = match wanted.moves.is_empty() {
+        let answer = match wanted.reassignments.is_empty() {
             true => {
                 let answer = status::only(session, Vec::new()).await?;
                 match max_wait.no_wait {
@@ -152,7 +152,7 @@ pub(crate) async fn finish(
         note(&format!("chronikctl rebalance wait {id}"));
         return status::only(session, vec![operation]).await;
     }
-    if !operation.moves.is_empty() {
+    if !operation.reassignments.is_empty() {
         note(&format!(
             "operation {id} is under way, with or without this command"
         ));
@@ -184,7 +184,7 @@ pub(crate) async fn watch(
     loop {
         pace.note(begun.elapsed(), &newest);
         progress.show(&pace.line(&newest));
-        let is_done = newest.moves.is_empty();
+        let is_done = newest.reassignments.is_empty();
         if is_done || begun.elapsed() >= within {
             progress.end();
             let catalog_version = newest.catalog_version;
@@ -227,7 +227,7 @@ async fn order(
     dry_run: bool,
 ) -> Result<Operation, Failure> {
     let request = ApplyRequest {
-        moves: ordered.wanted.moves.clone(),
+        reassignments: ordered.wanted.reassignments.clone(),
         expect: Some(Expect {
             cluster_id: Some(ordered.wanted.cluster_id.clone()),
             term: None,
@@ -250,20 +250,23 @@ fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
         .collect();
     check_targets(plan, &gets, view);
     plan.change(summary(wanted));
-    if !wanted.moves.is_empty() {
+    if !wanted.reassignments.is_empty() {
         plan.change("every partition keeps as many voters as it has, all the time");
     }
-    let moves = wanted.moves.iter();
-    list(plan, moves.map(|one| (&one.group, &one.from, &one.to)));
+    let reassignments = wanted.reassignments.iter();
+    list(
+        plan,
+        reassignments.map(|one| (&one.group, &one.from, &one.to)),
+    );
 }
 
 /// Lists partitions with their source and target replicas, truncated to a readable length.
 pub(super) fn list<'a>(
     plan: &mut Plan,
-    moves: impl ExactSizeIterator<Item = (&'a String, &'a Vec<u64>, &'a Vec<u64>)>,
+    reassignments: impl ExactSizeIterator<Item = (&'a String, &'a Vec<u64>, &'a Vec<u64>)>,
 ) {
-    let more = moves.len().saturating_sub(MOST_LINES);
-    for (group, from, to) in moves.take(MOST_LINES) {
+    let more = reassignments.len().saturating_sub(MOST_LINES);
+    for (group, from, to) in reassignments.take(MOST_LINES) {
         plan.change(format!("{group}: {} -> {}", listed(from), listed(to)));
     }
     if more > 0 {
@@ -274,9 +277,9 @@ pub(super) fn list<'a>(
 /// Checks that the operation has unfinished reassignments.
 pub(super) fn check_under_way(plan: &mut Plan, present: &Operation) {
     plan.check(
-        "NOTHING_UNDER_WAY",
-        !present.moves.is_empty(),
-        match present.moves.len() {
+        "OPERATION_COMPLETE",
+        !present.reassignments.is_empty(),
+        match present.reassignments.len() {
             0 => "everything has arrived already".to_owned(),
             count => format!("{} under way", plural(count as u64, "partition")),
         },

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use chronik_admin::v1::{Move, MoveCheck, PlacementPlan, Verification};
+use chronik_admin::v1::{PlacementPlan, Reassignment, ReassignmentCheck, Verification};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -89,7 +89,7 @@ pub(crate) fn told(
     found: &Verification,
     fresh: Option<&PlacementPlan>,
 ) -> Answer {
-    let mut differences: Vec<Difference> = found.moves.iter().filter_map(moved).collect();
+    let mut differences: Vec<Difference> = found.reassignments.iter().filter_map(moved).collect();
     let fits = differences.is_empty();
     // If partitions have moved, the layout differs, and a fresh plan would say nothing about this one.
     if let Some(fresh) = fresh.filter(|_| fits) {
@@ -129,26 +129,28 @@ pub(crate) fn told(
 }
 
 /// Returns a difference if the partition is not where the plan found it.
-fn moved(one: &MoveCheck) -> Option<Difference> {
-    let is_there = one.present == one.from && one.operation_id.is_none();
+fn moved(one: &ReassignmentCheck) -> Option<Difference> {
+    let is_there = one.current == one.from && one.operation_id.is_none();
     (!is_there).then(|| Difference {
         group: one.group.clone(),
         kind: Kind::Moved,
         from: one.from.clone(),
         to: one.to.clone(),
-        present: one.present.clone(),
+        present: one.current.clone(),
         message: one.message.clone(),
     })
 }
 
 /// Returns the differences between two plans for the same layout.
 fn against(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference> {
-    let by_name = |plan: &'_ PlacementPlan| -> BTreeMap<String, Move> {
-        let moves = plan.moves.iter();
-        moves.map(|one| (one.group.clone(), one.clone())).collect()
+    let by_name = |plan: &'_ PlacementPlan| -> BTreeMap<String, Reassignment> {
+        let reassignments = plan.reassignments.iter();
+        reassignments
+            .map(|one| (one.group.clone(), one.clone()))
+            .collect()
     };
     let (old, new) = (by_name(plan), by_name(fresh));
-    let differs = |kind: Kind, one: &Move, message: String| Difference {
+    let differs = |kind: Kind, one: &Reassignment, message: String| Difference {
         group: one.group.clone(),
         kind,
         from: one.from.clone(),

@@ -35,13 +35,13 @@ impl Pace {
     pub(crate) fn note(&mut self, now: Duration, operation: &Operation) {
         // A reassignment that is no longer listed is complete.
         for (name, copied) in &mut self.seen {
-            if !operation.moves.iter().any(|one| one.group == *name) {
+            if !operation.reassignments.iter().any(|one| one.group == *name) {
                 copied.entries = copied.entries_total;
                 copied.bytes = copied.bytes_total;
             }
         }
         // If a partition's leader is unreachable, keep the last known progress.
-        for one in &operation.moves {
+        for one in &operation.reassignments {
             if let Some((entries, entries_total)) = one.entries_done.zip(one.entries_total) {
                 let copied = Copied {
                     entries,
@@ -105,7 +105,7 @@ impl Pace {
     pub(crate) fn line(&self, operation: &Operation) -> String {
         let (id, done, partitions) = (operation.operation_id, operation.done, operation.partitions);
         let mut line = format!("operation {id}: {done}/{}", plural(partitions, "partition"));
-        if operation.moves.is_empty() {
+        if operation.reassignments.is_empty() {
             return line;
         }
         let copied = bytes(self.sum(|copied| copied.bytes));
@@ -122,11 +122,11 @@ impl Pace {
         }
         if let Some(silence) = self.stalled() {
             let causes = operation
-                .moves
+                .reassignments
                 .iter()
-                .filter(|one| !one.waits_for.is_empty());
+                .filter(|one| !one.waiting_for.is_empty());
             let cause = causes
-                .map(|one| format!("{}: {}", one.group, one.waits_for))
+                .map(|one| format!("{}: {}", one.group, one.waiting_for))
                 .next();
             line.push_str(&stalled(silence, cause));
         }
@@ -140,25 +140,25 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
-    use chronik_admin::v1::MoveState;
+    use chronik_admin::v1::ReassignmentProgress;
 
     use super::*;
 
-    fn operation(done: u64, entries_done: u64, waits_for: &str) -> Operation {
-        let one = MoveState {
+    fn operation(done: u64, entries_done: u64, waiting_for: &str) -> Operation {
+        let one = ReassignmentProgress {
             group: "orders/0".to_owned(),
             entries_total: Some(1000),
             entries_done: Some(entries_done),
             bytes_total: Some(10 << 20),
             bytes_done: Some((entries_done << 20) / 100),
-            waits_for: waits_for.to_owned(),
-            ..MoveState::default()
+            waiting_for: waiting_for.to_owned(),
+            ..ReassignmentProgress::default()
         };
         Operation {
             operation_id: 7,
             partitions: 2,
             done,
-            moves: vec![one],
+            reassignments: vec![one],
             ..Operation::default()
         }
     }
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(pace.stalled(), None);
         let over = Operation {
             done: 2,
-            moves: Vec::new(),
+            reassignments: Vec::new(),
             ..silent
         };
         pace.note(Duration::from_secs(14), &over);

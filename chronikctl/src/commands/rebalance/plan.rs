@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use chronik_admin::client::Client;
-use chronik_admin::v1::{Move, NodeShare, PlacementPlan, PlanRequest};
+use chronik_admin::v1::{NodeAssignment, PlacementPlan, PlanRequest, Reassignment};
 
 use crate::exit::Failure;
 use crate::output::{Answer, Cell, Column, Rows, Table, Tone, note, plural};
@@ -88,27 +88,27 @@ pub(crate) async fn fetch(
 /// Renders a plan as text and tables.
 pub(crate) fn told(plan: &PlacementPlan, is_for_people: bool) -> Answer {
     let mut answer = Answer::of("PlacementPlan", &plan.cluster_id, plan);
-    answer.rows = Rows::Of("moves");
+    answer.rows = Rows::Of("reassignments");
     answer.headlines.push((Tone::Strong, summary(plan)));
-    let mut moves = Table::new(&MOVES);
+    let mut reassignments = Table::new(&MOVES);
     let shown = match is_for_people {
         true => MOST_ROWS,
         false => usize::MAX,
     };
-    plan.moves
+    plan.reassignments
         .iter()
         .take(shown)
-        .for_each(|one| moves.row(row(one)));
-    if !plan.moves.is_empty() {
-        answer.tables.push(moves);
+        .for_each(|one| reassignments.row(row(one)));
+    if !plan.reassignments.is_empty() {
+        answer.tables.push(reassignments);
     }
     let mut shares = Table::new(&SHARES);
     plan.nodes
         .iter()
         .for_each(|share| shares.row(share_row(share)));
     answer.tables.push(shares);
-    if plan.moves.len() > shown {
-        let more = plan.moves.len() - shown;
+    if plan.reassignments.len() > shown {
+        let more = plan.reassignments.len() - shown;
         let line = format!("and {} more: -o tsv lists all", plural(more as u64, "move"));
         answer.footers.push((Tone::Dim, line));
     }
@@ -117,11 +117,11 @@ pub(crate) fn told(plan: &PlacementPlan, is_for_people: bool) -> Answer {
 
 /// Summarizes a plan in one sentence.
 pub(crate) fn summary(plan: &PlacementPlan) -> String {
-    let moving = match plan.moving {
+    let moving = match plan.in_progress {
         0 => String::new(),
         count => format!(" ({} under way already)", plural(count, "move")),
     };
-    match plan.moves.len() as u64 {
+    match plan.reassignments.len() as u64 {
         0 => format!("nothing has to move{moving}"),
         partitions => format!(
             "{} change: {} to copy, {} only led by another node{moving}",
@@ -137,7 +137,7 @@ pub(crate) fn listed(nodes: &[u64]) -> String {
     numbers.join(",")
 }
 
-fn row(one: &Move) -> Vec<Cell> {
+fn row(one: &Reassignment) -> Vec<Cell> {
     let copies = one.to.iter().filter(|node| !one.from.contains(node));
     vec![
         one.group.as_str().into(),
@@ -147,7 +147,7 @@ fn row(one: &Move) -> Vec<Cell> {
     ]
 }
 
-fn share_row(share: &NodeShare) -> Vec<Cell> {
+fn share_row(share: &NodeAssignment) -> Vec<Cell> {
     let change = |before: u64, after: u64| match before == after {
         true => before.to_string(),
         false => format!("{before} -> {after}"),

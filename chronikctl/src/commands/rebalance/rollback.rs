@@ -23,7 +23,7 @@ pub(super) async fn run(session: &Session, args: &GoBack) -> Result<Answer, Fail
     };
     // The cluster knows the previous placement, and rejects the request before the confirmation prompt.
     let wanted = order(&client, dry).await?;
-    let gets = wanted.moves.iter();
+    let gets = wanted.reassignments.iter();
     let gets = gets.flat_map(|one| one.to.iter().filter(|node| !one.from.contains(node)));
     let mut gets: Vec<u64> = gets.copied().collect();
     gets.sort_unstable();
@@ -31,7 +31,7 @@ pub(super) async fn run(session: &Session, args: &GoBack) -> Result<Answer, Fail
     carry::check_targets(&mut plan, &gets, &view);
     let count = plural(wanted.partitions, "partition");
     plan.change(format!("{count} to where they were before"));
-    let pairs = wanted.moves.iter();
+    let pairs = wanted.reassignments.iter();
     carry::list(&mut plan, pairs.map(|one| (&one.group, &one.from, &one.to)));
     if let Some(mark) = wanted.mark {
         plan.changes.push(carry::marked(mark, &view));

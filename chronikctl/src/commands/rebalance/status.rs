@@ -1,7 +1,7 @@
 //! `chronikctl rebalance status`: shows the operations in progress, or one operation, which may be complete.
 
 use chronik_admin::client::Client;
-use chronik_admin::v1::{MoveState, Operation, OperationList, OperationsRequest};
+use chronik_admin::v1::{Operation, OperationList, OperationsRequest, ReassignmentProgress};
 
 use super::plan::listed;
 use super::throttle::in_words;
@@ -74,19 +74,19 @@ pub(crate) fn told(list: &OperationList) -> Answer {
     let mut table = Table::new(&COLUMNS);
     for operation in &list.operations {
         let id = operation.operation_id;
-        let (tone, state) = match (operation.moves.is_empty(), operation.paused) {
+        let (tone, state) = match (operation.reassignments.is_empty(), operation.paused) {
             (true, _) => (Tone::Good, "done"),
             (false, true) => (Tone::Warn, "PAUSED"),
             (false, false) => (Tone::Warn, "under way"),
         };
         let count = plural(operation.partitions, "partition");
         let mut line = format!("operation {id}: {state}, {}/{count}", operation.done);
-        if !operation.moves.is_empty() {
+        if !operation.reassignments.is_empty() {
             line.push_str(&format!(", {}", pace(operation)));
         }
         answer.headlines.push((tone, line));
         operation
-            .moves
+            .reassignments
             .iter()
             .for_each(|one| table.row(row(id, one)));
     }
@@ -94,7 +94,7 @@ pub(crate) fn told(list: &OperationList) -> Answer {
     if list
         .operations
         .iter()
-        .all(|operation| operation.moves.is_empty())
+        .all(|operation| operation.reassignments.is_empty())
     {
         answer.tables.clear();
     }
@@ -119,23 +119,23 @@ pub(crate) fn speed(list: &OperationList) -> Option<(Tone, String)> {
 fn pace(operation: &Operation) -> String {
     let (done, total) = (bytes(operation.bytes_done), bytes(operation.bytes_total));
     let mut line = format!("{done} of {total} copied");
-    if let Some(left) = operation.left_ms {
+    if let Some(left) = operation.remaining_ms {
         let rate = bytes(operation.bytes_per_second);
         line.push_str(&format!(" at {rate}/s, {} left", duration_ms(left)));
     }
     line
 }
 
-fn row(id: u64, one: &MoveState) -> Vec<Cell> {
+fn row(id: u64, one: &ReassignmentProgress) -> Vec<Cell> {
     let copied = one.bytes_done.zip(one.bytes_total);
     vec![
         id.into(),
         one.group.as_str().into(),
         listed(&one.from).into(),
         listed(&one.to).into(),
-        listed(&one.coming).into(),
+        listed(&one.adding).into(),
         Cell::maybe(copied.map(|(done, total)| format!("{}/{}", bytes(done), bytes(total)))),
-        match one.waits_for.as_str() {
+        match one.waiting_for.as_str() {
             "" => Cell::none(),
             why => Cell::toned(Tone::Warn, why),
         },

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use chronik_admin::client::Client;
-use chronik_admin::v1::{MoveCheck, PlacementPlan, Verification, VerifyRequest};
+use chronik_admin::v1::{PlacementPlan, ReassignmentCheck, Verification, VerifyRequest};
 
 use super::file;
 use super::plan::listed;
@@ -39,9 +39,9 @@ pub(super) async fn fetch(
 ) -> Result<Verification, Failure> {
     let question = |client: Client| async move {
         let mut placement = client.placement();
-        let moves = plan.moves.clone();
+        let reassignments = plan.reassignments.clone();
         client
-            .bounded(placement.verify(VerifyRequest { moves }))
+            .bounded(placement.verify(VerifyRequest { reassignments }))
             .await
     };
     let (_, found) = session.ask(question).await?;
@@ -51,20 +51,23 @@ pub(super) async fn fetch(
 
 pub(crate) fn told(found: &Verification) -> Answer {
     let mut answer = Answer::of("Verification", &found.cluster_id, found);
-    answer.rows = Rows::Of("moves");
+    answer.rows = Rows::Of("reassignments");
     let count = |state: &str| {
-        let moves = found.moves.iter();
-        moves.filter(|one| one.state == state).count()
+        let reassignments = found.reassignments.iter();
+        reassignments.filter(|one| one.state == state).count()
     };
     let (done, pending, differs) = (count("done"), count("pending"), count("differs"));
-    let total = plural(found.moves.len() as u64, "move");
-    let is_done = done == found.moves.len();
+    let total = plural(found.reassignments.len() as u64, "move");
+    let is_done = done == found.reassignments.len();
     let tone = if is_done { Tone::Good } else { Tone::Warn };
     let line = format!("{done}/{total} done, {pending} pending, {differs} differ");
     answer.headlines.push((tone, line));
     let mut table = Table::new(&COLUMNS);
-    found.moves.iter().for_each(|one| table.row(row(one)));
-    if !found.moves.is_empty() {
+    found
+        .reassignments
+        .iter()
+        .for_each(|one| table.row(row(one)));
+    if !found.reassignments.is_empty() {
         answer.tables.push(table);
     }
     if !is_done {
@@ -73,7 +76,7 @@ pub(crate) fn told(found: &Verification) -> Answer {
     answer
 }
 
-fn row(one: &MoveCheck) -> Vec<Cell> {
+fn row(one: &ReassignmentCheck) -> Vec<Cell> {
     let tone = match one.state.as_str() {
         "done" => Tone::Good,
         "pending" => Tone::Warn,
@@ -84,7 +87,7 @@ fn row(one: &MoveCheck) -> Vec<Cell> {
         Cell::toned(tone, one.state.as_str()),
         listed(&one.from).into(),
         listed(&one.to).into(),
-        listed(&one.present).into(),
+        listed(&one.current).into(),
         one.message.as_str().into(),
     ]
 }

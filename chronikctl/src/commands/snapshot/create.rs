@@ -202,7 +202,7 @@ fn groups(list: &SnapshotList) -> (u64, u64) {
 }
 
 fn is_under_way(list: &SnapshotList) -> bool {
-    files(list).any(|file| file.state == "making")
+    files(list).any(|file| file.state == "creating")
 }
 
 fn is_whole(list: &SnapshotList) -> bool {
@@ -212,7 +212,7 @@ fn is_whole(list: &SnapshotList) -> bool {
 
 /// Describes the node that is holding up completion, and why it is not writing.
 fn in_the_way(newest: &SnapshotList, now: &SnapshotList) -> Option<String> {
-    let is_making = |node: &&SnapshotNode| node.snapshots.iter().any(|it| it.state == "making");
+    let is_making = |node: &&SnapshotNode| node.snapshots.iter().any(|it| it.state == "creating");
     let late = newest.nodes.iter().find(is_making)?.node_id;
     let row = now.nodes.iter().find(|row| row.node_id == late);
     let look = format!("chronikctl explain node {late}");

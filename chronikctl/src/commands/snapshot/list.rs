@@ -90,7 +90,7 @@ fn silent(node: &SnapshotNode) -> Vec<Cell> {
 fn row(node: u64, file: &SnapshotFile, now_ms: u64) -> Vec<Cell> {
     let state = match file.state.as_str() {
         "complete" => Cell::toned(Tone::Good, "complete"),
-        "making" => Cell::from(format!("making {}/{}", file.groups, file.groups_total)),
+        "creating" => Cell::from(format!("creating {}/{}", file.groups, file.groups_total)),
         other => {
             let why = file.error.as_deref().unwrap_or_default();
             Cell::toned(Tone::Bad, format!("{}: {why}", other.to_uppercase()))

@@ -48,7 +48,7 @@ fn told(cluster_id: &str, name: &str, verification: &SnapshotVerification) -> An
         ]);
     }
     answer.tables.push(table);
-    let (tone, line) = match verification.sound {
+    let (tone, line) = match verification.valid {
         true => (
             Tone::Good,
             format!(
@@ -60,7 +60,7 @@ fn told(cluster_id: &str, name: &str, verification: &SnapshotVerification) -> An
         false => (Tone::Bad, format!("{name} cannot be trusted")),
     };
     answer.headlines.push((tone, line));
-    if !verification.sound {
+    if !verification.valid {
         answer.verdict = Verdict::No;
     }
     answer

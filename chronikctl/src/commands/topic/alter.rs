@@ -120,7 +120,7 @@ impl Wanted<'_> {
         let is_reset = self.reset.contains(&present.name);
         match value {
             Some((_, value)) => present.value == *value,
-            None => !is_reset || present.from != "topic",
+            None => !is_reset || present.source != "topic",
         }
     }
 }

@@ -85,7 +85,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let configs = of_topic(&mut kafka, &args.topic).await?;
     let groups = lag::groups(session, &[LAG, BEHIND], true).await;
     let known = groups.as_ref().ok().and_then(Option::as_deref);
-    let set = configs.into_iter().filter(|config| config.from == "topic");
+    let set = configs
+        .into_iter()
+        .filter(|config| config.source == "topic");
     let nodes = |nodes: &[BrokerId]| nodes.iter().map(|node| node.0).collect();
     let partitions = topic.partitions.iter().map(|partition| {
         let index = partition.partition_index;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use chronik_admin::v1::{
-    ClusterEvent, ClusterView, Disk, Health, Leader, MoveState, NodeRow, NodeStatus, Operation,
-    OperationList, Progress, RaftGroup, RaftNode, RaftStatus, RaftView, Reason, Sender, TopicList,
-    TopicSummary,
+    ClusterEvent, ClusterView, Disk, Health, Leader, NodeRow, NodeStatus, Operation, OperationList,
+    Progress, RaftGroup, RaftNode, RaftStatus, RaftView, Reason, ReassignmentProgress, Sender,
+    TopicList, TopicSummary,
 };
 use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -42,7 +42,7 @@ fn node(id: u64, is_there: bool) -> NodeRow {
     NodeRow {
         node_id: id,
         reachable: is_there,
-        answered_in_ms: is_there.then_some(0),
+        response_time_ms: is_there.then_some(0),
         kafka_address: format!("127.0.0.1:909{id}"),
         error: (!is_there).then(|| "it is not connected".to_owned()),
         status: is_there.then_some(status),
@@ -170,11 +170,11 @@ pub(super) fn data(groups: u64, is_whole: bool) -> Data {
             operations: vec![Operation {
                 operation_id: 77,
                 partitions: 1,
-                moves: vec![MoveState {
+                reassignments: vec![ReassignmentProgress {
                     group: "orders/2".to_owned(),
                     from: vec![1, 2, 3],
                     to: vec![4, 2, 3],
-                    waits_for: "node 4 does not answer".to_owned(),
+                    waiting_for: "node 4 does not answer".to_owned(),
                     ..copied(420)
                 }],
                 ..Operation::default()
@@ -185,13 +185,13 @@ pub(super) fn data(groups: u64, is_whole: bool) -> Data {
 }
 
 /// A reassignment that has copied this many of a thousand entries of one MiB each.
-pub(super) fn copied(entries_done: u64) -> MoveState {
-    MoveState {
+pub(super) fn copied(entries_done: u64) -> ReassignmentProgress {
+    ReassignmentProgress {
         entries_total: Some(1_000),
         entries_done: Some(entries_done),
         bytes_total: Some(1_000 << 20),
         bytes_done: Some(entries_done << 20),
-        ..MoveState::default()
+        ..ReassignmentProgress::default()
     }
 }
 
@@ -213,7 +213,7 @@ pub(super) fn with(data: Data, screen: Screen) -> State {
     state.update(Event::News(News::Happened(vec![
         happened(
             NOW_MS - 5_000,
-            "NODE_SILENT",
+            "NODE_UNREACHABLE",
             None,
             "node 3 does not answer",
         ),
@@ -320,20 +320,20 @@ fn join(data: &mut Data) {
             ..RaftView::default()
         });
     }
-    let one = |group: &str, entries_done: u64, waits_for: &str| MoveState {
+    let one = |group: &str, entries_done: u64, waiting_for: &str| ReassignmentProgress {
         group: group.to_owned(),
         from: vec![1, 2, 3],
         to: vec![4, 2, 3],
-        coming: vec![4],
-        going: vec![1],
-        waits_for: waits_for.to_owned(),
+        adding: vec![4],
+        removing: vec![1],
+        waiting_for: waiting_for.to_owned(),
         ..copied(entries_done)
     };
     data.operations.operations[0] = Operation {
         operation_id: 77,
         partitions: 5,
         done: 3,
-        moves: vec![
+        reassignments: vec![
             one("orders/2", 420, "the throttle of node 2"),
             one("orders/5", 0, "its turn on node 2"),
         ],
@@ -383,7 +383,7 @@ pub(super) fn page(weather: Weather, screen: Screen) -> State {
             .operations
             .operations
             .iter_mut()
-            .flat_map(|one| &mut one.moves)
+            .flat_map(|one| &mut one.reassignments)
         {
             let done = one.entries_done.unwrap_or(0) + look;
             let done = copied(done.saturating_sub(LOOKS));

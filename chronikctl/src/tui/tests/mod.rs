@@ -6,7 +6,7 @@ mod frames;
 
 use std::time::Duration;
 
-use chronik_admin::v1::{MoveState, OperationList};
+use chronik_admin::v1::{OperationList, ReassignmentProgress};
 use proptest::prelude::*;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::style::Modifier;
@@ -36,7 +36,7 @@ Overview  3 rows
       3  UNREACHABLE          -           -            -      -          -        -  127.0.0.1:9093
 Recent events
   18:55:36.000  LEADER_CHANGED  orders/1: node 2 leads in term 7, node 3 did before
-  18:55:35.000  NODE_SILENT     node 3 does not answer
+  18:55:35.000  NODE_UNREACHABLE     node 3 does not answer
 ";
     let shown = snapshot::text(&frame(&state, 100, 24));
     let shown: Vec<&str> = shown.lines().filter(|line| !line.is_empty()).collect();
@@ -213,7 +213,7 @@ fn moves_say_how_far_how_fast_and_what_they_wait_for() {
     for second in 1..=4 {
         let mut later = data(4, true);
         later.at_ms += second * 1000;
-        later.operations.operations[0].moves[0] = MoveState {
+        later.operations.operations[0].reassignments[0] = ReassignmentProgress {
             group: "orders/2".to_owned(),
             ..copied(420 + second * 10)
         };
@@ -227,8 +227,8 @@ fn moves_say_how_far_how_fast_and_what_they_wait_for() {
     );
     let mut silent = data(4, true);
     silent.at_ms += 30_000;
-    silent.operations.operations[0].moves[0].entries_done = Some(460);
-    silent.operations.operations[0].moves[0].bytes_done = Some(460 << 20);
+    silent.operations.operations[0].reassignments[0].entries_done = Some(460);
+    silent.operations.operations[0].reassignments[0].bytes_done = Some(460 << 20);
     state.update(Event::News(News::Polled(Box::new(silent))));
     let shown = text(&state);
     assert!(

@@ -138,9 +138,9 @@ fn node_config(request: NodeConfigRequest) -> NodeConfig {
         name: name.to_owned(),
         value: value.to_owned(),
         default: default.to_owned(),
-        from: from.to_owned(),
+        source: from.to_owned(),
         change: change.to_owned(),
-        about: "What it is for.".to_owned(),
+        description: "What it is for.".to_owned(),
     };
     NodeConfig {
         node_id: request.node_id.unwrap_or(1),
@@ -174,7 +174,7 @@ fn clocks(world: &World) -> Clocks {
             reachable: true,
             now_ms: Some(THEN_MS),
             ahead_ms: Some(if node == 2 && world.is_hurt() { 900 } else { 0 }),
-            uncertain_ms: Some(2),
+            uncertainty_ms: Some(2),
             ..NodeClock::default()
         },
         false => NodeClock {
@@ -185,13 +185,13 @@ fn clocks(world: &World) -> Clocks {
     };
     Clocks {
         cluster_id: CLUSTER.to_owned(),
-        asked_node: 1,
+        queried_node: 1,
         nodes: NODES.into_iter().map(clock).collect(),
     }
 }
 
 fn log_digest(world: &World, node: u64) -> LogDigest {
-    let complaint = Complaint {
+    let complaint = LogSummary {
         level: "WARN".to_owned(),
         target: "chronik_server::peer::link".to_owned(),
         message: "the node is suspected".to_owned(),
@@ -202,7 +202,7 @@ fn log_digest(world: &World, node: u64) -> LogDigest {
     };
     LogDigest {
         node_id: node,
-        complaints: if world.is_hurt() {
+        summaries: if world.is_hurt() {
             vec![complaint]
         } else {
             Vec::new()
@@ -258,22 +258,22 @@ pub(super) fn find(world: &World, name: &str) -> Result<RaftGroup, AdminError> {
 fn history(world: &World) -> RaftHistory {
     let change = LeaderChanged {
         at_ms: THEN_MS,
-        noticed_by: 1,
+        observed_by: 1,
         group_id: 1024,
         group: "orders/0".to_owned(),
         term: 7,
         leader: Some(1),
         leaderless_ms: Some(310),
-        why: "suspected".to_owned(),
-        because_of: Some(3),
+        cause: "suspected".to_owned(),
+        cause_node: Some(3),
     };
     let asked_for = LeaderChanged {
         at_ms: THEN_MS + 60_000,
         term: 8,
         leader: Some(2),
         leaderless_ms: Some(4),
-        why: "operator".to_owned(),
-        because_of: None,
+        cause: "operator".to_owned(),
+        cause_node: None,
         ..change.clone()
     };
     let is_moved = world.has_changed("Raft.StepDown") || world.has_changed("Raft.Transfer");
@@ -281,8 +281,8 @@ fn history(world: &World) -> RaftHistory {
     changes.extend(is_moved.then_some(asked_for));
     RaftHistory {
         cluster_id: CLUSTER.to_owned(),
-        asked_node: 1,
-        silent_nodes: NODES
+        queried_node: 1,
+        unreachable_nodes: NODES
             .into_iter()
             .filter(|node| !world.answers(*node))
             .collect(),
@@ -421,7 +421,7 @@ fn config_diff(world: &World, request: ConfigDiffRequest) -> ConfigDiff {
     settings.retain(|setting| request.all || setting.differs);
     ConfigDiff {
         cluster_id: CLUSTER.to_owned(),
-        silent_nodes: NODES
+        unreachable_nodes: NODES
             .into_iter()
             .filter(|node| !world.answers(*node))
             .collect(),
@@ -440,7 +440,7 @@ fn group_lags() -> GroupLags {
             behind: 2,
             ..GroupLag::default()
         }],
-        silent_nodes: Vec::new(),
+        unreachable_nodes: Vec::new(),
     }
 }
 

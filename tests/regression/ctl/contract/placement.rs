@@ -1,9 +1,10 @@
 //! Replica placement in a fake cluster, and its one in-progress operation.
 
 use chronik_admin::v1::{
-    ApplyRequest, Move, MoveCheck, MoveState, NodeRemoved, NodeShare, Operation, OperationList,
-    OperationRequest, OperationsRequest, PlacementPlan, PlanRequest, RemoveNodeRequest, Throttle,
-    ThrottleRequest, Verification, VerifyRequest,
+    ApplyRequest, NodeAssignment, NodeRemoved, Operation, OperationList, OperationRequest,
+    OperationsRequest, PlacementPlan, PlanRequest, Reassignment, ReassignmentCheck,
+    ReassignmentProgress, RemoveNodeRequest, Throttle, ThrottleRequest, Verification,
+    VerifyRequest,
 };
 use chronik_admin::{AdminError, Code};
 
@@ -35,7 +36,7 @@ fn plan(world: &World, request: PlanRequest) -> Outcome {
         );
     }
     let is_done = world.has_changed("Placement.Apply");
-    let share = |node: u64| NodeShare {
+    let share = |node: u64| NodeAssignment {
         node_id: node,
         reachable: world.answers(node),
         replicas_before: match (node, is_done) {
@@ -47,11 +48,11 @@ fn plan(world: &World, request: PlanRequest) -> Outcome {
         preferred_before: 1,
         preferred_after: 1,
         drained: node == 2 && world.has_changed("drained 2"),
-        ..NodeShare::default()
+        ..NodeAssignment::default()
     };
-    let moves = match (is_done, request.goal.as_str()) {
+    let reassignments = match (is_done, request.goal.as_str()) {
         (true, _) => Vec::new(),
-        _ => vec![Move {
+        _ => vec![Reassignment {
             group: "orders/0".to_owned(),
             from: vec![1, 2],
             to: vec![1, 3],
@@ -62,15 +63,15 @@ fn plan(world: &World, request: PlanRequest) -> Outcome {
         catalog_version: 30,
         goal: request.goal,
         node_id,
-        copies: moves.len() as u64,
-        moves,
+        copies: reassignments.len() as u64,
+        reassignments,
         nodes: NODES.into_iter().map(share).collect(),
         ..PlacementPlan::default()
     })
 }
 
 fn apply(world: &World, request: ApplyRequest) -> Outcome {
-    if request.moves.iter().any(|one| one.from != [1, 2]) {
+    if request.reassignments.iter().any(|one| one.from != [1, 2]) {
         let message = "the layout has changed: orders/0 is on [1, 2], not on [2, 3]";
         return Err(AdminError::new(Code::Stale, message).hint("chronikctl rebalance plan"));
     }
@@ -86,17 +87,17 @@ fn apply(world: &World, request: ApplyRequest) -> Outcome {
 }
 
 fn operation(id: u64, is_over: bool) -> Operation {
-    let moves = match is_over {
+    let reassignments = match is_over {
         true => Vec::new(),
-        false => vec![MoveState {
+        false => vec![ReassignmentProgress {
             group: "orders/0".to_owned(),
             from: vec![1, 2],
             to: vec![1, 3],
-            coming: vec![3],
-            going: vec![2],
+            adding: vec![3],
+            removing: vec![2],
             entries_total: Some(100),
             entries_done: Some(40),
-            waits_for: "node 3 does not answer".to_owned(),
+            waiting_for: "node 3 does not answer".to_owned(),
             bytes_total: Some(4_000),
             bytes_done: Some(1_600),
         }],
@@ -109,7 +110,7 @@ fn operation(id: u64, is_over: bool) -> Operation {
         entries_done: if is_over { 100 } else { 40 },
         bytes_total: if is_over { 0 } else { 4_000 },
         bytes_done: if is_over { 0 } else { 1_600 },
-        moves,
+        reassignments,
         catalog_version: 30,
         ..Operation::default()
     }
@@ -152,15 +153,15 @@ fn paused(is_paused: bool) -> Operation {
 }
 
 fn roll_back(world: &World, request: OperationRequest) -> Outcome {
-    let way_back = MoveState {
+    let way_back = ReassignmentProgress {
         group: "orders/0".to_owned(),
         from: vec![1, 3],
         to: vec![1, 2],
-        ..MoveState::default()
+        ..ReassignmentProgress::default()
     };
     let planned = Operation {
         partitions: 1,
-        moves: vec![way_back],
+        reassignments: vec![way_back],
         ..Operation::default()
     };
     let back = match request.dry_run {
@@ -184,17 +185,17 @@ fn throttle(world: &World, request: ThrottleRequest) -> Outcome {
 
 /// `orders/0` is on nodes 1 and 2, and nothing else is known.
 fn verify(request: VerifyRequest) -> Verification {
-    let check = |wanted: Move| {
+    let check = |wanted: Reassignment| {
         let (state, message) = match (&*wanted.from, &*wanted.to) {
             (_, [1, 2]) => ("done", "it is where the plan wants it"),
             ([1, 2], _) => ("pending", "not begun"),
             _ => ("differs", "it is on 1,2"),
         };
-        MoveCheck {
+        ReassignmentCheck {
             group: wanted.group,
             from: wanted.from,
             to: wanted.to,
-            present: vec![1, 2],
+            current: vec![1, 2],
             state: state.to_owned(),
             operation_id: None,
             message: message.to_owned(),
@@ -203,7 +204,7 @@ fn verify(request: VerifyRequest) -> Verification {
     Verification {
         cluster_id: CLUSTER.to_owned(),
         catalog_version: 30,
-        moves: request.moves.into_iter().map(check).collect(),
+        reassignments: request.reassignments.into_iter().map(check).collect(),
     }
 }
 

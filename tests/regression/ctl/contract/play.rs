@@ -186,7 +186,7 @@ impl Stage {
                 "kind": "PlacementPlan", "v": 1,
                 "data": {
                     "cluster_id": CLUSTER, "catalog_version": 20, "goal": "balance",
-                    "moves": [{ "group": "orders/0", "from": from, "to": to }], "copies": 1,
+                    "reassignments": [{ "group": "orders/0", "from": from, "to": to }], "copies": 1,
                 },
             })
         };

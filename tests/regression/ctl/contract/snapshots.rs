@@ -63,7 +63,7 @@ fn node(world: &World, node_id: u64, snapshots: Vec<SnapshotFile>) -> SnapshotNo
 fn listed(nodes: Vec<SnapshotNode>) -> SnapshotList {
     SnapshotList {
         cluster_id: CLUSTER.to_owned(),
-        asked_node: 1,
+        queried_node: 1,
         nodes,
     }
 }
@@ -120,7 +120,7 @@ fn verify(request: SnapshotVerifyRequest) -> Outcome {
     said(SnapshotVerification {
         node_id: request.node_id,
         snapshot_id: request.snapshot_id,
-        sound: true,
+        valid: true,
         checks: vec![
             check("FORMAT", "version 1"),
             check("CHECKSUMS", "every block has its own"),

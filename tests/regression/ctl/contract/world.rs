@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use chronik_admin::v1::{
     ClusterView, Disk, Health as Verdict, Lag, Leader, LeaderChanged, NodeRow, NodeStatus,
-    Progress, RaftGroup, RaftNode, RaftStatus, RaftView, Reason, Sight,
+    PeerLiveness, Progress, RaftGroup, RaftNode, RaftStatus, RaftView, Reason,
 };
 
 use super::play::CLUSTER;
@@ -158,8 +158,8 @@ impl World {
         let listeners = self.listeners(node);
         let leads = PARTITIONS.iter().filter(|it| self.leader(it) == Some(node));
         let leaders = leads.count() as u64 + u64::from(node == 2);
-        let sees = NODES.into_iter().filter(|other| *other != node);
-        let sees = sees.map(|other| Sight {
+        let peers = NODES.into_iter().filter(|other| *other != node);
+        let peers = peers.map(|other| PeerLiveness {
             node_id: other,
             alive: self.answers(other),
             since_ms: Some(12_300),
@@ -186,7 +186,7 @@ impl World {
             }),
             resident_bytes: 20 << 20,
             log_level: "info".to_owned(),
-            sees: sees.collect(),
+            peers: peers.collect(),
             now_ms: THEN_MS,
             produced_records: 117,
             produced_bytes: 11_700,
@@ -206,13 +206,13 @@ impl World {
         match self.answers(node) {
             true => NodeRow {
                 reachable: true,
-                answered_in_ms: Some(0),
+                response_time_ms: Some(0),
                 status: Some(self.status(node)),
                 ..row
             },
             false => NodeRow {
                 error: Some("it is not connected".to_owned()),
-                silent_ms: Some(12_300),
+                unreachable_ms: Some(12_300),
                 ..row
             },
         }
@@ -234,7 +234,7 @@ impl World {
         });
         ClusterView {
             cluster_id: CLUSTER.to_owned(),
-            asked_node: 1,
+            queried_node: 1,
             catalog_version: 30,
             metadata_leader: Some(Leader {
                 node_id: Some(2),
@@ -380,14 +380,14 @@ impl World {
             term: Some(term),
             last_election: leader.map(|leader| LeaderChanged {
                 at_ms: THEN_MS,
-                noticed_by: leader,
+                observed_by: leader,
                 group_id: partition.group,
                 group: name.clone(),
                 term,
                 leader: Some(leader),
                 leaderless_ms: Some(310),
-                why: "suspected".to_owned(),
-                because_of: Some(DEAD),
+                cause: "suspected".to_owned(),
+                cause_node: Some(DEAD),
             }),
             name,
             views: partition.replicas.iter().map(|node| view(*node)).collect(),
@@ -421,7 +421,7 @@ impl World {
         };
         RaftStatus {
             cluster_id: CLUSTER.to_owned(),
-            asked_node: 1,
+            queried_node: 1,
             total_groups: groups.len() as u64,
             healthy_groups: healthy.count() as u64,
             nodes: NODES.into_iter().map(node).collect(),
