@@ -135,8 +135,6 @@ config_table! {
         io: IoMode = "auto", change Restart;
         /// Maximum size of a WAL frame, which is the most that one fsync makes durable.
         frame_max: Size = "4MiB", range "2MiB" to "64MiB", change Restart;
-        /// Maximum time a produce request is delayed to share an fsync with the requests that usually arrive with it. The delay grows with CPU load.
-        gather_max: Duration = "10ms", range "0s" to "100ms", change Restart;
         /// Maximum time to wait for more records before a small frame is written.
         linger_max: Duration = "100us", range "0s" to "10ms", change Restart;
     }

@@ -10,7 +10,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use imbl::OrdMap;
 
 /// Apache Kafka takes as long to notice that a broker is gone.
-const LISTED_FOR: Duration = Duration::from_secs(9);
+const ADVERTISED_AFTER_FAILURE: Duration = Duration::from_secs(9);
 
 /// One published state of the cluster as this node knows it.
 #[derive(Clone, Debug, Default)]
@@ -69,7 +69,7 @@ impl View {
     }
 
     /// Returns the time until which leaders may change because a node just failed.
-    pub fn unrest_until(&self) -> Option<Instant> {
+    pub fn failover_deadline(&self) -> Option<Instant> {
         let until = self.failover_pending.values().copied().max();
         until.filter(|until| Instant::now() < *until)
     }
@@ -82,34 +82,34 @@ impl View {
                 .get(node)
                 .is_some_and(|until| now < *until)
         };
-        let is_there =
+        let is_available =
             |node: &&NodeId| !is_failover_pending(node) && !self.unreachable.contains_key(node);
         let holders = partition.holders();
         let leader = self.leader(partition.group).node;
         leader.as_ref().is_none_or(is_failover_pending)
-            && 2 * holders.iter().filter(is_there).count() > holders.len()
+            && 2 * holders.iter().filter(is_available).count() > holders.len()
     }
 
     /// Whether this node cannot reach a majority of the metadata voters.
-    pub fn is_cut_off(&self) -> bool {
+    pub fn is_isolated(&self) -> bool {
         let voters = &self.catalog.meta_voters;
-        let away = voters
+        let unreachable = voters
             .iter()
             .filter(|node| self.unreachable.contains_key(node));
-        2 * away.count() >= voters.len().max(1)
+        2 * unreachable.count() >= voters.len().max(1)
     }
 
     /// Returns the nodes that clients can reach, plus those that failed recently: librdkafka forgets the new leader of
     /// a partition if the old one leaves the broker list in the same response. A node that sees no majority is probably
     /// isolated itself and lists all nodes: clients that learned only of it would never find the others.
-    pub fn present_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
-        let is_cut_off = self.is_cut_off();
+    pub fn advertised_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+        let is_isolated = self.is_isolated();
         let nodes = self.catalog.nodes.values();
         let is_lost = |node| {
             let since = self.unreachable.get(node);
-            since.is_some_and(|since| since.elapsed() >= LISTED_FOR)
+            since.is_some_and(|since| since.elapsed() >= ADVERTISED_AFTER_FAILURE)
         };
-        nodes.filter(move |node| is_cut_off || !is_lost(&node.id))
+        nodes.filter(move |node| is_isolated || !is_lost(&node.id))
     }
 }
 
@@ -130,7 +130,7 @@ impl GroupStatus {
     }
 
     /// Whether all replicas of the group are in sync.
-    pub(crate) fn is_complete(&self) -> bool {
+    pub(crate) fn is_fully_replicated(&self) -> bool {
         let lagging = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
         lagging.is_empty()
     }
@@ -165,7 +165,7 @@ mod tests {
     const GROUP: GroupUid = GroupUid(1024);
 
     /// Three voters, and one partition replicated on them and led by node 1.
-    fn led() -> (View, Partition) {
+    fn three_node_view() -> (View, Partition) {
         let nodes = [1, 2, 3].map(NodeId);
         let mut view = View::default();
         view.catalog.meta_voters = nodes.to_vec();
@@ -196,16 +196,16 @@ mod tests {
     }
 
     #[test]
-    fn who_is_cut_off_names_all_nodes_and_others_only_those_that_are_there() {
-        let (mut view, _) = led();
+    fn an_isolated_node_advertises_all_nodes_and_others_only_reachable_ones() {
+        let (mut view, _) = three_node_view();
         let ids = |view: &View| {
-            let nodes = view.present_nodes();
+            let nodes = view.advertised_nodes();
             nodes.map(|node| node.id.0).collect::<Vec<_>>()
         };
         let now = Instant::now();
         view.unreachable.insert(NodeId(1), now);
         assert_eq!(ids(&view), [1, 2, 3]);
-        let long_ago = now - LISTED_FOR;
+        let long_ago = now - ADVERTISED_AFTER_FAILURE;
         view.unreachable.insert(NodeId(1), long_ago);
         assert_eq!(ids(&view), [2, 3]);
         view.unreachable.insert(NodeId(2), long_ago);
@@ -213,12 +213,12 @@ mod tests {
     }
 
     #[test]
-    fn heirs_are_expected_where_they_can_be_elected_and_not_for_ever() {
-        let (mut view, partition) = led();
-        assert!(view.unrest_until().is_none() && !view.awaits_leader(&partition));
+    fn a_new_leader_is_awaited_only_with_a_quorum_and_until_the_deadline() {
+        let (mut view, partition) = three_node_view();
+        assert!(view.failover_deadline().is_none() && !view.awaits_leader(&partition));
         let soon = Instant::now() + Duration::from_secs(60);
         view.failover_pending.insert(NodeId(1), soon);
-        assert!(view.unrest_until() == Some(soon) && view.awaits_leader(&partition));
+        assert!(view.failover_deadline() == Some(soon) && view.awaits_leader(&partition));
         let status = Arc::clone(&view.groups[&GROUP]);
         status.publish(2, Some(NodeId(2)));
         assert!(!view.awaits_leader(&partition));
@@ -231,6 +231,6 @@ mod tests {
         // A connection that broke long ago does not indicate a failover.
         status.publish(4, Some(NodeId(1)));
         view.failover_pending.insert(NodeId(1), Instant::now());
-        assert!(view.unrest_until().is_none() && !view.awaits_leader(&partition));
+        assert!(view.failover_deadline().is_none() && !view.awaits_leader(&partition));
     }
 }

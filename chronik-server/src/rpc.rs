@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use crate::admin::Desk;
 use crate::broker::{Broker, Quorum, QuorumMember};
 use crate::peer::{GroupMessage, Inbox, Liveness, Peers};
-use crate::shard::{CleanLog, LeaderAndIsr, LostEntries, ShardHandle};
+use crate::shard::{CleanLog, LeaderAndIsr, LostEntries, NodeUpdate, ShardRouter};
 use crate::telemetry::metrics::Metrics;
 
 /// The random id of a data directory: it distinguishes a wiped node from its earlier self.
@@ -126,7 +126,7 @@ pub struct PeerRequestHandler {
 }
 
 struct Services {
-    shard: ShardHandle,
+    shard: ShardRouter,
     broker: Broker,
     desk: Arc<Desk>,
 }
@@ -147,7 +147,7 @@ impl PeerRequestHandler {
     }
 
     /// Starts delivering Raft messages and accepting proposals.
-    pub(crate) fn open(&self, shard: ShardHandle, broker: Broker, desk: Arc<Desk>) {
+    pub(crate) fn open(&self, shard: ShardRouter, broker: Broker, desk: Arc<Desk>) {
         // The components are created once per process.
         _ = self.services.set(Services {
             shard,
@@ -164,7 +164,7 @@ impl PeerRequestHandler {
             return;
         };
         let mut untold = self.untold.lock().unwrap_or_else(PoisonError::into_inner);
-        untold.retain(|_, change| !services.shard.liveness(*change));
+        untold.retain(|_, change| !services.shard.report_liveness(*change));
     }
 
     fn standing(&self, peers: u64) -> Reply {
@@ -184,7 +184,7 @@ impl Inbox for PeerRequestHandler {
     fn messages(&self, from: NodeId, mut messages: Vec<GroupMessage>) {
         self.tell_changes();
         if let Some(services) = self.services.get() {
-            services.shard.receive(from, &mut messages, &self.metrics);
+            services.shard.deliver_messages(from, &mut messages);
         }
     }
 
@@ -213,25 +213,25 @@ impl Inbox for PeerRequestHandler {
             let reply = match request {
                 Request::Probe { .. } => unreachable!("it is answered above"),
                 Request::LeaderAndIsr(news) => {
-                    shard.hear(from, news);
+                    shard.deliver_update(from, NodeUpdate::LeaderAndIsr(news));
                     Reply::Taken
                 }
                 Request::Clean(logs) => {
-                    shard.hear_clean(from, logs);
+                    shard.deliver_update(from, NodeUpdate::CleanOffsets(logs));
                     Reply::Taken
                 }
                 Request::Full(is_full) => {
-                    shard.hear_full(from, is_full);
+                    shard.deliver_update(from, NodeUpdate::LeaderIneligible(is_full));
                     Reply::Taken
                 }
                 Request::Damaged(groups) => {
-                    shard.report_damaged(from, groups);
+                    shard.deliver_update(from, NodeUpdate::Damaged(groups));
                     Reply::Taken
                 }
                 Request::Join { directory } => broker.admit(from, directory).await,
                 Request::Propose(proposal) => broker.take(proposal).await,
                 Request::HandTo(wanted) => {
-                    shard.hand_to(wanted);
+                    shard.transfer_to_nodes(wanted);
                     Reply::Taken
                 }
                 Request::Quorum => match broker.quorum_here().await {
@@ -269,7 +269,7 @@ impl Inbox for PeerRequestHandler {
             Liveness::Unreachable(_) => {
                 // If this is lost, Raft detects it by itself, only later.
                 if let Some(services) = self.services.get() {
-                    services.shard.liveness(change);
+                    services.shard.report_liveness(change);
                 }
             }
         }

@@ -29,8 +29,8 @@ use crate::coordinator::CoordinatorHandle;
 use crate::limits;
 use crate::peer::{CallError, Peers};
 use crate::rpc::{Reply, Request};
-use crate::shard::ShardHandle;
-use crate::shard::inspect::{Inspection, Sight};
+use crate::shard::ShardRouter;
+use crate::shard::inspect::{Inspection, NodeLiveness};
 use crate::telemetry::logging::LogControl;
 use crate::telemetry::metrics::Metrics;
 
@@ -88,7 +88,7 @@ pub struct Desk {
 
 /// The components that exist once the log has been read.
 pub(super) struct Services {
-    pub(super) shard: ShardHandle,
+    pub(super) shard: ShardRouter,
     pub(super) broker: Broker,
     pub(super) peers: Peers,
     pub(super) groups: CoordinatorHandle,
@@ -139,7 +139,7 @@ impl Desk {
     /// Attaches the components; from then on, Raft groups and other nodes can be queried.
     pub(crate) fn open(
         &self,
-        shard: ShardHandle,
+        shard: ShardRouter,
         broker: Broker,
         peers: Peers,
         groups: CoordinatorHandle,
@@ -212,9 +212,13 @@ impl Desk {
     }
 
     /// Returns the liveness of the other nodes.
-    pub(super) async fn sights(&self) -> Result<Vec<Sight>, AdminError> {
+    pub(super) async fn sights(&self) -> Result<Vec<NodeLiveness>, AdminError> {
         let busy = || AdminError::new(Code::Overloaded, "the node has too much to do, or stops");
-        self.services()?.shard.sights().await.ok_or_else(busy)
+        self.services()?
+            .shard
+            .node_liveness()
+            .await
+            .ok_or_else(busy)
     }
 
     /// Queries all members concurrently, including this node; an unresponsive one costs its timeout only once.
@@ -263,7 +267,7 @@ impl Desk {
         let services = self.services()?;
         let inspection = self.inspect().await?;
         let is_dead = |node: NodeId| {
-            let mut sights = inspection.sights.iter();
+            let mut sights = inspection.liveness.iter();
             sights.any(|sight| sight.node == node && !sight.is_alive)
         };
         let is_order = matches!(question, Question::CreateSnapshot(_));
@@ -369,7 +373,7 @@ impl Desk {
         Ok(match question {
             Question::Report(_) => Answer::Report(self.snapshot().await?),
             Question::LeaderHold(hold) => {
-                self.services()?.shard.hold(GroupUid(hold.group_id));
+                self.services()?.shard.pin_leader(GroupUid(hold.group_id));
                 Answer::LeaderHold(LeaderHold {})
             }
             Question::History(_) => Answer::History(self.history_here().await?),

@@ -13,7 +13,7 @@ use chronik_core::ids::NodeId;
 
 use super::desk::Desk;
 use crate::broker::GroupError;
-use crate::shard::inspect::Sight;
+use crate::shard::inspect::NodeLiveness;
 
 /// The admin addresses that nodes reported. The lock is held for a single table access.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl AdminEndpoints {
     }
 
     /// Whether a node joined or came back since its address was last fetched.
-    fn is_news(&self, sight: &Sight) -> bool {
+    fn is_news(&self, sight: &NodeLiveness) -> bool {
         let known = self.lock().get(&sight.node).map(|known| known.since);
         sight.is_alive && known.is_none_or(|since| since.elapsed() > sight.since)
     }
@@ -51,7 +51,7 @@ impl AdminEndpoints {
 impl Desk {
     /// Fetches the addresses of nodes that joined or came back. A node that does not respond is retried at the next
     /// poll.
-    pub(super) async fn learn_endpoints(&self, sights: &[Sight]) {
+    pub(super) async fn learn_endpoints(&self, sights: &[NodeLiveness]) {
         for sight in sights.iter().filter(|sight| self.endpoints.is_news(sight)) {
             let question = Question::AdminEndpoint(AdminEndpointRequest {});
             if let Ok(Answer::AdminEndpoint(endpoint)) = self.forward(sight.node, question).await {
@@ -100,7 +100,7 @@ mod tests {
         let endpoints = AdminEndpoints::default();
         let node = NodeId(2);
         let seen = |is_alive, since| {
-            endpoints.is_news(&Sight {
+            endpoints.is_news(&NodeLiveness {
                 node,
                 is_alive,
                 since,

@@ -17,7 +17,7 @@ use super::names::{self, listed};
 use crate::broker::{Broker, Leader, View};
 use crate::clock;
 use crate::limits;
-use crate::shard::inspect::Sight;
+use crate::shard::inspect::NodeLiveness;
 
 /// The newest events, and a notification channel for subscribers that wait for more.
 #[derive(Clone, Debug, Default)]
@@ -162,7 +162,7 @@ impl Picture {
     fn shows(&self, view: &View, signs: &Signs) -> bool {
         let is_as_before = |(uid, group): (&GroupUid, &Group)| {
             let status = view.groups.get(uid);
-            let keeps_up = status.is_none_or(|status| status.is_complete());
+            let keeps_up = status.is_none_or(|status| status.is_fully_replicated());
             keeps_up && group.lagging.is_empty() && group.leader == view.leader(*uid)
         };
         self.signs == *signs
@@ -197,7 +197,7 @@ impl Picture {
 }
 
 impl Signs {
-    pub(super) fn of(sights: &[Sight], refused: Vec<NodeId>) -> Signs {
+    pub(super) fn of(sights: &[NodeLiveness], refused: Vec<NodeId>) -> Signs {
         let silent = sights.iter().filter(|sight| !sight.is_alive);
         Signs {
             silent: silent.map(|sight| sight.node).collect(),

@@ -103,7 +103,7 @@ impl Desk {
             disk: Some(self.disk()),
             resident_bytes: self.metrics.process_now().await.resident_bytes,
             log_level: self.log.level(),
-            peers: inspection.sights.iter().map(sight_of).collect(),
+            peers: inspection.liveness.iter().map(sight_of).collect(),
             now_ms: clock::wall_ms().unsigned_abs(),
             produced_records: self.metrics.produce.records.get(),
             produced_bytes: self.metrics.produce.bytes.get(),
@@ -129,7 +129,7 @@ impl Desk {
     }
 }
 
-fn sight_of(sight: &crate::shard::inspect::Sight) -> PeerLiveness {
+fn sight_of(sight: &crate::shard::inspect::NodeLiveness) -> PeerLiveness {
     PeerLiveness {
         node_id: sight.node.0,
         alive: sight.is_alive,

@@ -92,7 +92,9 @@ impl Desk {
         self.check_cluster(order.expect)?;
         let term = order.expect.and_then(|expect| expect.term);
         let busy = || AdminError::new(Code::Overloaded, "the node has too much to do, or stops");
-        let plan = services.shard.transfer(group, order.to, term, true);
+        let plan = services
+            .shard
+            .transfer_leadership(group, order.to, term, true);
         let plan = plan.await.ok_or_else(busy)?;
         let mut plan = plan.map_err(|refused| self.explain(&name, &refused))?;
         if !order.dry_run {
@@ -100,7 +102,9 @@ impl Desk {
             // only consequence.
             let hold = Question::LeaderHold(LeaderHoldRequest { group_id: group.0 });
             _ = self.forward(plan.to, hold).await;
-            let transfer = services.shard.transfer(group, Some(plan.to), term, false);
+            let transfer = services
+                .shard
+                .transfer_leadership(group, Some(plan.to), term, false);
             let outcome = transfer.await.ok_or_else(busy)?;
             plan = outcome.map_err(|refused| self.explain(&name, &refused))?;
         }
@@ -175,7 +179,7 @@ impl Desk {
             TransferError::Stale { .. } => {
                 AdminError::new(Code::Stale, refused.to_string()).hint(look)
             }
-            TransferError::LeadsAlready(_) => blocked("ALREADY_LEADER").hint(look),
+            TransferError::AlreadyLeader(_) => blocked("ALREADY_LEADER").hint(look),
             TransferError::NotAVoter(_) => blocked("NOT_A_VOTER").hint(look),
             TransferError::Unreachable(_) => {
                 blocked("TARGET_UNREACHABLE").hint("chronikctl node list")
@@ -183,7 +187,9 @@ impl Desk {
             TransferError::Lagging { .. } => blocked("TARGET_LAGGING")
                 .hint("wait until it has caught up, or choose another node"),
             TransferError::Damaged(_) => blocked("TARGET_DAMAGED").hint("chronikctl doctor"),
-            TransferError::NobodyElse => blocked("WOULD_LOSE_QUORUM").hint("chronikctl node list"),
+            TransferError::NoOtherVoter => {
+                blocked("WOULD_LOSE_QUORUM").hint("chronikctl node list")
+            }
             TransferError::InProgress => blocked("OPERATION_RUNNING").hint(look),
         }
     }

@@ -272,7 +272,7 @@ impl SnapshotTask {
     async fn capture(&self, groups: &[GroupUid]) -> Result<(usize, Vec<Part>), MakeError> {
         for _ in 0..SHARD_ATTEMPTS {
             if let Some(captured) = self.sources.shard.capture(groups).await {
-                return Ok((captured.looked_at, captured.parts));
+                return Ok((captured.processed, captured.parts));
             }
             tokio::time::sleep(SHARD_PAUSE).await;
         }

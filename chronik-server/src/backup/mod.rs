@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::broker::Broker;
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
-use crate::shard::{ShardHandle, StateLog};
+use crate::shard::{ShardRouter, StateLog};
 use crate::telemetry::metrics::Metrics;
 use folder::Folder;
 use format::Cause;
@@ -50,7 +50,7 @@ pub(crate) struct Settings {
 /// The node's components that the snapshot task needs.
 pub(crate) struct Sources {
     pub(crate) broker: Broker,
-    pub(crate) shard: ShardHandle,
+    pub(crate) shard: ShardRouter,
     pub(crate) state_log: Arc<StateLog>,
     pub(crate) metrics: Arc<Metrics>,
 }

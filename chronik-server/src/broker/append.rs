@@ -7,7 +7,7 @@ use chronik_core::partition::{Acks, BatchHeader, batch};
 use tokio::sync::oneshot;
 
 use super::{AppendError, Appended, Broker};
-use crate::shard::event::{Append, Event};
+use crate::shard::event::{Append, DataEvent};
 
 /// An in-flight append. Dropping it discards the result but does not cancel the append.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ impl Broker {
     /// Submits a request's batches immediately and in order: the order of calls is the order in the log.
     pub fn append(&self, appends: Appends) {
         if !appends.batches.is_empty() {
-            self.shard.offer(Event::Append(appends.batches));
+            self.shard.send(DataEvent::Append(appends.batches));
         }
     }
 }

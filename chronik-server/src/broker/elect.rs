@@ -48,7 +48,7 @@ impl Broker {
     pub async fn await_unrest(&self, max_wait: Duration) {
         if self.view().catalog.nodes.len() > 1 {
             let mut views = self.view_changes();
-            let goes = views.wait_for(|view| view.unrest_until().is_some());
+            let goes = views.wait_for(|view| view.failover_deadline().is_some());
             let _ = timeout(max_wait, goes).await;
         }
     }
@@ -70,7 +70,7 @@ impl Broker {
                 return;
             }
             let until = view
-                .unrest_until()
+                .failover_deadline()
                 .map_or(end, |until| end.min(until.into()));
             if let Ok(Err(_)) = timeout_at(until, leaders.changed()).await {
                 // The node stops.
@@ -88,7 +88,7 @@ impl Broker {
             }
         }
         if let Some(led_here) = by_leader.remove(&self.settings.node) {
-            self.shard.hand_to(led_here);
+            self.shard.transfer_to_nodes(led_here);
         }
         let calls = by_leader.into_iter().map(|(leader, wanted)| {
             let request = Request::HandTo(wanted).encode();

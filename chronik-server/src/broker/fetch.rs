@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Bounds, Broker, ReadError, ReadPartition, ReadSession, Source};
-use crate::shard::event::{Data, Event, Found, Read, Waiter};
+use crate::shard::event::{Data, DataEvent, Found, Read, Waiter};
 use crate::telemetry::metrics::{FetchPhase, Operation};
 
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +81,7 @@ impl Broker {
             reply,
         };
         let asked_at = Instant::now();
-        self.shard.offer(Event::Read(Box::new(read)));
+        self.shard.send(DataEvent::Read(Box::new(read)));
         let answer = answer.await;
         self.note_phase(FetchPhase::Plan, asked_at);
         answer.unwrap_or_else(|_| {

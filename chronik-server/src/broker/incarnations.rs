@@ -130,7 +130,7 @@ impl Broker {
     }
 
     async fn is_suspected(&self, node: NodeId) -> bool {
-        let sights = self.shard.sights().await.unwrap_or_default();
+        let sights = self.shard.node_liveness().await.unwrap_or_default();
         sights
             .iter()
             .any(|sight| sight.node == node && !sight.is_alive)

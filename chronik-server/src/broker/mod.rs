@@ -33,7 +33,7 @@ pub use offsets::{BatchFound, EpochEnd};
 pub use topics::{CreateRefused, ExtendRefused, MIN_INSYNC_REPLICAS, TopicSpec};
 
 use crate::peer::Peers;
-use crate::shard::ShardHandle;
+use crate::shard::ShardRouter;
 use crate::telemetry::metrics::Metrics;
 
 /// Broker settings, fixed at startup.
@@ -58,7 +58,7 @@ pub struct Settings {
 #[derive(Clone)]
 pub struct Broker {
     settings: Arc<Settings>,
-    shard: ShardHandle,
+    shard: ShardRouter,
     peers: Peers,
     /// The number of the next proposal.
     proposals: Arc<AtomicU64>,
@@ -71,7 +71,7 @@ pub struct Broker {
 impl Broker {
     pub(crate) fn new(
         settings: Settings,
-        shard: ShardHandle,
+        shard: ShardRouter,
         peers: Peers,
         view: watch::Receiver<Arc<View>>,
         leader_changes: watch::Receiver<u64>,

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::{
     Bounds, Broker, Description, GroupError, KeptState, OffsetQuery, ReadError, Source, TrimError,
 };
-use crate::shard::event::{Event, Find, Position};
+use crate::shard::event::{DataEvent, Find, Position, Query};
 
 /// The result of a timestamp lookup: the batch with the matching record.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl Broker {
     /// Drops records below `offset` (-1: all that are committed) and returns the new start of the log.
     pub async fn trim(&self, group: GroupUid, offset: i64) -> Result<i64, TrimError> {
         let (reply, answer) = oneshot::channel();
-        self.shard.offer(Event::Trim {
+        self.shard.send(DataEvent::DeleteRecords {
             group,
             offset,
             reply,
@@ -110,13 +110,13 @@ impl Broker {
     pub async fn describe(&self, groups: Vec<GroupUid>) -> Vec<Option<Description>> {
         let (reply, answer) = oneshot::channel();
         let count = groups.len();
-        self.shard.offer(Event::Describe { groups, reply });
+        self.shard.send(Query::Describe { groups, reply });
         answer.await.unwrap_or_else(|_| vec![None; count])
     }
 
     pub async fn producers(&self, group: GroupUid) -> Result<Vec<(i64, Producer)>, GroupError> {
         let (reply, answer) = oneshot::channel();
-        self.shard.offer(Event::Producers { group, reply });
+        self.shard.send(Query::Producers { group, reply });
         answer.await.unwrap_or(Err(GroupError::Stopping))
     }
 
@@ -124,7 +124,7 @@ impl Broker {
     /// records are trimmed. For internal topics, whose coordinator can load from it. It is dropped unless this node
     /// still leads the partition in `epoch`.
     pub fn keep_state(&self, group: GroupUid, epoch: i32, offset: i64, state: Bytes) {
-        self.shard.offer(Event::KeepState {
+        self.shard.send(DataEvent::KeepState {
             group,
             epoch,
             offset,
@@ -139,7 +139,7 @@ impl Broker {
         source: Source,
     ) -> Result<KeptState, GroupError> {
         let (reply, answer) = oneshot::channel();
-        self.shard.offer(Event::KeptState {
+        self.shard.send(Query::KeptState {
             group,
             source,
             reply,
@@ -166,7 +166,7 @@ impl Broker {
         what: OffsetQuery,
     ) -> Result<Position, ReadError> {
         let (reply, answer) = oneshot::channel();
-        self.shard.offer(Event::Find(Find {
+        self.shard.send(DataEvent::FindOffset(Find {
             group,
             expected_epoch,
             what,

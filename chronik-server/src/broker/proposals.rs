@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Broker, ProposeError};
 use crate::rpc::{Directory, Reply, Request};
-use crate::shard::event::Event;
+use crate::shard::event::ControlEvent;
 
 /// A commit takes milliseconds; after this long the proposal may have been lost in a leader failure.
 const SEND_AGAIN: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ impl Broker {
             number: self.proposals.fetch_add(1, Ordering::Relaxed),
         };
         let (reply, outcome) = oneshot::channel();
-        self.shard.offer(Event::Await {
+        self.shard.send(ControlEvent::AwaitProposal {
             number: origin.number,
             reply,
         });
@@ -52,7 +52,7 @@ impl Broker {
     /// Allocates a producer id that is unique for all time.
     pub async fn new_producer_id(&self, timeout: Duration) -> Result<i64, ProposeError> {
         let (reply, answer) = oneshot::channel();
-        self.shard.offer(Event::ProducerId { reply });
+        self.shard.send(ControlEvent::NextProducerId { reply });
         if let Some(id) = answer.await.map_err(|_| ProposeError::Stopping)? {
             return Ok(id);
         }
@@ -63,7 +63,7 @@ impl Broker {
         {
             Outcome::ProducerIds { first } => {
                 let rest = first + 1..first + i64::from(count);
-                self.shard.offer(Event::ProducerIds(rest));
+                self.shard.send(ControlEvent::AddProducerIds(rest));
                 Ok(first)
             }
             other => unreachable!("producer ids were proposed, not {other:?}"),
@@ -145,7 +145,10 @@ impl Broker {
     async fn offer_here(&self, proposal: Proposal) -> Result<(), ProposeError> {
         let (taken, answer) = oneshot::channel();
         let proposal = Box::new(proposal);
-        self.shard.offer(Event::Propose { proposal, taken });
+        self.shard.send(ControlEvent::Propose {
+            proposal,
+            reply: taken,
+        });
         answer.await.unwrap_or(Err(ProposeError::Stopping))
     }
 

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::{Broker, Quorum};
 use crate::rpc::{Reply, Request};
-use crate::shard::event::Event;
+use crate::shard::event::Query;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -29,7 +29,7 @@ impl Broker {
     /// None if this node does not lead the metadata group.
     pub(crate) async fn quorum_here(&self) -> Option<Quorum> {
         let (reply, answer) = oneshot::channel();
-        self.shard.offer(Event::Quorum { reply });
+        self.shard.send(Query::Quorum { reply });
         answer.await.ok().flatten()
     }
 }

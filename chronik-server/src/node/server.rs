@@ -165,7 +165,7 @@ pub async fn run(
         peer_context,
         broker: broker.clone(),
         shard: shard.clone(),
-        news: started.news,
+        news: started.updates,
         health: started.health.clone(),
         waiting_for,
         stop_clients: stop_clients.clone(),
@@ -174,7 +174,7 @@ pub async fn run(
         let (broker, metrics) = (broker.clone(), metrics.clone());
         move || {
             let view = broker.view();
-            let has_others = view.catalog.nodes.len() > 1 && !view.is_cut_off();
+            let has_others = view.catalog.nodes.len() > 1 && !view.is_isolated();
             has_others && metrics.kafka.connections.get() > 0
         }
     };
@@ -218,7 +218,7 @@ pub async fn run(
     };
     readiness.send_replace(Readiness::stopping());
     let drain = async {
-        _ = tokio::time::timeout(HAND_OVER, shard.hand_over()).await;
+        _ = tokio::time::timeout(HAND_OVER, shard.hand_off_leadership()).await;
         if leaves_clients_to_others() {
             tokio::time::sleep(FAREWELL).await;
         }
@@ -319,7 +319,7 @@ struct NodeLifecycle {
     addresses: Addresses,
     peer_context: PeerContext,
     broker: Broker,
-    shard: shard::ShardHandle,
+    shard: shard::ShardRouter,
     news: mpsc::Receiver<NodeUpdate>,
     health: watch::Receiver<Health>,
     waiting_for: watch::Sender<Option<String>>,
@@ -366,7 +366,7 @@ impl NodeLifecycle {
             }
             std::future::pending().await
         };
-        self.shard.belong(belong(&self.config, &identity));
+        self.shard.set_membership(belong(&self.config, &identity));
         let registration = Registration {
             node: this_node(&self.config, &identity, &self.addresses),
             identity,
@@ -579,7 +579,6 @@ async fn recover(
         sync_watch: peer_context.sync_watch.clone(),
         lag_max: config.replica.lag_max_time,
         tick: config.raft.tick,
-        gather_max: config.wal.gather_max,
         election_ticks: config.raft.election_ticks as usize,
         heartbeat_ticks: config.raft.heartbeat_ticks as usize,
         suspect_after: config.raft.suspect_after,

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use super::history::Why;
-use super::inspect::Sight;
+use super::inspect::NodeLiveness;
 use super::leader_updates::NodeUpdate;
 use super::replica::Replica;
 use super::shard::Shard;
@@ -119,8 +119,8 @@ impl Elections {
     }
 
     /// Returns the liveness of every node that this node has ever heard of.
-    pub(super) fn sights(&self, now: Instant) -> Vec<Sight> {
-        let sight = |node: &NodeId, is_alive: bool, since: Instant| Sight {
+    pub(super) fn sights(&self, now: Instant) -> Vec<NodeLiveness> {
+        let sight = |node: &NodeId, is_alive: bool, since: Instant| NodeLiveness {
             node: *node,
             is_alive,
             since: now - since,
@@ -360,7 +360,7 @@ impl Shard {
 
     /// Announces to the other nodes whether they may transfer leadership to this node.
     pub(super) fn tell_whether_to_lead(&self) {
-        let news = NodeUpdate::Full(self.disk_full || self.elections.leaves);
+        let news = NodeUpdate::LeaderIneligible(self.disk_full || self.elections.leaves);
         // If the sending task is busy, the next round repeats the update.
         let _ = self.news.try_send(news);
         let _ = self

@@ -13,10 +13,10 @@ use chronik_core::raft::Fetch;
 use chronik_core::raft::eraftpb::Entry;
 use tokio::sync::{Notify, oneshot};
 
-use super::compaction::{CleanLog, Surveyed};
+use super::compaction::Surveyed;
 use super::history::Change;
-use super::inspect::{Inspection, Sight, Transfer};
-use super::leader_updates::LeaderAndIsr;
+use super::inspect::{Inspection, NodeLiveness, Transfer};
+use super::leader_updates::NodeUpdate;
 use super::recovery::Membership;
 use super::snapshot_source::Captured;
 use crate::peer::{GroupMessage, Liveness};
@@ -25,97 +25,25 @@ use crate::telemetry::metrics::EventKind;
 /// The closed list of events that a shard handles.
 #[derive(Debug)]
 pub(crate) enum Event {
+    Data(DataEvent),
+    Peer(PeerEvent),
+    Log(LogEvent),
+    Control(ControlEvent),
+    Query(Query),
+}
+
+/// A request that writes or reads the records of partitions.
+#[derive(Debug)]
+pub(crate) enum DataEvent {
     /// All batches of one produce request.
     Append(Vec<Append>),
     Read(Box<Read>),
-    Find(Find),
-    /// This node is now a member of a cluster.
-    Membership(Membership),
-    /// Raft messages from another node's replicas.
-    Peer {
-        from: NodeId,
-        messages: Vec<GroupMessage>,
-    },
-    /// A node became alive or suspected, or messages to it were lost.
-    Liveness(Liveness),
-    /// Leader and ISR updates from another node for the groups that it leads.
-    LeaderAndIsr {
-        from: NodeId,
-        news: Vec<LeaderAndIsr>,
-    },
-    /// The clean offsets of another node's compacted logs.
-    Clean {
-        from: NodeId,
-        logs: Vec<CleanLog>,
-    },
-    /// The result of a compaction key scan.
-    Surveyed(Surveyed),
-    /// Entries that were read from disk for a replica of another node.
-    Fetched {
-        group: GroupUid,
-        fetch: Fetch,
-        entries: Vec<Entry>,
-    },
-    /// Registers the caller waiting for a proposal of this node, before the proposal is sent anywhere.
-    Await {
-        number: u64,
-        reply: oneshot::Sender<Outcome>,
-    },
-    /// A proposal of any node, for the leader of the metadata group.
-    Propose {
-        proposal: Box<Proposal>,
-        taken: oneshot::Sender<Result<(), ProposeError>>,
-    },
-    /// Requests a producer id from this node's block; `None` if the block is exhausted.
-    ProducerId {
-        reply: oneshot::Sender<Option<i64>>,
-    },
-    /// A new block of producer ids.
-    ProducerIds(Range<i64>),
+    FindOffset(Find),
     /// Deletes the records below `offset`; -1 means the high watermark.
-    Trim {
+    DeleteRecords {
         group: GroupUid,
         offset: i64,
         reply: oneshot::Sender<Result<i64, TrimError>>,
-    },
-    Describe {
-        groups: Vec<GroupUid>,
-        reply: oneshot::Sender<Vec<Option<Description>>>,
-    },
-    /// Requests all state that is visible to operators.
-    Inspect {
-        reply: oneshot::Sender<Inspection>,
-    },
-    /// Captures the current state of the first few of these groups, for a snapshot.
-    Capture {
-        groups: Vec<GroupUid>,
-        reply: oneshot::Sender<Captured>,
-    },
-    /// Another node reports whether its disk is full.
-    Full {
-        from: NodeId,
-        is_full: bool,
-    },
-    /// All groups whose replica on another node is damaged.
-    Damaged {
-        from: NodeId,
-        groups: Vec<GroupUid>,
-    },
-    /// This node is about to lead a group at an operator's request.
-    Hold(GroupUid),
-    /// Requests this node's view of the liveness of the other nodes.
-    Sights {
-        reply: oneshot::Sender<Vec<Sight>>,
-    },
-    /// Requests the history of leader changes.
-    History {
-        reply: oneshot::Sender<Vec<Change>>,
-    },
-    /// An operator requests a leadership transfer.
-    Transfer(Transfer),
-    Producers {
-        group: GroupUid,
-        reply: oneshot::Sender<Result<Vec<(i64, Producer)>, GroupError>>,
     },
     /// The state that replaces all records below `offset`, which may then be trimmed.
     KeepState {
@@ -125,58 +53,180 @@ pub(crate) enum Event {
         offset: i64,
         state: Bytes,
     },
+}
+
+/// Input from another node, or from the failure detector about one.
+#[derive(Debug)]
+pub(crate) enum PeerEvent {
+    /// Raft messages from another node's replicas.
+    Messages {
+        from: NodeId,
+        messages: Vec<GroupMessage>,
+    },
+    /// A node became alive or suspected, or messages to it were lost.
+    Liveness(Liveness),
+    Update {
+        from: NodeId,
+        update: NodeUpdate,
+    },
+}
+
+/// The result of disk I/O.
+#[derive(Debug)]
+pub(crate) enum LogEvent {
+    Wal(chronik_wal::WalEvent<super::Token>),
+    /// Entries that were read from disk for a lagging follower.
+    EntriesRead {
+        group: GroupUid,
+        fetch: Fetch,
+        entries: Vec<Entry>,
+    },
+    /// The result of a compaction key scan.
+    KeysScanned(Surveyed),
+}
+
+/// A change of the cluster's metadata, of leadership, or of the node's lifecycle.
+#[derive(Debug)]
+pub(crate) enum ControlEvent {
+    /// This node is now a member of a cluster.
+    SetMembership(Membership),
+    /// Registers the caller waiting for a proposal of this node, before the proposal is sent anywhere.
+    AwaitProposal {
+        number: u64,
+        reply: oneshot::Sender<Outcome>,
+    },
+    /// A proposal of any node, for the leader of the metadata group.
+    Propose {
+        proposal: Box<Proposal>,
+        reply: oneshot::Sender<Result<(), ProposeError>>,
+    },
+    /// Requests a producer id from this node's block; `None` if the block is exhausted.
+    NextProducerId { reply: oneshot::Sender<Option<i64>> },
+    /// A new block of producer ids.
+    AddProducerIds(Range<i64>),
+    /// This node is about to lead a group at an operator's request.
+    PinLeader(GroupUid),
+    /// An operator requests a leadership transfer.
+    TransferLeadership(Transfer),
+    /// Transfers these groups to these nodes, if they are led here and can be transferred immediately.
+    TransferToNodes(Vec<(GroupUid, NodeId)>),
+    /// Transfers leadership away; responds once this node leads no group that another node could lead.
+    HandOffLeadership { reply: oneshot::Sender<()> },
+    /// Flushes pending writes, takes a final checkpoint and stops.
+    Stop { reply: oneshot::Sender<()> },
+}
+
+/// A request that changes nothing and is served from memory.
+#[derive(Debug)]
+pub(crate) enum Query {
+    Describe {
+        groups: Vec<GroupUid>,
+        reply: oneshot::Sender<Vec<Option<Description>>>,
+    },
+    /// All state that is visible to operators.
+    Inspect { reply: oneshot::Sender<Inspection> },
+    /// The current state of the first few of these groups, for a snapshot.
+    Capture {
+        groups: Vec<GroupUid>,
+        reply: oneshot::Sender<Captured>,
+    },
+    /// This node's view of the liveness of the other nodes.
+    Liveness {
+        reply: oneshot::Sender<Vec<NodeLiveness>>,
+    },
+    /// The history of leader changes.
+    History { reply: oneshot::Sender<Vec<Change>> },
+    Producers {
+        group: GroupUid,
+        reply: oneshot::Sender<Result<Vec<(i64, Producer)>, GroupError>>,
+    },
     KeptState {
         group: GroupUid,
         source: Source,
         reply: oneshot::Sender<Result<KeptState, GroupError>>,
     },
-    Log(chronik_wal::WalEvent<super::Token>),
-    /// Transfers leadership away; answered once this node leads no group that another node could lead.
-    HandOver {
-        reply: oneshot::Sender<()>,
-    },
-    /// Transfers these groups to these nodes, if they are led here and can be transferred immediately.
-    HandTo(Vec<(GroupUid, NodeId)>),
-    /// Requests the leader's view of the metadata quorum; `None` if another node leads it.
+    /// The leader's view of the metadata quorum; `None` if another node leads it.
     Quorum {
         reply: oneshot::Sender<Option<Quorum>>,
     },
-    /// Flushes pending writes, takes a final checkpoint and stops.
-    Stop {
-        reply: oneshot::Sender<()>,
-    },
+}
+
+impl From<DataEvent> for Event {
+    fn from(event: DataEvent) -> Event {
+        Event::Data(event)
+    }
+}
+
+impl From<PeerEvent> for Event {
+    fn from(event: PeerEvent) -> Event {
+        Event::Peer(event)
+    }
+}
+
+impl From<LogEvent> for Event {
+    fn from(event: LogEvent) -> Event {
+        Event::Log(event)
+    }
+}
+
+impl From<ControlEvent> for Event {
+    fn from(event: ControlEvent) -> Event {
+        Event::Control(event)
+    }
+}
+
+impl From<Query> for Event {
+    fn from(event: Query) -> Event {
+        Event::Query(event)
+    }
 }
 
 impl Event {
     /// Returns the kind under which the event is counted in metrics.
     pub(crate) fn kind(&self) -> EventKind {
         match self {
-            Event::Append(_) => EventKind::Append,
-            Event::Read(_) => EventKind::Read,
-            Event::Find(_) => EventKind::Find,
-            Event::Membership(_) => EventKind::Membership,
-            Event::Peer { .. } => EventKind::Peer,
-            Event::Liveness(_) | Event::Full { .. } | Event::Damaged { .. } => EventKind::Liveness,
-            Event::LeaderAndIsr { .. } => EventKind::LeaderAndIsr,
-            Event::Clean { .. } => EventKind::Clean,
-            Event::Surveyed(_) => EventKind::Surveyed,
-            Event::Fetched { .. } => EventKind::Fetched,
-            Event::Await { .. } | Event::Propose { .. } => EventKind::Propose,
-            Event::ProducerId { .. } | Event::ProducerIds(_) => EventKind::ProducerId,
-            Event::Trim { .. } => EventKind::Trim,
-            Event::Describe { .. } => EventKind::Describe,
-            Event::Inspect { .. }
-            | Event::Capture { .. }
-            | Event::Sights { .. }
-            | Event::History { .. } => EventKind::Inspect,
-            Event::Transfer(_) | Event::Hold(_) => EventKind::Transfer,
-            Event::Producers { .. } => EventKind::Producers,
-            Event::KeepState { .. } => EventKind::KeepState,
-            Event::KeptState { .. } => EventKind::KeptState,
-            Event::Log(_) => EventKind::Log,
-            Event::HandOver { .. } | Event::HandTo(_) => EventKind::HandOver,
-            Event::Quorum { .. } => EventKind::Describe,
-            Event::Stop { .. } => EventKind::Stop,
+            Event::Data(event) => match event {
+                DataEvent::Append(_) => EventKind::Append,
+                DataEvent::Read(_) => EventKind::Read,
+                DataEvent::FindOffset(_) => EventKind::Find,
+                DataEvent::DeleteRecords { .. } => EventKind::Trim,
+                DataEvent::KeepState { .. } => EventKind::KeepState,
+            },
+            Event::Peer(PeerEvent::Messages { .. }) => EventKind::Peer,
+            Event::Peer(PeerEvent::Liveness(_)) => EventKind::Liveness,
+            Event::Peer(PeerEvent::Update { update, .. }) => match update {
+                NodeUpdate::LeaderAndIsr(_) => EventKind::LeaderAndIsr,
+                NodeUpdate::CleanOffsets(_) => EventKind::Clean,
+                NodeUpdate::LeaderIneligible(_) | NodeUpdate::Damaged(_) => EventKind::Liveness,
+            },
+            Event::Log(LogEvent::Wal(_)) => EventKind::Log,
+            Event::Log(LogEvent::EntriesRead { .. }) => EventKind::Fetched,
+            Event::Log(LogEvent::KeysScanned(_)) => EventKind::Surveyed,
+            Event::Control(event) => match event {
+                ControlEvent::SetMembership(_) => EventKind::Membership,
+                ControlEvent::AwaitProposal { .. } | ControlEvent::Propose { .. } => {
+                    EventKind::Propose
+                }
+                ControlEvent::NextProducerId { .. } | ControlEvent::AddProducerIds(_) => {
+                    EventKind::ProducerId
+                }
+                ControlEvent::TransferLeadership(_) | ControlEvent::PinLeader(_) => {
+                    EventKind::Transfer
+                }
+                ControlEvent::HandOffLeadership { .. } | ControlEvent::TransferToNodes(_) => {
+                    EventKind::HandOver
+                }
+                ControlEvent::Stop { .. } => EventKind::Stop,
+            },
+            Event::Query(query) => match query {
+                Query::Describe { .. } | Query::Quorum { .. } => EventKind::Describe,
+                Query::Inspect { .. }
+                | Query::Capture { .. }
+                | Query::Liveness { .. }
+                | Query::History { .. } => EventKind::Inspect,
+                Query::Producers { .. } => EventKind::Producers,
+                Query::KeptState { .. } => EventKind::KeptState,
+            },
         }
     }
 }

@@ -15,12 +15,12 @@ use super::shard::Shard;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inspection {
     pub(crate) groups: Vec<GroupView>,
-    pub(crate) sights: Vec<Sight>,
+    pub(crate) liveness: Vec<NodeLiveness>,
 }
 
 /// The liveness of another node, as this node sees it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sight {
+pub(crate) struct NodeLiveness {
     pub(crate) node: NodeId,
     pub(crate) is_alive: bool,
     pub(crate) since: Duration,
@@ -115,7 +115,7 @@ pub(crate) enum TransferError {
     #[error("the group is in term {present}, not in term {expected}")]
     Stale { present: u64, expected: u64 },
     #[error("node {0} leads the group already")]
-    LeadsAlready(NodeId),
+    AlreadyLeader(NodeId),
     #[error("node {0} has no vote in the group")]
     NotAVoter(NodeId),
     #[error("node {0} does not answer")]
@@ -125,7 +125,7 @@ pub(crate) enum TransferError {
     #[error("the replica on node {0} is damaged")]
     Damaged(NodeId),
     #[error("no other voter of the group is there")]
-    NobodyElse,
+    NoOtherVoter,
     #[error("leadership is being handed over already")]
     InProgress,
 }
@@ -182,7 +182,7 @@ impl Shard {
         groups.sort_unstable_by_key(|view| view.group);
         Inspection {
             groups,
-            sights: self.elections.sights(now),
+            liveness: self.elections.sights(now),
         }
     }
 
@@ -225,7 +225,7 @@ impl Shard {
                 && self.damaged.local(transfer.group).is_none()
         };
         let to = match transfer.to {
-            Some(node) if node == me => return Err(TransferError::LeadsAlready(node)),
+            Some(node) if node == me => return Err(TransferError::AlreadyLeader(node)),
             Some(node) if is_worse(node) => return Err(TransferError::Damaged(node)),
             Some(node) => {
                 let lives =
@@ -239,7 +239,7 @@ impl Shard {
                         && self.is_current_incarnation(voter)
                         && !is_worse(voter.node())
                 };
-                most_of_the_log(&view, may_lead).ok_or(TransferError::NobodyElse)?
+                most_of_the_log(&view, may_lead).ok_or(TransferError::NoOtherVoter)?
             }
         };
         let node = to.replica.node();

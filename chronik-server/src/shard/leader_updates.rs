@@ -120,7 +120,7 @@ impl Shard {
             self.tell_whether_to_lead();
             let logs = self.clean_logs();
             if !logs.is_empty() {
-                let _ = self.news.try_send(NodeUpdate::Clean(logs));
+                let _ = self.news.try_send(NodeUpdate::CleanOffsets(logs));
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The I/O shell around `chronik_core::raft`: one thread owns all Raft groups, executes their actions and responds to
 //! waiting callers.
 //!
-//! The path of an append: [`handle`] puts it into the shard's bounded inbox; [`shard`] passes it to its partition,
+//! The path of an append: [`router`] puts it into the shard's bounded inbox; [`shard`] passes it to its partition,
 //! which assigns an offset and proposes it with the rest of the cycle's batches; [`effects`] sends messages to other
 //! nodes and entries to the log's writer; after the fsync the log reports back, a majority commits, and [`records`]
 //! responds. The channel is private to this module.
@@ -11,12 +11,10 @@ pub(crate) mod event;
 mod catch_up;
 mod commit_notifier;
 mod compaction;
-mod crowd;
 mod damage;
 mod dropped;
 mod effects;
 mod elections;
-mod handle;
 mod health;
 pub(crate) mod history;
 mod initial_leader;
@@ -34,11 +32,11 @@ mod records;
 mod recovery;
 mod replica;
 mod restored_state;
+mod router;
 mod shard;
 mod snapshot_source;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 use std::time::Instant;
 
@@ -47,10 +45,10 @@ use chronik_core::raft::Trim;
 
 pub(crate) use compaction::CleanLog;
 pub(crate) use dropped::LostEntries;
-pub(crate) use handle::ShardHandle;
 pub(crate) use health::{Health, SyncWatch};
 pub(crate) use leader_updates::{LeaderAndIsr, NodeUpdate};
 pub(crate) use recovery::{Membership, MetaBootstrap, Start, Started, start};
+pub(crate) use router::ShardRouter;
 pub(crate) use snapshot_source::StateLog;
 
 /// The purpose of a log task, handed back when the task is durable.

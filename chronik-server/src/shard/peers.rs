@@ -15,7 +15,7 @@ use chronik_wal::{From, Plan, ReadError, Reader};
 use tracing::warn;
 
 use super::effects::CHANGES_MEMBERS;
-use super::event::Event;
+use super::event::{Event, LogEvent};
 use super::meta::Meta;
 use super::records::batches_of;
 use super::replica::Replica;
@@ -250,13 +250,13 @@ fn read_all(reader: &Reader, inbox: &Sender<Event>, work: &Receiver<Job>, plante
         {
             last.data.clear();
         }
-        let fetched = Event::Fetched {
+        let fetched = LogEvent::EntriesRead {
             group,
             fetch,
             entries,
         };
         // The shard has stopped, so the entries are no longer needed.
-        if inbox.send(fetched).is_err() {
+        if inbox.send(fetched.into()).is_err() {
             return;
         }
     }

@@ -10,17 +10,12 @@ use chronik_core::raft::eraftpb::Entry;
 use chronik_fault::Fault;
 use tokio::sync::oneshot;
 
-use super::crowd::Unanswered;
 use super::event::{Append, AppendError, Appended, GroupError, Hint, TrimError, Waiter};
 
 /// The caller waiting for the outcome of a proposal.
 #[derive(Debug)]
 pub(super) enum Ticket {
-    /// Only the first batch of a request carries the request's in-flight guard.
-    Append(
-        oneshot::Sender<Result<Appended, AppendError>>,
-        Option<Unanswered>,
-    ),
+    Append(oneshot::Sender<Result<Appended, AppendError>>),
     Trim(oneshot::Sender<Result<i64, TrimError>>),
     Unawaited,
 }
@@ -78,7 +73,7 @@ impl Records {
         }
     }
 
-    pub(super) fn append(&mut self, append: Append, request: Option<Unanswered>) {
+    pub(super) fn append(&mut self, append: Append) {
         let Append {
             header,
             batch,
@@ -87,13 +82,8 @@ impl Records {
             reply,
             ..
         } = append;
-        self.replica.produce(
-            Ticket::Append(reply, request),
-            header,
-            batch,
-            acks,
-            expected_epoch,
-        );
+        self.replica
+            .produce(Ticket::Append(reply), header, batch, acks, expected_epoch);
     }
 
     /// Caches an entry that the replica accepted, and returns the bytes that it occupies in the cache.
@@ -211,9 +201,7 @@ impl PendingAck {
             log_start_offset,
         } = self;
         match ticket {
-            Ticket::Append(reply, request) => {
-                // Drop it before the client can send its next request.
-                drop(request);
+            Ticket::Append(reply) => {
                 let result = match answer {
                     Answer::Appended { base_offset } | Answer::Written { base_offset } => {
                         Ok(Appended {

@@ -21,16 +21,15 @@ use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, watch};
 use tracing::info;
 
-use super::ShardHandle;
+use super::ShardRouter;
 use super::catch_up::CatchUp;
 use super::commit_notifier::CommitNotifier;
 use super::compaction::Compaction;
-use super::crowd::Crowd;
 use super::damage::DamagedReplicas;
 use super::dropped::DroppedMessages;
 use super::effects::CHANGES_MEMBERS;
 use super::elections::Elections;
-use super::event::Event;
+use super::event::LogEvent;
 use super::health::{Health, SyncWatch};
 use super::history::History;
 use super::leader_updates::{self, LeaderUpdates, NodeUpdate};
@@ -61,8 +60,6 @@ pub(crate) struct Start {
     pub(crate) peers: Peers,
     pub(crate) sync_watch: Arc<SyncWatch>,
     pub(crate) tick: Duration,
-    /// Maximum time after the last response that produce requests are delayed to share an fsync.
-    pub(crate) gather_max: Duration,
     pub(crate) election_ticks: usize,
     pub(crate) heartbeat_ticks: usize,
     /// Failure timeout after which the other nodes suspect this one.
@@ -106,13 +103,13 @@ pub(crate) enum MetaBootstrap {
 
 /// A running shard.
 pub(crate) struct Started {
-    pub(crate) shard: ShardHandle,
+    pub(crate) shard: ShardRouter,
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) reader: chronik_wal::Reader,
     /// Counts leader changes.
     pub(crate) leader_changes: watch::Receiver<u64>,
     /// Updates for other nodes about the groups that this node leads.
-    pub(crate) news: mpsc::Receiver<NodeUpdate>,
+    pub(crate) updates: mpsc::Receiver<NodeUpdate>,
     pub(crate) health: watch::Receiver<Health>,
     pub(crate) thread: JoinHandle<()>,
     pub(crate) state_log: Arc<StateLog>,
@@ -163,12 +160,12 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     let metrics = start.metrics.clone();
     let (writer, reader, index) = recovered.start(move |notice| {
         // Sending fails only after the shard has stopped, and then no caller is waiting.
-        let _ = notices.send(Event::Log(notice));
+        let _ = notices.send(LogEvent::Wal(notice).into());
     })?;
     let damage_reports = sender.clone();
     let reader = reader.on_damage(move |group, damage| {
         // Queued before the client gets its error, so a `health` that follows the error shows the damage.
-        let _ = damage_reports.send(Event::Log(WalEvent::Damaged { group, damage }));
+        let _ = damage_reports.send(LogEvent::Wal(WalEvent::Damaged { group, damage }).into());
     });
     let fetches =
         start_reading(reader.clone(), sender.clone(), start.planted).map_err(StartError::Thread)?;
@@ -195,7 +192,6 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         maintenance: Maintenance::new(start.tick, settings.retention_interval),
         settings,
         inbox,
-        crowd: Crowd::new(start.gather_max),
         replicas: FxHashMap::default(),
         touched: Vec::new(),
         actions: Vec::new(),
@@ -237,11 +233,11 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     shard.elect_after_start();
     let thread = spawn(shard)?;
     Ok(Started {
-        shard: ShardHandle::new(sender, metrics),
+        shard: ShardRouter::new(sender, metrics),
         view: view_receiver,
         reader,
         leader_changes: leader_receiver,
-        news: news_receiver,
+        updates: news_receiver,
         health: health_receiver,
         thread,
         state_log,

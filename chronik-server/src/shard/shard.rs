@@ -21,11 +21,12 @@ use super::Token;
 use super::catch_up::CatchUp;
 use super::commit_notifier::CommitNotifier;
 use super::compaction::Compaction;
-use super::crowd::{Crowd, Unanswered};
 use super::damage::DamagedReplicas;
 use super::dropped::DroppedMessages;
 use super::elections::Elections;
-use super::event::{Append, AppendError, Appended, Event};
+use super::event::{
+    Append, AppendError, Appended, ControlEvent, DataEvent, Event, LogEvent, PeerEvent, Query,
+};
 use super::health::{Health, SyncWatch};
 use super::history::History;
 use super::leader_updates::{LeaderUpdates, NodeUpdate};
@@ -70,7 +71,6 @@ pub(super) struct Settings {
 pub(super) struct Shard {
     pub(super) settings: Settings,
     pub(super) inbox: Inbox<Event>,
-    pub(super) crowd: Crowd,
     /// This node's identity in its cluster, once it has one.
     pub(super) belong: Option<Membership>,
     /// On a restored node, the initial state of the replicas that have not been created yet.
@@ -130,13 +130,8 @@ impl Shard {
     pub(super) fn run(mut self) {
         self.settle();
         let stop = loop {
-            let max_wait = self.max_wait();
-            self.crowd.expect(&mut self.inbox, max_wait);
             match self.inbox.recv_timeout(self.max_wait()) {
                 Ok(event) => {
-                    if matches!(event, Event::Append(_)) {
-                        self.crowd.gather(&mut self.inbox);
-                    }
                     if let Some(reply) = self.cycle(event) {
                         break Some(reply);
                     }
@@ -196,65 +191,74 @@ impl Shard {
     fn handle(&mut self, event: Event) -> Option<oneshot::Sender<()>> {
         self.metrics.shard.events.at(event.kind()).increment();
         match event {
-            Event::Append(appends) => {
-                let mut request = Some(self.crowd.join());
-                for append in appends {
-                    self.append(append, request.take());
+            Event::Data(event) => match event {
+                DataEvent::Append(appends) => appends.into_iter().for_each(|one| self.append(one)),
+                DataEvent::Read(read) => self.read(read),
+                DataEvent::FindOffset(find) => self.find(find),
+                DataEvent::DeleteRecords {
+                    group,
+                    offset,
+                    reply,
+                } => self.trim_records(group, offset, reply),
+                DataEvent::KeepState {
+                    group,
+                    epoch,
+                    offset,
+                    state,
+                } => self.keep_state(group, epoch, offset, state),
+            },
+            Event::Peer(event) => match event {
+                PeerEvent::Messages { from, messages } => self.receive(from, messages),
+                PeerEvent::Liveness(change) => self.liveness(change),
+                PeerEvent::Update { from, update } => match update {
+                    NodeUpdate::LeaderAndIsr(updates) => self.hear(from, updates),
+                    NodeUpdate::CleanOffsets(offsets) => self.hear_clean(from, offsets),
+                    NodeUpdate::LeaderIneligible(is_full) => self.hear_full(from, is_full),
+                    NodeUpdate::Damaged(groups) => self.damaged.set_remote(from, groups),
+                },
+            },
+            Event::Log(event) => match event {
+                LogEvent::Wal(event) => self.noticed(event),
+                LogEvent::EntriesRead {
+                    group,
+                    fetch,
+                    entries,
+                } => self.fetched(group, fetch, entries),
+                LogEvent::KeysScanned(scan) => self.surveyed(scan),
+            },
+            Event::Control(event) => match event {
+                ControlEvent::SetMembership(membership) => self.belongs(membership),
+                ControlEvent::AwaitProposal { number, reply } => self.await_proposal(number, reply),
+                ControlEvent::Propose { proposal, reply } => {
+                    _ = reply.send(self.propose(&proposal))
                 }
-            }
-            Event::Read(read) => self.read(read),
-            Event::Find(find) => self.find(find),
-            Event::Membership(belong) => self.belongs(belong),
-            Event::Peer { from, messages } => self.receive(from, messages),
-            Event::Liveness(change) => self.liveness(change),
-            Event::LeaderAndIsr { from, news } => self.hear(from, news),
-            Event::Full { from, is_full } => self.hear_full(from, is_full),
-            Event::Damaged { from, groups } => self.damaged.set_remote(from, groups),
-            Event::Clean { from, logs } => self.hear_clean(from, logs),
-            Event::Surveyed(survey) => self.surveyed(survey),
-            Event::Fetched {
-                group,
-                fetch,
-                entries,
-            } => self.fetched(group, fetch, entries),
-            Event::Await { number, reply } => self.await_proposal(number, reply),
-            Event::Propose { proposal, taken } => _ = taken.send(self.propose(&proposal)),
-            Event::ProducerId { reply } => _ = reply.send(self.producer_id()),
-            Event::ProducerIds(ids) => self.take_producer_ids(ids),
-            Event::Trim {
-                group,
-                offset,
-                reply,
-            } => self.trim_records(group, offset, reply),
-            Event::Describe { groups, reply } => _ = reply.send(self.describe(&groups)),
-            Event::Inspect { reply } => _ = reply.send(self.inspect()),
-            Event::Capture { groups, reply } => _ = reply.send(self.capture(&groups)),
-            Event::Sights { reply } => _ = reply.send(self.elections.sights(Instant::now())),
-            Event::History { reply } => _ = reply.send(self.history.changes()),
-            Event::Hold(group) => self.keep_leading(group),
-            Event::Transfer(transfer) => self.transfer_for_operator(transfer),
-            Event::Producers { group, reply } => _ = reply.send(self.producers(group)),
-            Event::KeepState {
-                group,
-                epoch,
-                offset,
-                state,
-            } => self.keep_state(group, epoch, offset, state),
-            Event::KeptState {
-                group,
-                source,
-                reply,
-            } => _ = reply.send(self.kept_state(group, source)),
-            Event::Log(notice) => self.noticed(notice),
-            Event::HandOver { reply } => self.hand_over(reply),
-            Event::HandTo(wanted) => self.hand_to(wanted),
-            Event::Quorum { reply } => _ = reply.send(self.quorum()),
-            Event::Stop { reply } => return Some(reply),
+                ControlEvent::NextProducerId { reply } => _ = reply.send(self.producer_id()),
+                ControlEvent::AddProducerIds(ids) => self.take_producer_ids(ids),
+                ControlEvent::PinLeader(group) => self.keep_leading(group),
+                ControlEvent::TransferLeadership(transfer) => self.transfer_for_operator(transfer),
+                ControlEvent::TransferToNodes(targets) => self.hand_to(targets),
+                ControlEvent::HandOffLeadership { reply } => self.hand_over(reply),
+                ControlEvent::Stop { reply } => return Some(reply),
+            },
+            Event::Query(query) => match query {
+                Query::Describe { groups, reply } => _ = reply.send(self.describe(&groups)),
+                Query::Inspect { reply } => _ = reply.send(self.inspect()),
+                Query::Capture { groups, reply } => _ = reply.send(self.capture(&groups)),
+                Query::Liveness { reply } => _ = reply.send(self.elections.sights(Instant::now())),
+                Query::History { reply } => _ = reply.send(self.history.changes()),
+                Query::Producers { group, reply } => _ = reply.send(self.producers(group)),
+                Query::KeptState {
+                    group,
+                    source,
+                    reply,
+                } => _ = reply.send(self.kept_state(group, source)),
+                Query::Quorum { reply } => _ = reply.send(self.quorum()),
+            },
         }
         None
     }
 
-    fn append(&mut self, append: Append, request: Option<Unanswered>) {
+    fn append(&mut self, append: Append) {
         let (bytes, most) = (append.batch.len(), self.settings.max_batch_bytes);
         if bytes > most as usize {
             let _ = append
@@ -279,7 +283,7 @@ impl Shard {
         };
         let group = append.group;
         match replica.records() {
-            Some(records) => records.append(append, request),
+            Some(records) => records.append(append),
             None => _ = append.reply.send(Err(AppendError::UnknownGroup)),
         }
         self.touch(group);
@@ -306,7 +310,6 @@ impl Shard {
         self.submit();
         self.tell_clients();
         self.bound_cache();
-        self.crowd.look();
     }
 
     /// Submits all tasks to the log at once. If its queue is full, they stay here, in order, for the next cycle.
@@ -380,7 +383,7 @@ impl Shard {
         loop {
             let ended = closing.is_finished();
             while let Ok(event) = self.inbox.try_recv() {
-                if let Event::Log(chronik_wal::WalEvent::Durable(tasks)) = event {
+                if let Event::Log(LogEvent::Wal(chronik_wal::WalEvent::Durable(tasks))) = event {
                     durable.extend(tasks);
                 }
             }

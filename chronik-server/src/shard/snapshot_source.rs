@@ -16,7 +16,7 @@ use crate::backup::Part;
 #[derive(Debug)]
 pub(crate) struct Captured {
     /// Number of requested groups that were processed; the caller requests the rest again.
-    pub(crate) looked_at: usize,
+    pub(crate) processed: usize,
     /// The captured groups: those that this node hosts and that have state.
     pub(crate) parts: Vec<Part>,
 }
@@ -35,7 +35,7 @@ const TURN_GROUPS: usize = 64;
 impl Shard {
     pub(super) fn capture(&self, groups: &[GroupUid]) -> Captured {
         let mut captured = Captured {
-            looked_at: 0,
+            processed: 0,
             parts: Vec::new(),
         };
         let mut bytes = 0;
@@ -43,7 +43,7 @@ impl Shard {
             if bytes >= TURN_BYTES {
                 break;
             }
-            captured.looked_at += 1;
+            captured.processed += 1;
             if let Some(part) = self.replicas.get(group).and_then(Replica::part) {
                 bytes += part.weight_bytes();
                 captured.parts.push(part);

@@ -84,17 +84,14 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
     batch::stamp(&mut bytes, 5);
     let header = BatchHeader::check(&bytes).expect("a whole batch");
     let (reply, _) = oneshot::channel();
-    replica.records().expect("a partition").append(
-        Append {
-            group: GROUP,
-            header,
-            batch: bytes,
-            acks: Acks::Leader,
-            expected_epoch: None,
-            reply,
-        },
-        None,
-    );
+    replica.records().expect("a partition").append(Append {
+        group: GROUP,
+        header,
+        batch: bytes,
+        acks: Acks::Leader,
+        expected_epoch: None,
+        reply,
+    });
 }
 
 fn recovered(replica: &Replica) -> RecoveredGroup {

@@ -16,10 +16,9 @@ mod tests;
 /// Creates a queue for `capacity` waiting items. Items that the receiver has already drained, at most as many again, do
 /// not count.
 pub fn inbox<T>(capacity: usize) -> (Sender<T>, Inbox<T>) {
-    assert!(capacity > 0, "a queue without room takes nothing");
+    assert!(capacity > 0, "the capacity must be positive");
     let queue = Queue {
-        waiting: Items::default(),
-        wanted: 0,
+        waiting: VecDeque::new(),
         sleeper: None,
         senders: 1,
         is_closed: false,
@@ -27,11 +26,11 @@ pub fn inbox<T>(capacity: usize) -> (Sender<T>, Inbox<T>) {
     let shared = Arc::new(Shared {
         queue: Mutex::new(queue),
         capacity,
-        room: Condvar::new(),
+        not_full: Condvar::new(),
     });
     let inbox = Inbox {
         shared: Arc::clone(&shared),
-        taken: Items::default(),
+        taken: VecDeque::new(),
     };
     (Sender { shared }, inbox)
 }
@@ -44,27 +43,19 @@ pub struct Sender<T> {
 /// The receiving half; yields items in the order in which they were sent.
 pub struct Inbox<T> {
     shared: Arc<Shared<T>>,
-    taken: Items<T>,
-}
-
-struct Items<T> {
-    all: VecDeque<T>,
-    /// One of these items, or of those queued with them, is urgent: the receiver must not linger.
-    presses: bool,
+    taken: VecDeque<T>,
 }
 
 struct Shared<T> {
     queue: Mutex<Queue<T>>,
     capacity: usize,
     /// Senders wait on this for free capacity.
-    room: Condvar,
+    not_full: Condvar,
 }
 
 struct Queue<T> {
-    waiting: Items<T>,
-    /// The receiver sleeps until this many items are queued, or one is urgent.
-    wanted: usize,
-    /// The receiver's thread, if it found too few items and parked.
+    waiting: VecDeque<T>,
+    /// The receiver's thread, if it found the queue empty and parked.
     sleeper: Option<Thread>,
     senders: usize,
     is_closed: bool,
@@ -73,49 +64,35 @@ struct Queue<T> {
 impl<T> Sender<T> {
     /// Enqueues an item if there is capacity; never blocks.
     pub fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
-        self.offer(item, true)
-    }
-
-    /// The same for a non-urgent item, which a receiver that [lingers](Inbox::linger) may leave queued until others
-    /// arrive.
-    pub fn try_send_gently(&self, item: T) -> Result<(), TrySendError<T>> {
-        self.offer(item, false)
-    }
-
-    fn offer(&self, item: T, presses: bool) -> Result<(), TrySendError<T>> {
         let queue = self.shared.lock();
         if queue.is_closed {
             return Err(TrySendError::Disconnected(item));
         }
-        if queue.waiting.all.len() >= self.shared.capacity {
+        if queue.waiting.len() >= self.shared.capacity {
             return Err(TrySendError::Full(item));
         }
-        push(queue, item, presses);
+        push(queue, item);
         Ok(())
     }
 
     /// Enqueues an item, blocking while the queue is full.
     pub fn send(&self, item: T) -> Result<(), SendError<T>> {
         let mut queue = self.shared.lock();
-        while !queue.is_closed && queue.waiting.all.len() >= self.shared.capacity {
-            queue = self.shared.room.wait(queue).expect(NOT_POISONED);
+        while !queue.is_closed && queue.waiting.len() >= self.shared.capacity {
+            queue = self.shared.not_full.wait(queue).expect(NOT_POISONED);
         }
         if queue.is_closed {
             return Err(SendError(item));
         }
-        push(queue, item, true);
+        push(queue, item);
         Ok(())
     }
 }
 
 /// Releases the lock before waking the receiver.
-fn push<T>(mut queue: MutexGuard<'_, Queue<T>>, item: T, presses: bool) {
-    queue.waiting.all.push_back(item);
-    queue.waiting.presses |= presses;
-    let sleeper = match queue.waiting.presses || queue.waiting.all.len() >= queue.wanted {
-        true => queue.sleeper.take(),
-        false => None,
-    };
+fn push<T>(mut queue: MutexGuard<'_, Queue<T>>, item: T) {
+    queue.waiting.push_back(item);
+    let sleeper = queue.sleeper.take();
     drop(queue);
     if let Some(sleeper) = sleeper {
         sleeper.unpark();
@@ -155,47 +132,24 @@ impl<T> Drop for Sender<T> {
 impl<T> Inbox<T> {
     /// Returns the next item without blocking.
     pub fn try_recv(&mut self) -> Result<T, TryRecvError> {
-        if let Some(item) = self.taken.all.pop_front() {
+        if let Some(item) = self.taken.pop_front() {
             return Ok(item);
         }
         let queue = self.shared.lock();
-        if queue.waiting.all.is_empty() {
-            // All urgent items have been received.
-            self.taken.presses = false;
+        if queue.waiting.is_empty() {
             return Err(match queue.senders {
                 0 => TryRecvError::Disconnected,
                 _ => TryRecvError::Empty,
             });
         }
         take_all(&self.shared, queue, &mut self.taken);
-        Ok(self.taken.all.pop_front().expect("something was waiting"))
-    }
-
-    /// Sleeps until `wanted` more items are available, but no longer than `max_wait`, and not while any item is urgent;
-    /// returns how many were still missing at the timeout, or 0 if an item was urgent.
-    pub fn linger(&mut self, wanted: usize, max_wait: Duration) -> usize {
-        let begun = Instant::now();
-        loop {
-            let mut queue = self.shared.lock();
-            let missing = wanted.saturating_sub(self.taken.all.len() + queue.waiting.all.len());
-            let left = max_wait.saturating_sub(begun.elapsed());
-            let presses = self.taken.presses || queue.waiting.presses || queue.senders == 0;
-            if missing == 0 || presses || left.is_zero() {
-                queue.wanted = 0;
-                queue.sleeper = None;
-                return if presses { 0 } else { missing };
-            }
-            queue.wanted = queue.waiting.all.len() + missing;
-            queue.sleeper = Some(std::thread::current());
-            drop(queue);
-            std::thread::park_timeout(left);
-        }
+        Ok(self.taken.pop_front().expect("the queue was not empty"))
     }
 
     /// Returns the next item; blocks until there is one or all senders are dropped.
     pub fn recv(&mut self) -> Result<T, RecvError> {
         loop {
-            match self.look()? {
+            match self.poll()? {
                 Some(item) => return Ok(item),
                 None => std::thread::park(),
             }
@@ -206,8 +160,8 @@ impl<T> Inbox<T> {
     pub fn recv_timeout(&mut self, max_wait: Duration) -> Result<T, RecvTimeoutError> {
         let begun = Instant::now();
         loop {
-            let looked = self.look();
-            if let Some(item) = looked.map_err(|RecvError| RecvTimeoutError::Disconnected)? {
+            let polled = self.poll();
+            if let Some(item) = polled.map_err(|RecvError| RecvTimeoutError::Disconnected)? {
                 return Ok(item);
             }
             let left = max_wait.saturating_sub(begun.elapsed());
@@ -219,14 +173,14 @@ impl<T> Inbox<T> {
     }
 
     /// Returns the next item, or `None`: this thread may then park, and the next item wakes it.
-    fn look(&mut self) -> Result<Option<T>, RecvError> {
-        if let Some(item) = self.taken.all.pop_front() {
+    fn poll(&mut self) -> Result<Option<T>, RecvError> {
+        if let Some(item) = self.taken.pop_front() {
             return Ok(Some(item));
         }
         let mut queue = self.shared.lock();
-        if !queue.waiting.all.is_empty() {
+        if !queue.waiting.is_empty() {
             take_all(&self.shared, queue, &mut self.taken);
-            return Ok(self.taken.all.pop_front());
+            return Ok(self.taken.pop_front());
         }
         if queue.senders == 0 {
             return Err(RecvError);
@@ -237,13 +191,12 @@ impl<T> Inbox<T> {
 }
 
 /// Takes all queued items; the allocations of both queues are reused.
-fn take_all<T>(shared: &Shared<T>, mut queue: MutexGuard<'_, Queue<T>>, taken: &mut Items<T>) {
-    let was_full = queue.waiting.all.len() >= shared.capacity;
+fn take_all<T>(shared: &Shared<T>, mut queue: MutexGuard<'_, Queue<T>>, taken: &mut VecDeque<T>) {
+    let was_full = queue.waiting.len() >= shared.capacity;
     std::mem::swap(&mut queue.waiting, taken);
-    queue.waiting.presses = false;
     drop(queue);
     if was_full {
-        shared.room.notify_all();
+        shared.not_full.notify_all();
     }
 }
 
@@ -260,17 +213,8 @@ impl<T> Drop for Inbox<T> {
         // Unreceived items may hold senders themselves, so they are dropped outside the lock.
         let abandoned = std::mem::take(&mut queue.waiting);
         drop(queue);
-        self.shared.room.notify_all();
+        self.shared.not_full.notify_all();
         drop(abandoned);
-    }
-}
-
-impl<T> Default for Items<T> {
-    fn default() -> Self {
-        Self {
-            all: VecDeque::new(),
-            presses: false,
-        }
     }
 }
 

@@ -36,7 +36,7 @@ fn every_senders_items_arrive_in_its_order() {
 
 /// Each item is sent only after the previous one was received, so the receiver parks repeatedly.
 #[test]
-fn a_sleeper_is_woken_by_every_item() {
+fn a_parked_receiver_is_woken_by_every_item() {
     let (there, mut here) = inbox(1);
     let (back, mut answers) = inbox(1);
     let echo = thread::spawn(move || {
@@ -45,7 +45,7 @@ fn a_sleeper_is_woken_by_every_item() {
         }
     });
     for item in 0..20_000 {
-        there.try_send(item).expect("there is room");
+        there.try_send(item).expect("the queue has capacity");
         assert_eq!(answers.recv_timeout(Duration::from_secs(30)), Ok(item));
     }
     drop(there);
@@ -53,13 +53,13 @@ fn a_sleeper_is_woken_by_every_item() {
 }
 
 #[test]
-fn a_full_queue_refuses_and_gives_the_item_back() {
+fn a_full_queue_rejects_and_returns_the_item() {
     let (sender, mut inbox) = inbox(2);
-    sender.try_send(1).expect("room");
-    sender.try_send(2).expect("room");
+    sender.try_send(1).expect("the queue has capacity");
+    sender.try_send(2).expect("the queue has capacity");
     assert_eq!(sender.try_send(3), Err(TrySendError::Full(3)));
     assert_eq!(inbox.try_recv(), Ok(1));
-    sender.try_send(3).expect("room");
+    sender.try_send(3).expect("the queue has capacity");
     drop(sender);
     assert_eq!(inbox.recv(), Ok(2));
     assert_eq!(inbox.recv(), Ok(3));
@@ -68,9 +68,9 @@ fn a_full_queue_refuses_and_gives_the_item_back() {
 }
 
 #[test]
-fn whoever_waits_for_room_is_told_of_the_end() {
+fn a_blocked_sender_sees_the_disconnect() {
     let (sender, mut inbox) = inbox(1);
-    sender.send(1).expect("room");
+    sender.send(1).expect("the queue has capacity");
     let waiting = {
         let sender = sender.clone();
         thread::spawn(move || (sender.send(2), sender.send(3)))
@@ -78,7 +78,7 @@ fn whoever_waits_for_room_is_told_of_the_end() {
     assert_eq!(inbox.recv(), Ok(1));
     assert_eq!(inbox.recv(), Ok(2));
     drop(inbox);
-    let (second, third) = waiting.join().expect("it is told");
+    let (second, third) = waiting.join().expect("the sender returns");
     assert_eq!(second, Ok(()));
     // The third item may have been enqueued before the queue closed.
     assert!(third.is_ok() || third == Err(SendError(3)));
@@ -86,7 +86,7 @@ fn whoever_waits_for_room_is_told_of_the_end() {
 }
 
 #[test]
-fn patience_ends() {
+fn recv_timeout_expires() {
     let (sender, mut inbox) = inbox::<u8>(1);
     let timeout = Err(RecvTimeoutError::Timeout);
     assert_eq!(inbox.recv_timeout(Duration::ZERO), timeout);
@@ -95,70 +95,6 @@ fn patience_ends() {
     drop(sender);
     let disconnected = Err(RecvTimeoutError::Disconnected);
     assert_eq!(inbox.recv_timeout(Duration::from_secs(30)), disconnected);
-}
-
-/// In each round the last sender must wake the receiver, however the threads interleave.
-#[test]
-fn a_taker_lingers_until_everybody_has_come() {
-    const SENDERS: usize = 3;
-    const ROUNDS: usize = 5_000;
-    let (sender, mut inbox) = inbox(SENDERS);
-    let (senders, starts): (Vec<_>, Vec<_>) = (0..SENDERS)
-        .map(|_| {
-            let sender = sender.clone();
-            let (start, mut starts) = super::inbox::<()>(1);
-            let sends = move || {
-                while starts.recv().is_ok() {
-                    sender.try_send_gently(()).expect("there is room");
-                }
-            };
-            (thread::spawn(sends), start)
-        })
-        .unzip();
-    for _ in 0..ROUNDS {
-        for start in &starts {
-            start.try_send(()).expect("it waits");
-        }
-        assert_eq!(inbox.linger(SENDERS, Duration::from_secs(30)), 0);
-        for _ in 0..SENDERS {
-            inbox.try_recv().expect("all are here");
-        }
-    }
-    drop(starts);
-    for sender in senders {
-        sender.join().expect("it sent everything");
-    }
-}
-
-#[test]
-fn nobody_lingers_while_something_presses() {
-    let max_wait = Duration::from_secs(30);
-    let (sender, mut inbox) = inbox(8);
-    for item in 0..3 {
-        sender.try_send_gently(item).expect("room");
-    }
-    assert_eq!(inbox.linger(5, Duration::ZERO), 2);
-    assert_eq!(inbox.linger(3, max_wait), 0);
-    assert_eq!(inbox.try_recv(), Ok(0));
-    assert_eq!(
-        inbox.linger(3, Duration::ZERO),
-        1,
-        "two were taken out as well"
-    );
-    sender.try_send(3).expect("room");
-    assert_eq!(inbox.linger(9, max_wait), 0, "they had no time to come");
-    assert_eq!((inbox.recv(), inbox.recv()), (Ok(1), Ok(2)));
-    assert_eq!(inbox.recv(), Ok(3));
-    sender.try_send_gently(4).expect("room");
-    assert_eq!(
-        inbox.linger(9, max_wait),
-        0,
-        "what pressed was just taken out"
-    );
-    assert_eq!(inbox.recv(), Ok(4));
-    assert_eq!(inbox.linger(1, Duration::from_millis(1)), 1);
-    drop(sender);
-    assert_eq!(inbox.linger(1, max_wait), 0);
 }
 
 /// An unreceived item may hold the queue's own sender.

@@ -44,7 +44,7 @@ pub(in crate::kafka) async fn handle(
     };
     response
         .with_controller_id(broker_id(controller))
-        .with_brokers(view.present_nodes().map(broker).collect())
+        .with_brokers(view.advertised_nodes().map(broker).collect())
         .with_cluster_authorized_operations(operations)
 }
 

@@ -89,7 +89,7 @@ pub(in crate::kafka) async fn handle(
 /// Whether a client is refreshing its metadata from this node while the node is isolated. librdkafka asks the node that
 /// it used last, and would stay with this one although other nodes lead by now.
 pub(in crate::kafka) fn is_better_asked_elsewhere(call: &RequestContext) -> bool {
-    asks_again(call) && call.broker().view().is_cut_off()
+    asks_again(call) && call.broker().view().is_isolated()
 }
 
 /// Whether the connection is old enough that its client may be refreshing metadata after losing another connection.
@@ -181,7 +181,7 @@ fn brokers(view: &View, settings: &Settings) -> Vec<MetadataResponseBroker> {
             .with_port(node.kafka_port.into())
             .with_rack(node.rack.as_deref().map(text))
     };
-    view.present_nodes().map(broker).collect()
+    view.advertised_nodes().map(broker).collect()
 }
 
 /// What all topics of one response share.

@@ -12,7 +12,7 @@ use tracing::warn;
 
 use crate::records::unfolded;
 use crate::shard::effects::CHANGES_MEMBERS;
-use crate::shard::event::Event;
+use crate::shard::event::{Event, LogEvent};
 
 /// The result of scanning the dirty part of a log.
 #[derive(Debug)]
@@ -43,7 +43,10 @@ pub(super) fn start(reader: Reader, inbox: Sender<Event>) -> std::io::Result<Syn
 fn survey_all(reader: &Reader, inbox: &Sender<Event>, work: &Receiver<Job>) {
     while let Ok(job) = work.recv() {
         // The shard has stopped, so the result is no longer needed.
-        if inbox.send(Event::Surveyed(survey(reader, job))).is_err() {
+        if inbox
+            .send(LogEvent::KeysScanned(survey(reader, job)).into())
+            .is_err()
+        {
             return;
         }
     }

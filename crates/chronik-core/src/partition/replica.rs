@@ -124,6 +124,11 @@ impl<T> Replica<T> {
         &self.group
     }
 
+    /// Messages, proposals, trims and output must go through this replica instead, which keeps its log in step.
+    pub fn group_mut(&mut self) -> &mut RaftGroup {
+        &mut self.group
+    }
+
     pub fn log(&self) -> &Log {
         &self.log
     }

@@ -1,0 +1,173 @@
+//! The only way to reach a shard: a bounded inbox that rejects events when it is full.
+
+use std::sync::Arc;
+use std::sync::mpsc::TrySendError;
+
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_inbox::Sender;
+use tokio::sync::oneshot;
+
+use super::event::{
+    AppendError, ControlEvent, DataEvent, Event, Hint, PeerEvent, Query, ReadError,
+};
+use super::history::Change;
+use super::inspect::{Inspection, NodeLiveness, Transfer, TransferError, Transferring};
+use super::leader_updates::NodeUpdate;
+use super::recovery::Membership;
+use super::snapshot_source::Captured;
+use crate::peer::{GroupMessage, Liveness};
+use crate::telemetry::metrics::{Metrics, Queue};
+
+/// Routes events to the shard that owns their Raft group, without blocking. A node has one shard.
+///
+/// The methods that return an `Option` return `None` if the shard is stopping or overloaded.
+#[derive(Clone)]
+pub(crate) struct ShardRouter {
+    inbox: Sender<Event>,
+    metrics: Arc<Metrics>,
+}
+
+impl ShardRouter {
+    pub(super) fn new(inbox: Sender<Event>, metrics: Arc<Metrics>) -> ShardRouter {
+        ShardRouter { inbox, metrics }
+    }
+
+    /// Queues an event. If the inbox is full or the shard has stopped, the caller learns it immediately: a dropped
+    /// reply means "stopping", and appends and reads get a retriable error.
+    pub(crate) fn send(&self, event: impl Into<Event>) {
+        self.try_send(event.into());
+    }
+
+    /// Queues another node's messages, unless they are corrupt or the inbox is full: Raft retransmits what is needed.
+    pub(crate) fn deliver_messages(&self, from: NodeId, messages: &mut Vec<GroupMessage>) {
+        super::peers::sound(from, messages, &self.metrics);
+        if !messages.is_empty() {
+            let messages = std::mem::take(messages);
+            self.send(PeerEvent::Messages { from, messages });
+        }
+    }
+
+    /// Queues an update that another node broadcast.
+    pub(crate) fn deliver_update(&self, from: NodeId, update: NodeUpdate) {
+        self.send(PeerEvent::Update { from, update });
+    }
+
+    /// Reports a change in another node's liveness. Returns whether it was queued.
+    pub(crate) fn report_liveness(&self, change: Liveness) -> bool {
+        self.try_send(PeerEvent::Liveness(change).into())
+    }
+
+    /// Notifies the shard that this node is now a member of a cluster.
+    pub(crate) fn set_membership(&self, membership: Membership) {
+        self.send(ControlEvent::SetMembership(membership));
+    }
+
+    /// Transfers leadership of these groups to these nodes, where that is possible immediately.
+    pub(crate) fn transfer_to_nodes(&self, targets: Vec<(GroupUid, NodeId)>) {
+        self.send(ControlEvent::TransferToNodes(targets));
+    }
+
+    /// Notifies the shard that this node is about to lead a group at an operator's request.
+    pub(crate) fn pin_leader(&self, group: GroupUid) {
+        self.send(ControlEvent::PinLeader(group));
+    }
+
+    /// Returns all state that is visible to operators.
+    pub(crate) async fn inspect(&self) -> Option<Inspection> {
+        self.call(|reply| Query::Inspect { reply }).await
+    }
+
+    /// Captures the current state of the first few of these groups.
+    pub(crate) async fn capture(&self, groups: &[GroupUid]) -> Option<Captured> {
+        let groups = groups.to_vec();
+        self.call(|reply| Query::Capture { groups, reply }).await
+    }
+
+    /// Returns the liveness of the other nodes.
+    pub(crate) async fn node_liveness(&self) -> Option<Vec<NodeLiveness>> {
+        self.call(|reply| Query::Liveness { reply }).await
+    }
+
+    /// Returns the history of leader changes.
+    pub(crate) async fn history(&self) -> Option<Vec<Change>> {
+        self.call(|reply| Query::History { reply }).await
+    }
+
+    /// Transfers leadership of a group, if this node leads it.
+    pub(crate) async fn transfer_leadership(
+        &self,
+        group: GroupUid,
+        to: Option<NodeId>,
+        expected_term: Option<u64>,
+        is_dry_run: bool,
+    ) -> Option<Result<Transferring, TransferError>> {
+        self.call(|reply| {
+            ControlEvent::TransferLeadership(Transfer {
+                group,
+                to,
+                expected_term,
+                is_dry_run,
+                reply,
+            })
+        })
+        .await
+    }
+
+    /// Transfers this node's leadership to other nodes, and returns when that is done or cannot be requested.
+    pub(crate) async fn hand_off_leadership(&self) {
+        self.call(|reply| ControlEvent::HandOffLeadership { reply })
+            .await;
+    }
+
+    /// Makes the shard flush its pending writes, and returns when it has stopped.
+    pub(crate) async fn stop(&self) {
+        let (reply, stopped) = oneshot::channel();
+        let inbox = self.inbox.clone();
+        // The inbox may be full: the shard drains it, and this event must not be lost.
+        let send = move || inbox.send(ControlEvent::Stop { reply }.into()).is_ok();
+        if matches!(tokio::task::spawn_blocking(send).await, Ok(true)) {
+            let _ = stopped.await;
+        }
+    }
+
+    async fn call<T, E: Into<Event>>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> E,
+    ) -> Option<T> {
+        let (reply, response) = oneshot::channel();
+        self.send(request(reply));
+        response.await.ok()
+    }
+
+    /// Returns whether the event was queued.
+    fn try_send(&self, event: Event) -> bool {
+        match self.inbox.try_send(event) {
+            Ok(()) => return true,
+            Err(TrySendError::Full(event)) => {
+                self.metrics.queue.refused.at(Queue::Shard).increment();
+                reject(event);
+            }
+            Err(TrySendError::Disconnected(event)) => drop(event),
+        }
+        false
+    }
+}
+
+fn reject(event: Event) {
+    match event {
+        Event::Data(DataEvent::Append(appends)) => {
+            for append in appends {
+                let _ = append.reply.send(Err(AppendError::Overloaded));
+            }
+        }
+        Event::Data(DataEvent::Read(read)) => {
+            let error = ReadError::NotLeader(Hint {
+                leader: None,
+                epoch: -1,
+            });
+            let errors = read.partitions.iter().map(|_| Err(error.clone()));
+            let _ = read.reply.send(errors.collect());
+        }
+        other => drop(other),
+    }
+}
