@@ -76,14 +76,14 @@ fn invalid_raft_messages_are_dropped_and_counted() {
     }
 
     // The forged heartbeat was not mistaken for a rollback, and nothing was stored that would prevent the next start.
-    cluster.node_mut(3).begin().unwrap();
+    cluster.node_mut(3).start().unwrap();
     cluster.node_mut(1).stop().unwrap();
-    cluster.node_mut(1).begin().unwrap();
+    cluster.node_mut(1).start().unwrap();
     let status = probe::http_ok(listeners[0].admin, "/v1/node/status").unwrap();
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     assert_eq!(status["incarnation"], 1, "{status}");
     cluster.stop().unwrap();
-    assert_eq!(cluster.unannounced_errors(&[]).unwrap(), [""; 0]);
+    assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
 }
 
 fn dropped(node: &Node) -> u64 {

@@ -169,10 +169,10 @@ fn who_asks_a_node_without_a_majority_once_more_is_sent_elsewhere() {
     }
     let everything = MetadataRequest::default().with_topics(None);
     wait::until("the end of the connection", CHANGE_BOUND, || {
-        (!client.is_answered(9, &everything)).then_some(())
+        (!client.gets_response(9, &everything)).then_some(())
     })
     .unwrap();
-    let told = three.await_metadata(1, "no leaders", |metadata| !metadata.is_led());
+    let told = three.await_metadata(1, "no leaders", |metadata| !metadata.all_have_leaders());
     told.expect("who connects anew is answered");
     three.finish();
 }
@@ -206,7 +206,7 @@ fn the_loss_of_a_leader_loses_no_record() {
             "after the loss",
         ],
     );
-    three.node_mut(leader).begin().unwrap();
+    three.node_mut(leader).start().unwrap();
     three.agree();
     three.finish();
 }
@@ -252,7 +252,7 @@ fn nodes_that_stop_in_order_one_after_the_other_lose_nothing() {
         let other = id % ALL.len() + 1;
         three.node_mut(id).stop().unwrap();
         three.produce(other, 0, &format!("without {id}"));
-        three.node_mut(id).begin().unwrap();
+        three.node_mut(id).start().unwrap();
     }
     three.await_records(0, &["without 1", "without 2", "without 3"]);
     three.agree();
@@ -270,13 +270,13 @@ fn a_node_that_stops_tells_its_clients_who_leads_before_it_hangs_up() {
     three.create_topic(1);
     let leader = three.await_leader(1, TOPIC, 0, &ALL).unwrap();
     let mut client = Wire::connect_to(three.node(leader).kafka_address());
-    three.node(leader).ask_to_stop().unwrap();
+    three.node(leader).request_stop().unwrap();
     let everything = MetadataRequest::default().with_topics(None);
     wait::until(
         "another leader, told on the same connection",
         CHANGE_BOUND,
         || {
-            let told = client.ask(9, &everything).topics;
+            let told = client.call(9, &everything).topics;
             let partitions = told.iter().flat_map(|topic| &topic.partitions);
             let leaders: Vec<i32> = partitions.map(|known| known.leader_id.0).collect();
             let others = ALL.map(|id| i32::try_from(id).unwrap());
@@ -303,14 +303,14 @@ fn a_wiped_node_comes_back_with_everything() {
     three.await_settled();
     three.node_mut(2).kill().unwrap();
     three.node_mut(2).wipe().unwrap();
-    three.node_mut(2).begin().unwrap();
+    three.node_mut(2).start().unwrap();
     // Check every node: the ISR that leaders broadcast may predate the wiped node's new incarnation.
     ALL.into_iter().for_each(|id| three.await_in_sync(id));
     // With the wiped node as half of the majority, its log must be complete.
     three.node_mut(3).kill().unwrap();
     three.produce(1, 0, "after");
     three.await_records(0, &["before", "after"]);
-    three.node_mut(3).begin().unwrap();
+    three.node_mut(3).start().unwrap();
     three.agree();
     three.finish();
 }
@@ -369,7 +369,7 @@ impl Three {
     fn epochs(&self, id: usize) -> Vec<i32> {
         let everything = MetadataRequest::default().with_topics(None);
         let mut wire = Wire::connect_to(self.node(id).kafka_address());
-        let topics = wire.ask(9, &everything).topics;
+        let topics = wire.call(9, &everything).topics;
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         partitions.map(|partition| partition.leader_epoch).collect()
     }
@@ -433,7 +433,7 @@ impl Three {
                 .map(|id| self.metadata(id, Some(&[TOPIC])))
                 .collect();
             let views = views?;
-            let is_whole = views[0].brokers.len() == ALL.len() && views[0].is_led();
+            let is_whole = views[0].brokers.len() == ALL.len() && views[0].all_have_leaders();
             let is_same = views.iter().all(|view| {
                 let sorted = |metadata: &Metadata| {
                     let mut brokers = metadata.brokers.clone();
@@ -464,7 +464,7 @@ impl Three {
         self.cluster
             .stop()
             .unwrap_or_else(|refused| panic!("{refused}"));
-        let offences = self.cluster.unannounced_errors(&[]).unwrap();
+        let offences = self.cluster.unexpected_errors(&[]).unwrap();
         assert!(
             offences.is_empty(),
             "the nodes logged:\n{}",
@@ -546,7 +546,7 @@ pub(crate) fn try_create(wire: &mut Wire, topic: &str, replicas: usize) -> i16 {
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
-    wire.ask(5, &request).topics[0].error_code
+    wire.call(5, &request).topics[0].error_code
 }
 
 /// Returns the Kafka error code; 0 is success.
@@ -578,7 +578,7 @@ pub(crate) fn append(
         .with_acks(acks)
         .with_timeout_ms(30_000)
         .with_topic_data(vec![topic]);
-    let answer = wire.ask(9, &request);
+    let answer = wire.call(9, &request);
     let placed = &answer.responses[0].partition_responses[0];
     (placed.error_code, placed.base_offset)
 }
@@ -596,7 +596,7 @@ fn try_read(wire: &mut Wire, partition: usize) -> Result<Vec<String>, i16> {
         .with_max_bytes(1 << 20)
         .with_min_bytes(0)
         .with_topics(vec![topic]);
-    let answer = wire.ask(4, &request);
+    let answer = wire.call(4, &request);
     let found = &answer.responses[0].partitions[0];
     match found.error_code {
         0 => Ok(values(found.records.as_deref().unwrap_or_default())),

@@ -49,7 +49,7 @@ fn the_newest_value_of_each_key_survives() {
 
     run.cluster.node_mut(2).kill().unwrap();
     run.cluster.node_mut(2).wipe().unwrap();
-    run.cluster.node_mut(2).begin().unwrap();
+    run.cluster.node_mut(2).start().unwrap();
     run.write("snappy");
     run.await_in_sync();
     // Make the wiped node the leader, serving the data that was replicated to it.

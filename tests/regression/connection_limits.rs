@@ -98,7 +98,7 @@ fn clients_that_do_not_read_responses_hold_up_no_other_client() {
     let fetch = FetchRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_topics(vec![topic]);
-    let response = wire.ask(4, &fetch);
+    let response = wire.call(4, &fetch);
     let records = response.responses[0].partitions[0]
         .records
         .as_ref()
@@ -179,14 +179,18 @@ fn at_the_cap_clients_in_use_stay_and_a_new_one_is_closed() {
     // The node may not have noticed yet that the connections from startup are closed.
     wait::until("four clients", BOUND, || {
         let mut wire = Wire::connect(&broker);
-        if wire.is_answered(0, &request) {
+        if wire.gets_response(0, &request) {
             served.push(wire);
         }
         (served.len() == 4).then_some(())
     })
     .unwrap();
-    assert!(!Wire::connect(&broker).is_answered(0, &request));
-    assert!(served.iter_mut().all(|wire| wire.is_answered(0, &request)));
+    assert!(!Wire::connect(&broker).gets_response(0, &request));
+    assert!(
+        served
+            .iter_mut()
+            .all(|wire| wire.gets_response(0, &request))
+    );
     broker.finish();
 }
 
@@ -205,7 +209,7 @@ fn start(settings: &[(&str, &str)]) -> Broker {
 /// A new client gets responses to a small request and to produce requests of almost 1 MiB.
 fn assert_served(address: SocketAddr) {
     let mut wire = Wire::connect_to(address);
-    assert!(wire.is_answered(0, &ApiVersionsRequest::default()));
+    assert!(wire.gets_response(0, &ApiVersionsRequest::default()));
     for _ in 0..3 {
         assert_eq!(try_produce(&mut wire, TOPIC, 1, &"x".repeat(1_000_000)), 0);
     }

@@ -50,7 +50,7 @@ fn who_closes_a_fetch_session_is_not_kept_waiting() {
         .with_min_bytes(1)
         .with_max_bytes(1 << 20)
         .with_max_wait_ms(300_000);
-    let answer = Wire::connect(&broker).ask(11, &request);
+    let answer = Wire::connect(&broker).call(11, &request);
     assert_eq!(answer.error_code, 0);
     broker.finish();
 }
@@ -91,7 +91,7 @@ fn topics_that_only_look_internal_are_made_when_they_are_named() {
     let request = MetadataRequest::default()
         .with_topics(Some(topics.collect()))
         .with_allow_auto_topic_creation(true);
-    let answer = wire.ask(9, &request);
+    let answer = wire.call(9, &request);
     let errors = answer.topics.iter().map(|topic| topic.error_code);
     const UNKNOWN_TOPIC: i16 = 3;
     assert_eq!(errors.collect::<Vec<_>>(), [0, UNKNOWN_TOPIC]);
@@ -127,7 +127,7 @@ fn the_throttles_of_moves_can_be_lifted_although_there_are_none() {
         lifted(NODE_RESOURCE, "1", &rates),
         lifted(TOPIC_RESOURCE, "moved", &replicas),
     ]);
-    let answer = wire.ask(1, &request);
+    let answer = wire.call(1, &request);
     let errors = answer.responses.iter().map(|row| row.error_code);
     assert_eq!(errors.collect::<Vec<_>>(), [0, 0]);
     broker.finish();
@@ -141,7 +141,7 @@ fn an_election_of_everything_tells_only_what_it_did() {
     let request = ElectLeadersRequest::default()
         .with_topic_partitions(None)
         .with_timeout_ms(30_000);
-    let answer = wire.ask(1, &request);
+    let answer = wire.call(1, &request);
     let results = &answer.replica_election_results;
     assert!(
         results
@@ -159,7 +159,7 @@ fn who_asks_for_offsets_sees_what_it_committed_before() {
     let group = GroupId(StrBytes::from_static_str("alone"));
     wait::until("the coordinator", CHANGE_BOUND, || {
         let request = FindCoordinatorRequest::default().with_key(group.0.clone());
-        (wire.ask(2, &request).error_code == 0).then_some(())
+        (wire.call(2, &request).error_code == 0).then_some(())
     })
     .unwrap();
     for offset in 1..=100 {
@@ -205,7 +205,7 @@ fn create(wire: &mut Wire, topic: &str, policy: &'static str) {
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
-    assert_eq!(wire.ask(5, &request).topics[0].error_code, 0);
+    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
 }
 
 /// Produces one batch in which each record's timestamp is a second after the previous one.
@@ -243,7 +243,7 @@ fn delete_below(wire: &mut Wire, topic: &str, offset: i64) -> i16 {
     let request = DeleteRecordsRequest::default()
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
-    wire.ask(1, &request).topics[0].partitions[0].error_code
+    wire.call(1, &request).topics[0].partitions[0].error_code
 }
 
 fn offset_at(wire: &mut Wire, topic: &str, timestamp: i64) -> i64 {
@@ -256,7 +256,7 @@ fn offset_at(wire: &mut Wire, topic: &str, timestamp: i64) -> i64 {
     let request = ListOffsetsRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_topics(vec![topic]);
-    let answer = wire.ask(7, &request);
+    let answer = wire.call(7, &request);
     let found = &answer.topics[0].partitions[0];
     assert_eq!(found.error_code, 0);
     found.offset

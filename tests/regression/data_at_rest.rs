@@ -165,7 +165,7 @@ fn leadership_leaves_a_damaged_replica_and_does_not_come_back() {
     // The leader balancing round that returns the witness topic's partitions to the restarted node would return the
     // damaged one, too.
     let term_before = leader_epoch(&cluster, preferred);
-    cluster.await_first_leaders(&ALL, "witness").unwrap();
+    cluster.await_preferred_leaders(&ALL, "witness").unwrap();
     assert_eq!(leader_epoch(&cluster, preferred), term_before);
     assert_eq!(
         fetch(leader, VICTIM),
@@ -183,7 +183,7 @@ fn a_follower_that_catches_up_gets_its_entries_from_a_sound_replica() {
     let wiped = damaged % ALL.len() + 1;
     cluster.node_mut(wiped).kill().unwrap();
     cluster.node_mut(wiped).wipe().unwrap();
-    cluster.node_mut(wiped).begin().unwrap();
+    cluster.node_mut(wiped).start().unwrap();
     let expected = Ok((0..RECORDS).map(value).collect());
     wait::until("all records on the new replica", BOUND, || {
         (fetch(cluster.node(wiped), 0) == expected).then_some(())
@@ -221,7 +221,7 @@ fn storage_settings_can_change_between_starts() {
         assert_eq!(fetch(&node, 0), Ok((0..RECORDS).map(value).collect()));
         assert_eq!(count_filler(&node), 20 * (start + 1));
         node.stop().unwrap();
-        assert_eq!(node.unannounced_errors(&[]).unwrap(), [""; 0]);
+        assert_eq!(node.unexpected_errors(&[]).unwrap(), [""; 0]);
     }
 }
 
@@ -241,7 +241,7 @@ fn reading_many_segments_leaves_file_descriptors_for_the_writer() {
     assert_eq!(count_filler(&node), MEGABYTES);
     fill(&node, 20);
     node.stop().unwrap();
-    assert_eq!(node.unannounced_errors(&[]).unwrap(), [""; 0]);
+    assert_eq!(node.unexpected_errors(&[]).unwrap(), [""; 0]);
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn only_the_owner_can_read_a_data_directory() {
         let mode = if path.is_dir() { 0o755 } else { 0o644 };
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     }
-    node.begin().unwrap();
+    node.start().unwrap();
     node.stop().unwrap();
     assert_is_private(&data);
 }
@@ -317,7 +317,7 @@ fn three_replicas(dir: &TestDir) -> (Cluster, usize) {
     cluster.start().unwrap();
     for (topic, partitions) in [(TOPIC, 1), (FILLER, 1), ("witness", 12)] {
         create_topic(cluster.node(1), topic, partitions, 3);
-        cluster.await_first_leaders(&ALL, topic).unwrap();
+        cluster.await_preferred_leaders(&ALL, topic).unwrap();
     }
     let leader_of = |topic| cluster.await_leader(1, topic, 0, &ALL).unwrap();
     let preferred = leader_of(TOPIC);
@@ -353,7 +353,7 @@ fn transfer(node: &Node, dir: &TestDir, to: usize) -> Ended {
 
 fn leader_epoch(cluster: &Cluster, asked: usize) -> i32 {
     let request = kafka_protocol::messages::MetadataRequest::default().with_topics(None);
-    let topics = connect(cluster.node(asked)).ask(9, &request).topics;
+    let topics = connect(cluster.node(asked)).call(9, &request).topics;
     let topic = topics.iter().find(|topic| topic.name == Some(name(TOPIC)));
     topic.expect("the topic").partitions[0].leader_epoch
 }
@@ -400,7 +400,7 @@ fn chronikctl(node: &Node, dir: &TestDir, arguments: &[&str]) -> Ended {
 fn restart_with(node: &mut Node, damage: impl Fn(&Node)) {
     node.stop().unwrap();
     damage(node);
-    node.begin().unwrap();
+    node.start().unwrap();
 }
 
 fn flip_payload(node: &Node) {
@@ -499,7 +499,7 @@ fn create_topic(node: &Node, topic: &'static str, partitions: i32, replicas: i16
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
-    let error = connect(node).ask(5, &request).topics[0].error_code;
+    let error = connect(node).call(5, &request).topics[0].error_code;
     assert!([0, ALREADY_EXISTS].contains(&error), "error {error}");
 }
 
@@ -512,7 +512,7 @@ fn produce(node: &Node, topic: &'static str, batch: Vec<u8>) {
         .with_acks(-1)
         .with_timeout_ms(30_000)
         .with_topic_data(vec![topic]);
-    let answer = connect(node).ask(9, &request);
+    let answer = connect(node).call(9, &request);
     assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
 }
 
@@ -529,7 +529,7 @@ fn fetch_from_rack(node: &Node, offset: i64, rack: &str) -> PartitionData {
         .with_session_epoch(-1)
         .with_rack_id(StrBytes::from_string(rack.to_owned()))
         .with_topics(vec![topic]);
-    connect(node).ask(11, &request).responses[0].partitions[0].clone()
+    connect(node).call(11, &request).responses[0].partitions[0].clone()
 }
 
 /// The values from an offset on, or Kafka's error code.
@@ -555,7 +555,7 @@ fn offset_at(node: &Node, timestamp: i64) -> Result<i64, i16> {
     let request = ListOffsetsRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_topics(vec![topic]);
-    let answer = &connect(node).ask(6, &request).topics[0].partitions[0];
+    let answer = &connect(node).call(6, &request).topics[0].partitions[0];
     match answer.error_code {
         0 => Ok(answer.offset),
         error => Err(error),
@@ -569,7 +569,7 @@ fn group_id() -> GroupId {
 /// Returns Kafka's error code.
 fn commit(node: &Node, offset: i64) -> i16 {
     let mut wire = connect(node);
-    wire.ask(3, &FindCoordinatorRequest::default().with_key(group_id().0));
+    wire.call(3, &FindCoordinatorRequest::default().with_key(group_id().0));
     let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
     let topic = OffsetCommitRequestTopic::default()
         .with_name(name(TOPIC))
@@ -577,7 +577,7 @@ fn commit(node: &Node, offset: i64) -> i16 {
     let request = OffsetCommitRequest::default()
         .with_group_id(group_id())
         .with_topics(vec![topic]);
-    wire.ask(8, &request).topics[0].partitions[0].error_code
+    wire.call(8, &request).topics[0].partitions[0].error_code
 }
 
 fn committed_offset(node: &Node) -> Result<i64, i16> {
@@ -587,7 +587,7 @@ fn committed_offset(node: &Node) -> Result<i64, i16> {
     let request = OffsetFetchRequest::default()
         .with_group_id(group_id())
         .with_topics(Some(vec![topic]));
-    let answer = connect(node).ask(7, &request);
+    let answer = connect(node).call(7, &request);
     match answer.error_code {
         0 => Ok(answer.topics[0].partitions[0].committed_offset),
         error => Err(error),

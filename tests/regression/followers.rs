@@ -209,12 +209,12 @@ fn three_racks() -> (Cluster, TestDir) {
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
     let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
-    assert_eq!(wire.ask(5, &request).topics[0].error_code, 0);
+    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
     (cluster, dir)
 }
 
 fn leader_and_follower(cluster: &Cluster) -> (usize, usize) {
-    cluster.await_first_leaders(&ALL, TOPIC).unwrap();
+    cluster.await_preferred_leaders(&ALL, TOPIC).unwrap();
     let leader = cluster.await_leader(1, TOPIC, 0, &ALL).unwrap();
     let follower = leader % ALL.len() + 1;
     (leader, follower)
@@ -222,7 +222,7 @@ fn leader_and_follower(cluster: &Cluster) -> (usize, usize) {
 
 fn finish(cluster: &mut Cluster) {
     cluster.stop().unwrap_or_else(|refused| panic!("{refused}"));
-    let offences = cluster.unannounced_errors(&[]).unwrap();
+    let offences = cluster.unexpected_errors(&[]).unwrap();
     assert!(offences.is_empty(), "{}", offences.join("\n"));
 }
 
@@ -240,7 +240,7 @@ fn produce(wire: &mut Wire, value: &str) {
         .with_acks(-1)
         .with_timeout_ms(30_000)
         .with_topic_data(vec![topic]);
-    let answer = wire.ask(9, &request);
+    let answer = wire.call(9, &request);
     assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
 }
 
@@ -271,7 +271,7 @@ fn fetch_partition(wire: &mut Wire, offset: i64) -> PartitionData {
         .with_max_bytes(1 << 20)
         .with_session_epoch(-1)
         .with_topics(vec![topic]);
-    let answer = wire.ask(FETCH_VERSION, &request);
+    let answer = wire.call(FETCH_VERSION, &request);
     answer.responses[0].partitions[0].clone()
 }
 
@@ -284,7 +284,7 @@ fn end(wire: &mut Wire) -> (i16, i64) {
     let request = ListOffsetsRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_topics(vec![topic]);
-    let answer = wire.ask(6, &request);
+    let answer = wire.call(6, &request);
     let found = &answer.topics[0].partitions[0];
     (found.error_code, found.offset)
 }

@@ -195,7 +195,7 @@ impl Nodes {
 
     fn finish(mut self) {
         self.cluster.stop().unwrap();
-        let errors = self.cluster.unannounced_errors(&[]).unwrap();
+        let errors = self.cluster.unexpected_errors(&[]).unwrap();
         assert!(errors.is_empty(), "{}", errors.join("\n"));
     }
 }

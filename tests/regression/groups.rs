@@ -78,13 +78,13 @@ fn prepared(broker: &Broker) -> Wire {
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic])
         .with_timeout_ms(10_000);
-    assert_eq!(wire.ask(5, &request).topics[0].error_code, NO_ERROR);
+    assert_eq!(wire.call(5, &request).topics[0].error_code, NO_ERROR);
     assert_eq!(find_coordinator(&mut wire), NO_ERROR);
     wire
 }
 
 fn find_coordinator(wire: &mut Wire) -> i16 {
-    wire.ask(3, &FindCoordinatorRequest::default().with_key(text(GROUP)))
+    wire.call(3, &FindCoordinatorRequest::default().with_key(text(GROUP)))
         .error_code
 }
 
@@ -99,7 +99,7 @@ fn join(wire: &mut Wire) -> String {
         .with_rebalance_timeout_ms(30_000)
         .with_protocol_type(text("consumer"))
         .with_protocols(vec![protocol]);
-    let joined = wire.ask(3, &request);
+    let joined = wire.call(3, &request);
     assert_eq!((joined.error_code, joined.generation_id), (NO_ERROR, 1));
     assert_eq!(joined.leader, joined.member_id);
     joined.member_id.to_string()
@@ -114,7 +114,7 @@ fn sync(wire: &mut Wire, member: &str) -> String {
         .with_generation_id(1)
         .with_member_id(text(member))
         .with_assignments(vec![everything]);
-    let synced = wire.ask(3, &request);
+    let synced = wire.call(3, &request);
     assert_eq!(synced.error_code, NO_ERROR);
     String::from_utf8(synced.assignment.to_vec()).expect("our own text")
 }
@@ -124,7 +124,7 @@ fn heartbeat(wire: &mut Wire, member: &str, generation: i32) -> i16 {
         .with_group_id(group())
         .with_member_id(text(member))
         .with_generation_id(generation);
-    wire.ask(3, &request).error_code
+    wire.call(3, &request).error_code
 }
 
 /// Commits the same offset for every partition; returns the first error.
@@ -142,7 +142,7 @@ fn commit(wire: &mut Wire, member: &str, generation: i32, offset: i64) -> i16 {
         .with_member_id(text(member))
         .with_generation_id_or_member_epoch(generation)
         .with_topics(vec![topic]);
-    let committed = wire.ask(7, &request);
+    let committed = wire.call(7, &request);
     let mut errors = committed
         .topics
         .iter()
@@ -160,7 +160,7 @@ fn fetch(wire: &mut Wire) -> Vec<i64> {
         "the coordinator to be loaded",
         Duration::from_secs(10),
         || {
-            let fetched = wire.ask(7, &request);
+            let fetched = wire.call(7, &request);
             (![LOADING, NOT_COORDINATOR].contains(&fetched.error_code)).then_some(fetched)
         },
     );
@@ -177,7 +177,7 @@ fn fetch(wire: &mut Wire) -> Vec<i64> {
 fn offsets_partitions(wire: &mut Wire) -> i32 {
     let name = Some(TopicName(text("__consumer_offsets")));
     let topic = metadata_request::MetadataRequestTopic::default().with_name(name);
-    let metadata = wire.ask(
+    let metadata = wire.call(
         8,
         &MetadataRequest::default().with_topics(Some(vec![topic])),
     );
@@ -194,7 +194,7 @@ fn start_of(wire: &mut Wire, partition: i32) -> i64 {
     let request = ListOffsetsRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_topics(vec![topic]);
-    wire.ask(4, &request).topics[0].partitions[0].offset
+    wire.call(4, &request).topics[0].partitions[0].offset
 }
 
 fn group() -> GroupId {

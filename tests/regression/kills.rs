@@ -46,9 +46,10 @@ fn wiping_every_node_in_turn_and_waiting_only_for_readiness_loses_nothing() {
             let node = cluster.node_mut(id);
             node.kill().unwrap();
             node.wipe().unwrap();
-            node.begin().unwrap_or_else(|refused| panic!("{refused}"));
+            node.start().unwrap_or_else(|refused| panic!("{refused}"));
         }
-        let led = cluster.await_metadata(1, "a leader of every partition", Metadata::is_led);
+        let led =
+            cluster.await_metadata(1, "a leader of every partition", Metadata::all_have_leaders);
         led.unwrap();
         NODES as u32
     });
@@ -102,7 +103,7 @@ fn kill_at_random(cluster: &mut Cluster) -> u32 {
         cluster.node_mut(victim).kill().unwrap();
         cluster
             .node_mut(victim)
-            .begin()
+            .start()
             .unwrap_or_else(|refused| panic!("{refused}"));
         kills += 1;
         wait::until("the next kill", KILL_EVERY * 2, || {
@@ -163,7 +164,7 @@ fn create_topic(cluster: &Cluster) {
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
     let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
-    assert_eq!(wire.ask(5, &request).topics[0].error_code, 0);
+    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
 }
 
 fn await_in_sync(cluster: &Cluster) {
@@ -221,7 +222,7 @@ fn fetch(wire: &mut Wire, partition: i32, offset: i64) -> (Bytes, i64) {
         .with_max_bytes(FETCH_BYTES)
         .with_session_epoch(-1)
         .with_topics(vec![topic]);
-    let answer = wire.ask(FETCH_VERSION, &request);
+    let answer = wire.call(FETCH_VERSION, &request);
     let found = &answer.responses[0].partitions[0];
     assert_eq!(found.error_code, 0, "a fetch at {offset} of {partition}");
     (

@@ -82,7 +82,7 @@ fn mirror_maker_copies_a_compacted_lz4_topic_with_its_configs_and_the_copy_survi
     await_copy(&chronik, 2, &mirror_maker);
     drop(mirror_maker);
     assert_eq!(
-        chronik.unannounced_errors(&[]).unwrap(),
+        chronik.unexpected_errors(&[]).unwrap(),
         Vec::<String>::new()
     );
 }

@@ -54,12 +54,12 @@ fn leaders_are_where_elections_put_them() {
     let request = ElectLeadersRequest::default()
         .with_topic_partitions(Some(vec![topic]))
         .with_timeout_ms(30_000);
-    let answer = wire.ask(2, &request);
+    let answer = wire.call(2, &request);
     let error = answer.replica_election_results[0].partition_result[0].error_code;
     // 84 (ELECTION_NOT_NEEDED): automatic leader balancing got there first.
     assert!([0, 84].contains(&error), "{error}");
     cluster.await_leader(other, TOPIC, 0, &[next]).unwrap();
-    let again = wire.ask(2, &request);
+    let again = wire.call(2, &request);
     assert_eq!(
         again.replica_election_results[0].partition_result[0].error_code,
         84
@@ -73,7 +73,7 @@ fn leaders_are_where_elections_put_them() {
 fn a_fourth_node_takes_the_place_of_one_that_leaves() {
     let dir = test_dir();
     let mut cluster = ChronikOptions::new(server(), dir.path())
-        .cluster_with_later(3, 1)
+        .cluster_with_joiners(3, 1)
         .unwrap();
     cluster.spawn(&[1, 2, 3]).unwrap();
     cluster.await_ready(&[1, 2, 3]).unwrap();
@@ -81,7 +81,7 @@ fn a_fourth_node_takes_the_place_of_one_that_leaves() {
     let mut load = Load::start(&cluster, TOPIC, PARTITIONS);
     load.await_line("steady");
 
-    cluster.node_mut(4).begin().unwrap();
+    cluster.node_mut(4).start().unwrap();
     let all_nodes = "four nodes";
     cluster
         .await_metadata(2, all_nodes, |metadata| metadata.brokers.len() == 4)
@@ -244,7 +244,7 @@ fn create_topic_with(cluster: &Cluster, replicas: i16) {
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
     let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
-    assert_eq!(wire.ask(5, &request).topics[0].error_code, 0);
+    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
 }
 
 fn reassign(cluster: &Cluster, asked: usize, partitions: &[i32], replicas: &[usize]) {
@@ -273,7 +273,7 @@ pub(crate) fn reassign_of(
     let request = AlterPartitionReassignmentsRequest::default()
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
-    let answer = Wire::connect_to(cluster.node(asked).kafka_address()).ask(0, &request);
+    let answer = Wire::connect_to(cluster.node(asked).kafka_address()).call(0, &request);
     assert_eq!(answer.error_code, 0);
     for row in &answer.responses[0].partitions {
         assert_eq!(row.error_code, 0, "{:?}", row.error_message);
@@ -284,7 +284,7 @@ pub(crate) fn await_settled(cluster: &Cluster, asked: usize) {
     let mut wire = Wire::connect_to(cluster.node(asked).kafka_address());
     wait::until("the end of all moves", BOUND, || {
         let request = ListPartitionReassignmentsRequest::default().with_topics(None);
-        let answer = wire.ask(0, &request);
+        let answer = wire.call(0, &request);
         answer.topics.is_empty().then_some(())
     })
     .unwrap();
@@ -293,7 +293,7 @@ pub(crate) fn await_settled(cluster: &Cluster, asked: usize) {
 fn unregister(cluster: &Cluster, node: i32) -> i16 {
     let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
     Wire::connect_to(cluster.node(2).kafka_address())
-        .ask(0, &request)
+        .call(0, &request)
         .error_code
 }
 
@@ -303,7 +303,7 @@ fn quorum(cluster: &Cluster, asked: usize) -> (Vec<i32>, Vec<i32>) {
         .with_topic_name(name("__cluster_metadata"))
         .with_partitions(vec![PartitionData::default()]);
     let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
-    let answer = Wire::connect_to(cluster.node(asked).kafka_address()).ask(2, &request);
+    let answer = Wire::connect_to(cluster.node(asked).kafka_address()).call(2, &request);
     let partition = &answer.topics[0].partitions[0];
     let ids = |states: &[kafka_protocol::messages::describe_quorum_response::ReplicaState]| {
         let mut ids: Vec<i32> = states.iter().map(|state| state.replica_id.0).collect();
@@ -325,7 +325,7 @@ fn end_offset(cluster: &Cluster, partition: i32) -> i64 {
     let request = ListOffsetsRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_topics(vec![topic]);
-    let answer = Wire::connect_to(cluster.node(leader).kafka_address()).ask(1, &request);
+    let answer = Wire::connect_to(cluster.node(leader).kafka_address()).call(1, &request);
     answer.topics[0].partitions[0].offset
 }
 
@@ -355,7 +355,7 @@ fn holds(bytes: &[u8], text: &str) -> bool {
 
 pub(crate) fn finish(mut cluster: Cluster, announced: &[&str]) {
     cluster.stop().unwrap_or_else(|refused| panic!("{refused}"));
-    let offences = cluster.unannounced_errors(announced).unwrap();
+    let offences = cluster.unexpected_errors(announced).unwrap();
     assert!(offences.is_empty(), "{}", offences.join("\n"));
 }
 

@@ -26,7 +26,7 @@ fn an_orderly_restart_keeps_records_and_committed_offsets() {
     let mut driver = java(JAVA_CLIENTS[1], "Driver");
     drive("java", driver.args([&broker.bootstrap(), "500"]));
     broker.stop().expect("an orderly stop");
-    broker.begin().expect("a second start");
+    broker.start().expect("a second start");
     let mut driver = java(JAVA_CLIENTS[1], "Driver");
     drive("java", driver.args([&broker.bootstrap(), "500"]));
     broker.finish();

@@ -52,7 +52,7 @@ fn an_idle_producer_is_forgotten_by_every_replica() {
     // As in Kafka, the returning producer is new: its old batch is no duplicate any more.
     let mut wire = Wire::connect_to(cluster.node(next).kafka_address());
     assert_eq!(append(&mut wire, "t", 0, batch, -1), (0, 1));
-    cluster.node_mut(leader).begin().unwrap();
+    cluster.node_mut(leader).start().unwrap();
     finish(cluster, &[]);
 }
 
@@ -105,7 +105,7 @@ fn the_partition_cap_holds_for_every_way_to_create_partitions() {
     let more = CreatePartitionsRequest::default()
         .with_topics(vec![more])
         .with_timeout_ms(30_000);
-    let refused = &wire.ask(2, &more).results[0];
+    let refused = &wire.call(2, &more).results[0];
     assert_eq!(refused.error_code, POLICY_VIOLATION);
     assert!(
         refused
@@ -120,7 +120,7 @@ fn the_partition_cap_holds_for_every_way_to_create_partitions() {
         .with_topics(Some(vec![automatic]))
         .with_allow_auto_topic_creation(true);
     assert_eq!(
-        wire.ask(4, &metadata).topics[0].error_code,
+        wire.call(4, &metadata).topics[0].error_code,
         POLICY_VIOLATION
     );
 
@@ -138,7 +138,7 @@ fn the_partition_cap_holds_for_every_way_to_create_partitions() {
 
     // Node 1 applies what node 3 allowed, and still creates the offsets topic.
     assert_eq!(create(3, "d", 3), 0);
-    wire.ask(
+    wire.call(
         1,
         &FindCoordinatorRequest::default().with_key("billing".into()),
     );

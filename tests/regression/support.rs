@@ -54,7 +54,7 @@ impl Broker {
     pub(crate) fn kill_and_restart(&mut self) {
         self.node.kill().expect("SIGKILL ends the broker");
         self.node
-            .begin()
+            .start()
             .unwrap_or_else(|refused| panic!("{}", chain(&refused)));
     }
 
@@ -66,7 +66,7 @@ impl Broker {
         if is_kafka_the_target() {
             return;
         }
-        let offences = self.node.unannounced_errors(&[]).expect("a readable log");
+        let offences = self.node.unexpected_errors(&[]).expect("a readable log");
         assert!(
             offences.is_empty(),
             "the broker logged:\n{}",

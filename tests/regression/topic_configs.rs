@@ -159,7 +159,7 @@ fn two_replicas_become_three_unless_they_are_assigned() {
 
     let auto = MetadataRequestTopic::default().with_name(Some(topic_name("auto")));
     let request = MetadataRequest::default().with_topics(Some(vec![auto]));
-    wire.ask(9, &request.with_allow_auto_topic_creation(true));
+    wire.call(9, &request.with_allow_auto_topic_creation(true));
     assert_eq!(replicas("auto"), 3);
 
     let admin = cluster.node(1).admin_address().unwrap();
@@ -254,7 +254,7 @@ pub(crate) fn create(wire: &mut Wire, topic: CreatableTopic) -> CreatableTopicRe
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
-    let result = wire.ask(5, &request).topics.remove(0);
+    let result = wire.call(5, &request).topics.remove(0);
     assert_eq!(result.error_code, 0, "{:?}", result.error_message);
     result
 }
@@ -281,7 +281,7 @@ pub(crate) fn alter(wire: &mut Wire, topic: &str, changes: &[(&str, Option<&str>
         .with_resource_name(text(topic))
         .with_configs(changes.iter().map(config).collect());
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-    wire.ask(1, &request).responses[0].error_code
+    wire.call(1, &request).responses[0].error_code
 }
 
 /// Empty if the topic does not exist.
@@ -290,7 +290,7 @@ pub(crate) fn describe(wire: &mut Wire, topic: &str) -> BTreeMap<String, String>
         .with_resource_type(TOPIC_RESOURCE)
         .with_resource_name(text(topic))
         .with_configuration_keys(None);
-    let answer = wire.ask(
+    let answer = wire.call(
         4,
         &DescribeConfigsRequest::default().with_resources(vec![resource]),
     );
@@ -324,7 +324,7 @@ pub(crate) fn fetch_records(
         .with_max_bytes(1 << 20)
         .with_topics(vec![topic]);
     let fetched = wire
-        .ask(4, &request)
+        .call(4, &request)
         .responses
         .remove(0)
         .partitions

@@ -172,7 +172,7 @@ fn records_with_a_missing_key_or_a_timestamp_out_of_range_are_named() {
     for (topic, delta, second_key, error) in cases {
         let records = [record(0, 0, key), record(1, delta, second_key)].concat();
         for (codec, bytes) in [(0, records.clone()), (GZIP, gzip(&records))] {
-            let answer = wire.ask(9, &request(topic, &[batch(codec, 2, (now, now), &bytes)]));
+            let answer = wire.call(9, &request(topic, &[batch(codec, 2, (now, now), &bytes)]));
             let answer = &answer.responses[0].partition_responses[0];
             let named: Vec<i32> = answer
                 .record_errors
@@ -360,5 +360,5 @@ fn list_offset(wire: &mut Wire, topic: &str, timestamp: i64) -> i64 {
     let request = ListOffsetsRequest::default()
         .with_replica_id(BrokerId(-1))
         .with_topics(vec![topic]);
-    wire.ask(7, &request).topics[0].partitions[0].offset
+    wire.call(7, &request).topics[0].partitions[0].offset
 }

@@ -35,13 +35,13 @@ impl Wire {
         }
     }
 
-    pub(crate) fn ask<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
+    pub(crate) fn call<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
         self.send(version, request);
         self.receive::<R>(version)
     }
 
     /// Whether a response arrives; false means that the node closed the connection.
-    pub(crate) fn is_answered<R: Request>(&mut self, version: i16, request: &R) -> bool {
+    pub(crate) fn gets_response<R: Request>(&mut self, version: i16, request: &R) -> bool {
         let sent = self.write(version, request);
         sent.and_then(|()| self.read()).is_ok()
     }

@@ -47,7 +47,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     let said = schemathesis::try_api(&url, options.questions, options.seed, PASSED_OVER)?;
     output::line(&said);
     cluster.stop()?;
-    let offences = cluster.unannounced_errors(&[])?;
+    let offences = cluster.unexpected_errors(&[])?;
     match offences.is_empty() {
         true => Ok(()),
         false => Err(XtaskError::Refused(offences.join("\n"))),

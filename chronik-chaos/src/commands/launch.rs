@@ -67,7 +67,7 @@ pub(crate) fn launch(plan: &Plan, out: &Path) -> Result<(Verdict, PathBuf), Comm
         true => Stdio::inherit(),
         false => Stdio::null(),
     };
-    let status = start_stage(&run_dir, stdin).and_then(|stage| await_end(stage, plan));
+    let status = start_stage(&run_dir, stdin).and_then(|stage| await_exit(stage, plan));
     let cleaned = janitor.finish().map_err(CommandFault::Processes)?;
     let status = status.map_err(CommandFault::Processes)?;
     if !status.success() || !cleaned.success() {
@@ -79,7 +79,7 @@ pub(crate) fn launch(plan: &Plan, out: &Path) -> Result<(Verdict, PathBuf), Comm
 }
 
 /// Waits for the run to end. Every phase has its own timeout; this one catches unforeseen hangs.
-fn await_end(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
+fn await_exit(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
     if plan.holds {
         return stage.wait();
     }

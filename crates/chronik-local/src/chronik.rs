@@ -81,7 +81,7 @@ impl ChronikOptions {
         let data_dir = self.dir.join("data");
         let (kafka, admin) = (listeners.kafka, Some(listeners.admin));
         let mut node = Node::new(launch, kafka, admin, data_dir, READY_BOUND);
-        node.begin()?;
+        node.start()?;
         Ok(node)
     }
 
@@ -114,7 +114,11 @@ impl ChronikOptions {
 
     /// Creates a cluster bootstrapped by `founders` nodes, plus nodes that may join later and are not in the initial
     /// nodes' peer list.
-    pub fn cluster_with_later(&self, founders: usize, later: usize) -> Result<Cluster, LocalError> {
+    pub fn cluster_with_joiners(
+        &self,
+        founders: usize,
+        later: usize,
+    ) -> Result<Cluster, LocalError> {
         let listeners: Result<Vec<Listeners>, LocalError> =
             (0..founders + later).map(|_| Listeners::free()).collect();
         self.cluster_of(&listeners?, founders)

@@ -111,7 +111,7 @@ impl Cluster {
 
     /// Waits until the nodes report the preferred leader for every partition, so that no leadership transfer follows
     /// later.
-    pub fn await_first_leaders(&self, asked: &[usize], topic: &str) -> Result<(), LocalError> {
+    pub fn await_preferred_leaders(&self, asked: &[usize], topic: &str) -> Result<(), LocalError> {
         let is_settled = |metadata: Metadata| {
             let partitions = metadata.partitions(topic);
             let mut known = partitions.iter();
@@ -128,21 +128,21 @@ impl Cluster {
 
     /// Sends SIGTERM to all running nodes at once and waits for each to shut down gracefully.
     pub fn stop(&mut self) -> Result<(), LocalError> {
-        self.nodes.iter().try_for_each(Node::ask_to_stop)?;
+        self.nodes.iter().try_for_each(Node::request_stop)?;
         self.nodes
             .iter_mut()
             .try_for_each(|node| node.await_stopped().map(drop))
     }
 
     /// Returns the error and panic lines of all nodes that do not match `announced`.
-    pub fn unannounced_errors(&self, announced: &[&str]) -> Result<Vec<String>, LocalError> {
+    pub fn unexpected_errors(&self, announced: &[&str]) -> Result<Vec<String>, LocalError> {
         let mut offences = Vec::new();
         for (position, node) in self.nodes.iter().enumerate() {
             if !node.log().exists() {
                 // It never ran.
                 continue;
             }
-            let lines = node.unannounced_errors(announced)?.into_iter();
+            let lines = node.unexpected_errors(announced)?.into_iter();
             offences.extend(lines.map(|line| format!("node {}: {line}", position + 1)));
         }
         Ok(offences)

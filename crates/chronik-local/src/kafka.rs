@@ -86,7 +86,7 @@ impl KafkaOptions {
     pub fn start(&self) -> Result<Node, LocalError> {
         let listeners = Listeners::free()?;
         let mut node = self.node(1, &[listeners], None)?;
-        node.begin()?;
+        node.start()?;
         Ok(node)
     }
 

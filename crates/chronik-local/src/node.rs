@@ -122,16 +122,16 @@ impl Node {
     }
 
     /// Sends SIGTERM without waiting for the exit; does nothing if the node is not running.
-    pub fn ask_to_stop(&self) -> Result<(), LocalError> {
+    pub fn request_stop(&self) -> Result<(), LocalError> {
         match &self.process {
-            Some(process) => process.ask_to_stop(),
+            Some(process) => process.request_stop(),
             None => Ok(()),
         }
     }
 
     /// Sends SIGTERM and waits for a graceful shutdown; a non-zero exit status is an error.
     pub fn stop(&mut self) -> Result<Duration, LocalError> {
-        self.ask_to_stop()?;
+        self.request_stop()?;
         self.await_stopped()
     }
 
@@ -141,7 +141,7 @@ impl Node {
             return Ok(Duration::ZERO);
         };
         let begin = Instant::now();
-        let status = process.await_end(STOP_BOUND)?;
+        let status = process.await_exit(STOP_BOUND)?;
         // The Java launcher exits with 143 after a graceful shutdown on SIGTERM.
         if status.success() || status.code() == Some(143) {
             return Ok(begin.elapsed());
@@ -179,7 +179,7 @@ impl Node {
     }
 
     /// Starts a stopped node with the same ports and data. Returns once it serves and reports ready.
-    pub fn begin(&mut self) -> Result<(), LocalError> {
+    pub fn start(&mut self) -> Result<(), LocalError> {
         self.spawn()?;
         self.await_ready()
     }
@@ -222,7 +222,7 @@ impl Node {
     }
 
     /// Returns this node's error and panic lines that do not match `announced`.
-    pub fn unannounced_errors(&self, announced: &[&str]) -> Result<Vec<String>, LocalError> {
+    pub fn unexpected_errors(&self, announced: &[&str]) -> Result<Vec<String>, LocalError> {
         log_check::unannounced(&self.launch.log, announced)
     }
 

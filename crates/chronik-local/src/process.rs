@@ -116,18 +116,18 @@ impl Process {
     }
 
     /// SIGTERM.
-    pub fn ask_to_stop(&self) -> Result<(), LocalError> {
+    pub fn request_stop(&self) -> Result<(), LocalError> {
         self.signal(Signal::TERM)
     }
 
     /// Sends SIGTERM, then waits for the exit with a timeout.
     pub fn stop(&mut self, bound: Duration) -> Result<ExitStatus, LocalError> {
-        self.ask_to_stop()?;
-        self.await_end(bound)
+        self.request_stop()?;
+        self.await_exit(bound)
     }
 
-    /// Waits for the exit after [`Self::ask_to_stop`].
-    pub fn await_end(&mut self, bound: Duration) -> Result<ExitStatus, LocalError> {
+    /// Waits for the exit after [`Self::request_stop`].
+    pub fn await_exit(&mut self, bound: Duration) -> Result<ExitStatus, LocalError> {
         let ended = wait::until("the end after SIGTERM", bound, || self.exit_status());
         Ok(ended?)
     }

@@ -73,7 +73,7 @@ impl Ground {
     pub(super) fn finish(mut self) {
         self.cluster.stop().expect("an orderly end");
         if self.contender.kind == Kind::Chronik {
-            let offences = self.cluster.unannounced_errors(&[]);
+            let offences = self.cluster.unexpected_errors(&[]);
             assert_eq!(offences.expect("readable logs"), Vec::<String>::new());
         }
     }

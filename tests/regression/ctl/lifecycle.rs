@@ -50,13 +50,13 @@ fn a_leaderless_partition_is_reported_and_makes_no_node_unready() {
     let cluster = ChronikOptions::new(server(), dir.path()).cluster(ALL.len());
     let mut three = Three::of(cluster.unwrap(), dir);
     create_on(&three, TOPIC, &[1, 2]);
-    three.cluster.await_first_leaders(&ALL, TOPIC).unwrap();
+    three.cluster.await_preferred_leaders(&ALL, TOPIC).unwrap();
     three.cluster.node_mut(2).kill().unwrap();
     // Node 3 has no replica, and the former leader is still alive.
     for id in [1, 3] {
         let told = three
             .cluster
-            .await_metadata(id, "no leader", |metadata| !metadata.is_led());
+            .await_metadata(id, "no leader", |metadata| !metadata.all_have_leaders());
         told.unwrap();
     }
     wait::until("the warning", CHANGE_BOUND, || {
@@ -67,7 +67,7 @@ fn a_leaderless_partition_is_reported_and_makes_no_node_unready() {
     assert!(three.cluster.node(1).readiness().unwrap().0);
 
     three.cluster.node_mut(1).stop().unwrap();
-    three.cluster.node_mut(1).begin().unwrap();
+    three.cluster.node_mut(1).start().unwrap();
     let health = three.run(&["health"]);
     assert!(health.stdout.contains("LEADERLESS"), "{health:?}");
     assert!(!health.stdout.contains("NODE_NOT_READY"), "{health:?}");
@@ -78,7 +78,7 @@ fn a_leaderless_partition_is_reported_and_makes_no_node_unready() {
 fn a_wiped_node_is_not_ready_while_a_reassignment_still_counts_on_its_lost_replica() {
     let mut three = Three::with_later(1);
     create_on(&three, TOPIC, &ALL);
-    three.cluster.node_mut(4).begin().unwrap();
+    three.cluster.node_mut(4).start().unwrap();
     // The reassignment cannot finish while its target is down.
     three.cluster.node_mut(4).stop().unwrap();
     reassign_of(&three.cluster, TOPIC, 1, &[0], &[1, 2, 4]);
@@ -100,7 +100,7 @@ fn a_second_process_with_a_live_node_id_is_refused() {
     fs::create_dir(&copy).unwrap();
     three.cluster.node_mut(2).stop().unwrap();
     copy_dir(three.cluster.node(2).data_dir(), &copy.join("data"));
-    three.cluster.node_mut(2).begin().unwrap();
+    three.cluster.node_mut(2).start().unwrap();
     let empty = three.dir.path().join("empty");
     fs::create_dir(&empty).unwrap();
 
@@ -114,7 +114,7 @@ fn a_second_process_with_a_live_node_id_is_refused() {
             .with("cluster.peers", &peers)
             .launch(listeners)
             .unwrap();
-        let ended = launch.spawn().unwrap().await_end(CHANGE_BOUND).unwrap();
+        let ended = launch.spawn().unwrap().await_exit(CHANGE_BOUND).unwrap();
         assert_eq!(ended.code(), Some(2), "{}", launch.log_tail());
         assert!(launch.log_tail().contains("node id 2 is in use"));
     }
@@ -171,7 +171,10 @@ fn a_rolled_back_node_keeps_its_place_while_a_partition_has_no_majority_without_
     let mut three = Three::start();
     create_on(&three, TOPIC, &ALL);
     create_on(&three, "single", &[3]);
-    three.cluster.await_first_leaders(&ALL, "single").unwrap();
+    three
+        .cluster
+        .await_preferred_leaders(&ALL, "single")
+        .unwrap();
     roll_back_node_3(&mut three);
     let node = three.cluster.node(3);
     await_unready(node, "partition single/0 has no in-sync majority");
@@ -222,7 +225,7 @@ fn roll_back_node_3(three: &mut Three) {
     copy_dir(&data_dir, &copy);
     produce(three, TOPIC, &[1]);
     create_on(three, "later", &[1]);
-    three.cluster.node_mut(3).begin().unwrap();
+    three.cluster.node_mut(3).start().unwrap();
     three.cluster.node_mut(3).stop().unwrap();
     fs::remove_dir_all(&data_dir).unwrap();
     fs::rename(&copy, &data_dir).unwrap();
@@ -257,7 +260,7 @@ fn create_on(three: &Three, name: &'static str, nodes: &[usize]) {
         .with_topics(vec![topic])
         .with_timeout_ms(30_000);
     let mut wire = Wire::connect_to(three.cluster.node(1).kafka_address());
-    assert_eq!(wire.ask(5, &request).topics[0].error_code, 0);
+    assert_eq!(wire.call(5, &request).topics[0].error_code, 0);
 }
 
 /// Produces one acknowledged record, once one of these nodes is the leader.

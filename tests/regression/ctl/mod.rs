@@ -56,7 +56,7 @@ impl Three {
         let cluster = patient(&dir)
             .with("group.initial_rebalance_delay", "0ms")
             .with("topic.raise_replication_factor", "false")
-            .cluster_with_later(ALL.len(), later);
+            .cluster_with_joiners(ALL.len(), later);
         Three::of(cluster.expect("three nodes"), dir)
     }
 
@@ -78,7 +78,7 @@ impl Three {
     fn create_topic(&self, name: &str) {
         let created = self.run(&["topic", "create", name, "-p", "1", "-r", "3", "--yes"]);
         assert_eq!(created.code, 0, "{created:?}");
-        let settled = self.cluster.await_first_leaders(&ALL, name);
+        let settled = self.cluster.await_preferred_leaders(&ALL, name);
         settled.expect("leaders that stay");
     }
 
@@ -121,7 +121,7 @@ impl Three {
     /// Shuts down gracefully and fails on unexpected error log lines.
     fn finish(mut self) {
         self.cluster.stop().expect("an orderly end");
-        let offences = self.cluster.unannounced_errors(&[]).expect("readable logs");
+        let offences = self.cluster.unexpected_errors(&[]).expect("readable logs");
         assert!(offences.is_empty(), "{}", offences.join("\n"));
     }
 }

@@ -165,7 +165,7 @@ fn a_move_that_stands_still_says_why_and_is_brought_back() {
 #[test]
 fn a_few_great_batches_wait_for_the_throttle_too() {
     let mut four = four();
-    four.cluster.await_first_leaders(&ALL, TOPIC).unwrap();
+    four.cluster.await_preferred_leaders(&ALL, TOPIC).unwrap();
     let from = replicas(&four, 0);
     let leader = usize::try_from(from[0]).unwrap();
     let mut wire = Wire::connect_to(four.cluster.node(leader).kafka_address());
@@ -222,7 +222,7 @@ fn a_drained_node_gets_nothing_until_it_is_undrained() {
 
     // A node that reloads the catalog, from its own disk or from peers, knows of the drain.
     three.cluster.node_mut(2).stop().unwrap();
-    three.cluster.node_mut(2).begin().unwrap();
+    three.cluster.node_mut(2).start().unwrap();
     three.cluster.await_ready(&ALL).unwrap();
     wait::until(
         "the mark on a node that started again",
@@ -318,7 +318,7 @@ fn four() -> Three {
 }
 
 fn begin_the_fourth(four: &mut Three) {
-    four.cluster.node_mut(4).begin().unwrap();
+    four.cluster.node_mut(4).start().unwrap();
     wait::until("four nodes that answer", CHANGE_BOUND, || {
         let nodes = four.data(&["node", "list", "-o", "json"]);
         let there = nodes["nodes"].as_array()?.iter();
@@ -536,7 +536,7 @@ fn stands_still(four: &mut Three, id: &str) {
         assert_eq!(moved.code, 0, "{moved:?}");
     }
     four.cluster.node_mut(2).stop().unwrap();
-    four.cluster.node_mut(2).begin().unwrap();
+    four.cluster.node_mut(2).start().unwrap();
     four.cluster.await_ready(&ALL).unwrap();
     let (done_later, copied_later, _) = grows(four, "logs that grow under other leaders");
     assert_eq!((done_later, copied_later), (done, copied));

@@ -275,7 +275,7 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
         |change: &Value| change["cause"] == "suspected" && change["cause_node"] == 2;
     let changes = history["changes"].as_array().expect("changes").clone();
     assert!(changes.iter().any(put_down_to_it), "{history}");
-    three.cluster.node_mut(2).begin().unwrap();
+    three.cluster.node_mut(2).start().unwrap();
     let waited = three.run(&[
         "health",
         "--ignore",
@@ -338,7 +338,7 @@ fn nothing_hangs_while_two_of_three_nodes_are_away() {
         assert!(ended.took < HANGS, "{ended:?}");
     }
     three.cluster.node(2).resume().unwrap();
-    three.cluster.node_mut(1).begin().unwrap();
+    three.cluster.node_mut(1).start().unwrap();
     let waited = three.run(&[
         "health",
         "--ignore",
@@ -407,7 +407,7 @@ fn a_node_with_a_full_disk_leads_nothing_that_others_could() {
     let three = Three::of(options.cluster(ALL.len()).expect("three nodes"), dir);
     let create = ["topic", "create", "orders", "-p", "3", "-r", "3", "--yes"];
     assert_eq!(three.run(&create).code, 0);
-    let settled = three.cluster.await_first_leaders(&ALL, "orders");
+    let settled = three.cluster.await_preferred_leaders(&ALL, "orders");
     settled.expect("leaders that stay");
     assert_eq!(leaders_of(&three, "orders")[&1], 1);
     let bootstrap = three.cluster.bootstrap();

@@ -45,7 +45,7 @@ fn what_is_awaited_comes_or_is_explained() {
     let arithmetic = "2 of 3 voters are needed, 1 answer";
     assert!(why.stdout.contains(arithmetic), "{why:?}");
     for id in [2, 3] {
-        three.cluster.node_mut(id).begin().unwrap();
+        three.cluster.node_mut(id).start().unwrap();
     }
     let again = three.run(&["wait", "healthy", "--within", "100s"]);
     assert_eq!(again.code, 0, "{again:?}");

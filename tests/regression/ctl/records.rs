@@ -258,7 +258,10 @@ fn leaders_and_replicas_go_where_they_are_told() {
     assert_eq!(moved["items"][0]["done"], true, "{moved}");
     assert_eq!(partition()["replicas"], json!([third, nodes[0]]));
     // The cluster moves leadership to the preferred leader automatically.
-    three.cluster.await_first_leaders(&ALL, "orders").unwrap();
+    three
+        .cluster
+        .await_preferred_leaders(&ALL, "orders")
+        .unwrap();
     let displaced = ["raft", "transfer", "--group", "orders/0", "--to"];
     let back = nodes[0].to_string();
     let ended = three.run(&[&displaced[..], &[&back, "--yes"]].concat());

@@ -193,7 +193,7 @@ fn a_wiped_node_comes_back(three: &mut Three, copy: &str) {
         .restore(2, copy, &peers, &["--yes", "-o", "json"])
         .data();
     assert_eq!(restored["groups"], 10);
-    three.cluster.node_mut(2).begin().expect("it comes back");
+    three.cluster.node_mut(2).start().expect("it comes back");
     three.await_keeping_up();
     assert!(
         three

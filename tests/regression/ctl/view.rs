@@ -60,7 +60,7 @@ impl Screen {
     }
 
     /// Waits until the view has ended, and its terminal with it.
-    fn await_end(&self) {
+    fn await_exit(&self) {
         let ended = || (!self.tmux(&["has-session"]).status.success()).then_some(());
         wait::until("the end of the view", CHANGE_BOUND, ended)
             .unwrap_or_else(|late| panic!("{late}"));
@@ -102,7 +102,7 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
     });
     screen.keys(&["f"]);
     screen.await_text("a frozen screen", |text| text.contains("FROZEN"));
-    three.cluster.node_mut(leader).begin().unwrap();
+    three.cluster.node_mut(leader).start().unwrap();
     screen.keys(&["f"]);
     // The returning node has not observed its own outage.
     screen.await_text("a whole cluster, and what happened", |text| {
@@ -154,7 +154,7 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
     screen.keys(&["8"]);
     screen.await_text("figures over time", |text| text.contains("groups led"));
     screen.keys(&["q"]);
-    screen.await_end();
+    screen.await_exit();
     replays(&three, &recording);
 
     let line = [
@@ -201,7 +201,7 @@ fn replays(three: &Three, recording: &str) {
         !text.contains("a recording cannot be changed")
     });
     screen.keys(&["q"]);
-    screen.await_end();
+    screen.await_exit();
 }
 
 #[test]

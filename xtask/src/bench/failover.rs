@@ -151,7 +151,7 @@ impl Fault {
     fn heal(self, stage: &mut Stage, node: usize) -> Outcome {
         match self {
             Self::Roll => {}
-            Self::Kill => stage.cluster.node_mut(node).begin()?,
+            Self::Kill => stage.cluster.node_mut(node).start()?,
             Self::Pause => stage.cluster.node(node).resume()?,
             Self::Isolate => stage.hosts().reunite(node)?,
             Self::Cut => stage.hosts().join(node)?,
@@ -310,7 +310,7 @@ fn round_name(kind: Kind, client: Client, fault: Fault, number: u32) -> String {
 fn roll(cluster: &mut Cluster) -> Outcome {
     for id in cluster.ids() {
         cluster.node_mut(id).stop()?;
-        cluster.node_mut(id).begin()?;
+        cluster.node_mut(id).start()?;
         await_in_sync(cluster)?;
     }
     Ok(())

@@ -71,7 +71,7 @@ impl Metadata {
     }
 
     /// Whether every partition of every topic has a leader.
-    pub fn is_led(&self) -> bool {
+    pub fn all_have_leaders(&self) -> bool {
         let mut partitions = self.topics.iter().flat_map(|topic| &topic.partitions);
         partitions.all(|partition| partition.leader.is_some())
     }
@@ -192,7 +192,7 @@ mod tests {
             (partition.leader, &partition.replicas[..]),
             (None, &[2][..])
         );
-        assert!(!metadata.is_led());
+        assert!(!metadata.all_have_leaders());
         assert!(metadata.partitions("u").is_empty());
     }
 
