@@ -155,7 +155,7 @@ impl Connections {
         let (listener, cap) = (self.listener, self.cap);
         self.metrics.listener.full.at(listener).increment();
         if listener == Listener::Kafka {
-            self.metrics.kafka.closed.at(Closing::Refused).increment();
+            self.metrics.kafka.closed.at(Closing::Rejected).increment();
         }
         match self.may_warn() {
             true => {

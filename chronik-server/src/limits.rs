@@ -2,14 +2,6 @@
 
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tracing::{info, warn};
-
-use crate::config::Config;
-use crate::kafka::connection::ConnectionLimits;
-use crate::kafka::frame::FrameLimits;
-use crate::{kafka, peer};
-
 /// Threads that run connections.
 pub const RUNTIME_WORKERS: usize = 2;
 /// Threads for blocking file I/O.
@@ -17,7 +9,7 @@ pub const RUNTIME_BLOCKING_THREADS: usize = 4;
 
 /// Decompressed size up to which a batch counts as small. No client's default settings make larger ones.
 pub const SMALL_BATCH_BYTES: usize = 2 << 20;
-/// Decompressed size beyond which a batch is refused.
+/// Decompressed size beyond which a batch is rejected.
 pub const LARGE_BATCH_BYTES: usize = 128 << 20;
 /// Threads that decompress small batches.
 pub const SMALL_BATCH_THREADS: usize = 2;
@@ -27,13 +19,7 @@ pub const LARGE_BATCH_THREADS: usize = 1;
 pub const DECOMPRESSION_THREADS: usize = 2 * (SMALL_BATCH_THREADS + LARGE_BATCH_THREADS);
 
 /// Segment and index files that stay open for reads, however many the process may open.
-const OPEN_LOG_FILES_MAX: u64 = 4096;
-
-/// Segment and index files that stay open for reads: at most a quarter of the soft `RLIMIT_NOFILE`.
-pub fn open_log_files() -> usize {
-    let soft_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    (soft_limit.unwrap_or(u64::MAX) / 4).min(OPEN_LOG_FILES_MAX) as usize
-}
+pub const OPEN_LOG_FILES_MAX: u64 = 4096;
 
 /// The largest request that carries no records; group members and topic lists are far smaller.
 pub const CONTROL_FRAME_BYTES: usize = 16 << 20;
@@ -88,68 +74,6 @@ pub const ADMIN_CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// How long admin responses in progress may take once the listener closes.
 pub const ADMIN_DRAIN: Duration = Duration::from_secs(1);
 
-/// Maximum number of open connections per listener. Together they take at most half of the process's file
-/// descriptors, so that the WAL, snapshots and connections to other nodes always find one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConnectionCaps {
-    pub kafka: usize,
-    pub admin: usize,
-    pub peer: usize,
-}
-
-impl ConnectionCaps {
-    /// Raises the soft limit of open files to the hard limit, and derives and logs the caps.
-    pub fn establish(config: &Config) -> ConnectionCaps {
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        let current = maximum;
-        if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
-            warn!(%error, "cannot raise the soft limit of open files");
-        }
-        let open_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let configured = config.limits.connections as usize;
-        let caps = ConnectionCaps::within(open_files, configured);
-        let ConnectionCaps { kafka, admin, peer } = caps;
-        info!(open_files, kafka, admin, peer, "connection caps");
-        if kafka < configured / 2 {
-            warn!(
-                "the limit of {open_files} open files allows {kafka} Kafka connections, but `limits.connections` is \
-                 {configured}; raise the hard limit (`ulimit -Hn`, `LimitNOFILE=`)"
-            );
-        }
-        caps
-    }
-
-    fn within(open_files: u64, configured: usize) -> ConnectionCaps {
-        let total = usize::try_from(open_files / 2).unwrap_or(usize::MAX);
-        let admin = ADMIN_CONNECTIONS.min(total / 8).max(1);
-        let peer = peer::Limits::default().connections.min(total / 8).max(1);
-        let kafka = configured.min(total.saturating_sub(admin + peer)).max(1);
-        ConnectionCaps { kafka, admin, peer }
-    }
-}
-
-/// Returns the limits of the Kafka listener, both configured and fixed.
-pub fn kafka(config: &Config, caps: ConnectionCaps) -> kafka::Limits {
-    let limits = &config.limits;
-    kafka::Limits {
-        connections: caps.kafka,
-        request_bytes: limits.request_bytes.bytes(),
-        frame: FrameLimits {
-            produce_bytes: limits.frame_bytes.in_memory(),
-            other_bytes: CONTROL_FRAME_BYTES.min(limits.frame_bytes.in_memory()),
-            arrival_timeout: REQUEST_ARRIVAL,
-            slowest_bytes_per_s: SLOWEST_BYTES_PER_S,
-        },
-        connection: ConnectionLimits {
-            in_flight: CONNECTION_REQUESTS,
-            outbox_bytes: CONNECTION_OUTBOX_BYTES,
-            idle_timeout: CONNECTION_IDLE,
-            write_timeout: CONNECTION_WRITE,
-            drain_timeout: CONNECTION_DRAIN,
-        },
-    }
-}
-
 // A client that is silent because its request takes long to arrive is not idle.
 const _: () = assert!(CONNECTION_IDLE.as_secs() > REQUEST_ARRIVAL.as_secs());
 // A slow reader times out before its own request would, so that its responses do not pile up.
@@ -160,29 +84,15 @@ const _: () = assert!(CONNECTION_DRAIN.as_secs() + ADMIN_DRAIN.as_secs() < 30);
 const _: () = assert!(CONNECTION_REQUESTS >= 5);
 // One late heartbeat must not count as silence.
 const _: () = assert!(GUARD_LOOK.as_millis() >= 2 * GUARD_BEAT.as_millis());
-// All admin connections together hold little memory, since they are served before authentication.
+// An event stream ends before its connection is closed.
 const _: () = assert!(EVENTS_STREAM_LIFETIME.as_secs() < ADMIN_CONNECTION_LIFETIME.as_secs());
+// All admin connections together hold little memory, since they are served before authentication.
 const _: () = assert!(ADMIN_CONNECTIONS * ADMIN_BUFFER_BYTES <= 4 << 20);
-// The HTTP library refuses buffers below eight kibibytes.
+// The HTTP library rejects buffers below eight kibibytes.
 const _: () = assert!(ADMIN_BUFFER_BYTES >= 8 << 10);
+// A connection lives long enough for its first request to arrive.
 const _: () = assert!(ADMIN_HEADER_TIMEOUT.as_secs() < ADMIN_CONNECTION_LIFETIME.as_secs());
 // File reads must not starve: one thread recovers the log while others serve requests.
 const _: () = assert!(RUNTIME_BLOCKING_THREADS > 1);
 // These limits also serve as zstd window sizes.
 const _: () = assert!(SMALL_BATCH_BYTES.is_power_of_two() && LARGE_BATCH_BYTES.is_power_of_two());
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn connections_take_at_most_half_of_the_descriptors() {
-        let caps = |open_files| {
-            let ConnectionCaps { kafka, admin, peer } = ConnectionCaps::within(open_files, 10_000);
-            (kafka, admin, peer)
-        };
-        assert_eq!(caps(256), (96, 16, 16));
-        assert_eq!(caps(1024), (384, 64, 64));
-        assert_eq!(caps(u64::MAX), (10_000, 64, 256));
-    }
-}

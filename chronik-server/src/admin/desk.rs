@@ -191,7 +191,7 @@ impl Desk {
                 _ => self.sights().await,
             };
             if let Ok(sights) = sights {
-                let signs = Signs::of(&sights, services.peers.refused());
+                let signs = Signs::of(&sights, services.peers.open_breakers());
                 self.events.look(&services.broker, Some(signs));
                 tokio::select! {
                     _ = stopping.wait_for(|stopping| *stopping) => return,
@@ -468,7 +468,7 @@ fn unreachable_node(node: NodeId, error: &CallError) -> AdminError {
         CallError::TimedOut => "it did not answer in time",
         CallError::Open | CallError::Unreachable => "it is not connected",
         CallError::Overloaded => "too many questions wait for it already",
-        CallError::Refused(why) => why,
+        CallError::Rejected(why) => why,
     };
     AdminError::new(Code::Unreachable, format!("node {node}: {why}"))
         .hint(format!("look at the process and the log of node {node}"))

@@ -33,7 +33,7 @@ impl Desk {
     }
 }
 
-fn told(complaint: logging::Complaint) -> LogSummary {
+fn told(complaint: logging::LogSummary) -> LogSummary {
     LogSummary {
         level: complaint.level.to_string(),
         target: complaint.target.to_owned(),

@@ -128,7 +128,7 @@ impl Desk {
     /// cannot reach the leader, the error includes its address, since the caller may be able to.
     pub(super) async fn other_leader_of(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
         let leader = self.present_leader_of(group).await?;
-        if self.services()?.peers.refused().contains(&leader) {
+        if self.services()?.peers.open_breakers().contains(&leader) {
             let message = format!("node {leader} leads {group}, and this node cannot reach it");
             return Err(self.not_leader(group, Some(leader), message));
         }

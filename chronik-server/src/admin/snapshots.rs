@@ -22,10 +22,11 @@ use tracing::info;
 
 use super::desk::{Desk, strange};
 use super::names;
-use crate::backup::format::{Cause, FormatError};
-use crate::backup::{self, Content, GroupSummary, Row, Snapshots, State, Verified};
+use crate::backup::{Row, Snapshots, State};
 use crate::broker::View;
 use crate::limits;
+use crate::storage::snapshot::format::{Cause, FormatError};
+use crate::storage::snapshot::{self, Content, GroupSummary, Verified};
 
 /// How long a node may take to read a whole snapshot.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -227,7 +228,7 @@ impl Desk {
         let snapshots = &self.services()?.snapshots;
         let id = request.snapshot_id;
         let row = self.row(snapshots, id)?;
-        if matches!(row.state, State::Making { .. }) {
+        if matches!(row.state, State::Creating { .. }) {
             let message = format!("OPERATION_RUNNING: snapshot {id} is being made");
             return Err(AdminError::new(Code::Blocked, message).hint("chronikctl snapshot list"));
         }
@@ -256,7 +257,7 @@ impl Desk {
     async fn inspect_here(&self, id: u64) -> Result<SnapshotContent, AdminError> {
         let snapshots = &self.services()?.snapshots;
         let row = self.row(snapshots, id)?;
-        let content = snapshots.read(id, backup::inspect).await;
+        let content = snapshots.read(id, snapshot::inspect).await;
         let content = content.map_err(|error| {
             note_damage(snapshots, id, &row, &error);
             AdminError::new(Code::Internal, format!("snapshot {id}: {error}"))
@@ -268,8 +269,8 @@ impl Desk {
     async fn verify_here(&self, id: u64) -> Result<SnapshotVerification, AdminError> {
         let snapshots = &self.services()?.snapshots;
         let row = self.row(snapshots, id)?;
-        let verified = snapshots.read(id, backup::verify).await;
-        if let Some(fault) = verified.fault() {
+        let verified = snapshots.read(id, snapshot::verify).await;
+        if let Some(fault) = verified.error() {
             note_damage(snapshots, id, &row, fault);
         }
         Ok(SnapshotVerification {
@@ -314,7 +315,7 @@ impl Desk {
 
     /// All snapshots of this node, or one of them.
     fn snapshots_here(&self, only: Option<u64>) -> Result<SnapshotNode, AdminError> {
-        let shelf = self.services()?.snapshots.shelf();
+        let shelf = self.services()?.snapshots.registry();
         let rows = shelf.rows.iter();
         let rows = rows.filter(|(id, _)| only.is_none_or(|only| only == **id));
         Ok(SnapshotNode {
@@ -326,7 +327,7 @@ impl Desk {
     }
 
     fn row(&self, snapshots: &Snapshots, id: u64) -> Result<Row, AdminError> {
-        let row = snapshots.shelf().rows.remove(&id);
+        let row = snapshots.registry().rows.remove(&id);
         row.ok_or_else(|| {
             let node = self.about.node;
             let message = format!("node {node} has no snapshot {id}");
@@ -360,12 +361,12 @@ pub(super) fn bytes(
 
 /// Inspects a snapshot file at any path. Returns its contents or an error, and whether it succeeded.
 pub fn inspect_file(path: &Path) -> (serde_json::Value, bool) {
-    match backup::inspect(path) {
+    match snapshot::inspect(path) {
         Ok(content) => {
             let row = Row {
                 group: content.header.group.clone(),
                 cause: content.header.cause,
-                state: State::Complete(content.made.clone()),
+                state: State::Complete(content.info.clone()),
             };
             let file = file_of(content.header.created_ms, &row);
             (json!(content_of(file, content)), true)
@@ -383,14 +384,14 @@ pub fn inspect_file(path: &Path) -> (serde_json::Value, bool) {
 
 /// Verifies the integrity of a snapshot file at any path.
 pub fn verify_file(path: &Path) -> (serde_json::Value, bool) {
-    let verified = backup::verify(path);
-    (json!(verification_of(&verified)), verified.is_sound())
+    let verified = snapshot::verify(path);
+    (json!(verification_of(&verified)), verified.is_valid())
 }
 
 /// Only a complete snapshot can be marked damaged, and an I/O error proves nothing about it.
 fn note_damage(snapshots: &Snapshots, id: u64, row: &Row, fault: &FormatError) {
     if matches!(row.state, State::Complete(_)) && !matches!(fault, FormatError::Io(_)) {
-        snapshots.note(id, State::Damaged(fault.to_string()));
+        snapshots.set_state(id, State::Damaged(fault.to_string()));
     }
 }
 
@@ -436,17 +437,17 @@ fn content_of(file: SnapshotFile, content: Content) -> SnapshotContent {
 }
 
 fn verification_of(verified: &Verified) -> SnapshotVerification {
-    let check = |check: &backup::Check| SnapshotCheck {
+    let check = |check: &snapshot::Check| SnapshotCheck {
         name: check.name.to_owned(),
         passed: check.passed,
         message: check.message.clone(),
     };
-    let made = verified.content().map(|content| content.made.clone());
+    let made = verified.content().map(|content| content.info.clone());
     let made = made.unwrap_or_default();
     SnapshotVerification {
         node_id: 0,
         snapshot_id: 0,
-        valid: verified.is_sound(),
+        valid: verified.is_valid(),
         checks: verified.checks.iter().map(check).collect(),
         bytes: made.bytes,
         sha256: made.sha256,
@@ -457,11 +458,11 @@ fn file_of(id: u64, row: &Row) -> SnapshotFile {
     let mut file = SnapshotFile {
         snapshot_id: id,
         group: row.group.as_ref().map(|(_, name)| name.clone()),
-        cause: row.cause.word().to_owned(),
+        cause: row.cause.as_str().to_owned(),
         ..SnapshotFile::default()
     };
     match &row.state {
-        State::Making { done, total } => {
+        State::Creating { done, total } => {
             file.state = "creating".to_owned();
             (file.groups, file.groups_total) = (*done as u64, *total as u64);
         }

@@ -6,16 +6,10 @@
 //! [`Snapshots`] is the handle through which other components request and list snapshots; [`restore`] builds a data
 //! directory from snapshot files.
 
-mod due;
-mod folder;
-pub mod format;
-mod make;
-mod part;
-mod read;
 mod registry;
 pub mod restore;
-#[cfg(test)]
-mod tests;
+mod schedule;
+mod task;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,22 +21,18 @@ use crate::broker::Broker;
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
 use crate::shard::{ShardRouter, StateLog};
+use crate::storage::snapshot::SnapshotDir;
+use crate::storage::snapshot::format::Cause;
 use crate::telemetry::metrics::Metrics;
-use folder::Folder;
-use format::Cause;
 
-pub(crate) use make::SnapshotTask;
-pub use part::Part;
-pub use read::is_sound;
-pub(crate) use read::{Check, Content, GroupSummary, Verified, inspect, verify};
 pub(crate) use registry::{Row, SnapshotRegistry, State};
-pub(crate) use restore::{Restored, RestoredError};
+pub(crate) use task::SnapshotTask;
 
 /// The snapshot settings of a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) node: NodeId,
-    limits: due::Limits,
+    limits: schedule::Limits,
     keep: usize,
     codec: SnapshotCompression,
 }
@@ -58,8 +48,8 @@ pub(crate) struct Sources {
 /// A handle to request, list and read this node's snapshots.
 #[derive(Clone)]
 pub(crate) struct Snapshots {
-    folder: Folder,
-    shelf: watch::Sender<SnapshotRegistry>,
+    dir: SnapshotDir,
+    registry: watch::Sender<SnapshotRegistry>,
     orders: mpsc::Sender<Order>,
 }
 
@@ -85,7 +75,7 @@ const ORDERS: usize = 8;
 pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, SnapshotTask) {
     let settings = Settings {
         node: NodeId(config.node.id.into()),
-        limits: due::Limits {
+        limits: schedule::Limits {
             log_bytes: config.raft.snapshot_log_size.bytes(),
             log_entries: config.raft.snapshot_log_entries,
             interval: config.raft.snapshot_interval,
@@ -95,8 +85,8 @@ pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, SnapshotTask
     };
     let (orders, inbox) = mpsc::channel(ORDERS);
     let snapshots = Snapshots {
-        folder: Folder::of(&config.node.data_dir),
-        shelf: watch::Sender::new(SnapshotRegistry::default()),
+        dir: SnapshotDir::of(&config.node.data_dir),
+        registry: watch::Sender::new(SnapshotRegistry::default()),
         orders,
     };
     let maker = SnapshotTask::new(settings, sources, snapshots.clone(), inbox);
@@ -105,8 +95,8 @@ pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, SnapshotTask
 
 impl Snapshots {
     /// Returns the existing snapshots and those being created.
-    pub(crate) fn shelf(&self) -> SnapshotRegistry {
-        self.shelf.borrow().clone()
+    pub(crate) fn registry(&self) -> SnapshotRegistry {
+        self.registry.borrow().clone()
     }
 
     /// Starts a snapshot of the node, or of one of its groups, and returns its id.
@@ -134,7 +124,7 @@ impl Snapshots {
         id: u64,
         read: impl FnOnce(&Path) -> T + Send + 'static,
     ) -> T {
-        let file = self.folder.file(id);
+        let file = self.dir.file(id);
         blocking(move || read(&file)).await
     }
 
@@ -145,13 +135,14 @@ impl Snapshots {
         offset: u64,
         most: usize,
     ) -> std::io::Result<Vec<u8>> {
-        let folder = self.folder.clone();
-        blocking(move || folder.chunk(id, offset, most)).await
+        let dir = self.dir.clone();
+        blocking(move || dir.chunk(id, offset, most)).await
     }
 
     /// Updates the recorded state of a snapshot.
-    pub(crate) fn note(&self, id: u64, state: State) {
-        self.shelf.send_modify(|shelf| shelf.note(id, state));
+    pub(crate) fn set_state(&self, id: u64, state: State) {
+        self.registry
+            .send_modify(|registry| registry.set_state(id, state));
     }
 
     fn reserve(&self, group: Option<(GroupUid, String)>, cause: Cause) -> u64 {
@@ -159,11 +150,11 @@ impl Snapshots {
         let row = Row {
             group,
             cause,
-            state: State::Making { done: 0, total: 0 },
+            state: State::Creating { done: 0, total: 0 },
         };
         let mut id = 0;
-        self.shelf
-            .send_modify(|shelf| id = shelf.reserve(now_ms, row));
+        self.registry
+            .send_modify(|registry| id = registry.reserve(now_ms, row));
         id
     }
 }
@@ -172,14 +163,4 @@ impl Snapshots {
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let done = tokio::task::spawn_blocking(work).await;
     done.expect("reading and writing files does not panic")
-}
-
-/// Formats bytes as `sha256sum` does.
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a string cannot fail.
-        _ = write!(text, "{byte:02x}");
-        text
-    })
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use chronik_core::ids::GroupUid;
 
-use super::format::{Cause, FormatError, Header};
+use crate::storage::snapshot::FileInfo;
+use crate::storage::snapshot::format::{Cause, FormatError, Header};
 
 /// All snapshots by id. Ids increase with time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,26 +25,15 @@ pub(crate) struct Row {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     /// Being created: `done` of `total` groups are written.
-    Making {
+    Creating {
         done: usize,
         total: usize,
     },
-    Complete(Made),
+    Complete(FileInfo),
     /// The file exists but is invalid.
     Damaged(String),
     /// Creation failed, and there is no file.
     Failed(String),
-}
-
-/// The summary of a completed snapshot.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Made {
-    pub(crate) bytes: u64,
-    pub(crate) sha256: String,
-    pub(crate) groups: usize,
-    /// The entry that the snapshot is as of, in its group or in the metadata group.
-    pub(crate) index: u64,
-    pub(crate) term: u64,
 }
 
 /// Number of failed attempts that are remembered.
@@ -59,7 +49,7 @@ impl SnapshotRegistry {
         id
     }
 
-    pub(crate) fn note(&mut self, id: u64, state: State) {
+    pub(crate) fn set_state(&mut self, id: u64, state: State) {
         if let Some(row) = self.rows.get_mut(&id) {
             row.state = state;
         }
@@ -76,12 +66,12 @@ impl SnapshotRegistry {
     }
 
     /// Registers a snapshot found in the folder at startup.
-    pub(crate) fn found(&mut self, id: u64, found: Result<(Header, Made), FormatError>) {
+    pub(crate) fn found(&mut self, id: u64, found: Result<(Header, FileInfo), FormatError>) {
         let row = match found {
-            Ok((header, made)) => Row {
+            Ok((header, info)) => Row {
                 group: header.group,
                 cause: header.cause,
-                state: State::Complete(made),
+                state: State::Complete(info),
             },
             Err(error) => Row {
                 group: None,
@@ -117,11 +107,11 @@ impl SnapshotRegistry {
 
     /// Returns the number of complete snapshot files and their total bytes.
     pub(crate) fn held(&self) -> (usize, u64) {
-        let made = self.rows.values().filter_map(|row| match &row.state {
-            State::Complete(made) => Some(made.bytes),
+        let info = self.rows.values().filter_map(|row| match &row.state {
+            State::Complete(info) => Some(info.bytes),
             _ => None,
         });
-        made.fold((0, 0), |(files, bytes), more| (files + 1, bytes + more))
+        info.fold((0, 0), |(files, bytes), more| (files + 1, bytes + more))
     }
 }
 
@@ -133,31 +123,31 @@ mod tests {
         Row {
             group: group.map(|group| (GroupUid(group), String::new())),
             cause: Cause::Time,
-            state: State::Complete(Made::default()),
+            state: State::Complete(FileInfo::default()),
         }
     }
 
     #[test]
     fn numbers_never_repeat_and_the_oldest_of_each_kind_go() {
-        let mut shelf = SnapshotRegistry::default();
+        let mut registry = SnapshotRegistry::default();
         let ids: Vec<u64> = [None, Some(1), None, None, Some(1), Some(7)]
-            .map(|group| shelf.reserve(50, row(group)))
+            .map(|group| registry.reserve(50, row(group)))
             .to_vec();
         assert_eq!(ids, [50, 51, 52, 53, 54, 55]);
-        assert_eq!(shelf.surplus(1), [52, 51, 50]);
-        assert_eq!(shelf.surplus(2), [50]);
-        assert_eq!(shelf.newest_ms(), Some(53));
-        assert_eq!(shelf.reserve(1000, row(None)), 1000);
+        assert_eq!(registry.surplus(1), [52, 51, 50]);
+        assert_eq!(registry.surplus(2), [50]);
+        assert_eq!(registry.newest_ms(), Some(53));
+        assert_eq!(registry.reserve(1000, row(None)), 1000);
     }
 
     #[test]
     fn what_came_to_nothing_is_remembered_for_a_while() {
-        let mut shelf = SnapshotRegistry::default();
+        let mut registry = SnapshotRegistry::default();
         for now in 0..10 {
-            let id = shelf.reserve(now, row(None));
-            shelf.note(id, State::Failed("the disk is full".to_owned()));
+            let id = registry.reserve(now, row(None));
+            registry.set_state(id, State::Failed("the disk is full".to_owned()));
         }
-        assert_eq!(shelf.rows.len(), FAILURES);
-        assert_eq!((shelf.newest_ms(), shelf.held()), (None, (0, 0)));
+        assert_eq!(registry.rows.len(), FAILURES);
+        assert_eq!((registry.newest_ms(), registry.held()), (None, (0, 0)));
     }
 }

@@ -91,7 +91,7 @@ impl Broker {
             self.shard.transfer_to_nodes(led_here);
         }
         let calls = by_leader.into_iter().map(|(leader, wanted)| {
-            let request = Request::HandTo(wanted).encode();
+            let request = Request::TransferLeadership(wanted).encode();
             self.peers.call(leader, request, CALL_TIMEOUT)
         });
         // A leader that does not respond now is retried.

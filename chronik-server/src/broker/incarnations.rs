@@ -7,8 +7,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::membership::without_majority;
 
 use super::Broker;
-use crate::rpc::{MemberStatus, Reply, Request, RollbackVerdict};
-use crate::shard::LostEntries;
+use crate::rpc::{LostEntries, MemberStatus, Reply, Request, RollbackVerdict};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 

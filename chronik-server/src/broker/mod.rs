@@ -23,7 +23,7 @@ use tokio::sync::watch;
 pub use crate::metadata::{Leader, View};
 pub use crate::shard::event::{
     AppendError, Appended, Bounds, Description, GroupError, Hint, KeptState, OffsetQuery,
-    ProposeError, Quorum, QuorumMember, ReadError, ReadPartition, Source, TrimError,
+    ProposeError, ReadError, ReadPartition, Source, TrimError,
 };
 pub use append::{Appends, PendingAppend, all_replicas, check_batch_size};
 pub use chronik_core::partition::Acks;

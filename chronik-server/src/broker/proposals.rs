@@ -12,8 +12,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Broker, ProposeError};
-use crate::rpc::{Directory, Reply, Request};
+use crate::rpc::{Reply, Request};
 use crate::shard::event::ControlEvent;
+use crate::storage::DirectoryId;
 
 /// A commit takes milliseconds; after this long the proposal may have been lost in a leader failure.
 const SEND_AGAIN: Duration = Duration::from_secs(1);
@@ -73,14 +74,14 @@ impl Broker {
     /// Accepts a proposal forwarded by another node, if this node leads the metadata group.
     pub(crate) async fn take(&self, proposal: Proposal) -> Reply {
         match self.offer_here(proposal).await {
-            Ok(()) => Reply::Taken,
+            Ok(()) => Reply::Accepted,
             Err(ProposeError::NotLeader(leader)) => Reply::NotLeader(leader),
-            Err(error) => Reply::Refused(error.to_string()),
+            Err(error) => Reply::Rejected(error.to_string()),
         }
     }
 
     /// Admits a node with an empty data directory to the cluster.
-    pub(crate) async fn admit(&self, node: NodeId, directory: Directory) -> Reply {
+    pub(crate) async fn admit(&self, node: NodeId, directory: DirectoryId) -> Reply {
         let admit = Command::Admit { node, directory };
         match self.propose(admit, ADMIT_TIMEOUT).await {
             Ok(Outcome::Admitted { incarnation }) => Reply::Admitted {
@@ -88,7 +89,7 @@ impl Broker {
                 cluster_id: self.view().catalog.cluster_id.clone(),
             },
             Ok(other) => unreachable!("admission was proposed, not {other:?}"),
-            Err(error) => Reply::Refused(error.to_string()),
+            Err(error) => Reply::Rejected(error.to_string()),
         }
     }
 
@@ -156,9 +157,9 @@ impl Broker {
         let request = Request::Propose(proposal.clone()).encode();
         let answer = self.peers.call(leader, request, FORWARD_TIMEOUT).await;
         match answer.ok().and_then(|answer| Reply::decode(&answer).ok()) {
-            Some(Reply::Taken) => Ok(()),
+            Some(Reply::Accepted) => Ok(()),
             Some(Reply::NotLeader(leader)) => Err(ProposeError::NotLeader(leader)),
-            Some(Reply::Refused(_)) => Err(ProposeError::DiskFull),
+            Some(Reply::Rejected(_)) => Err(ProposeError::DiskFull),
             _ => Err(ProposeError::TimedOut),
         }
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use chronik_core::ids::GroupUid;
 use tokio::sync::oneshot;
 
-use super::{Broker, Quorum};
-use crate::rpc::{Reply, Request};
+use super::Broker;
+use crate::rpc::{Quorum, Reply, Request};
 use crate::shard::event::Query;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);

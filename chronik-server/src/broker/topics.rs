@@ -305,7 +305,7 @@ impl Broker {
             view.catalog
                 .check_partition_cap(is_internal, added, self.settings.max_partitions);
         checked.inspect_err(|refused| {
-            let refusals = &self.metrics.catalog.partition_cap_refusals;
+            let refusals = &self.metrics.catalog.partition_cap_rejections;
             refusals.increment();
             if refusals.get().is_power_of_two() {
                 warn!(topic, "partitions were not created: {refused}");

@@ -17,7 +17,8 @@ use tracing::{info, warn};
 use crate::cluster::fencing::ask_member_status;
 use crate::config::{Bootstrap, Config};
 use crate::peer::Peers;
-use crate::rpc::{BootstrapState, Directory, MemberStatus, Reply, Request};
+use crate::rpc::{BootstrapState, MemberStatus, Reply, Request};
+use crate::storage::DirectoryId;
 use crate::storage::data_dir::Identity;
 
 /// The bootstrap state that an empty node exchanges with its peers.
@@ -95,7 +96,7 @@ impl Bootstrapper<'_> {
         for (node, answer) in futures_util::future::join_all(asked).await {
             match answer {
                 Some(Reply::BootstrapState(standing)) => _ = standings.insert(node, standing),
-                Some(Reply::Refused(reason)) => warn!(%node, "{reason}"),
+                Some(Reply::Rejected(reason)) => warn!(%node, "{reason}"),
                 _ => {}
             }
         }
@@ -160,7 +161,7 @@ impl Bootstrapper<'_> {
                         ..identity.clone()
                     }));
                 }
-                Some(Reply::Refused(reason)) => warn!(%node, "not admitted: {reason}"),
+                Some(Reply::Rejected(reason)) => warn!(%node, "not admitted: {reason}"),
                 _ => {}
             }
         }
@@ -173,10 +174,10 @@ impl Bootstrapper<'_> {
         answers: &BTreeMap<NodeId, BootstrapState>,
     ) -> Founding {
         let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
-        let founders: Vec<&Vec<(NodeId, Directory)>> = answers
+        let founders: Vec<&Vec<(NodeId, DirectoryId)>> = answers
             .values()
             .filter_map(|standing| match standing {
-                BootstrapState::Founding { seen } => Some(seen),
+                BootstrapState::Bootstrapping { seen } => Some(seen),
                 _ => None,
             })
             .collect();
@@ -234,7 +235,7 @@ impl Bootstrapper<'_> {
             );
         }
         self.standing
-            .send_replace(BootstrapState::Founding { seen: seen.clone() });
+            .send_replace(BootstrapState::Bootstrapping { seen: seen.clone() });
         let mut founders: Vec<u32> = self
             .config
             .cluster

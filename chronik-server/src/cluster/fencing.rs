@@ -11,8 +11,8 @@ use tracing::error;
 
 use crate::broker::Broker;
 use crate::peer::Peers;
-use crate::rpc::{MemberStatus, Reply, Request, RollbackVerdict};
-use crate::shard::{Health, LostEntries};
+use crate::rpc::{LostEntries, MemberStatus, Reply, Request, RollbackVerdict};
+use crate::shard::Health;
 
 /// Why this process must stop acting as its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,6 @@
-//! This node's membership in its cluster: bootstrap or join, registration, and fencing.
+//! This node's membership in its cluster: bootstrap or join, registration, fencing, and requests of other nodes.
 
 pub(crate) mod bootstrap;
 pub(crate) mod fencing;
 pub(crate) mod registration;
+pub(crate) mod request_handler;

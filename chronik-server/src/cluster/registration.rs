@@ -100,8 +100,8 @@ impl Registration {
     async fn spread(&self, view: &View, news: NodeUpdate) {
         let news = match news {
             NodeUpdate::LeaderAndIsr(leads) => Request::LeaderAndIsr(leads),
-            NodeUpdate::CleanOffsets(logs) => Request::Clean(logs),
-            NodeUpdate::LeaderIneligible(is_full) => Request::Full(is_full),
+            NodeUpdate::CleanOffsets(logs) => Request::CleanOffsets(logs),
+            NodeUpdate::LeaderIneligible(is_full) => Request::LeaderIneligible(is_full),
             NodeUpdate::Damaged(groups) => Request::Damaged(groups),
         };
         let news = news.encode();

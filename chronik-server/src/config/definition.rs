@@ -84,7 +84,7 @@ impl Definition {
 }
 
 /// All keys in the order of the table.
-pub(super) fn definitions() -> impl Iterator<Item = &'static Definition> {
+pub(crate) fn definitions() -> impl Iterator<Item = &'static Definition> {
     super::SECTIONS
         .iter()
         .flat_map(|section| section.definitions)

@@ -7,7 +7,6 @@ use chronik_core::catalog::topic_config;
 use super::SECTIONS;
 use super::definition::{Definition, Section, find};
 use super::value::Literal;
-use crate::broker::MIN_INSYNC_REPLICAS;
 
 /// The reference, as Markdown.
 pub fn reference() -> String {
@@ -22,7 +21,7 @@ pub fn reference() -> String {
     text.push_str(TOPIC_CONFIGS_HEAD);
     for row in topic_config::ROWS {
         let default = match (row.name, row.default) {
-            (MIN_INSYNC_REPLICAS, _) => String::from("as `cluster.min_insync_replicas`"),
+            ("min.insync.replicas", _) => String::from("as `cluster.min_insync_replicas`"),
             (_, "") => String::from("none"),
             (_, default) => format!("`{default}`"),
         };
@@ -47,7 +46,7 @@ pub fn default_file() -> String {
 }
 
 /// What a key, or each key of a section, means; nothing if there is no such key or section.
-pub(super) fn explain(written: &str) -> Option<String> {
+pub(crate) fn explain(written: &str) -> Option<String> {
     if let Some(definition) = find(written) {
         return Some(explain_key(definition));
     }

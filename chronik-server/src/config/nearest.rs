@@ -14,7 +14,7 @@ pub(super) fn nearest<'a>(
 }
 
 /// Formats the suggestion as a hint for an error message.
-pub(super) fn did_you_mean<'a>(
+pub(crate) fn did_you_mean<'a>(
     written: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> String {

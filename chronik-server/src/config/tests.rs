@@ -336,34 +336,6 @@ fn documents_are_the_same_every_time_and_mention_every_key() {
     assert!(docs::explain("raft.tock").is_none());
 }
 
-#[test]
-fn the_command_line_has_a_flag_for_every_key() {
-    cli::command().debug_assert();
-    let arguments = ["chronik-server", "--wal-io", "direct", "--node-id=7"];
-    let invocation = cli::parse(arguments.map(OsString::from), Environment::default());
-    let Ok(cli::Invocation::Serve(sources)) = invocation else {
-        panic!("the arguments ask to serve");
-    };
-    let config = sources.load().expect("valid").config;
-    assert_eq!((config.wal.io, config.node.id), (IoMode::Direct, 7));
-}
-
-#[test]
-fn the_command_line_refuses_with_the_nearest_word() {
-    let refuse = |arguments: &[&str]| {
-        let arguments = arguments.iter().map(OsString::from);
-        let error = cli::parse(arguments, Environment::default()).expect_err("refused");
-        assert_eq!(error.exit_code(), 2);
-        error.to_string()
-    };
-    assert!(refuse(&["chronik-server", "--kafka-lisen", "a:1"]).contains("--kafka-listen"));
-    let unknown_key = refuse(&["chronik-server", "config", "explain", "raft.election_tick"]);
-    assert!(
-        unknown_key.contains("`raft.election_ticks`"),
-        "{unknown_key}"
-    );
-}
-
 proptest! {
     #[test]
     fn no_file_and_no_value_panics(file in any_file(), path in any_path(), text in "\\PC{0,24}") {

@@ -158,7 +158,7 @@ impl CoordinatorHandle {
 
     fn refused(&self, error: &TrySendError<Message>) -> GroupError {
         if matches!(error, TrySendError::Full(_)) {
-            let refused = &self.broker.metrics().queue.refused;
+            let refused = &self.broker.metrics().queue.rejected;
             refused.at(Queue::Coordinator).increment();
         }
         GroupError::CoordinatorNotAvailable

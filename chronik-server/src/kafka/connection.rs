@@ -101,7 +101,7 @@ impl Wait {
         match self {
             Wait::Silence => None,
             Wait::RequestFrame => Some(Operation::RequestRead),
-            Wait::Reader => Some(Operation::AnswerWrite),
+            Wait::Reader => Some(Operation::ResponseWrite),
             Wait::Drain => Some(Operation::Drain),
         }
     }

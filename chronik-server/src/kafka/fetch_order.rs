@@ -90,7 +90,7 @@ impl Turn {
     /// Called once the response is written. The next fetch waits for its prefetch, or it would read the same data
     /// again.
     pub(super) fn finish(mut self) {
-        if let Some(ahead) = self.read_session.take_ahead() {
+        if let Some(ahead) = self.read_session.take_prefetch() {
             tokio::task::spawn_blocking(move || {
                 ahead.run();
                 drop(self);

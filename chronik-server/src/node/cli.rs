@@ -278,3 +278,37 @@ fn explanation(matches: &ArgMatches) -> Result<Document, clap::Error> {
             clap::Error::raw(ErrorKind::InvalidValue, message)
         })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::IoMode;
+
+    #[test]
+    fn the_command_line_has_a_flag_for_every_key() {
+        command().debug_assert();
+        let arguments = ["chronik-server", "--wal-io", "direct", "--node-id=7"];
+        let invocation = parse(arguments.map(OsString::from), Environment::default());
+        let Ok(Invocation::Serve(sources)) = invocation else {
+            panic!("the arguments ask to serve");
+        };
+        let config = sources.load().expect("valid").config;
+        assert_eq!((config.wal.io, config.node.id), (IoMode::Direct, 7));
+    }
+
+    #[test]
+    fn the_command_line_refuses_with_the_nearest_word() {
+        let refuse = |arguments: &[&str]| {
+            let arguments = arguments.iter().map(OsString::from);
+            let error = parse(arguments, Environment::default()).expect_err("refused");
+            assert_eq!(error.exit_code(), 2);
+            error.to_string()
+        };
+        assert!(refuse(&["chronik-server", "--kafka-lisen", "a:1"]).contains("--kafka-listen"));
+        let unknown_key = refuse(&["chronik-server", "config", "explain", "raft.election_tick"]);
+        assert!(
+            unknown_key.contains("`raft.election_ticks`"),
+            "{unknown_key}"
+        );
+    }
+}

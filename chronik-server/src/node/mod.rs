@@ -2,5 +2,6 @@
 
 pub mod cli;
 mod peer_runtime;
+mod resources;
 pub mod server;
 pub mod watchdog;

@@ -16,21 +16,25 @@ use tokio::task::JoinSet;
 use tracing::{debug, error, info, warn};
 
 use crate::admin::{self, About, Desk, Readiness};
-use crate::backup::{self, Restored, Sources};
+use crate::backup::{self, Sources};
 use crate::broker::{self, Broker};
 use crate::cluster::bootstrap::{self, Bootstrapper, IdInUse};
 use crate::cluster::fencing::{FenceMonitor, Fenced};
 use crate::cluster::registration::Registration;
+use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler};
 use crate::config::{Config, Endpoint, IoMode, Loaded, Setting};
 use crate::coordinator;
 use crate::kafka::{self, KafkaContext};
-use crate::limits::{self, ConnectionCaps};
+use crate::limits;
 use crate::node::peer_runtime::PeerRuntime;
+use crate::node::resources::{self, ConnectionCaps};
 use crate::node::watchdog::Guard;
 use crate::peer::{self, ClusterIdentity, Member, Peers, Transport};
-use crate::rpc::{BootstrapState, Directory, PeerRequestHandler};
+use crate::rpc::BootstrapState;
 use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatch};
+use crate::storage::DirectoryId;
 use crate::storage::data_dir::{DataDir, DataDirError, Identity};
+use crate::storage::snapshot::Restored;
 use crate::telemetry::logging::LogControl;
 use crate::telemetry::metrics::Metrics;
 
@@ -152,7 +156,7 @@ pub async fn run(
     let watch = desk.clone().watch(stopping.clone());
     peer_context
         .request_handler
-        .open(shard.clone(), broker.clone(), desk);
+        .open(shard.clone(), broker.clone(), admin_handler(desk));
     let bootstrap = kafka_address(&config, &addresses);
     let (waiting_for, waits_for) = watch::channel(None);
     let (stop_clients, clients_stopping) = watch::channel(false);
@@ -183,7 +187,7 @@ pub async fn run(
         broker,
         groups,
         log_dir,
-        limits::kafka(&config, caps),
+        resources::kafka_limits(&config, caps),
         metrics,
     ));
     let mut services = JoinSet::new();
@@ -240,6 +244,13 @@ pub async fn run(
         }
     }
     outcome
+}
+
+fn admin_handler(desk: Arc<Desk>) -> AdminHandler {
+    Arc::new(move |request| {
+        let desk = desk.clone();
+        Box::pin(async move { desk.answer(&request).await.into() })
+    })
 }
 
 /// Starts the watchdog, except in a single-node cluster: no other node could take over, so its clients may as well
@@ -450,7 +461,7 @@ fn belong(config: &Config, identity: &Identity) -> Membership {
 fn standing_of(identity: &Identity) -> BootstrapState {
     match cluster_of(identity) {
         Some(cluster_id) => BootstrapState::Member { cluster_id },
-        None if identity.incarnation > 0 => BootstrapState::Founding {
+        None if identity.incarnation > 0 => BootstrapState::Bootstrapping {
             seen: seen(identity),
         },
         None => BootstrapState::Empty {
@@ -459,7 +470,7 @@ fn standing_of(identity: &Identity) -> BootstrapState {
     }
 }
 
-fn seen(identity: &Identity) -> Vec<(NodeId, Directory)> {
+fn seen(identity: &Identity) -> Vec<(NodeId, DirectoryId)> {
     let seen = identity.seen.iter();
     seen.map(|(node, directory)| (NodeId((*node).into()), *directory))
         .collect()
@@ -605,7 +616,7 @@ fn log_options(config: &Config, planted: Planted, identity: &Identity) -> chroni
     options.frame_max = config.wal.frame_max.bytes() as usize;
     options.linger_max = config.wal.linger_max;
     options.read_bytes = config.cache.read_bytes.bytes() as usize;
-    options.open_files = limits::open_log_files();
+    options.open_files = resources::open_log_files();
     options.planted = planted;
     options.io = match config.wal.io {
         IoMode::Auto => chronik_wal::IoMode::Auto,

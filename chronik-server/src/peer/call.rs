@@ -18,7 +18,7 @@ pub enum CallError {
     #[error("the node is not connected any more; it is not known whether the request was obeyed")]
     Unreachable,
     #[error("the node refused: {0}")]
-    Refused(String),
+    Rejected(String),
     #[error("too many requests to the node wait for their answer")]
     Overloaded,
 }

@@ -122,7 +122,7 @@ impl Peers {
     }
 
     /// Nodes to which nothing is sent, because their breakers are open on both lanes.
-    pub fn refused(&self) -> Vec<NodeId> {
+    pub fn open_breakers(&self) -> Vec<NodeId> {
         let links = self.links.borrow();
         let refused = links.values().filter(|link| link.refuses(Lane::Control));
         refused.map(|link| link.node()).collect()
@@ -131,7 +131,7 @@ impl Peers {
     /// Asks a node for its identity; works before there is a cluster.
     pub async fn hello(&self, to: NodeId, deadline: Duration) -> Result<Identity, CallError> {
         let answer = self.ask(to, Question::Identity, deadline).await?;
-        Identity::from_bytes(answer).map_err(|error| CallError::Refused(error.to_string()))
+        Identity::from_bytes(answer).map_err(|error| CallError::Rejected(error.to_string()))
     }
 
     async fn ask(
@@ -161,7 +161,7 @@ impl Peers {
         outbox.push_urgent(frame);
         match timeout_at(deadline, &mut ticket.answer).await {
             Ok(Ok(Ok(answer))) => Ok(answer),
-            Ok(Ok(Err(reason))) => Err(CallError::Refused(reason)),
+            Ok(Ok(Err(reason))) => Err(CallError::Rejected(reason)),
             Ok(Err(_)) => Err(CallError::Unreachable),
             Err(_) => Err(CallError::TimedOut),
         }

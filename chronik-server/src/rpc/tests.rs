@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
-fn requests_and_replies_survive_their_bytes() {
+fn requests_and_replies_round_trip() {
     let proposal = Proposal {
         origin: Origin { boot: 3, number: 4 },
         command: Command::TakeProducerIds { count: 9 },
@@ -24,7 +24,7 @@ fn requests_and_replies_survive_their_bytes() {
             settled: 7,
             voters: vec![ReplicaId::new(NodeId(2), 3)],
         }]),
-        Request::HandTo(vec![(GroupUid(1030), NodeId(2))]),
+        Request::TransferLeadership(vec![(GroupUid(1030), NodeId(2))]),
         Request::Quorum,
         Request::MemberStatus {
             incarnation: 2,
@@ -46,9 +46,9 @@ fn requests_and_replies_survive_their_bytes() {
             node: NodeId(3),
             incarnation: 2,
         },
-        Request::Full(true),
+        Request::LeaderIneligible(true),
         Request::Damaged(vec![GroupUid(1030)]),
-        Request::Clean(vec![CleanLog {
+        Request::CleanOffsets(vec![CleanLog {
             group: GroupUid(1030),
             replica: 3,
             members_as_of: 9,
@@ -59,7 +59,7 @@ fn requests_and_replies_survive_their_bytes() {
     }
     for reply in [
         Reply::BootstrapState(BootstrapState::Empty { directory: [1; 16] }),
-        Reply::BootstrapState(BootstrapState::Founding {
+        Reply::BootstrapState(BootstrapState::Bootstrapping {
             seen: vec![(NodeId(0), [2; 16]), (NodeId(9), [3; 16])],
         }),
         Reply::BootstrapState(BootstrapState::Member {
@@ -69,7 +69,7 @@ fn requests_and_replies_survive_their_bytes() {
             incarnation: 2,
             cluster_id: "green".into(),
         },
-        Reply::Taken,
+        Reply::Accepted,
         Reply::MemberStatus(MemberStatus::Current),
         Reply::MemberStatus(MemberStatus::Replaced),
         Reply::MemberStatus(MemberStatus::Undecided),
@@ -81,7 +81,7 @@ fn requests_and_replies_survive_their_bytes() {
         Reply::HeldIndex(7),
         Reply::NotLeader(None),
         Reply::NotLeader(Some(NodeId(0))),
-        Reply::Refused("no".to_owned()),
+        Reply::Rejected("no".to_owned()),
         Reply::Quorum(Quorum {
             leader: NodeId(1),
             epoch: 3,
@@ -92,7 +92,7 @@ fn requests_and_replies_survive_their_bytes() {
                 matched: 8,
             }],
         }),
-        Reply::Admin(Bytes::from_static(b"an answer")),
+        Reply::Admin(Bytes::from_static(b"a response")),
     ] {
         assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
     }
@@ -100,7 +100,7 @@ fn requests_and_replies_survive_their_bytes() {
 
 proptest! {
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
         let _ = Request::decode(&bytes);
         let _ = Reply::decode(&bytes);
     }

@@ -18,15 +18,15 @@ use chronik_core::compaction::{
     Candidate, Cleaning, Keys, Pass, Piece, Told, next_pass, tombstones_below,
 };
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::wire::{Reader as WireReader, WireError, Writer};
 use chronik_inbox::Sender;
-use chronik_wal::{From, Reader, RewriteOrder, SealedPiece};
+use chronik_wal::{From, Reader, RewriteRequest, SealedPiece};
 use tracing::{info, warn};
 
 use super::event::Event;
 use super::replica::{Replica, State};
 use super::shard::Shard;
 use crate::clock;
+use crate::rpc::CleanLog;
 use cleaner::Cleaner;
 use survey::Job;
 pub(super) use survey::Surveyed;
@@ -44,16 +44,6 @@ pub(super) struct Compaction {
     too_large: HashSet<GroupUid>,
     /// The clean offsets reported by other replicas.
     told: BTreeMap<(GroupUid, u64), CleanLog>,
-}
-
-/// The clean offset of one replica's log: no record below `offset` is superseded by a newer one below `offset`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CleanLog {
-    pub(crate) group: GroupUid,
-    pub(crate) replica: u64,
-    /// The membership that the replica knew at the time; a report made under another membership is ignored.
-    pub(crate) members_as_of: u64,
-    pub(crate) offset: i64,
 }
 
 struct Running {
@@ -300,7 +290,7 @@ impl Shard {
         let Some(cleaner) = running.cleaner.clone() else {
             return;
         };
-        let order = RewriteOrder {
+        let order = RewriteRequest {
             group: running.group.0,
             first_index,
             last_index: running.candidate.last_index,
@@ -369,23 +359,5 @@ fn piece(piece: SealedPiece) -> Piece {
         bytes: piece.bytes,
         max_timestamp: piece.max_ts,
         is_clean: piece.is_rewritten,
-    }
-}
-
-impl CleanLog {
-    pub(crate) fn write(&self, out: &mut Writer) {
-        out.u64(self.group.0)
-            .u64(self.replica)
-            .u64(self.members_as_of)
-            .i64(self.offset);
-    }
-
-    pub(crate) fn read(input: &mut WireReader<'_>) -> Result<CleanLog, WireError> {
-        Ok(CleanLog {
-            group: GroupUid(input.u64()?),
-            replica: input.u64()?,
-            members_as_of: input.u64()?,
-            offset: input.i64()?,
-        })
     }
 }

@@ -6,14 +6,8 @@ use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::raft::InvalidMessage;
 use tracing::warn;
 
+use crate::rpc::LostEntries;
 use crate::telemetry::metrics::Metrics;
-
-/// A leader reports that this node acknowledged entries which are not in its log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LostEntries {
-    pub(crate) group: GroupUid,
-    pub(crate) leader: NodeId,
-}
 
 #[derive(Default)]
 pub(super) struct DroppedMessages {

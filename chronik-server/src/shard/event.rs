@@ -20,6 +20,7 @@ use super::leader_updates::NodeUpdate;
 use super::recovery::Membership;
 use super::snapshot_source::Captured;
 use crate::peer::{GroupMessage, Liveness};
+use crate::rpc::Quorum;
 use crate::telemetry::metrics::EventKind;
 
 /// The closed list of events that a shard handles.
@@ -201,7 +202,7 @@ impl Event {
             },
             Event::Log(LogEvent::Wal(_)) => EventKind::Log,
             Event::Log(LogEvent::EntriesRead { .. }) => EventKind::Fetched,
-            Event::Log(LogEvent::KeysScanned(_)) => EventKind::Surveyed,
+            Event::Log(LogEvent::KeysScanned(_)) => EventKind::CompactionScan,
             Event::Control(event) => match event {
                 ControlEvent::SetMembership(_) => EventKind::Membership,
                 ControlEvent::AwaitProposal { .. } | ControlEvent::Propose { .. } => {
@@ -214,7 +215,7 @@ impl Event {
                     EventKind::Transfer
                 }
                 ControlEvent::HandOffLeadership { .. } | ControlEvent::TransferToNodes(_) => {
-                    EventKind::HandOver
+                    EventKind::LeaderHandoff
                 }
                 ControlEvent::Stop { .. } => EventKind::Stop,
             },
@@ -347,23 +348,6 @@ pub struct Description {
     pub bounds: Bounds,
     pub bytes: u64,
     pub leads: bool,
-}
-
-/// The metadata group and the replication progress of its members.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Quorum {
-    pub leader: NodeId,
-    pub epoch: i32,
-    pub committed: u64,
-    pub members: Vec<QuorumMember>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct QuorumMember {
-    pub node: NodeId,
-    pub votes: bool,
-    /// The highest index at which its log is known to match the leader's.
-    pub matched: u64,
 }
 
 /// A state that replaces records, and the first offset that it does not cover.

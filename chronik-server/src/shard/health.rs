@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use tracing::warn;
 
-use super::dropped::LostEntries;
 use super::history::Why;
 use super::replica::Replica;
 use super::shard::Shard;
+use crate::rpc::LostEntries;
 
 /// The health status reported to operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -7,26 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::wire::{Reader, WireError, Writer};
 
-use super::compaction::CleanLog;
 use super::maintenance::MEMBERS_EVERY;
 use super::shard::Shard;
-
-/// The leader and ISR of one group, as its leader sees them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LeaderAndIsr {
-    pub(crate) group: GroupUid,
-    pub(crate) epoch: i32,
-    /// False if the sender knows no leader, and will not lead in this or any earlier epoch.
-    pub(crate) is_leader: bool,
-    /// Nodes that hold a replica and are out of the ISR.
-    pub(crate) lagging: Vec<NodeId>,
-    /// The catalog version in which the now completed reassignment started; 0 if there is none.
-    pub(crate) settled: u64,
-    /// The voters during a reassignment, when the catalog does not list them; otherwise empty.
-    pub(crate) voters: Vec<ReplicaId>,
-}
+use crate::rpc::{CleanLog, LeaderAndIsr};
 
 /// An update that one node broadcasts to all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,43 +179,5 @@ impl Shard {
             status.publish(status.leader().epoch, None);
             self.leader_changes.send_modify(|changes| *changes += 1);
         }
-    }
-}
-
-impl LeaderAndIsr {
-    fn leaderless(group: GroupUid, epoch: i32) -> LeaderAndIsr {
-        LeaderAndIsr {
-            group,
-            epoch,
-            is_leader: false,
-            lagging: Vec::new(),
-            settled: 0,
-            voters: Vec::new(),
-        }
-    }
-
-    pub(crate) fn write(&self, out: &mut Writer) {
-        out.u64(self.group.0)
-            .i32(self.epoch)
-            .u8(self.is_leader.into())
-            .count(self.lagging.len());
-        self.lagging.iter().for_each(|node| _ = out.u64(node.0));
-        out.u64(self.settled).count(self.voters.len());
-        self.voters.iter().for_each(|voter| _ = out.u64(voter.0));
-    }
-
-    pub(crate) fn read(input: &mut Reader<'_>) -> Result<LeaderAndIsr, WireError> {
-        Ok(LeaderAndIsr {
-            group: GroupUid(input.u64()?),
-            epoch: input.i32()?,
-            is_leader: input.u8()? != 0,
-            lagging: (0..input.count(8)?)
-                .map(|_| Ok(NodeId(input.u64()?)))
-                .collect::<Result<_, _>>()?,
-            settled: input.u64()?,
-            voters: (0..input.count(8)?)
-                .map(|_| Ok(ReplicaId(input.u64()?)))
-                .collect::<Result<_, _>>()?,
-        })
     }
 }

@@ -417,7 +417,7 @@ impl Shard {
     /// Checks for a full disk. The remaining space is reserved for trimming, so no records may be accepted once the
     /// disk is known to be full.
     pub(super) fn watch_disk(&mut self) {
-        let room = self.writer.room_for_records();
+        let room = self.writer.writable_bytes();
         self.record_budget.renew(room, !self.tasks.is_empty());
         let is_full = self.writer.is_disk_full();
         if is_full != self.disk_full {

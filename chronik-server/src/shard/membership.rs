@@ -13,11 +13,11 @@ use chronik_wal::{Kind, Record, Task, Trim};
 
 use super::Token;
 use super::history::Why;
-use super::leader_updates::LeaderAndIsr;
 use super::meta::Meta;
 use super::records::Records;
 use super::replica::{Replica, State};
 use super::shard::Shard;
+use crate::rpc::LeaderAndIsr;
 
 /// The contents of a group's `GroupCreate` record, from which the group can be built before the catalog is known.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -43,10 +43,8 @@ use std::time::Instant;
 use chronik_core::ids::GroupUid;
 use chronik_core::raft::Trim;
 
-pub(crate) use compaction::CleanLog;
-pub(crate) use dropped::LostEntries;
 pub(crate) use health::{Health, SyncWatch};
-pub(crate) use leader_updates::{LeaderAndIsr, NodeUpdate};
+pub(crate) use leader_updates::NodeUpdate;
 pub(crate) use recovery::{Membership, MetaBootstrap, Start, Started, start};
 pub(crate) use router::ShardRouter;
 pub(crate) use snapshot_source::StateLog;

@@ -8,12 +8,13 @@ use chronik_core::raft::Peer;
 use chronik_wal::From;
 
 use super::event::{
-    Bounds, Data, Description, Find, Found, GroupError, KeptState, OffsetQuery, Position, Quorum,
-    QuorumMember, Read, ReadError, ReadPartition, Source,
+    Bounds, Data, Description, Find, Found, GroupError, KeptState, OffsetQuery, Position, Read,
+    ReadError, ReadPartition, Source,
 };
 use super::records::Records;
 use super::replica::{Replica, State};
 use super::shard::Shard;
+use crate::rpc::{Quorum, QuorumMember};
 
 impl Shard {
     pub(super) fn read(&mut self, read: Box<Read>) {

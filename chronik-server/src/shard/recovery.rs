@@ -44,10 +44,10 @@ use super::replica::{Replica, State};
 use super::restored_state::{RestoredState, RestoredStateError};
 use super::shard::{Settings, Shard};
 use super::snapshot_source::StateLog;
-use crate::backup::{Restored, RestoredError};
 use crate::metadata::View;
 use crate::peer::Peers;
-use crate::rpc::Directory;
+use crate::storage::DirectoryId;
+use crate::storage::snapshot::{Restored, RestoredError};
 use crate::telemetry::metrics::Metrics;
 
 /// Everything that a shard needs to start.
@@ -95,7 +95,7 @@ pub(crate) enum MetaBootstrap {
         founders: Vec<NodeId>,
         /// Data directories of other nodes that were empty at the time: those nodes are bootstrap voters even if they
         /// arrive late.
-        seen: Vec<(NodeId, Directory)>,
+        seen: Vec<(NodeId, DirectoryId)>,
     },
     /// The cluster exists, and its leader sends the current state.
     Joined,

@@ -15,7 +15,7 @@ use super::meta::Meta;
 use super::records::Records;
 use super::replica::State;
 use super::shard::Shard;
-use crate::backup::Part;
+use crate::storage::snapshot::Part;
 
 /// Parts from which no replica has been created yet.
 #[derive(Default)]

@@ -144,7 +144,7 @@ impl ShardRouter {
         match self.inbox.try_send(event) {
             Ok(()) => return true,
             Err(TrySendError::Full(event)) => {
-                self.metrics.queue.refused.at(Queue::Shard).increment();
+                self.metrics.queue.rejected.at(Queue::Shard).increment();
                 reject(event);
             }
             Err(TrySendError::Disconnected(event)) => drop(event),

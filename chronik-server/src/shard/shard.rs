@@ -12,7 +12,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::Action;
 use chronik_fault::{Fault, Planted};
 use chronik_inbox::Inbox;
-use chronik_wal::{Index, RefusedReason, Task, Writer};
+use chronik_wal::{Index, RejectReason, Task, Writer};
 use imbl::OrdMap;
 use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -323,7 +323,7 @@ impl Shard {
             Err(refused) => {
                 assert_ne!(
                     refused.reason,
-                    RefusedReason::TooLarge,
+                    RejectReason::TooLarge,
                     "batches are bounded when they are taken"
                 );
                 self.tasks = refused.returned;

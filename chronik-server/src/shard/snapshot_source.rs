@@ -10,7 +10,7 @@ use super::meta::Meta;
 use super::records::Records;
 use super::replica::{Replica, State};
 use super::shard::Shard;
-use crate::backup::Part;
+use crate::storage::snapshot::Part;
 
 /// The result of a capture request.
 #[derive(Debug)]

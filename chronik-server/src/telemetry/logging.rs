@@ -16,7 +16,7 @@ use tracing_subscriber::{Layer, Registry};
 
 use crate::config::{Log, LogFilter, LogFormat, ValueError};
 
-pub use digest::{Complaint, Digest};
+pub use digest::{Digest, LogSummary};
 
 /// Starts logging, for the whole process and once. A panic becomes a log line like any other.
 pub fn start(log: &Log, no_color: bool) -> LogControl {

@@ -95,8 +95,8 @@ metrics_table! {
         topics: Gauge = "chronik_topics";
         /// Partitions of all topics.
         partitions: Gauge = "chronik_partitions";
-        /// Topic creations and partition additions that this node refused because of `cluster.max_partitions`.
-        partition_cap_refusals: Counter = "chronik_partition_cap_refusals_total";
+        /// Topic creations and partition additions that this node rejected because of `cluster.max_partitions`.
+        partition_cap_rejections: Counter = "chronik_partition_cap_rejections_total";
         /// Time to create a topic, by phase.
         topic_creation: Family<TopicPhase, Seconds> = "chronik_topic_creation_seconds";
         /// Consumer groups that this node coordinates and that have members or committed offsets.
@@ -138,7 +138,7 @@ metrics_table! {
         /// Creation time of the newest node snapshot, in seconds since the Unix epoch.
         newest: Gauge = "chronik_snapshot_newest_timestamp_seconds";
         /// Time to create a snapshot.
-        make_time: Seconds = "chronik_snapshot_make_seconds";
+        create_time: Seconds = "chronik_snapshot_create_seconds";
         /// Failed attempts to create a snapshot.
         failures: Counter = "chronik_snapshot_failures_total";
     }
@@ -188,7 +188,7 @@ metrics_table! {
         /// Highest queue depth observed.
         depth_peak: Family<Queue, Peak> = "chronik_queue_depth_peak";
         /// Entries rejected because the queue was full.
-        refused: Family<Queue, Counter> = "chronik_queue_refused_total";
+        rejected: Family<Queue, Counter> = "chronik_queue_rejected_total";
     }
 
     /// Disk and network waits.

@@ -316,9 +316,9 @@ impl BenchLog {
         let wanted = options.pool_segments as u64;
         let recovered = chronik_wal::open(options, &mut Nothing)?;
         let (sink, notices) = sync_channel(4096);
-        let (writer, _reader, mut index) = recovered.start(move |notice| {
+        let (writer, _reader, mut index) = recovered.start(move |event| {
             // The receiver is gone once the bench has finished.
-            let _ = sink.send(notice);
+            let _ = sink.send(event);
         })?;
         index.reset(GROUP, Trim::default());
         let started = Instant::now();

@@ -20,7 +20,7 @@ mod prefetch;
 mod tests;
 
 pub(crate) use prefetch::Pace;
-pub use prefetch::ReadAhead;
+pub use prefetch::Prefetch;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 

@@ -134,11 +134,13 @@ impl Defrag {
         row.segment = u64::from(self.order.target);
         self.copied += u64::from(row.len) + RECORD_HEADER_BYTES as u64;
         let rewrite = self.order.rewrite.as_ref();
-        let rewritten = rewrite.map_or(Rewritten::AsItIs, |rewrite| rewrite.rewrite(&row, stored));
+        let rewritten = rewrite.map_or(Rewritten::Unchanged, |rewrite| {
+            rewrite.rewrite(&row, stored)
+        });
         match rewritten {
-            Rewritten::AsItIs => self.write(&header, row, stored)?,
+            Rewritten::Unchanged => self.write(&header, row, stored)?,
             Rewritten::Erased => self.sealed.rows.push(row.erased()),
-            Rewritten::As { bytes, max_ts } => {
+            Rewritten::Replaced { bytes, max_ts } => {
                 header.len = u32::try_from(bytes.len()).expect("a record is below 2 GiB");
                 header.max_ts = max_ts;
                 (row.len, row.max_ts) = (header.len, max_ts);

@@ -107,12 +107,12 @@ pub struct Damage {
 /// Why tasks were rejected; they are returned unchanged.
 #[derive(thiserror::Error)]
 #[error("the log did not take the tasks: {reason}")]
-pub struct Refused<V> {
-    pub reason: RefusedReason,
+pub struct Rejected<V> {
+    pub reason: RejectReason,
     pub returned: V,
 }
 
-impl<V> fmt::Debug for Refused<V> {
+impl<V> fmt::Debug for Rejected<V> {
     /// Omits the returned value, which may be megabytes of user data.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Refused")
@@ -121,9 +121,9 @@ impl<V> fmt::Debug for Refused<V> {
     }
 }
 
-/// See [`Refused`].
+/// See [`Rejected`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum RefusedReason {
+pub enum RejectReason {
     #[error("its queue is full")]
     Full,
     #[error("a record does not fit into the largest possible segment")]

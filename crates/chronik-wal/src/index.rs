@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
+use crate::event::SegmentChange;
 use crate::manifest::share;
-use crate::notice::SegmentChange;
 use crate::plan::{Part, Pick, Plan};
 use crate::record::{GroupUid, Row, Trim};
 use crate::sealed::Place;

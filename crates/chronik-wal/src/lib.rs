@@ -43,7 +43,7 @@
 //!   rows and segment changes are applied in the order of the notices.
 //! - After [`WalEvent::Failed`] the process stops. The kernel may report a lost write only once, so a retry could
 //!   acknowledge lost data.
-//! - Retriable writes stay within [`Writer::room_for_records`]: the rest of the space is for trimming, without which
+//! - Retriable writes stay within [`Writer::writable_bytes`]: the rest of the space is for trimming, without which
 //!   nothing is ever freed.
 //! - A checkpoint is requested promptly while [`Writer::wants_checkpoint`], even if no group changed.
 //!
@@ -59,6 +59,7 @@ mod checkpoint;
 mod cursor;
 mod defrag;
 mod error;
+mod event;
 mod frame;
 mod index;
 mod io;
@@ -66,7 +67,6 @@ mod jobs;
 mod limits;
 mod maintenance;
 mod manifest;
-mod notice;
 mod open_files;
 mod options;
 mod plan;
@@ -83,10 +83,10 @@ mod segment;
 mod stats;
 mod writer;
 
-pub use block_cache::ReadAhead;
-pub use error::{Damage, OpenError, ReadError, Refused, RefusedReason, WalError};
+pub use block_cache::Prefetch;
+pub use error::{Damage, OpenError, ReadError, RejectReason, Rejected, WalError};
+pub use event::{SegmentChange, WalEvent};
 pub use index::{Extent, From, Index, Retention, SealedPiece};
-pub use notice::{SegmentChange, WalEvent};
 pub use options::{IoMode, Options};
 pub use plan::Plan;
 pub use read_session::ReadSession;
@@ -95,7 +95,7 @@ pub use record::{Durable, GroupUid, Kind, Record, Row, Task, Trim, flags};
 pub use recovery::{Recovered, RecoveredGroup, Visitor, open};
 #[doc(hidden)]
 pub use recovery::{fuzz_script, fuzz_segment};
-pub use rewrite::{Rewrite, RewriteOrder, Rewritten};
+pub use rewrite::{Rewrite, RewriteRequest, Rewritten};
 pub use sealed::Place;
 pub use segment::Segment;
 pub use stats::Stats;

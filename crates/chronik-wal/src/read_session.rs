@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 
-use crate::block_cache::{Pace, ReadAhead};
+use crate::block_cache::{Pace, Prefetch};
 use crate::limits::SORTED_BIT;
 use crate::record::{GroupUid, Row};
 
@@ -17,7 +17,7 @@ pub struct ReadSession {
     /// The members' positions at the start of this request, furthest behind first.
     places: Vec<(u64, GroupUid)>,
     pub(crate) pace: Pace,
-    pub(crate) ahead: Option<ReadAhead>,
+    pub(crate) ahead: Option<Prefetch>,
 }
 
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl Reach {
 
 impl ReadSession {
     /// Takes the range that is worth prefetching before the client's next request.
-    pub fn take_ahead(&mut self) -> Option<ReadAhead> {
+    pub fn take_prefetch(&mut self) -> Option<Prefetch> {
         self.ahead.take()
     }
 

@@ -18,11 +18,11 @@ pub trait Rewrite: Debug + Send + Sync {
 /// The result of rewriting an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rewritten {
-    AsItIs,
+    Unchanged,
     /// Nothing is left; reading it gives no bytes.
     Erased,
     /// These bytes remain, and their newest record has the timestamp `max_ts`.
-    As {
+    Replaced {
         bytes: Bytes,
         max_ts: i64,
     },
@@ -30,7 +30,7 @@ pub enum Rewritten {
 
 /// Entries of a group to rewrite.
 #[derive(Debug, Clone)]
-pub struct RewriteOrder {
+pub struct RewriteRequest {
     pub group: GroupUid,
     /// From the piece that begins here or later, to the last one that ends at or below `last_index`. What does not fit
     /// into one segment is left for another request.

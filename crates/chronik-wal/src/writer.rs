@@ -9,11 +9,11 @@ use bytes::Bytes;
 use chronik_inbox::Sender;
 
 use crate::appender::Command;
-use crate::error::{Refused, RefusedReason};
+use crate::error::{RejectReason, Rejected};
 use crate::frame::record_bytes;
 use crate::limits::SEGMENT_MAX_BYTES;
 use crate::record::{GroupUid, Task};
-use crate::rewrite::RewriteOrder;
+use crate::rewrite::RewriteRequest;
 use crate::segment::bytes_to_hold;
 use crate::stats::{Counters, Stats};
 
@@ -29,15 +29,15 @@ pub struct Writer<T> {
 
 impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
     /// Submits one cycle's tasks; they are returned if the queue is full.
-    pub fn submit(&self, tasks: Vec<Task<T>>) -> Result<(), Refused<Vec<Task<T>>>> {
+    pub fn submit(&self, tasks: Vec<Task<T>>) -> Result<(), Rejected<Vec<Task<T>>>> {
         let fits = |len: usize| bytes_to_hold(len) <= SEGMENT_MAX_BYTES;
         if !tasks
             .iter()
             .flat_map(|task| &task.records)
             .all(|record| fits(record.stored_len()))
         {
-            return Err(Refused {
-                reason: RefusedReason::TooLarge,
+            return Err(Rejected {
+                reason: RejectReason::TooLarge,
                 returned: tasks,
             });
         }
@@ -50,7 +50,7 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
         self.send(Command::Submit(tasks))
             .inspect_err(|_| self.counters.unqueue_bytes(bytes))
             .map_err(|(reason, command)| match command {
-                Command::Submit(returned) => Refused { reason, returned },
+                Command::Submit(returned) => Rejected { reason, returned },
                 _ => unreachable!("a refused command is the one that was sent"),
             })
     }
@@ -60,28 +60,28 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
     pub fn checkpoint(
         &self,
         states: Vec<(GroupUid, Bytes)>,
-    ) -> Result<(), Refused<Vec<(GroupUid, Bytes)>>> {
+    ) -> Result<(), Rejected<Vec<(GroupUid, Bytes)>>> {
         self.send(Command::Checkpoint(states))
             .map_err(|(reason, command)| match command {
-                Command::Checkpoint(returned) => Refused { reason, returned },
+                Command::Checkpoint(returned) => Rejected { reason, returned },
                 _ => unreachable!("a refused command is the one that was sent"),
             })
     }
 
     /// Requests a rewrite of entries at the next checkpoint; [`crate::WalEvent::Rewritten`] reports how far it got.
-    pub fn rewrite(&self, order: RewriteOrder) -> Result<(), RefusedReason> {
+    pub fn rewrite(&self, order: RewriteRequest) -> Result<(), RejectReason> {
         self.send(Command::Rewrite(order))
             .map_err(|(reason, _)| reason)
     }
 
-    fn send(&self, command: Command<T>) -> Result<(), (RefusedReason, Command<T>)> {
+    fn send(&self, command: Command<T>) -> Result<(), (RejectReason, Command<T>)> {
         // Increment before sending, so that the WAL thread never decrements first.
         self.counters.queue.fetch_add(1, Ordering::Relaxed);
         self.commands.try_send(command).map_err(|error| {
             self.counters.queue.fetch_sub(1, Ordering::Relaxed);
             match error {
-                TrySendError::Full(command) => (RefusedReason::Full, command),
-                TrySendError::Disconnected(command) => (RefusedReason::Stopped, command),
+                TrySendError::Full(command) => (RejectReason::Full, command),
+                TrySendError::Disconnected(command) => (RejectReason::Stopped, command),
             }
         })
     }
@@ -92,7 +92,7 @@ impl<T: Send + std::fmt::Debug + 'static> Writer<T> {
     }
 
     /// How many bytes of retriable writes may be submitted now without touching the reserve; 0 on a full disk.
-    pub fn room_for_records(&self) -> u64 {
+    pub fn writable_bytes(&self) -> u64 {
         match self.is_disk_full() {
             true => 0,
             false => self.counters.unclaimed_room(),

@@ -3,12 +3,12 @@
 #![no_main]
 
 use chronik_core::ids::NodeId;
-use chronik_server::backup::format::{Cause, Header, fuzz_file};
-use chronik_server::backup::is_sound;
+use chronik_server::storage::snapshot::format::{Cause, Header, fuzz_file};
+use chronik_server::storage::snapshot::is_valid;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
-    let _ = is_sound(bytes);
+    let _ = is_valid(bytes);
     let Some((head, section)) = bytes.split_first_chunk::<4>() else {
         return;
     };
@@ -29,5 +29,5 @@ fuzz_target!(|bytes: &[u8]| {
     } else {
         said
     };
-    let _ = is_sound(&fuzz_file(&header, codec, plain_len, section));
+    let _ = is_valid(&fuzz_file(&header, codec, plain_len, section));
 });

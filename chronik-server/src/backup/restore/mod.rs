@@ -13,13 +13,11 @@ use chronik_core::consumer_group::Image;
 use chronik_core::ids::{GroupUid, NodeId};
 
 use self::restore_cluster::{Founding, RebornError};
-use super::folder::Unfinished;
-use super::format::{Cause, FormatError, Header};
-use super::part::Part;
-use super::{hex, read};
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
 use crate::storage::data_dir::{DataDir, DataDirError, Identity, RESTORED_FILE};
+use crate::storage::snapshot::format::{Cause, FormatError, Header};
+use crate::storage::snapshot::{Content, Part, PartialSnapshot, hex, read_parts};
 
 /// An operator's restore request.
 #[derive(Clone, Debug)]
@@ -56,21 +54,6 @@ pub enum RestoreRefused {
     Write { path: PathBuf, source: FormatError },
 }
 
-/// The snapshot in the data directory of a node that was restored and has not run since.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Restored {
-    path: PathBuf,
-    sha256: String,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum RestoredError {
-    #[error("{}: {source}", path.display())]
-    Unsound { path: PathBuf, source: FormatError },
-    #[error("{} is another file than the one that was restored", path.display())]
-    Other { path: PathBuf },
-}
-
 /// The contents to write to the data directory.
 struct Beginning {
     identity: Identity,
@@ -80,34 +63,6 @@ struct Beginning {
 
 /// Size limit for a section of the file.
 const SECTION_BYTES: usize = 1 << 20;
-
-impl Restored {
-    pub(crate) fn of(data_dir: &Path, identity: &Identity) -> Option<Restored> {
-        identity.restored.clone().map(|sha256| Restored {
-            path: data_dir.join(RESTORED_FILE),
-            sha256,
-        })
-    }
-
-    pub(crate) fn read(&self) -> Result<Vec<Part>, RestoredError> {
-        let path = || self.path.clone();
-        let read = read::parts(&self.path);
-        let (content, parts) = read.map_err(|source| RestoredError::Unsound {
-            path: path(),
-            source,
-        })?;
-        match content.made.sha256 == self.sha256 {
-            true => Ok(parts),
-            false => Err(RestoredError::Other { path: path() }),
-        }
-    }
-
-    /// Removes the file once the log contains all of its state.
-    pub(crate) fn remove(&self) {
-        // Either it is already gone, or it stays and does no harm.
-        _ = std::fs::remove_file(&self.path);
-    }
-}
 
 /// Performs the restore, or only reports what it would do in a dry run.
 pub fn run(config: &Config, wish: &RestoreRequest) -> Result<Restoration, RestoreRefused> {
@@ -233,7 +188,7 @@ fn write(directory: &Path, beginning: Beginning) -> Result<(), RestoreRefused> {
 }
 
 fn write_parts(path: &Path, header: &Header, parts: &[Part]) -> Result<[u8; 32], FormatError> {
-    let mut unfinished = Unfinished::begin(path, SnapshotCompression::Zstd, header)?;
+    let mut partial = PartialSnapshot::begin(path, SnapshotCompression::Zstd, header)?;
     let mut from = 0;
     while from < parts.len() {
         let mut bytes = 0;
@@ -242,20 +197,20 @@ fn write_parts(path: &Path, header: &Header, parts: &[Part]) -> Result<[u8; 32],
             bytes <= SECTION_BYTES
         };
         let count = parts[from..].iter().take_while(fits).count().max(1);
-        unfinished.writer().section(&parts[from..from + count])?;
+        partial.writer().section(&parts[from..from + count])?;
         from += count;
     }
-    let (_, sha256) = unfinished.end()?;
+    let (_, sha256) = partial.end()?;
     Ok(sha256)
 }
 
-type Files = Vec<(PathBuf, read::Content)>;
+type Files = Vec<(PathBuf, Content)>;
 
 fn read_all(paths: &[PathBuf]) -> Result<(Files, Vec<Part>), RestoreRefused> {
     let mut files: Files = Vec::new();
     let mut parts = Vec::new();
     for path in paths {
-        let read = read::parts(path).map_err(|source| RestoreRefused::Unsound {
+        let read = read_parts(path).map_err(|source| RestoreRefused::Unsound {
             path: path.clone(),
             source,
         });
@@ -310,10 +265,10 @@ fn tell(
             "records, and what changed since the snapshot was made, come from the other nodes".to_owned(),
         ]),
     }
-    let file = |(path, content): (PathBuf, read::Content)| RestoredFile {
+    let file = |(path, content): (PathBuf, Content)| RestoredFile {
         path: path.display().to_string(),
-        bytes: content.made.bytes,
-        sha256: content.made.sha256,
+        bytes: content.info.bytes,
+        sha256: content.info.sha256,
         node_id: content.header.node.0,
         created_ms: content.header.created_ms,
     };

@@ -10,7 +10,7 @@ use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Log;
 use chronik_core::raft::{Install, Members, Trim};
 
-use crate::backup::Part;
+use crate::storage::snapshot::Part;
 
 /// The new cluster's id, its first node, and all its nodes.
 #[derive(Clone, Debug)]

@@ -9,9 +9,9 @@ use chronik_core::partition::Log;
 use tempfile::TempDir;
 
 use super::*;
-use crate::backup::Folder;
-use crate::backup::tests::{header, meta, part};
 use crate::config::{Config, Sources};
+use crate::storage::snapshot::tests::{header, meta, part};
+use crate::storage::snapshot::{Restored, SnapshotDir};
 
 /// A folder, and the configuration of the first of three nodes with its data in it.
 fn place() -> (TempDir, Config) {
@@ -27,11 +27,11 @@ fn place() -> (TempDir, Config) {
 }
 
 fn saved(place: &TempDir, id: u64, header: &Header, parts: &[Part]) -> PathBuf {
-    let folder = Folder::of(place.path());
-    let mut unfinished = folder.begin(id, SnapshotCompression::Zstd, header).unwrap();
-    unfinished.writer().section(parts).unwrap();
-    unfinished.end().unwrap();
-    folder.file(id)
+    let dir = SnapshotDir::of(place.path());
+    let mut partial = dir.begin(id, SnapshotCompression::Zstd, header).unwrap();
+    partial.writer().section(parts).unwrap();
+    partial.end().unwrap();
+    dir.file(id)
 }
 
 fn wish(files: &[&PathBuf]) -> RestoreRequest {

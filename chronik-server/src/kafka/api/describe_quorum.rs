@@ -6,9 +6,9 @@ use kafka_protocol::messages::describe_quorum_response::{
 use kafka_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 
 use super::convert::{broker_id, text};
-use crate::broker::{Quorum, QuorumMember};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
+use crate::rpc::{Quorum, QuorumMember};
 
 /// The only group that is described, and its only partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";

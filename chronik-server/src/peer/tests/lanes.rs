@@ -293,7 +293,7 @@ async fn requests_are_answered_refused_or_given_up() {
     let (one, two) = pair().await;
     let call = |request: &'static [u8], deadline| one.peers.call(two.id, request.into(), deadline);
     assert_eq!(call(b"echo", BOUND).await, Ok("echo".into()));
-    let refused = CallError::Refused("not for node 1".into());
+    let refused = CallError::Rejected("not for node 1".into());
     assert_eq!(call(b"refuse", BOUND).await, Err(refused));
     let late = call(b"never", Duration::from_millis(20)).await;
     assert_eq!(late, Err(CallError::TimedOut));

@@ -26,21 +26,21 @@ pub(super) struct Cleaner {
 impl Rewrite for Cleaner {
     fn rewrite(&self, row: &Row, stored: &[u8]) -> Rewritten {
         if row.flags & CHANGES_MEMBERS != 0 || Control::is(stored) {
-            return Rewritten::AsItIs;
+            return Rewritten::Unchanged;
         }
         if stored.is_empty() {
             // The empty entry with which a leader started its term.
             return Rewritten::Erased;
         }
         let Ok(header) = BatchHeader::read(stored) else {
-            return Rewritten::AsItIs;
+            return Rewritten::Unchanged;
         };
         // A corrupt batch must not get a new checksum: readers must be able to detect the corruption.
         if header.len() != stored.len() || header.crc != batch::checksum(stored) {
-            return Rewritten::AsItIs;
+            return Rewritten::Unchanged;
         }
         let Ok(records) = unfolded(stored) else {
-            return Rewritten::AsItIs;
+            return Rewritten::Unchanged;
         };
         let Outcome {
             left,
@@ -51,9 +51,9 @@ impl Rewrite for Cleaner {
                 .fetch_min(until_ms, Ordering::Relaxed);
         }
         match left {
-            Left::AsItIs => Rewritten::AsItIs,
+            Left::AsItIs => Rewritten::Unchanged,
             Left::Nothing if !self.keeps_place(&header) => Rewritten::Erased,
-            Left::Nothing if header.record_count == 0 => Rewritten::AsItIs,
+            Left::Nothing if header.record_count == 0 => Rewritten::Unchanged,
             Left::Nothing => whole(&without_records(&header), &[]),
             Left::Records(header, records) => {
                 let compression = header.compression();
@@ -76,7 +76,7 @@ impl Cleaner {
 }
 
 fn whole(header: &BatchHeader, records: &[u8]) -> Rewritten {
-    Rewritten::As {
+    Rewritten::Replaced {
         bytes: Bytes::from(batch::assemble(header, records)),
         max_ts: header.max_timestamp,
     }

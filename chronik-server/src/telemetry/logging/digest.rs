@@ -16,12 +16,12 @@ use crate::clock;
 /// Warnings and errors since the process began.
 #[derive(Debug, Default)]
 pub struct Digest {
-    places: Mutex<HashMap<callsite::Identifier, Complaint>>,
+    places: Mutex<HashMap<callsite::Identifier, LogSummary>>,
 }
 
 /// Summary of the log lines from one call site.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Complaint {
+pub struct LogSummary {
     pub level: Level,
     pub target: &'static str,
     /// The message of the last line.
@@ -41,15 +41,15 @@ const MAX_TEXT_BYTES: usize = 512;
 
 impl Digest {
     /// Returns the entries logged since `at_ms` (milliseconds since the Unix epoch), most recent first.
-    pub fn since(&self, at_ms: u64) -> Vec<Complaint> {
+    pub fn since(&self, at_ms: u64) -> Vec<LogSummary> {
         let places = self.places();
         let young = places.values().filter(|known| known.last_at_ms >= at_ms);
-        let mut complaints: Vec<Complaint> = young.cloned().collect();
-        complaints.sort_by(|one, other| {
+        let mut summaries: Vec<LogSummary> = young.cloned().collect();
+        summaries.sort_by(|one, other| {
             let age = other.last_at_ms.cmp(&one.last_at_ms);
             age.then_with(|| one.message.cmp(&other.message))
         });
-        complaints
+        summaries
     }
 
     fn note(&self, event: &Event<'_>, now_ms: u64) {
@@ -58,7 +58,7 @@ impl Digest {
         let metadata = event.metadata();
         let mut places = self.places();
         let known = places.entry(metadata.callsite());
-        let known = known.or_insert_with(|| Complaint {
+        let known = known.or_insert_with(|| LogSummary {
             level: *metadata.level(),
             target: metadata.target(),
             message: String::new(),
@@ -73,7 +73,7 @@ impl Digest {
         known.last_at_ms = now_ms;
     }
 
-    fn places(&self) -> MutexGuard<'_, HashMap<callsite::Identifier, Complaint>> {
+    fn places(&self) -> MutexGuard<'_, HashMap<callsite::Identifier, LogSummary>> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -130,15 +130,15 @@ mod tests {
             info!("all is well");
             error!(error = %"no space", "{}", "long ".repeat(1000));
         });
-        let complaints = digest.since(0);
-        assert_eq!(complaints.len(), 2);
-        let slow = complaints.iter().find(|known| known.level == Level::WARN);
+        let summaries = digest.since(0);
+        assert_eq!(summaries.len(), 2);
+        let slow = summaries.iter().find(|known| known.level == Level::WARN);
         let slow = slow.unwrap();
         assert_eq!(
             (slow.count, slow.message.as_str(), slow.fields.as_str()),
             (3, "node 3 is slow", "node=3")
         );
-        let long = complaints.iter().find(|known| known.level == Level::ERROR);
+        let long = summaries.iter().find(|known| known.level == Level::ERROR);
         let long = long.unwrap();
         assert!(long.message.len() < MAX_TEXT_BYTES + 8);
         assert_eq!(long.fields, "error=no space");

@@ -84,7 +84,7 @@ labels! {
         /// The client closed the connection.
         Client = "client",
         /// Too many connections.
-        Refused = "refused",
+        Rejected = "rejected",
         /// Nothing was sent for too long.
         Idle = "idle",
         /// A malformed frame, header or body.
@@ -98,7 +98,7 @@ labels! {
         /// A produce with acks=0 failed, which cannot be signaled in any other way.
         Unacknowledged = "unacknowledged",
         /// The node is isolated from its cluster, and the client refreshed its metadata.
-        CutOff = "cut_off",
+        CutOff = "isolated",
         /// The node stops.
         Stopping = "stopping",
         /// An error of the network.
@@ -130,21 +130,21 @@ labels! {
         /// Records to find.
         Read = "read",
         /// A position to look up.
-        Find = "find",
+        Find = "offset_lookup",
         /// The node joined a cluster.
-        Membership = "belong",
+        Membership = "join",
         /// Messages of other nodes.
         Peer = "peer",
         /// A node became alive or suspected.
         Liveness = "liveness",
         /// Leader and ISR updates from another node.
-        LeaderAndIsr = "leads",
+        LeaderAndIsr = "leader_update",
         /// Compaction progress reported by another node.
-        Clean = "clean",
+        Clean = "compaction_progress",
         /// Keys that compaction found in a log.
-        Surveyed = "surveyed",
+        CompactionScan = "compaction_scan",
         /// Entries read from disk for another node.
-        Fetched = "fetched",
+        Fetched = "catch_up_read",
         /// A change of the catalog.
         Propose = "propose",
         /// A producer id to hand out.
@@ -160,13 +160,13 @@ labels! {
         /// Producers to list.
         Producers = "producers",
         /// A state to store in place of records.
-        KeepState = "keep_state",
+        KeepState = "store_state",
         /// A request for such a stored state.
-        KeptState = "kept_state",
+        KeptState = "load_state",
         /// A WAL event: records became durable, a segment was sealed, or a checkpoint completed.
         Log = "log",
         /// Leadership is handed off to other nodes.
-        HandOver = "hand_over",
+        LeaderHandoff = "leader_handoff",
         /// The node stops.
         Stop = "stop",
     }
@@ -190,7 +190,7 @@ labels! {
         /// The rest of a request that began to arrive.
         RequestRead = "request_read",
         /// A client to read a response.
-        AnswerWrite = "answer_write",
+        ResponseWrite = "response_write",
         /// Work in progress to end at shutdown.
         Drain = "drain",
     }

@@ -8,10 +8,10 @@ use chronik_fault::Fault;
 
 use super::{Appender, Waiting, Work};
 use crate::error::WalError;
+use crate::event::WalEvent;
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, RecordHeader, record_bytes, write_record};
 use crate::io::blocks_up;
 use crate::manifest::SequenceError;
-use crate::notice::WalEvent;
 use crate::record::{Durable, Kind, Record};
 use crate::sealed::SealEvent;
 

@@ -16,17 +16,17 @@ use bytes::Bytes;
 use chronik_inbox::Inbox;
 
 use crate::error::WalError;
+use crate::event::WalEvent;
 use crate::frame::record_bytes;
 use crate::io::AlignedBuffer;
 use crate::jobs::Jobs;
 use crate::limits::{DISK_FULL_RETRY_MS, LINGER_PAUSE_FRAMES, PENDING_BYTES, TINY_FRAME_BYTES};
 use crate::maintenance::{Job, Report};
 use crate::manifest::Manifest;
-use crate::notice::WalEvent;
 use crate::open_files::OpenFiles;
 use crate::options::Options;
 use crate::record::{GroupUid, Record, Row, Task};
-use crate::rewrite::RewriteOrder;
+use crate::rewrite::RewriteRequest;
 use crate::sealed::SealEvent;
 use crate::segment::{Layout, Segment};
 use crate::stats::Counters;
@@ -36,7 +36,7 @@ pub(crate) use self::upkeep::enter_log;
 pub(crate) enum Command<T> {
     Submit(Vec<Task<T>>),
     Checkpoint(Vec<(GroupUid, Bytes)>),
-    Rewrite(RewriteOrder),
+    Rewrite(RewriteRequest),
     /// The helper thread has a report.
     Wake,
     Close,
@@ -101,7 +101,7 @@ pub(crate) struct LoopState<T> {
     /// Segments that could not be copied: their live entries stay in place.
     unreadable: BTreeSet<u32>,
     /// Queued rewrites; each starts at the next checkpoint at which no copy is running.
-    rewrites: VecDeque<RewriteOrder>,
+    rewrites: VecDeque<RewriteRequest>,
     /// The group whose rewrite is in progress.
     rewriting: Option<GroupUid>,
     last_frame_bytes: usize,

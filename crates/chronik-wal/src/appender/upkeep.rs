@@ -10,6 +10,7 @@ use super::{Active, Appender, Work};
 use crate::checkpoint::Checkpoint;
 use crate::defrag::DefragOrder;
 use crate::error::WalError;
+use crate::event::{SegmentChange, WalEvent};
 use crate::io::{
     AlignedBuffer, create_reserved, free_bytes, is_disk_full, open_write, random_salt,
     sync_directory,
@@ -20,7 +21,6 @@ use crate::limits::{
 };
 use crate::maintenance::{Job, Report, SealOrder, failed, remove_if_there};
 use crate::manifest::{CopyLimit, Span};
-use crate::notice::{SegmentChange, WalEvent};
 use crate::options::Options;
 use crate::record::GroupUid;
 use crate::rewrite::Rewrite;

@@ -18,7 +18,7 @@ pub(crate) struct Pace {
 
 /// Windows that a client is likely to need next.
 #[derive(Debug)]
-pub struct ReadAhead {
+pub struct Prefetch {
     windows: Arc<Windows>,
     /// A client that does not consume its response must not keep a segment from being reused.
     segment: Weak<Segment>,
@@ -36,13 +36,13 @@ impl Pace {
         windows: &Arc<Windows>,
         visit: &CacheCursor<'_>,
         stops: impl Iterator<Item = (&'a Arc<Segment>, u64)> + Clone,
-    ) -> Option<ReadAhead> {
+    ) -> Option<Prefetch> {
         let count = self.advance(visit)?;
         let front = self.front?;
         let mut stops = stops.map(|(segment, stop)| (Place::of(segment, stop), segment));
         let rear = stops.clone().map(|(place, _)| place).min()?;
         let (_, segment) = stops.find(|(place, _)| place.segment == front.segment)?;
-        Some(ReadAhead {
+        Some(Prefetch {
             windows: Arc::clone(windows),
             segment: Arc::downgrade(segment),
             visit: visit.number,
@@ -63,7 +63,7 @@ impl Pace {
     }
 }
 
-impl ReadAhead {
+impl Prefetch {
     /// Runs the prefetch. Call it where blocking is allowed, after the response has released its windows.
     pub fn run(self) {
         let windows = &self.windows;

@@ -186,7 +186,7 @@ impl Client {
     }
 
     /// One request, for a piece of another group in each of these windows.
-    fn ask(&mut self, windows: &[u64]) -> Option<ReadAhead> {
+    fn ask(&mut self, windows: &[u64]) -> Option<Prefetch> {
         let ends = windows.iter().map(|window| window * WINDOW + 100);
         let pieces = ends.clone().map(|end| (&*self.segment, end - 100..end));
         let visit = self.windows.visit_for(pieces);

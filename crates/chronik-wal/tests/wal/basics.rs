@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_wal::{
-    From, IoMode, Kind, Options, ReadSession, Record, RefusedReason, Retention, Task, Trim,
+    From, IoMode, Kind, Options, ReadSession, Record, RejectReason, Retention, Task, Trim,
 };
 
 use crate::support::{Log, MAX_WAIT, create, entry, tiny_options, trim};
@@ -235,7 +235,7 @@ fn a_client_gets_what_it_asks_for_whether_it_goes_on_or_jumps() {
         let bytes: usize = entries.iter().map(|entry| entry.bytes.len()).sum();
         assert!(bytes <= max_bytes || entries.len() == 1);
         assert!(bytes + len_of(offset) > max_bytes || offset == ENTRIES);
-        if let Some(ahead) = read_session.take_ahead() {
+        if let Some(ahead) = read_session.take_prefetch() {
             ahead.run();
             reads_ahead += 1;
         }
@@ -394,7 +394,7 @@ fn long_tasks_are_split_and_long_records_are_not() {
     }]);
     assert_eq!(
         refused.expect_err("it fits into no segment").reason,
-        RefusedReason::TooLarge
+        RejectReason::TooLarge
     );
     log.close();
     let log = Log::open(&options).expect("what was written");
@@ -430,7 +430,7 @@ fn records_that_do_not_fit_their_group_stop_the_log() {
         }]);
         // The thread may still be exiting, but it accepts nothing any more.
         if let Err(refused) = refused {
-            assert_eq!(refused.reason, RefusedReason::Stopped);
+            assert_eq!(refused.reason, RejectReason::Stopped);
         }
         log.close();
     }

@@ -5,7 +5,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use chronik_wal::{From, GroupUid, IoMode, Options, Record, Rewrite, RewriteOrder, Rewritten, Row};
+use chronik_wal::{
+    From, GroupUid, IoMode, Options, Record, Rewrite, RewriteRequest, Rewritten, Row,
+};
 use proptest::prelude::*;
 use proptest::sample::Index;
 
@@ -20,7 +22,7 @@ struct KeepAll;
 
 impl Rewrite for KeepAll {
     fn rewrite(&self, _: &Row, _: &[u8]) -> Rewritten {
-        Rewritten::AsItIs
+        Rewritten::Unchanged
     }
 }
 
@@ -59,7 +61,7 @@ fn filled_log(dir: &Path) -> Log {
 
 /// Copies the first sealed entries of a group into a sorted segment; returns the last index copied.
 fn rewrite(log: &mut Log, group: GroupUid) -> Option<u64> {
-    let order = RewriteOrder {
+    let order = RewriteRequest {
         group,
         first_index: 0,
         last_index: ENTRIES,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_wal::{From, GroupUid, Rewrite, RewriteOrder, Rewritten, Row, Trim};
+use chronik_wal::{From, GroupUid, Rewrite, RewriteRequest, Rewritten, Row, Trim};
 use proptest::prelude::*;
 
 use super::support::{Log, create, entry, tiny_options, trim};
@@ -33,8 +33,8 @@ impl Rewrite for Sieve {
     fn rewrite(&self, row: &Row, stored: &[u8]) -> Rewritten {
         match self.apply(row.index, stored) {
             None => Rewritten::Erased,
-            Some(body) if body == stored => Rewritten::AsItIs,
-            Some(body) => Rewritten::As {
+            Some(body) if body == stored => Rewritten::Unchanged,
+            Some(body) => Rewritten::Replaced {
                 bytes: Bytes::from(body),
                 max_ts: 0,
             },
@@ -110,7 +110,7 @@ impl Run {
             .map(|piece| piece.last_index)
             .max();
         let sieve = Arc::new(sieve);
-        let order = RewriteOrder {
+        let order = RewriteRequest {
             group,
             first_index: 0,
             last_index: last_index.unwrap_or(0),

@@ -121,9 +121,9 @@ impl Log {
             .map(|group| (group.uid, group))
             .collect();
         let (sink, notices) = sync_channel(4096);
-        let (writer, reader, index) = recovered.start(move |notice| {
+        let (writer, reader, index) = recovered.start(move |event| {
             // The receiver is gone once the test ends.
-            let _ = sink.send(notice);
+            let _ = sink.send(event);
         })?;
         Ok(Self {
             writer,
@@ -143,8 +143,8 @@ impl Log {
         })
     }
 
-    pub(crate) fn take(&mut self, notice: WalEvent<u64>) {
-        match notice {
+    pub(crate) fn take(&mut self, event: WalEvent<u64>) {
+        match event {
             WalEvent::Durable(tasks) => {
                 for task in tasks {
                     for (group, row) in task.rows {
@@ -171,11 +171,11 @@ impl Log {
     /// Handles notices until `enough` returns true.
     pub(crate) fn wait(&mut self, enough: impl Fn(&Self) -> bool) {
         while !enough(self) && self.failed.is_none() {
-            let notice = self
+            let event = self
                 .notices
                 .recv_timeout(MAX_WAIT)
                 .expect("the log should have said something");
-            self.take(notice);
+            self.take(event);
         }
     }
 

@@ -10,22 +10,22 @@ use crate::storage::data_dir::SNAPSHOTS_FOLDER;
 
 /// The snapshots of a node, in a folder of its data directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Folder {
+pub(crate) struct SnapshotDir {
     path: PathBuf,
 }
 
 /// A snapshot that is being written. If dropped before it is finished, it leaves no file.
-pub(crate) struct Unfinished {
+pub(crate) struct PartialSnapshot {
     path: PathBuf,
-    unfinished_path: PathBuf,
+    partial_path: PathBuf,
     writer: Option<SnapshotWriter<BufWriter<File>>>,
 }
 
 const EXTENSION: &str = "snap";
 
-impl Folder {
-    pub(crate) fn of(data_dir: &Path) -> Folder {
-        Folder {
+impl SnapshotDir {
+    pub(crate) fn of(data_dir: &Path) -> SnapshotDir {
+        SnapshotDir {
             path: data_dir.join(SNAPSHOTS_FOLDER),
         }
     }
@@ -59,11 +59,11 @@ impl Folder {
         id: u64,
         codec: SnapshotCompression,
         header: &Header,
-    ) -> Result<Unfinished, FormatError> {
+    ) -> Result<PartialSnapshot, FormatError> {
         fs::create_dir_all(&self.path)
             .and_then(|()| sync_directory(&parent_of(&self.path)))
             .map_err(FormatError::Io)?;
-        Unfinished::begin(&self.file(id), codec, header)
+        PartialSnapshot::begin(&self.file(id), codec, header)
     }
 
     /// Returns the number of bytes freed.
@@ -85,22 +85,22 @@ impl Folder {
     }
 }
 
-impl Unfinished {
+impl PartialSnapshot {
     pub(crate) fn begin(
         path: &Path,
         codec: SnapshotCompression,
         header: &Header,
-    ) -> Result<Unfinished, FormatError> {
-        let unfinished_path = path.with_added_extension("part");
-        let file = File::create(&unfinished_path).map_err(FormatError::Io)?;
-        let mut unfinished = Unfinished {
+    ) -> Result<PartialSnapshot, FormatError> {
+        let partial_path = path.with_added_extension("part");
+        let file = File::create(&partial_path).map_err(FormatError::Io)?;
+        let mut partial = PartialSnapshot {
             path: path.to_owned(),
-            unfinished_path,
+            partial_path,
             writer: None,
         };
         let writer = SnapshotWriter::begin(BufWriter::new(file), codec, header)?;
-        unfinished.writer = Some(writer);
-        Ok(unfinished)
+        partial.writer = Some(writer);
+        Ok(partial)
     }
 
     pub(crate) fn writer(&mut self) -> &mut SnapshotWriter<BufWriter<File>> {
@@ -113,20 +113,20 @@ impl Unfinished {
         let (file, bytes, sha256) = writer.end()?;
         let file = file.into_inner().map_err(|error| error.into_error());
         let file = file.map_err(FormatError::Io)?;
-        let mut reader = open(&self.unfinished_path)?;
+        let mut reader = open(&self.partial_path)?;
         while reader.section()?.is_some() {}
         file.sync_all().map_err(FormatError::Io)?;
-        fs::rename(&self.unfinished_path, &self.path)
+        fs::rename(&self.partial_path, &self.path)
             .and_then(|()| sync_directory(&parent_of(&self.path)))
             .map_err(FormatError::Io)?;
         Ok((bytes, sha256))
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for PartialSnapshot {
     fn drop(&mut self) {
         // After the rename the temporary file no longer exists. If it cannot be removed now, the next start removes it.
-        _ = fs::remove_file(&self.unfinished_path);
+        _ = fs::remove_file(&self.partial_path);
     }
 }
 

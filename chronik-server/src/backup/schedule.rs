@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::format::Cause;
+use crate::storage::snapshot::format::Cause;
 
 /// The thresholds that trigger the next snapshot.
 #[derive(Clone, Copy, Debug)]

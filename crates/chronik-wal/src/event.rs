@@ -16,7 +16,7 @@ pub enum WalEvent<T> {
     Segment(SegmentChange),
     /// A checkpoint that covers everything up to `lsn` is on disk.
     Checkpointed { lsn: u64 },
-    /// The oldest pending [`crate::RewriteOrder`] has been executed up to this index; `None` if there was nothing to
+    /// The oldest pending [`crate::RewriteRequest`] has been executed up to this index; `None` if there was nothing to
     /// do, or no space to do it.
     Rewritten {
         group: GroupUid,

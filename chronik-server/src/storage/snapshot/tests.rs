@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Command, NewTopic};
-use chronik_core::ids::TopicId;
+use chronik_core::ids::{GroupUid, NodeId, TopicId};
 use chronik_core::partition::{EpochStart, Log};
 use chronik_core::raft::{Install, Members, Trim};
 use proptest::prelude::*;
 
-use super::format::{FormatError, Header, SnapshotReader, SnapshotWriter, VERSION};
+use super::format::{Cause, FormatError, Header, SnapshotReader, SnapshotWriter, VERSION};
 use super::*;
+use crate::config::SnapshotCompression;
 
 const CODECS: [SnapshotCompression; 3] = [
     SnapshotCompression::Zstd,
@@ -16,7 +17,7 @@ const CODECS: [SnapshotCompression; 3] = [
     SnapshotCompression::None,
 ];
 
-pub(super) fn header() -> Header {
+pub(crate) fn header() -> Header {
     Header {
         cluster_id: "green".to_owned(),
         node: NodeId(2),
@@ -29,7 +30,7 @@ pub(super) fn header() -> Header {
 }
 
 /// A group whose records reach up to `high_watermark`.
-pub(super) fn part(group: u64, committed: u64, high_watermark: i64) -> Part {
+pub(crate) fn part(group: u64, committed: u64, high_watermark: i64) -> Part {
     Part {
         group: GroupUid(group),
         term: 6,
@@ -52,7 +53,7 @@ pub(super) fn part(group: u64, committed: u64, high_watermark: i64) -> Part {
 }
 
 /// The metadata group of a cluster with one topic of two partitions.
-pub(super) fn meta() -> Part {
+pub(crate) fn meta() -> Part {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Found {
         cluster_id: "green".to_owned(),
@@ -87,7 +88,7 @@ fn written(codec: SnapshotCompression, sections: &[Vec<Part>]) -> Vec<u8> {
     writer.end().unwrap().0
 }
 
-fn sound() -> Vec<u8> {
+fn valid() -> Vec<u8> {
     let sections = [vec![part(1024, 40, 33), part(1025, 9, 7)], vec![meta()]];
     written(SnapshotCompression::Zstd, &sections)
 }
@@ -103,8 +104,8 @@ fn read(bytes: &[u8]) -> Result<(Header, Vec<Part>), FormatError> {
 
 #[test]
 fn a_flipped_byte_is_found_wherever_it_is() {
-    let bytes = sound();
-    assert!(is_sound(&bytes));
+    let bytes = valid();
+    assert!(is_valid(&bytes));
     for at in 0..bytes.len() {
         for bit in [0x01, 0x80] {
             let mut damaged = bytes.clone();
@@ -116,7 +117,7 @@ fn a_flipped_byte_is_found_wherever_it_is() {
 
 #[test]
 fn what_is_cut_off_or_goes_on_says_so() {
-    let bytes = sound();
+    let bytes = valid();
     for len in 0..bytes.len() {
         let error = read(&bytes[..len]).unwrap_err();
         let is_told = match error {
@@ -135,42 +136,38 @@ fn what_is_cut_off_or_goes_on_says_so() {
 fn other_files_and_later_formats_are_told_apart() {
     let error = read(b"PK\x03\x04 and so on, long enough").unwrap_err();
     assert!(matches!(error, FormatError::Foreign));
-    let mut later = sound();
+    let mut later = valid();
     later[8] += 1;
     let error = read(&later).unwrap_err();
     assert!(matches!(error, FormatError::Newer { found } if found == VERSION + 1));
     assert!(error.to_string().contains("format 2"), "{error}");
     let nothing = written(SnapshotCompression::None, &[]);
     assert!(read(&nothing).is_ok());
-    assert!(!is_sound(&nothing), "a snapshot of nothing");
+    assert!(!is_valid(&nothing), "a snapshot of nothing");
 }
 
 #[test]
 fn a_file_gets_its_name_once_it_is_whole() {
     let place = tempfile::tempdir().unwrap();
-    let folder = Folder::of(place.path());
-    let mut unfinished = folder
-        .begin(7, SnapshotCompression::Gzip, &header())
-        .unwrap();
-    unfinished.writer().section(&[meta()]).unwrap();
-    assert!(folder.list().unwrap().is_empty());
-    drop(unfinished);
-    let mut unfinished = folder
-        .begin(8, SnapshotCompression::Zstd, &header())
-        .unwrap();
-    unfinished.writer().section(&[meta()]).unwrap();
-    let (bytes, sha256) = unfinished.end().unwrap();
-    assert_eq!(folder.list().unwrap(), [8]);
-    let verified = verify(&folder.file(8));
+    let dir = SnapshotDir::of(place.path());
+    let mut partial = dir.begin(7, SnapshotCompression::Gzip, &header()).unwrap();
+    partial.writer().section(&[meta()]).unwrap();
+    assert!(dir.list().unwrap().is_empty());
+    drop(partial);
+    let mut partial = dir.begin(8, SnapshotCompression::Zstd, &header()).unwrap();
+    partial.writer().section(&[meta()]).unwrap();
+    let (bytes, sha256) = partial.end().unwrap();
+    assert_eq!(dir.list().unwrap(), [8]);
+    let verified = verify(&dir.file(8));
     let content = verified.content().expect("it is sound");
     assert_eq!(
-        (content.made.bytes, &content.made.sha256),
+        (content.info.bytes, &content.info.sha256),
         (bytes, &hex(&sha256))
     );
-    assert_eq!((content.made.index, content.made.groups), (12, 1));
-    assert_eq!(folder.chunk(8, bytes - 3, 100).unwrap().len(), 3);
-    assert_eq!(folder.remove(8).unwrap(), bytes);
-    assert!(folder.list().unwrap().is_empty());
+    assert_eq!((content.info.index, content.info.groups), (12, 1));
+    assert_eq!(dir.chunk(8, bytes - 3, 100).unwrap().len(), 3);
+    assert_eq!(dir.remove(8).unwrap(), bytes);
+    assert!(dir.list().unwrap().is_empty());
 }
 
 fn any_part() -> impl Strategy<Value = Part> {
@@ -223,7 +220,7 @@ proptest! {
         codec in any::<u8>(),
         plain_len in any::<u32>(),
     ) {
-        is_sound(&bytes);
-        is_sound(&format::fuzz_file(&header(), codec, plain_len, &bytes));
+        is_valid(&bytes);
+        is_valid(&format::fuzz_file(&header(), codec, plain_len, &bytes));
     }
 }

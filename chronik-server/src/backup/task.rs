@@ -10,14 +10,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
-use super::due::Since;
-use super::folder::Unfinished;
-use super::format::{FormatError, Header};
-use super::part::Part;
-use super::registry::{Made, Row, State};
-use super::{Order, Settings, Snapshots, Sources, blocking, hex, verify};
+use super::registry::{Row, State};
+use super::schedule::Since;
+use super::{Order, Settings, Snapshots, Sources, blocking};
 use crate::clock;
 use crate::coordinator::{self, LoadError, OFFSETS_TOPIC};
+use crate::storage::snapshot::format::{FormatError, Header};
+use crate::storage::snapshot::{FileInfo, Part, PartialSnapshot, hex, verify};
 
 /// Creates and removes snapshots, one at a time.
 pub(crate) struct SnapshotTask {
@@ -54,12 +53,12 @@ enum MakeError {
 struct Making<'a> {
     maker: &'a SnapshotTask,
     id: u64,
-    unfinished: Option<Unfinished>,
+    partial: Option<PartialSnapshot>,
     /// Groups already requested from the shard.
     tried: BTreeSet<GroupUid>,
     /// Number of groups written to the snapshot.
     done: usize,
-    made: Made,
+    info: FileInfo,
 }
 
 /// Interval between checks of whether a snapshot is due.
@@ -120,22 +119,22 @@ impl SnapshotTask {
 
     /// Loads the snapshots left by the previous process.
     async fn look_around(&mut self) {
-        let folder = self.snapshots.folder.clone();
+        let dir = self.snapshots.dir.clone();
         let found = blocking(move || {
-            let ids = folder.list()?;
-            let look = |id| (id, verify(&folder.file(id)));
+            let ids = dir.list()?;
+            let look = |id| (id, verify(&dir.file(id)));
             Ok::<_, std::io::Error>(ids.into_iter().map(look).collect::<Vec<_>>())
         });
         match found.await {
-            Ok(found) => self.snapshots.shelf.send_modify(|shelf| {
+            Ok(found) => self.snapshots.registry.send_modify(|registry| {
                 for (id, verified) in found {
-                    let sound = verified.into_sound();
-                    shelf.found(id, sound.map(|sound| (sound.header, sound.made)));
+                    let valid = verified.into_result();
+                    registry.found(id, valid.map(|valid| (valid.header, valid.info)));
                 }
             }),
             Err(error) => warn!(%error, "the folder of snapshots cannot be read"),
         }
-        let newest = self.snapshots.shelf.borrow().newest_ms();
+        let newest = self.snapshots.registry.borrow().newest_ms();
         // A node that has never created a snapshot also waits for the full interval.
         self.newest_ms = newest.unwrap_or(self.newest_ms);
         self.note_held();
@@ -163,7 +162,7 @@ impl SnapshotTask {
     }
 
     async fn make(&mut self, id: u64) {
-        let row = self.snapshots.shelf.borrow().rows.get(&id).cloned();
+        let row = self.snapshots.registry.borrow().rows.get(&id).cloned();
         let Some(row) = row else {
             return;
         };
@@ -174,29 +173,29 @@ impl SnapshotTask {
         }
         let metrics = self.sources.metrics.clone();
         let state = match self.fill(id, &row).await {
-            Ok(made) => {
+            Ok(info) => {
                 if row.group.is_none() {
                     self.newest_ms = id;
                     metrics.snapshot.newest.set((id / 1000) as i64);
                 }
-                metrics.snapshot.make_time.observe(begun.elapsed());
+                metrics.snapshot.create_time.observe(begun.elapsed());
                 info!(
                     snapshot = id,
-                    cause = row.cause.word(),
-                    groups = made.groups,
-                    bytes = made.bytes,
+                    cause = row.cause.as_str(),
+                    groups = info.groups,
+                    bytes = info.bytes,
                     "a snapshot was made"
                 );
-                State::Complete(made)
+                State::Complete(info)
             }
             Err(error) => {
                 metrics.snapshot.failures.increment();
-                warn!(snapshot = id, cause = row.cause.word(), %error, "a snapshot came to nothing");
+                warn!(snapshot = id, cause = row.cause.as_str(), %error, "a snapshot came to nothing");
                 State::Failed(error.to_string())
             }
         };
-        self.snapshots.note(id, state);
-        let surplus = self.snapshots.shelf.borrow().surplus(self.settings.keep);
+        self.snapshots.set_state(id, state);
+        let surplus = self.snapshots.registry.borrow().surplus(self.settings.keep);
         for id in surplus {
             if let Err(error) = self.remove(id).await {
                 warn!(snapshot = id, %error, "a snapshot that is too old cannot be removed");
@@ -205,7 +204,7 @@ impl SnapshotTask {
         self.note_held();
     }
 
-    async fn fill(&self, id: u64, row: &Row) -> Result<Made, MakeError> {
+    async fn fill(&self, id: u64, row: &Row) -> Result<FileInfo, MakeError> {
         let view = self.sources.broker.view();
         if view.catalog.cluster_id.is_empty() {
             return Err(MakeError::NoCluster);
@@ -220,15 +219,15 @@ impl SnapshotTask {
             cause: row.cause,
             group: row.group.clone(),
         };
-        let (folder, codec) = (self.snapshots.folder.clone(), self.settings.codec);
-        let unfinished = blocking(move || folder.begin(id, codec, &header)).await?;
+        let (dir, codec) = (self.snapshots.dir.clone(), self.settings.codec);
+        let partial = blocking(move || dir.begin(id, codec, &header)).await?;
         let mut making = Making {
             maker: self,
             id,
-            unfinished: Some(unfinished),
+            partial: Some(partial),
             tried: BTreeSet::new(),
             done: 0,
-            made: Made::default(),
+            info: FileInfo::default(),
         };
         match &row.group {
             None => making.add_everything().await?,
@@ -242,23 +241,23 @@ impl SnapshotTask {
     }
 
     async fn remove(&self, id: u64) -> std::io::Result<u64> {
-        let folder = self.snapshots.folder.clone();
-        let removed = blocking(move || folder.remove(id)).await;
+        let dir = self.snapshots.dir.clone();
+        let removed = blocking(move || dir.remove(id)).await;
         let is_gone = match &removed {
             Ok(_) => true,
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
         };
         if is_gone {
             self.snapshots
-                .shelf
-                .send_modify(|shelf| _ = shelf.rows.remove(&id));
+                .registry
+                .send_modify(|registry| _ = registry.rows.remove(&id));
             self.note_held();
         }
         removed
     }
 
     fn note_held(&self) {
-        let (files, bytes) = self.snapshots.shelf.borrow().held();
+        let (files, bytes) = self.snapshots.registry.borrow().held();
         let metrics = &self.sources.metrics.snapshot;
         metrics.files.set_len(files);
         metrics.bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
@@ -335,39 +334,39 @@ impl Making<'_> {
             return Ok(());
         };
         self.done += parts.len();
-        (self.made.index, self.made.term) = (last.committed, last.committed_term);
-        let mut unfinished = self.unfinished.take().expect("it is given back");
+        (self.info.index, self.info.term) = (last.committed, last.committed_term);
+        let mut partial = self.partial.take().expect("it is given back");
         let written = blocking(move || {
-            let written = unfinished.writer().section(&parts);
-            (unfinished, written)
+            let written = partial.writer().section(&parts);
+            (partial, written)
         });
-        let (unfinished, written) = written.await;
-        self.unfinished = Some(unfinished);
+        let (partial, written) = written.await;
+        self.partial = Some(partial);
         Ok(written?)
     }
 
-    async fn end(mut self) -> Result<Made, MakeError> {
-        let unfinished = self.unfinished.take().expect("it is given back");
+    async fn end(mut self) -> Result<FileInfo, MakeError> {
+        let partial = self.partial.take().expect("it is given back");
         if self.done == 0 {
             // Returning drops the unfinished file.
             return Err(MakeError::NotHere);
         }
-        let (bytes, sha256) = blocking(move || unfinished.end()).await?;
-        Ok(Made {
+        let (bytes, sha256) = blocking(move || partial.end()).await?;
+        Ok(FileInfo {
             bytes,
             sha256: hex(&sha256),
             groups: self.done,
-            ..self.made
+            ..self.info
         })
     }
 
     fn note_progress(&self, left: usize) {
-        let state = State::Making {
+        let state = State::Creating {
             done: self.done,
             // Plus one for the catalog.
             total: self.done + left + 1,
         };
-        self.maker.snapshots.note(self.id, state);
+        self.maker.snapshots.set_state(self.id, state);
     }
 
     /// Returns the partitions that store consumer groups.

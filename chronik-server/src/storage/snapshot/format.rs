@@ -336,7 +336,7 @@ impl Header {
 
 impl Cause {
     /// Returns the name shown to operators.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Cause::Operator => "operator",
             Cause::Size => "size",

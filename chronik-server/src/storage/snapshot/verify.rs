@@ -11,17 +11,28 @@ use chronik_core::wire::WireError;
 
 use super::format::{FormatError, Header, SnapshotReader, Summary, VERSION};
 use super::part::Part;
-use super::registry::Made;
-use super::{folder, hex};
+
+use super::{files, hex};
 
 /// The full description of a valid snapshot.
 #[derive(Debug)]
 pub(crate) struct Content {
     pub(crate) header: Header,
-    pub(crate) made: Made,
+    pub(crate) info: FileInfo,
     /// `None` for a snapshot of a single group other than the metadata group.
     pub(crate) catalog: Option<Catalog>,
     pub(crate) groups: Vec<GroupSummary>,
+}
+
+/// The summary of a completed snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FileInfo {
+    pub(crate) bytes: u64,
+    pub(crate) sha256: String,
+    pub(crate) groups: usize,
+    /// The entry that the snapshot is as of, in its group or in the metadata group.
+    pub(crate) index: u64,
+    pub(crate) term: u64,
 }
 
 /// One group in a snapshot.
@@ -55,7 +66,7 @@ pub(crate) struct Check {
 
 /// The checksums match but the content is invalid: it was written by another version or by a buggy program.
 #[derive(Debug, thiserror::Error)]
-enum Senseless {
+enum InvalidContent {
     #[error("{0}")]
     Wire(#[from] WireError),
     #[error("{0}")]
@@ -71,18 +82,18 @@ pub(crate) fn inspect(path: &Path) -> Result<Content, FormatError> {
 
 /// Reads the whole snapshot and reports each check performed.
 pub(crate) fn verify(path: &Path) -> Verified {
-    Verified::of(folder::open(path))
+    Verified::of(files::open(path))
 }
 
 /// Verifies a snapshot given as bytes from any source.
-pub fn is_sound(bytes: &[u8]) -> bool {
-    Verified::of(SnapshotReader::open(bytes)).is_sound()
+pub fn is_valid(bytes: &[u8]) -> bool {
+    Verified::of(SnapshotReader::open(bytes)).is_valid()
 }
 
 /// Returns the parts of a snapshot, if it is valid.
-pub(crate) fn parts(path: &Path) -> Result<(Content, Vec<Part>), FormatError> {
+pub(crate) fn read_parts(path: &Path) -> Result<(Content, Vec<Part>), FormatError> {
     let content = inspect(path)?;
-    let mut reader = folder::open(path)?;
+    let mut reader = files::open(path)?;
     let mut parts = Vec::new();
     while let Some(section) = reader.section()? {
         parts.extend(section);
@@ -97,7 +108,7 @@ impl Verified {
         Verified { checks, outcome }
     }
 
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         self.outcome.is_ok()
     }
 
@@ -105,12 +116,12 @@ impl Verified {
         self.outcome.as_ref().ok()
     }
 
-    pub(crate) fn into_sound(self) -> Result<Content, FormatError> {
+    pub(crate) fn into_result(self) -> Result<Content, FormatError> {
         self.outcome
     }
 
     /// Returns the error, unless the snapshot is valid.
-    pub(crate) fn fault(&self) -> Option<&FormatError> {
+    pub(crate) fn error(&self) -> Option<&FormatError> {
         self.outcome.as_ref().err()
     }
 }
@@ -128,7 +139,7 @@ fn look<R: Read>(
     })?;
     let mut content = Content {
         header: reader.header().clone(),
-        made: Made::default(),
+        info: FileInfo::default(),
         catalog: None,
         groups: Vec::new(),
     };
@@ -147,9 +158,9 @@ fn look<R: Read>(
         format!("{} sections and the whole", summary.sections)
     })?;
     let (bytes, sha256) = reader.digest();
-    content.made.bytes = bytes;
-    content.made.sha256 = hex(&sha256);
-    content.made.groups = content.groups.len();
+    content.info.bytes = bytes;
+    content.info.sha256 = hex(&sha256);
+    content.info.groups = content.groups.len();
     let sense = sense.and_then(|()| content.is_of_something(summary));
     let sense = sense.map_err(|error| FormatError::Damaged {
         at: bytes,
@@ -182,7 +193,7 @@ fn note<T>(
 }
 
 impl Content {
-    fn add(&mut self, part: &Part) -> Result<(), Senseless> {
+    fn add(&mut self, part: &Part) -> Result<(), InvalidContent> {
         let state = &part.install.state;
         let producers = match part.group {
             GroupUid::META => {
@@ -194,7 +205,7 @@ impl Content {
         let image = part.consumer_groups.as_deref().map(Image::restore);
         let image = image.transpose()?;
         // The metadata group comes last in a node snapshot, and a group snapshot has only one part.
-        (self.made.index, self.made.term) = (part.committed, part.committed_term);
+        (self.info.index, self.info.term) = (part.committed, part.committed_term);
         self.groups.push(GroupSummary {
             group: part.group,
             index: part.committed,
@@ -208,9 +219,9 @@ impl Content {
         Ok(())
     }
 
-    fn is_of_something(&self, summary: Summary) -> Result<(), Senseless> {
+    fn is_of_something(&self, summary: Summary) -> Result<(), InvalidContent> {
         match self.groups.is_empty() {
-            true => Err(Senseless::Empty {
+            true => Err(InvalidContent::Empty {
                 said: summary.groups,
             }),
             false => Ok(()),

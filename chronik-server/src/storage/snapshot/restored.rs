@@ -1,0 +1,50 @@
+//! The snapshot that a restore leaves in a data directory, from which the node's first start seeds its replicas.
+
+use std::path::{Path, PathBuf};
+
+use super::format::FormatError;
+use super::{Part, read_parts};
+use crate::storage::data_dir::{Identity, RESTORED_FILE};
+
+/// The snapshot in the data directory of a node that was restored and has not run since.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Restored {
+    path: PathBuf,
+    sha256: String,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoredError {
+    #[error("{}: {source}", path.display())]
+    Unsound { path: PathBuf, source: FormatError },
+    #[error("{} is another file than the one that was restored", path.display())]
+    Other { path: PathBuf },
+}
+
+impl Restored {
+    pub(crate) fn of(data_dir: &Path, identity: &Identity) -> Option<Restored> {
+        identity.restored.clone().map(|sha256| Restored {
+            path: data_dir.join(RESTORED_FILE),
+            sha256,
+        })
+    }
+
+    pub(crate) fn read(&self) -> Result<Vec<Part>, RestoredError> {
+        let path = || self.path.clone();
+        let read = read_parts(&self.path);
+        let (content, parts) = read.map_err(|source| RestoredError::Unsound {
+            path: path(),
+            source,
+        })?;
+        match content.info.sha256 == self.sha256 {
+            true => Ok(parts),
+            false => Err(RestoredError::Other { path: path() }),
+        }
+    }
+
+    /// Removes the file once the log contains all of its state.
+    pub(crate) fn remove(&self) {
+        // Either it is already gone, or it stays and does no harm.
+        _ = std::fs::remove_file(&self.path);
+    }
+}
