@@ -59,7 +59,7 @@ impl Appends {
 
 #[cfg(test)]
 impl Appends {
-    pub(super) fn batches(&self) -> &[Append] {
+    pub(crate) fn batches(&self) -> &[Append] {
         &self.batches
     }
 }

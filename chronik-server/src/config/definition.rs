@@ -91,7 +91,7 @@ pub(crate) fn definitions() -> impl Iterator<Item = &'static Definition> {
 }
 
 /// The definition of a path, if there is one.
-pub(super) fn find(path: &str) -> Option<&'static Definition> {
+pub(crate) fn find(path: &str) -> Option<&'static Definition> {
     definitions().find(|definition| definition.path == path)
 }
 
@@ -166,4 +166,4 @@ macro_rules! config_table {
     (@range $low:literal $high:literal) => { Some(($low, $high)) };
 }
 
-pub(super) use config_table;
+pub(crate) use config_table;

@@ -1,7 +1,7 @@
 //! Suggests the valid name that the user probably meant.
 
 /// Returns the candidate with the smallest edit distance to the input, unless it differs too much.
-pub(super) fn nearest<'a>(
+pub(crate) fn nearest<'a>(
     written: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {

@@ -89,7 +89,7 @@ pub fn parse(
 }
 
 /// The whole command line.
-pub(super) fn command() -> Command {
+pub(crate) fn command() -> Command {
     Command::new("chronik-server")
         .version(env!("CARGO_PKG_VERSION"))
         .about("A Kafka-compatible log. Without arguments it serves 127.0.0.1:9092 and keeps its data in ./chronik-data.")

@@ -133,7 +133,7 @@ impl Elections {
     }
 
     /// Returns the nodes that no client can reach, and since when.
-    pub(super) fn away(&self) -> BTreeMap<NodeId, Instant> {
+    pub(super) fn unreachable(&self) -> BTreeMap<NodeId, Instant> {
         let gone = self.gone.iter();
         let away = gone.filter(|(_, (_, why))| *why != SuspectReason::Stalled);
         away.map(|(node, (since, _))| (*node, *since)).collect()

@@ -263,12 +263,12 @@ impl Shard {
         };
         let catalog = meta.catalog.clone();
         let groups = self.statuses.clone();
-        let away = self.elections.unreachable();
+        let unreachable = self.elections.unreachable();
         let failover_pending = self.elections.failover_pending();
         self.view.send_replace(std::sync::Arc::new(View {
             catalog,
             groups,
-            away,
+            unreachable,
             failover_pending,
         }));
     }
