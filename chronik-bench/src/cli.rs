@@ -400,23 +400,29 @@ pub(crate) struct SoakArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct SuiteArguments {
-    /// A TOML file or one of builtin:smoke, modes, baseline, cluster-vs-standalone, fanout, cold-read, txn,
-    /// 10k-partitions and side-by-side
+    /// A TOML file or one of builtin:smoke, modes, baseline, single, cluster, side-by-side, builds, topics, clients,
+    /// cluster-vs-standalone, fanout, cold-read, txn and 10k-partitions
     #[arg(required_unless_present = "resume")]
     pub(crate) suite: Option<String>,
     /// Resume an interrupted or killed suite; completed runs are kept
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["suite", "rounds", "scale"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["suite", "rounds", "scale", "server", "settings", "only"])]
     pub(crate) resume: Option<PathBuf>,
-    /// Number of rounds; each one runs the targets in turn
-    #[arg(long, default_value_t = 3)]
-    pub(crate) rounds: u32,
-    /// The chronik-server binary to start; default: the release build next to this program
+    /// Number of rounds, each of which runs the targets in turn; default: as the suite says, or 3
     #[arg(long)]
-    pub(crate) server: Option<PathBuf>,
+    pub(crate) rounds: Option<u32>,
+    /// The chronik-server binary for one target, or for all that name none; default: this checkout's release build
+    #[arg(long, value_name = "[TARGET=]PATH")]
+    pub(crate) server: Vec<String>,
+    /// A broker setting for one target, for example candidate:raft.tick=50ms
+    #[arg(long = "set", value_name = "TARGET:KEY=VALUE")]
+    pub(crate) settings: Vec<String>,
+    /// Run only these workloads, and the warm-ups
+    #[arg(long, value_delimiter = ',', value_name = "WORKLOAD,..")]
+    pub(crate) only: Vec<String>,
     /// Data folder for the brokers; default: a temporary folder under --out
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
-    /// Scale all measurement windows by this factor, for a shorter or longer run
+    /// Scale all measurement windows and message counts by this factor, for a shorter or longer run
     #[arg(long, default_value_t = 1.0)]
     pub(crate) scale: f64,
     #[command(flatten)]

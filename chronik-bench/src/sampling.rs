@@ -93,7 +93,7 @@ impl Subjects {
         loop {
             let is_last = shared.is_finished();
             let at_s = clock.now_ns() as f64 / 1e9;
-            for row in self.look(at_s) {
+            for row in self.sample(at_s, std::process::id()) {
                 // Sampling is best effort: a full channel drops a row and never blocks the load.
                 let _ = rows.try_send(row);
             }
@@ -107,8 +107,9 @@ impl Subjects {
         }
     }
 
-    fn look(&self, at_s: f64) -> Vec<HostRow> {
-        let own = std::iter::once((std::process::id(), GENERATOR));
+    /// Samples the brokers and the process that generates the load.
+    pub(crate) fn sample(&self, at_s: f64, generator_pid: u32) -> Vec<HostRow> {
+        let own = std::iter::once((generator_pid, GENERATOR));
         let brokers = self.brokers.iter().map(|(pid, name)| (*pid, name.as_str()));
         let mut rows: Vec<HostRow> = own
             .chain(brokers)
@@ -315,7 +316,7 @@ mod tests {
 
     #[test]
     fn the_own_process_can_be_sampled() {
-        let rows = Subjects::default().look(0.0);
+        let rows = Subjects::default().sample(0.0, std::process::id());
         assert_eq!(rows[0].subject, GENERATOR);
         assert!(rows[0].resident_bytes.unwrap() > 0.0);
     }

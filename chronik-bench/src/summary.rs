@@ -447,12 +447,21 @@ fn judge_account(plan: &Plan, account: &crate::load::AccountReport, integrity: &
 fn resources(measurement: &Measurement, throughput: &Throughput) -> Vec<Resource> {
     let start_s = measurement.window_start_ns as f64 / 1e9;
     let end_s = measurement.window_end_ns as f64 / 1e9;
+    let rows = measurement.host_rows.iter();
+    resources_of(
+        rows.filter(|row| row.at_s >= start_s - 0.5 && row.at_s <= end_s + 0.5),
+        throughput,
+    )
+}
+
+/// Returns each process's resource usage between its first and last sample.
+pub(crate) fn resources_of<'a>(
+    rows: impl IntoIterator<Item = &'a HostRow>,
+    throughput: &Throughput,
+) -> Vec<Resource> {
     let mut by_subject: BTreeMap<&str, Vec<&HostRow>> = BTreeMap::new();
-    for row in &measurement.host_rows {
-        let is_inside = row.at_s >= start_s - 0.5 && row.at_s <= end_s + 0.5;
-        if is_inside {
-            by_subject.entry(&row.subject).or_default().push(row);
-        }
+    for row in rows {
+        by_subject.entry(&row.subject).or_default().push(row);
     }
     by_subject
         .into_iter()

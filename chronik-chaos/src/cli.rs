@@ -140,14 +140,6 @@ pub(crate) enum Command {
         /// The run to clean up; by default all runs under `.chronik/chaos`.
         run: Option<PathBuf>,
     },
-    /// Provides hosts in their own namespaces to another program, for as long as standard input is open.
-    ///
-    /// Prints `host N ADDRESS NAMESPACE` for the clients' host 0 and one host for each node, then `ready`. Each line
-    /// `cut N` or `join N` on standard input is executed and echoed. Needs root.
-    Hosts {
-        #[arg(long, default_value_t = 3)]
-        nodes: u32,
-    },
     #[command(name = crate::contain::enter::JANITOR, hide = true)]
     Janitor { run: PathBuf },
     #[command(name = crate::contain::enter::STAGE, hide = true)]

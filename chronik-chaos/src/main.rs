@@ -56,7 +56,6 @@ fn main() -> ExitCode {
         Command::Selftest { arguments, place } => commands::selftest::selftest(&arguments, &place),
         Command::Drill { name, place } => commands::drill::drill(name.as_deref(), &place),
         Command::Heal { run } => commands::heal::heal(run.as_deref()),
-        Command::Hosts { nodes } => commands::hosts::hosts(nodes),
         Command::Janitor { run } => commands::inside::janitor(&run),
         Command::Stage { run, front } => commands::inside::stage(&run, &front),
         Command::Worker { run } => commands::inside::worker(&run),

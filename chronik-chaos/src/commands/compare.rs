@@ -53,7 +53,7 @@ pub(crate) fn compare(
             };
             show(&ended.verdict, &ended.run_dir);
             outcomes.push(ended.verdict.outcome);
-            rows.push(row(&ended.verdict));
+            rows.push(row(&ended.verdict, &scenario));
         }
     }
     output::line(
@@ -66,7 +66,13 @@ pub(crate) fn compare(
     Ok(worst(outcomes))
 }
 
-fn row(verdict: &Verdict) -> String {
+fn row(verdict: &Verdict, scenario: &Scenario) -> String {
+    let mut gaps = verdict.gap_ms.to_string();
+    for (number, library) in (0..).zip(&scenario.workload.black_box) {
+        let gap = verdict.black_box_gaps_ms.get(&number);
+        let gap = gap.map_or("no ack".to_owned(), u64::to_string);
+        gaps.push_str(&format!(", {} {gap}", library.name()));
+    }
     let anomalies = verdict
         .totals
         .iter()
@@ -78,7 +84,7 @@ fn row(verdict: &Verdict) -> String {
         verdict.outcome.word(),
         anomalies.collect::<Vec<_>>().join(", "),
         verdict.acked_batches,
-        verdict.gap_ms,
+        gaps,
         verdict
             .recovery_ms
             .map_or("-".to_owned(), |ms| ms.to_string()),

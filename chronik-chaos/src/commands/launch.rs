@@ -18,7 +18,6 @@ use crate::scenario::Scenario;
 use crate::schedule::Injection;
 use crate::target::{Attachment, TargetKind};
 use crate::verdict::{Outcome, Verdict, judge};
-use crate::workload::install_black_boxes;
 use crate::{output, seed};
 
 /// Exceeds the sum of a run's own timeouts for recovery, the final reads and graceful shutdown.
@@ -35,6 +34,7 @@ pub(crate) fn plan(
         0 => seed::fresh(),
         seed => seed,
     };
+    let libraries = scenario.workload.black_box.iter();
     Ok(Plan {
         scenario: Scenario {
             seed,
@@ -45,10 +45,9 @@ pub(crate) fn plan(
         schedule,
         net: place.net,
         mutant: place.mutant,
-        python: match scenario.workload.black_box.is_empty() {
-            true => None,
-            false => Some(install_black_boxes()?),
-        },
+        black_box_commands: libraries
+            .map(|library| library.install())
+            .collect::<Result<_, _>>()?,
         holds: false,
         keeps_going: false,
         is_quiet: place.quiet,

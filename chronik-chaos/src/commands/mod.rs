@@ -8,7 +8,6 @@ pub(crate) mod doctor;
 pub(crate) mod drill;
 pub(crate) mod fuzz;
 pub(crate) mod heal;
-pub(crate) mod hosts;
 pub(crate) mod inside;
 pub(crate) mod launch;
 pub(crate) mod list;

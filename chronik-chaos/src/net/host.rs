@@ -3,8 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsFd, AsRawFd};
-use std::path::PathBuf;
+use std::os::fd::AsFd;
 use std::thread;
 
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
@@ -39,12 +38,6 @@ impl Host {
             Ok(Host { namespace, device })
         });
         made.join().expect("building a host does not panic")
-    }
-
-    /// Path at which other programs can open the namespace while this process runs.
-    pub(crate) fn path(&self) -> PathBuf {
-        let number = self.namespace.as_raw_fd();
-        PathBuf::from(format!("/proc/{}/fd/{number}", std::process::id()))
     }
 
     /// Runs something on a thread inside of this host; processes that it starts stay there.

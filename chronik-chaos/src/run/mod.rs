@@ -43,9 +43,9 @@ pub(crate) struct Plan {
     pub(crate) net: NetChoice,
     #[serde(default)]
     pub(crate) mutant: Option<Mutant>,
-    /// Where producers of other libraries find their packages.
+    /// The command line of each black-box producer.
     #[serde(default)]
-    pub(crate) python: Option<PathBuf>,
+    pub(crate) black_box_commands: Vec<Vec<String>>,
     /// Faults last until standard input reads `heal` or closes, so that an operator or program can inspect the cluster
     /// meanwhile.
     #[serde(default)]
@@ -265,7 +265,7 @@ impl Stage {
             seed: plan.seed,
             partitions: self.partitions,
             workload: scenario.workload.clone(),
-            python: plan.python.clone(),
+            black_box_commands: plan.black_box_commands.clone(),
             progress: Arc::clone(&progress),
         };
         let load =

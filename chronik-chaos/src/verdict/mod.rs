@@ -127,6 +127,9 @@ pub(crate) struct Verdict {
     pub(crate) final_records: u64,
     /// The longest time without an acknowledgement, over all partitions.
     pub(crate) gap_ms: u64,
+    /// The same for each black-box producer alone, by its position in the scenario's list.
+    #[serde(default)]
+    pub(crate) black_box_gaps_ms: BTreeMap<u32, u64>,
     pub(crate) recovery_ms: Option<u64>,
     /// The longest time to a new leader after one was killed, stopped, frozen or cut off.
     #[serde(default)]
@@ -195,6 +198,11 @@ pub(crate) fn judge(
         acked_records: timeline.acked_records,
         final_records: facts.final_records,
         gap_ms: timeline.longest_gap_ns(facts.load_end_ns).0 / 1_000_000,
+        black_box_gaps_ms: timeline
+            .black_box_gaps_ns
+            .iter()
+            .map(|(number, ns)| (*number, ns / 1_000_000))
+            .collect(),
         recovery_ms: timeline
             .recovery_ns(facts.healed_ns)
             .map(|recovery| recovery / 1_000_000),

@@ -5,10 +5,16 @@ use std::ops::Range;
 
 use chronik_check::history::{Action, Event, Outcome};
 
+use crate::workload::FIRST_BLACK_BOX_PRODUCER;
+
 /// Acknowledgements by partition, and the sends still in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
-    open: BTreeMap<u64, (u64, String, u32)>,
+    open: BTreeMap<u64, (u64, String, u32, u32)>,
+    /// For each black-box producer and partition, the time of the last acknowledgement.
+    last_black_box_ack_ns: BTreeMap<(u32, String), u64>,
+    /// For each black-box producer, the longest time without an acknowledgement from one partition.
+    pub(crate) black_box_gaps_ns: BTreeMap<u32, u64>,
     /// For each partition, when batches were sent and acknowledged.
     pub(crate) acked: BTreeMap<String, Vec<(u64, u64)>>,
     pub(crate) acked_records: u64,
@@ -33,13 +39,22 @@ impl Timeline {
             Action::SendInvoke(send) => {
                 self.first_send_ns.get_or_insert(event.time_ns);
                 let place = send.partition.to_string();
+                let producer = send.value.producer;
+                // Sends extend a gap too, so that one that never ends is counted.
+                self.extend_black_box_gap(producer, &place, event.time_ns, false);
                 self.open
-                    .insert(send.op, (event.time_ns, place, send.count));
+                    .insert(send.op, (event.time_ns, place, send.count, producer));
             }
             Action::SendEnd(end) => {
-                let Some((invoked_ns, place, count)) = self.open.remove(&end.op) else {
+                let Some((invoked_ns, place, count, producer)) = self.open.remove(&end.op) else {
                     return;
                 };
+                self.extend_black_box_gap(
+                    producer,
+                    &place,
+                    event.time_ns,
+                    end.outcome == Outcome::Ok,
+                );
                 let acked = self.acked.entry(place).or_default();
                 if end.outcome == Outcome::Ok {
                     self.acked_records += u64::from(count);
@@ -60,6 +75,21 @@ impl Timeline {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Gaps count from a partition's first acknowledgement, so that the library's startup is excluded.
+    fn extend_black_box_gap(&mut self, producer: u32, partition: &str, now_ns: u64, is_ack: bool) {
+        let Some(number) = producer.checked_sub(FIRST_BLACK_BOX_PRODUCER) else {
+            return;
+        };
+        let key = (number, partition.to_owned());
+        if let Some(last_ns) = self.last_black_box_ack_ns.get(&key) {
+            let longest = self.black_box_gaps_ns.entry(number).or_default();
+            *longest = now_ns.saturating_sub(*last_ns).max(*longest);
+        }
+        if is_ack {
+            self.last_black_box_ack_ns.insert(key, now_ns);
         }
     }
 
@@ -158,6 +188,16 @@ mod tests {
         assert_eq!(timeline.elections_ns(100..500, &[2]), [400]);
         assert_eq!(timeline.elections_ns(100..120, &[1]), [20]);
         assert_eq!(timeline.leader_changes(), 2);
+    }
+
+    #[test]
+    fn a_black_box_gap_starts_at_an_ack_and_need_not_end() {
+        let mut timeline = Timeline::default();
+        for (now_ns, is_ack) in [(0, false), (500, true), (520, true), (600, false)] {
+            timeline.extend_black_box_gap(FIRST_BLACK_BOX_PRODUCER + 1, "t/0", now_ns, is_ack);
+            timeline.extend_black_box_gap(1, "t/0", now_ns, is_ack);
+        }
+        assert_eq!(timeline.black_box_gaps_ns, [(1, 80)].into());
     }
 
     #[test]

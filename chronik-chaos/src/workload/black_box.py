@@ -19,17 +19,11 @@ def tell(op, what, detail):
         print(op, what, detail, flush=True)
 
 
-def librdkafka(bootstrap, topic):
+def librdkafka(bootstrap, topic, defaults=False):
     from confluent_kafka import Producer
 
-    producer = Producer(
-        {
-            "bootstrap.servers": bootstrap,
-            "enable.idempotence": True,
-            "message.timeout.ms": DELIVERY_MS,
-            "linger.ms": 2,
-        }
-    )
+    tuning = {} if defaults else {"message.timeout.ms": DELIVERY_MS, "linger.ms": 2}
+    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, **tuning})
 
     def send(op, partition, payload):
         def answered(error, message):
@@ -90,7 +84,11 @@ def kafka_python(bootstrap, topic):
 
 def main():
     library, bootstrap, topic = sys.argv[1:]
-    make = {"librdkafka": librdkafka, "kafka-python": kafka_python}[library]
+    make = {
+        "librdkafka": librdkafka,
+        "librdkafka-defaults": lambda *arguments: librdkafka(*arguments, defaults=True),
+        "kafka-python": kafka_python,
+    }[library]
     send, finish = make(bootstrap, topic)
     for line in sys.stdin:
         op, partition, payload = line.split()

@@ -3,48 +3,70 @@
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
+use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use chronik_check::history::{Action, Outcome, SendEnd, SendInvoke, Value};
-use chronik_local::{LocalError, foreign};
+use chronik_local::{LocalError, foreign, kafka, target_dir};
 use serde::{Deserialize, Serialize};
 
 use super::producer::payload;
 use super::{Clients, Progress, TOPIC, rest_until};
 use crate::seed::Stream;
 
-const PROGRAM: &str = include_str!("black_box.py");
+const PYTHON_PROGRAM: &str = include_str!("black_box.py");
+const JAVA_PROGRAM: &str = include_str!("BlackBox.java");
 /// The versions that the tests of this repository use, too.
 const PACKAGES: &str = "confluent-kafka==2.16.1\nkafka-python==3.0.12\n";
 /// Maximum number of records in flight.
 const OPEN_MAX: usize = 1 << 14;
 /// Far above the numbers of our own producers.
-const FIRST_PRODUCER: u32 = 10_000;
+pub(crate) const FIRST_BLACK_BOX_PRODUCER: u32 = 10_000;
 
 /// A client library whose individual requests are not visible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Library {
     Librdkafka,
+    /// librdkafka with default timeouts and linger. Idempotence is on, because the checker cannot see retries.
+    LibrdkafkaDefaults,
     KafkaPython,
+    /// The Java producer with default settings.
+    Java,
 }
 
 impl Library {
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Library::Librdkafka => "librdkafka",
+            Library::LibrdkafkaDefaults => "librdkafka-defaults",
             Library::KafkaPython => "kafka-python",
+            Library::Java => "java",
         }
     }
-}
 
-/// Installs the packages that the processes need; there is no outside network access inside a run.
-pub(crate) fn install() -> Result<PathBuf, LocalError> {
-    foreign::venv::python("black-box", PACKAGES)
+    /// Installs the library and returns its producer's command line; there is no outside network access inside a run.
+    pub(crate) fn install(self) -> Result<Vec<String>, LocalError> {
+        if self != Library::Java {
+            let python = foreign::venv::python("black-box", PACKAGES)?;
+            let python = python.display().to_string();
+            return Ok([&python, "-c", PYTHON_PROGRAM, self.name()]
+                .map(String::from)
+                .to_vec());
+        }
+        let dir = target_dir().join("foreign/black-box-java");
+        let source = dir.join("BlackBox.java");
+        foreign::install_once(&dir, JAVA_PROGRAM, || {
+            fs::write(&source, JAVA_PROGRAM).map_err(LocalError::file("write", &source))
+        })?;
+        let source = source.display().to_string();
+        Ok(["java", "-Xmx256m", "-cp", &kafka::class_path()?, &source]
+            .map(String::from)
+            .to_vec())
+    }
 }
 
 /// One process that sends to all partitions in turn.
@@ -71,11 +93,12 @@ impl BlackBox {
         clients: Clients,
         library: Library,
         number: u32,
-        python: &Path,
+        command: &[String],
     ) -> io::Result<BlackBox> {
         let bootstrap: Vec<String> = clients.bootstrap.iter().map(ToString::to_string).collect();
-        let mut child = Command::new(python)
-            .args(["-c", PROGRAM, library.name(), &bootstrap.join(","), TOPIC])
+        let mut child = Command::new(&command[0])
+            .args(&command[1..])
+            .args([&bootstrap.join(","), TOPIC])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -84,7 +107,7 @@ impl BlackBox {
         let (input, output) = taken.expect("both pipes were asked for");
         Ok(BlackBox {
             proc: clients.journal.next_proc(),
-            producer: FIRST_PRODUCER + number,
+            producer: FIRST_BLACK_BOX_PRODUCER + number,
             clients,
             library,
             child,

@@ -13,7 +13,6 @@ mod watcher;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -23,7 +22,7 @@ use chronik_check::Contract;
 use chronik_check::header::partition_hash;
 use chronik_check::history::Name;
 
-pub(crate) use black_box::{Library, install as install_black_boxes};
+pub(crate) use black_box::{FIRST_BLACK_BOX_PRODUCER, Library};
 pub(crate) use finals::read_finally;
 pub(crate) use health::{HEALTHY_BUT_UNREADABLE, ReadOutcome, read_at};
 pub(crate) use replicas::read_replicas;
@@ -67,8 +66,8 @@ pub(crate) struct Clients {
     pub(crate) seed: u64,
     pub(crate) partitions: u32,
     pub(crate) workload: Workload,
-    /// Runs producers of other libraries.
-    pub(crate) python: Option<PathBuf>,
+    /// The command line of each black-box producer.
+    pub(crate) black_box_commands: Vec<Vec<String>>,
     pub(crate) progress: Arc<Progress>,
 }
 
@@ -223,11 +222,9 @@ impl Load {
         workload: &Workload,
         network: Option<&Network>,
     ) -> io::Result<()> {
-        let Some(python) = self.clients.python.clone() else {
-            return Ok(());
-        };
         for (number, library) in (0..).zip(&workload.black_box) {
-            let start = || BlackBox::start(self.clients.clone(), *library, number, &python);
+            let command = &self.clients.black_box_commands[number as usize];
+            let start = || BlackBox::start(self.clients.clone(), *library, number, command);
             let work = match network {
                 Some(network) => network.hosts[0].enter(start)?,
                 None => start()?,

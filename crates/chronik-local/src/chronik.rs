@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use crate::cluster::Cluster;
 use crate::error::LocalError;
-use crate::host::Host;
 use crate::node::Node;
 use crate::ports::free_port;
 use crate::process::Launch;
@@ -96,16 +95,6 @@ impl ChronikOptions {
     /// Creates a node for each set of listeners, with folders `node-1`, `node-2` and so on. None of them is started.
     pub fn cluster_at(&self, listeners: &[Listeners]) -> Result<Cluster, LocalError> {
         self.cluster_of(listeners, listeners.len())
-    }
-
-    /// A node on each of these hosts, with folders `node-1`, `node-2` and so on. None of them runs yet.
-    pub fn cluster_on(&self, hosts: &[Host]) -> Result<Cluster, LocalError> {
-        let listeners: Vec<Listeners> = hosts.iter().map(Host::listeners).collect();
-        let mut launches = self.launches(&listeners)?;
-        for (host, launch) in hosts.iter().zip(&mut launches) {
-            host.settle(launch);
-        }
-        Ok(cluster(launches, &listeners))
     }
 
     fn cluster_of(&self, listeners: &[Listeners], founders: usize) -> Result<Cluster, LocalError> {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,10 +11,6 @@ use crate::chronik::ChronikOptions;
 use crate::cluster::Cluster;
 use crate::error::LocalError;
 use crate::kafka::KafkaOptions;
-use crate::process::Sample;
-
-/// Replication factor of a topic, if there are enough nodes.
-const REPLICAS_MAX: usize = 3;
 
 /// The software of a broker. On a command line it is `kafka` or `chronik`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,14 +25,6 @@ pub enum Kind {
 pub struct Contender {
     pub kind: Kind,
     pub nodes: usize,
-}
-
-/// Total resource usage of a contender's running nodes so far.
-#[derive(Clone, Copy, Debug)]
-pub struct Cost {
-    pub cpu_seconds: f64,
-    pub resident_peak_bytes: u64,
-    pub written_bytes: u64,
 }
 
 impl Kind {
@@ -73,33 +60,18 @@ impl FromStr for Kind {
 }
 
 impl Contender {
-    pub fn name(self) -> String {
-        format!("{} x{}", self.kind.name(), self.nodes)
-    }
-
-    /// Returns a label for use in file names.
-    pub fn word(self) -> String {
-        format!("{}-{}", self.kind, self.nodes)
-    }
-
-    pub fn replicas(self) -> usize {
-        self.nodes.min(REPLICAS_MAX)
-    }
-
     /// Starts all nodes with these settings on top of the defaults; they are killed when the returned handle is
-    /// dropped. Also returns how long the slowest took to serve.
+    /// dropped.
     pub fn start(
         self,
         server: &Path,
         dir: &Path,
         settings: &BTreeMap<String, String>,
-    ) -> Result<(Cluster, Duration), LocalError> {
+    ) -> Result<Cluster, LocalError> {
         let mut cluster = self.spawn(server, dir, settings)?;
         let ids = cluster.ids();
         cluster.await_ready(&ids)?;
-        let slowest = ids.into_iter().map(|id| cluster.node(id).time_to_serve());
-        let slowest = slowest.max().unwrap_or_default();
-        Ok((cluster, slowest))
+        Ok(cluster)
     }
 
     /// Like [`Self::start`], but does not wait.
@@ -124,28 +96,6 @@ impl Contender {
         };
         cluster.spawn(&cluster.ids())?;
         Ok(cluster)
-    }
-}
-
-impl Cost {
-    pub fn of(cluster: &Cluster) -> Result<Self, LocalError> {
-        let mut sum = Self {
-            cpu_seconds: 0.0,
-            resident_peak_bytes: 0,
-            written_bytes: 0,
-        };
-        for id in cluster.ids() {
-            let Sample {
-                cpu_seconds,
-                resident_peak_bytes,
-                disk_written_bytes,
-                ..
-            } = cluster.node(id).sample()?;
-            sum.cpu_seconds += cpu_seconds;
-            sum.resident_peak_bytes += resident_peak_bytes;
-            sum.written_bytes += disk_written_bytes;
-        }
-        Ok(sum)
     }
 }
 

@@ -10,7 +10,6 @@ use std::time::Duration;
 use crate::cluster::Cluster;
 use crate::error::LocalError;
 use crate::foreign::{maven, run};
-use crate::host::Host;
 use crate::node::Node;
 use crate::ports::free_port;
 use crate::process::Launch;
@@ -49,15 +48,6 @@ impl Listeners {
             controller: (Ipv4Addr::LOCALHOST, free_port()?).into(),
         })
     }
-
-    /// Broker and controller use the ports that Chronik has for clients and peers.
-    fn on(host: &Host) -> Self {
-        let listeners = host.listeners();
-        Self {
-            kafka: listeners.kafka,
-            controller: listeners.peer,
-        }
-    }
 }
 
 /// How to start a node: a folder of its own and settings by their names in `server.properties`.
@@ -85,7 +75,7 @@ impl KafkaOptions {
     /// Formats the data directory, starts the node on free loopback ports and waits until it serves.
     pub fn start(&self) -> Result<Node, LocalError> {
         let listeners = Listeners::free()?;
-        let mut node = self.node(1, &[listeners], None)?;
+        let mut node = self.node(1, &[listeners])?;
         node.start()?;
         Ok(node)
     }
@@ -93,36 +83,20 @@ impl KafkaOptions {
     /// Creates this many formatted nodes, each broker and controller, on free loopback ports, with folders `node-1` and
     /// so on. Internal topics have as many replicas as there are nodes, up to three. None of them is started.
     pub fn cluster(&self, nodes: usize) -> Result<Cluster, LocalError> {
-        let listeners: Result<Vec<Listeners>, LocalError> =
-            (0..nodes).map(|_| Listeners::free()).collect();
-        self.cluster_of(&listeners?, &[])
-    }
-
-    /// As [`Self::cluster`], a node on each of these hosts.
-    pub fn cluster_on(&self, hosts: &[Host]) -> Result<Cluster, LocalError> {
-        let listeners: Vec<Listeners> = hosts.iter().map(Listeners::on).collect();
-        self.cluster_of(&listeners, hosts)
-    }
-
-    /// Nodes beyond the last host run in this process's network namespace.
-    fn cluster_of(&self, listeners: &[Listeners], hosts: &[Host]) -> Result<Cluster, LocalError> {
+        let listeners = (0..nodes).map(|_| Listeners::free());
+        let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
         let node = |id: usize| {
             let mut options = self.clone();
             options.dir = self.dir.join(format!("node-{id}"));
             fs::create_dir_all(&options.dir).map_err(LocalError::file("create", &options.dir))?;
-            options.node(id, listeners, hosts.get(id - 1))
+            options.node(id, &listeners)
         };
         let nodes: Result<Vec<Node>, LocalError> = (1..=listeners.len()).map(node).collect();
         Ok(Cluster::new(nodes?))
     }
 
     /// Creates a formatted node without starting it; `listeners` are the listeners of all nodes, this one's at `id - 1`.
-    fn node(
-        &self,
-        id: usize,
-        listeners: &[Listeners],
-        host: Option<&Host>,
-    ) -> Result<Node, LocalError> {
+    fn node(&self, id: usize, listeners: &[Listeners]) -> Result<Node, LocalError> {
         let class_path = class_path()?;
         let data_dir = self.dir.join("data");
         let properties = self.dir.join("server.properties");
@@ -136,7 +110,7 @@ impl KafkaOptions {
         args.push(logging_flag(&logging).into());
         args.extend(["-cp".into(), class_path.into(), "kafka.Kafka".into()]);
         args.push(properties.into());
-        let mut launch = Launch {
+        let launch = Launch {
             name: format!("kafka {id}"),
             program: "java".into(),
             args,
@@ -144,9 +118,6 @@ impl KafkaOptions {
             working_dir: self.dir.clone(),
             log: self.dir.join("kafka.log"),
         };
-        if let Some(host) = host {
-            host.settle(&mut launch);
-        }
         let kafka = listeners[id - 1].kafka;
         Ok(Node::new(launch, kafka, None, data_dir, READY_BOUND))
     }

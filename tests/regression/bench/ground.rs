@@ -28,7 +28,7 @@ impl Ground {
         };
         let dir = test_dir();
         let settings = BTreeMap::from([(delay.0.to_owned(), delay.1.to_owned())]);
-        let (cluster, _) = contender
+        let cluster = contender
             .start(&server(), dir.path(), &settings)
             .expect("a cluster");
         Self {

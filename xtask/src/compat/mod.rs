@@ -1,6 +1,6 @@
 //! Runs the test suites of third-party clients against fresh nodes, and keeps the lists of what must pass.
 
-pub(crate) mod java;
+mod java;
 mod kafka_python;
 mod librdkafka;
 mod lists;

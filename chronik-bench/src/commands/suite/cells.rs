@@ -110,7 +110,18 @@ impl Cells {
         doubts
     }
 
+    /// Returns the highest steal time of any result, as a share of all CPU time.
+    pub(super) fn max_steal(&self) -> Option<f64> {
+        let shares = self
+            .found
+            .values()
+            .filter_map(|cell| cell.result.time.processors_taken);
+        shares.reduce(f64::max)
+    }
+
     pub(super) fn any(&self) -> Option<&BenchResult> {
-        self.found.values().next().map(|cell| &cell.result)
+        let results = self.found.values().map(|cell| &cell.result);
+        // Results of Kafka's tools name no librdkafka version.
+        results.max_by_key(|result| !result.tool.librdkafka.is_empty())
     }
 }

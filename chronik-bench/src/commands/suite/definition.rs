@@ -1,39 +1,33 @@
 //! The definition of a suite: its targets and workloads.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{self, PathBuf};
 
 use chronik_local::contender::Kind;
 use clap::Parser;
 use serde::{Deserialize, Serialize};
 
-use crate::cli::{Cli, LoadArguments};
+use crate::cli::{Cli, LoadArguments, Mode, SuiteArguments};
 use crate::commands::run::{Part, parts};
 use crate::error::BenchError;
+use crate::plan::Plan;
 use crate::secrets;
+use crate::workload::SizeSpec;
 
 const BUILTIN: &str = "builtin:";
-const BUILTINS: [(&str, &str); 9] = [
-    ("smoke", include_str!("../../../suites/smoke.toml")),
-    ("modes", include_str!("../../../suites/modes.toml")),
-    ("baseline", include_str!("../../../suites/baseline.toml")),
-    ("fanout", include_str!("../../../suites/fanout.toml")),
-    ("cold-read", include_str!("../../../suites/cold-read.toml")),
-    ("txn", include_str!("../../../suites/txn.toml")),
-    (
-        "10k-partitions",
-        include_str!("../../../suites/10k-partitions.toml"),
-    ),
-    (
-        "cluster-vs-standalone",
-        include_str!("../../../suites/cluster-vs-standalone.toml"),
-    ),
-    (
-        "side-by-side",
-        include_str!("../../../suites/side-by-side.toml"),
-    ),
-];
+
+macro_rules! builtins {
+    ($($name:literal),+ $(,)?) => {
+        const BUILTINS: &[(&str, &str)] = &[$(($name, include_str!(concat!("../../../suites/", $name, ".toml")))),+];
+    };
+}
+
+builtins! {
+    "smoke", "modes", "baseline", "single", "cluster", "side-by-side", "builds", "topics", "clients",
+    "cluster-vs-standalone", "fanout", "cold-read", "txn", "10k-partitions",
+}
 
 /// Targets take turns; each of them runs all workloads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,6 +36,8 @@ pub(super) struct Suite {
     pub(super) name: String,
     /// A sentence or two for the report.
     pub(super) about: String,
+    /// Number of rounds, unless the command line gives one.
+    pub(super) rounds: Option<u32>,
     pub(super) targets: Vec<Target>,
     pub(super) workloads: Vec<Workload>,
 }
@@ -73,7 +69,28 @@ pub(super) struct Workload {
     /// A warm-up: run before the measured workloads and not reported.
     #[serde(default)]
     pub(super) warms_up: bool,
+    #[serde(default)]
+    pub(super) source: Source,
 }
+
+/// The program that generates a workload's load.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Source {
+    #[default]
+    ChronikBench,
+    /// Kafka's ProducerPerformance writes `--messages` records as fast as it can, with acks=all and otherwise default
+    /// settings; then ConsumerPerformance reads the topic.
+    KafkaTools,
+}
+
+/// The only options that apply to Kafka's tools.
+const KAFKA_TOOLS_OPTIONS: [&str; 4] = [
+    "--messages",
+    "--message-size",
+    "--partitions",
+    "--replication-factor",
+];
 
 impl Suite {
     /// Reads a suite from a file, or a built-in one.
@@ -82,12 +99,76 @@ impl Suite {
         let builtin = BUILTINS.iter().find(|(known, _)| *known == plain);
         let text = match builtin {
             Some((_, text)) => (*text).to_owned(),
-            None if name.starts_with(BUILTIN) => return Err(unknown(name)),
+            None if name.starts_with(BUILTIN) => {
+                let names = BUILTINS
+                    .iter()
+                    .map(|(known, _)| format!("{BUILTIN}{known}"));
+                return Err(unknown("suite", name, &names.collect::<Vec<_>>()));
+            }
             None => fs::read_to_string(name).map_err(BenchError::file("read", name))?,
         };
         let suite: Self =
             toml::from_str(&text).map_err(|wrong| BenchError::Usage(format!("{name}: {wrong}")))?;
         suite.checked()
+    }
+
+    /// Applies `--server`, `--set` and `--only`. The result is stored with the results, so `--resume` keeps them.
+    pub(super) fn with_overrides(mut self, arguments: &SuiteArguments) -> Result<Self, BenchError> {
+        for text in &arguments.server {
+            let (name, server) = text
+                .split_once('=')
+                .map_or((None, text.as_str()), |(name, server)| (Some(name), server));
+            // Brokers run in another working directory.
+            let server = path::absolute(server).map_err(BenchError::file("find", server))?;
+            match name {
+                Some(name) => self.target_mut(name)?.server = Some(server),
+                None => {
+                    for target in &mut self.targets {
+                        target.server.get_or_insert_with(|| server.clone());
+                    }
+                }
+            }
+        }
+        for text in &arguments.settings {
+            let fields = text
+                .split_once(':')
+                .and_then(|(name, rest)| Some((name, rest.split_once('=')?)));
+            let (name, (key, value)) = fields.ok_or_else(|| {
+                BenchError::Usage(format!("--set {text} is not TARGET:KEY=VALUE"))
+            })?;
+            self.target_mut(name)?
+                .settings
+                .insert(key.to_owned(), value.to_owned());
+        }
+        let names: Vec<&str> = self
+            .workloads
+            .iter()
+            .map(|workload| workload.name.as_str())
+            .collect();
+        if let Some(name) = arguments
+            .only
+            .iter()
+            .find(|name| !names.contains(&name.as_str()))
+        {
+            return Err(unknown("workload", name, &names));
+        }
+        if !arguments.only.is_empty() {
+            self.workloads
+                .retain(|workload| workload.warms_up || arguments.only.contains(&workload.name));
+        }
+        Ok(self)
+    }
+
+    fn target_mut(&mut self, name: &str) -> Result<&mut Target, BenchError> {
+        let names: Vec<&str> = self
+            .targets
+            .iter()
+            .map(|target| target.name.as_str())
+            .collect();
+        match names.iter().position(|known| *known == name) {
+            Some(index) => Ok(&mut self.targets[index]),
+            None => Err(unknown("target", name, &names)),
+        }
     }
 
     fn checked(self) -> Result<Self, BenchError> {
@@ -135,7 +216,39 @@ impl Suite {
 impl Workload {
     /// The loads of this workload; `number` gives it a topic of its own.
     pub(super) fn parts(&self, bootstrap: &str, number: usize) -> Result<Vec<Part>, BenchError> {
-        parts(&self.load(bootstrap, number)?)
+        let load = self.load(bootstrap, number)?;
+        if self.source == Source::ChronikBench {
+            return parts(&load);
+        }
+        let mut options = self
+            .arguments
+            .split_whitespace()
+            .filter(|word| word.starts_with('-'));
+        let is_fixed_size = matches!(load.message_size, SizeSpec::Fixed(_));
+        if load.messages.is_none()
+            || !is_fixed_size
+            || options.any(|option| !KAFKA_TOOLS_OPTIONS.contains(&option))
+        {
+            return Err(BenchError::Usage(format!(
+                "workload {}: kafka-tools needs --messages and a fixed size, and takes only {}",
+                self.name,
+                KAFKA_TOOLS_OPTIONS.join(", ")
+            )));
+        }
+        let part = |(name, mode)| {
+            let plan = Plan::of(&LoadArguments {
+                mode,
+                ..load.clone()
+            })?;
+            Ok(Part {
+                name: Some(name),
+                plan,
+            })
+        };
+        [("produce", Mode::Produce), ("consume", Mode::Consume)]
+            .into_iter()
+            .map(part)
+            .collect()
     }
 
     fn load(&self, bootstrap: &str, number: usize) -> Result<LoadArguments, BenchError> {
@@ -153,12 +266,11 @@ impl Workload {
     }
 }
 
-fn unknown(name: &str) -> BenchError {
-    let known: Vec<String> = BUILTINS
-        .iter()
-        .map(|(known, _)| format!("{BUILTIN}{known}"))
-        .collect();
-    BenchError::Usage(format!("{name} is none of {}", known.join(", ")))
+fn unknown(what: &str, name: &str, known: &[impl Borrow<str>]) -> BenchError {
+    BenchError::Usage(format!(
+        "unknown {what} {name}; choose one of {}",
+        known.join(", ")
+    ))
 }
 
 fn one() -> usize {
@@ -171,7 +283,7 @@ mod tests {
 
     #[test]
     fn the_builtin_suites_are_valid_down_to_their_arguments() {
-        for (name, _) in BUILTINS {
+        for &(name, _) in BUILTINS {
             let suite = Suite::read(&format!("{BUILTIN}{name}")).unwrap();
             assert_eq!(suite.name, name);
             assert!(!suite.reported().unwrap().is_empty());
@@ -183,6 +295,63 @@ mod tests {
         let suite = Suite::read("builtin:cold-read").unwrap();
         let names = suite.reported().unwrap();
         assert!(names.iter().any(|(name, _)| name.ends_with("-drain")));
+    }
+
+    #[test]
+    fn the_command_line_overrides_servers_settings_and_workloads() {
+        let suite = |options: &str| {
+            let line = format!("chronik-bench suite builtin:builds {options}");
+            let Some(crate::cli::Verb::Suite(arguments)) =
+                Cli::parse_from(line.split_whitespace()).verb
+            else {
+                panic!("not a suite command");
+            };
+            Suite::read("builtin:builds")
+                .unwrap()
+                .with_overrides(&arguments)
+        };
+        let found =
+            suite("--server base=/old --server /new --set candidate:a.b=c=d --only produce-100B")
+                .unwrap();
+        let [base, candidate] = &found.targets[..] else {
+            panic!("{found:?}");
+        };
+        assert_eq!(
+            [&base.server, &candidate.server],
+            [&Some("/old".into()), &Some("/new".into())]
+        );
+        assert_eq!(
+            (base.settings.len(), candidate.settings["a.b"].as_str()),
+            (0, "c=d")
+        );
+        assert_eq!(
+            (found.workloads.len(), found.reported().unwrap().len()),
+            (2, 1)
+        );
+        for wrong in ["--server other=/old", "--set base:key", "--only other"] {
+            assert!(suite(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn kafka_tools_reject_options_that_they_would_ignore() {
+        let parts = |arguments: &str| {
+            let workload = Workload {
+                name: "w".to_owned(),
+                arguments: arguments.to_owned(),
+                warms_up: false,
+                source: Source::KafkaTools,
+            };
+            workload.parts("localhost:1", 0)
+        };
+        assert_eq!(parts("--messages 1k --partitions 2").unwrap().len(), 2);
+        for wrong in [
+            "",
+            "--messages 1k --rate 5",
+            "--messages 1k --message-size 1..9",
+        ] {
+            assert!(parts(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]

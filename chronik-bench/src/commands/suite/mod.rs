@@ -2,18 +2,20 @@
 
 mod cells;
 mod definition;
+mod kafka_tools;
 mod report;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Instant;
 
 use chronik_local::contender::Contender;
 use chronik_local::{Cluster, checkout_commit, probe, target_dir};
 use serde::{Deserialize, Serialize};
 
 use self::cells::{Cells, Key};
-use self::definition::{Suite, Target};
+use self::definition::{Source, Suite, Target, Workload};
 use crate::cli::{OutputArguments, SuiteArguments};
 use crate::clock::{utc, utc_compact, wall_now};
 use crate::commands::run::run_plan;
@@ -25,6 +27,7 @@ use crate::signals::Signals;
 use crate::store::{read_json, write_json};
 
 const STATE: &str = "suite.json";
+const DEFAULT_ROUNDS: u32 = 3;
 
 /// State needed to resume a suite.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -37,6 +40,9 @@ struct State {
     suite: Suite,
     /// Loads that failed on a target, with the reason. They are not retried.
     failures: BTreeMap<String, String>,
+    /// For each target that the suite starts, the seconds until all nodes were ready on empty data, per start.
+    #[serde(default)]
+    startup_s: BTreeMap<String, Vec<f64>>,
 }
 
 /// A suite in progress.
@@ -78,7 +84,7 @@ pub(crate) fn run(arguments: &SuiteArguments, signals: &Signals) -> Result<Exit,
 }
 
 fn begin(arguments: &SuiteArguments, name: &str) -> Result<(PathBuf, State), BenchError> {
-    let suite = Suite::read(name)?;
+    let suite = Suite::read(name)?.with_overrides(arguments)?;
     let started = wall_now();
     let folder = format!("{}-{}", utc_compact(started), suite.name);
     let dir = arguments.output.out.join(folder);
@@ -86,10 +92,15 @@ fn begin(arguments: &SuiteArguments, name: &str) -> Result<(PathBuf, State), Ben
     let state = State {
         started_utc: utc(started),
         commit: checkout_commit().ok(),
-        rounds: arguments.rounds.max(1),
+        rounds: arguments
+            .rounds
+            .or(suite.rounds)
+            .unwrap_or(DEFAULT_ROUNDS)
+            .max(1),
         scale: arguments.scale,
         suite,
         failures: BTreeMap::new(),
+        startup_s: BTreeMap::new(),
     };
     write_json(&dir.join(STATE), &state)?;
     Ok((dir, state))
@@ -135,7 +146,11 @@ impl Session<'_> {
                 let key = Key::new(&part.name(&workload.name), &target.name, round);
                 let has_failed = self.state.failures.contains_key(&key.to_string());
                 if exit == Exit::Pass && !has_failed {
-                    exit = self.cell(&key, workload.warms_up, part.plan)?;
+                    if serving.cluster.is_some() {
+                        // Dirty pages left by a build or an earlier load would stall this load's fsyncs.
+                        rustix::fs::sync();
+                    }
+                    exit = self.cell(&key, workload, part.plan)?;
                 }
             }
         }
@@ -152,7 +167,8 @@ impl Session<'_> {
     }
 
     /// Runs one load. A target that fails under it is recorded, and the suite continues.
-    fn cell(&mut self, key: &Key, warms_up: bool, mut plan: Plan) -> Result<Exit, BenchError> {
+    fn cell(&mut self, key: &Key, workload: &Workload, mut plan: Plan) -> Result<Exit, BenchError> {
+        let warms_up = workload.warms_up;
         output::note(&format!("-- {key}"));
         plan.duration = plan.duration.mul_f64(self.state.scale);
         plan.messages = plan
@@ -163,7 +179,11 @@ impl Session<'_> {
             out: self.dir.join(if warms_up { "warm-ups" } else { "" }),
             ..self.arguments.output.clone()
         };
-        match run_plan(&plan, &output, Some(&key.target), self.signals) {
+        let outcome = match workload.source {
+            Source::ChronikBench => run_plan(&plan, &output, Some(&key.target), self.signals),
+            Source::KafkaTools => kafka_tools::run(&plan, &output, &key.target, self.signals),
+        };
+        match outcome {
             Ok(done) => {
                 if done.result.is_interrupted() {
                     return Ok(Exit::Interrupted);
@@ -192,7 +212,7 @@ impl Session<'_> {
         write_json(&self.dir.join(STATE), &self.state)
     }
 
-    fn start(&self, target: &Target, round: u32) -> Result<Serving, BenchError> {
+    fn start(&mut self, target: &Target, round: u32) -> Result<Serving, BenchError> {
         let (Some(kind), None) = (target.kind, &target.bootstrap) else {
             return Ok(Serving {
                 bootstrap: target.bootstrap.clone().unwrap_or_default(),
@@ -211,14 +231,18 @@ impl Session<'_> {
         fs::create_dir_all(&data).map_err(BenchError::file("make the folder", &data))?;
         // Brokers run in another working directory, so their data path must be absolute.
         let data = fs::canonicalize(&data).map_err(BenchError::file("find", &data))?;
-        let server = target.server.clone().or(self.arguments.server.clone());
+        let server = target.server.clone();
         let server = server.unwrap_or_else(|| target_dir().join("release/chronik-server"));
         let contender = Contender {
             kind,
             nodes: target.nodes,
         };
         let mut cluster = contender.spawn(&server, &data, &target.settings)?;
+        let spawned = Instant::now();
         self.await_ready(&mut cluster)?;
+        let starts = self.state.startup_s.entry(target.name.clone()).or_default();
+        starts.push(spawned.elapsed().as_secs_f64());
+        write_json(&self.dir.join(STATE), &self.state)?;
         Ok(Serving {
             bootstrap: cluster.bootstrap(),
             cluster: Some((cluster, data)),

@@ -28,7 +28,7 @@ struct Metric {
     of: fn(&BenchResult) -> Option<f64>,
 }
 
-const METRICS: [Metric; 4] = [
+const METRICS: [Metric; 5] = [
     Metric {
         name: "msg/s",
         is_more_better: true,
@@ -43,6 +43,16 @@ const METRICS: [Metric; 4] = [
         name: "brokers' CPU s/GB",
         is_more_better: false,
         of: |result| Some(sum(result, |broker| broker.cpu_s_per_gb)).filter(|sum| *sum > 0.0),
+    },
+    // A shared machine changes speed from minute to minute, but for brokers and client alike.
+    Metric {
+        name: "brokers' CPU / client's",
+        is_more_better: false,
+        of: |result| {
+            let client = result.generator()?.cpu_s_per_gb?;
+            Some(sum(result, |broker| broker.cpu_s_per_gb) / client)
+                .filter(|ratio| ratio.is_normal())
+        },
     },
     Metric {
         name: "brokers' RSS",
@@ -138,8 +148,15 @@ fn lead(state: &State, cells: &Cells) -> Vec<String> {
             "{}, {} cores, Linux {}",
             machine.cpu, machine.cores, machine.kernel
         ));
-        facts.push(format!("librdkafka {}", first.tool.librdkafka));
+        if !first.tool.librdkafka.is_empty() {
+            facts.push(format!("librdkafka {}", first.tool.librdkafka));
+        }
     }
+    facts.extend(
+        cells
+            .max_steal()
+            .map(|share| format!("CPU steal up to {:.0} %", share * 100.0)),
+    );
     let has_kafka = |target: &Target| target.kind == Some(Kind::Kafka);
     if state.suite.targets.iter().any(has_kafka) {
         facts.push(format!("Apache Kafka {}", kafka::VERSION));
@@ -148,14 +165,25 @@ fn lead(state: &State, cells: &Cells) -> Vec<String> {
         1.0 => String::new(),
         scale => format!(" Windows are scaled by {scale}."),
     };
-    vec![
+    let mut lead = vec![
         state.suite.about.clone(),
         format!("{}.{scale}", facts.join("; ")),
         format!(
-            "Medians over {} rounds; generator and brokers share the machine if it says so in the audits of the runs. Processor time, memory and disk are of all brokers together, per 10^9 payload bytes.",
+            "Medians over {} rounds. CPU, memory and disk figures are sums over all brokers; a GB is 10^9 payload bytes.",
             state.rounds
         ),
-    ]
+    ];
+    let starts = state.startup_s.iter();
+    let starts: Vec<String> = starts
+        .map(|(target, seconds)| format!("{target} {:.2} s", stats::median(seconds)))
+        .collect();
+    if !starts.is_empty() {
+        lead.push(format!(
+            "Startup until all nodes are ready: {}.",
+            starts.join(", ")
+        ));
+    }
+    lead
 }
 
 /// Ratios of each target to the first target with the same number of nodes.
@@ -164,8 +192,8 @@ fn overview(
     cells: &Cells,
     reported: &[(String, &super::definition::Workload)],
 ) -> Table {
-    let [rate, p99, cpu, memory] = METRICS.map(|metric| metric.name);
-    let mut table = Table::new(["ratios", "", rate, p99, cpu, memory]);
+    let [rate, p99, cpu, relative_cpu, memory] = METRICS.map(|metric| metric.name);
+    let mut table = Table::new(["ratios", "", rate, p99, cpu, relative_cpu, memory]);
     for (workload, _) in reported {
         for (target, base) in pairs(&state.suite.targets) {
             let base_results = cells.of(workload, &base.name, state.rounds);
@@ -173,10 +201,10 @@ fn overview(
             if base_results.is_empty() || results.is_empty() {
                 continue;
             }
-            let [rate, p99, cpu, memory] =
+            let [rate, p99, cpu, relative_cpu, memory] =
                 METRICS.map(|metric| metric.ratio(&base_results, &results));
             let who = format!("{} over {}", target.name, base.name);
-            table.row([workload.clone(), who, rate, p99, cpu, memory]);
+            table.row([workload.clone(), who, rate, p99, cpu, relative_cpu, memory]);
         }
     }
     table
@@ -235,9 +263,12 @@ fn table(state: &State, cells: &Cells, workload: &str) -> Table {
         "p99",
         "p99.9",
         "max",
+        "cores",
         "CPU s/GB",
+        "client CPU s/GB",
         "RSS MB",
         "disk MB/s",
+        "disk / payload",
         "failed",
     ]);
     for target in &state.suite.targets {
@@ -282,11 +313,19 @@ fn table(state: &State, cells: &Cells, workload: &str) -> Table {
             timed(|found| found.p999),
             timed(|found| found.max),
             number(median(&|result| {
+                Some(sum(result, |broker| Some(broker.cores_used)))
+            })),
+            number(median(&|result| {
                 Some(sum(result, |broker| broker.cpu_s_per_gb))
             })),
+            number(median(&|result| result.generator()?.cpu_s_per_gb)),
             resident.map_or("-".to_owned(), grouped),
             number(median(&|result| {
                 Some(sum(result, |broker| broker.disk_written_mb_per_second))
+            })),
+            number(median(&|result| {
+                let disk = sum(result, |broker| broker.disk_written_mb_per_second);
+                Some(disk / result.throughput.payload_mb_per_second)
             })),
             failed.to_string(),
         ]);

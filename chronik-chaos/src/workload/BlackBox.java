@@ -1,0 +1,26 @@
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.util.HexFormat;
+import java.util.Map;
+import org.apache.kafka.clients.producer.KafkaProducer;
+import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.serialization.ByteArraySerializer;
+
+/** A Java producer with default settings: {@code BlackBox BOOTSTRAP TOPIC}, with the protocol of black_box.py. */
+public final class BlackBox {
+    public static void main(String[] arguments) throws IOException {
+        Map<String, Object> settings = Map.of("bootstrap.servers", arguments[0]);
+        BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
+        try (var producer = new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer())) {
+            for (String line = input.readLine(); line != null; line = input.readLine()) {
+                String[] fields = line.split(" ");
+                byte[] payload = HexFormat.of().parseHex(fields[2]);
+                producer.send(
+                        new ProducerRecord<>(arguments[1], Integer.parseInt(fields[1]), null, payload),
+                        (metadata, error) -> System.out.println(fields[0]
+                                + (error == null ? " ok " + metadata.offset() : " error " + error.getClass().getName())));
+            }
+        }
+    }
+}

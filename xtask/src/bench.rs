@@ -1,0 +1,87 @@
+//! Builds the release binaries that a benchmark needs, and runs it.
+
+use std::process::Command;
+
+use chronik_local::target_dir;
+use clap::{Args, ValueEnum};
+
+use crate::error::XtaskError;
+use crate::{Outcome, step};
+
+#[derive(Args)]
+pub(crate) struct Options {
+    benchmark: Benchmark,
+    /// Passed on to `chronik-bench suite`, `chronik-chaos compare` or the cargo benchmark
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    arguments: Vec<String>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Benchmark {
+    /// Three nodes against three nodes of Apache Kafka, loaded by Kafka's own tools
+    Cluster,
+    /// One node against one node of Apache Kafka, loaded by Kafka's own tools
+    Single,
+    /// Every kind of load against Apache Kafka, on one node and on three
+    SideBySide,
+    /// Two server builds or settings on three nodes: `--server base=PATH`, `--set candidate:KEY=VALUE`
+    Builds,
+    /// Topic creation time and the cost of 1,500 idle partitions
+    Topics,
+    /// The CPU cost of chronik-bench against that of Kafka's producer tool
+    Clients,
+    /// The longest write pause of librdkafka and Java producers when a leader fails, against Apache Kafka
+    Failover,
+    /// The write-ahead log against a plain buffered append
+    Wal,
+    /// The connections between nodes, with requests alongside bulk traffic
+    Peer,
+}
+
+pub(crate) fn run(options: &Options) -> Outcome {
+    let extra = &options.arguments;
+    let suite = |name: &str| {
+        // A resumed suite is read from its results folder.
+        let name = (!has_flag(extra, "--resume")).then(|| format!("builtin:{name}"));
+        let arguments = ["suite"].into_iter().chain(name.as_deref());
+        release_tool("chronik-bench", &arguments.collect::<Vec<_>>(), extra)
+    };
+    let mut command = match options.benchmark {
+        Benchmark::Cluster => suite("cluster")?,
+        Benchmark::Single => suite("single")?,
+        Benchmark::SideBySide => suite("side-by-side")?,
+        Benchmark::Builds => suite("builds")?,
+        Benchmark::Topics => suite("topics")?,
+        Benchmark::Clients => suite("clients")?,
+        Benchmark::Failover => {
+            release_tool("chronik-chaos", &["compare", "--suite", "failover"], extra)?
+        }
+        Benchmark::Wal => cargo_bench("chronik-wal", "wal"),
+        Benchmark::Peer => cargo_bench("chronik-server", "peer"),
+    };
+    step::run("benchmark", command.args(extra))
+}
+
+/// Builds the server too; both tools find it in the build directory. Results go to `target/bench` by default.
+fn release_tool(
+    program: &str,
+    arguments: &[&str],
+    extra: &[String],
+) -> Result<Command, XtaskError> {
+    step::release("chronik-server")?;
+    let mut command = Command::new(step::release(program)?);
+    command.args(arguments);
+    if !has_flag(extra, "--out") {
+        command.arg("--out").arg(target_dir().join("bench"));
+    }
+    Ok(command)
+}
+
+fn cargo_bench(package: &str, name: &str) -> Command {
+    step::cargo(&["bench", "-p", package, "--bench", name, "--locked", "--"])
+}
+
+fn has_flag(arguments: &[String], flag: &str) -> bool {
+    let mut names = arguments.iter().map(|argument| argument.split('=').next());
+    names.any(|name| name == Some(flag))
+}
