@@ -68,7 +68,7 @@ fn main() -> Result<ExitCode, Failure> {
     }
     println!();
     println!(
-        "CPU: user and system time of this whole process, pre-writing, sealing and checkpoints included."
+        "CPU: user and system time of this whole process, preallocation, sealing and checkpoints included."
     );
     println!(
         "*    and that of all kernel threads until the data is on disk, so with write-back and journal,"
@@ -87,14 +87,14 @@ fn verdict(medians: &[Sample]) -> ExitCode {
     let share = medians[0].with_kernel_s_per_gb / medians[Mode::UNSYNCED].with_kernel_s_per_gb;
     let cheap = cost <= CPU_S_PER_GB_MAX;
     let cheaper = share <= UNSYNCED_SHARE_MAX;
-    let word = |met| if met { "met" } else { "NOT MET" };
+    let label = |met| if met { "met" } else { "NOT MET" };
     println!(
         "required: at most {CPU_S_PER_GB_MAX} CPU s/GB at 1 MiB commits: {cost:.3} ({})",
-        word(cheap)
+        label(cheap)
     );
     println!(
         "required: at most {UNSYNCED_SHARE_MAX} of the unsynced append's CPU: {share:.2} ({})",
-        word(cheaper)
+        label(cheaper)
     );
     if cheap && cheaper {
         ExitCode::SUCCESS
@@ -291,7 +291,7 @@ fn ns_on_cpu(thread: &Path) -> Option<u64> {
 struct BenchLog {
     writer: Writer<u64>,
     index: Index,
-    notices: Receiver<WalEvent<u64>>,
+    events: Receiver<WalEvent<u64>>,
     body: Bytes,
     next_index: u64,
     last_token: u64,
@@ -310,12 +310,12 @@ const GROUP: u64 = 1;
 impl BenchLog {
     fn open(dir: &Path) -> Result<Self, Failure> {
         let options = Options {
-            pool_segments: 3,
+            preallocated_segments: 3,
             ..Options::new(dir, [0; 16])
         };
-        let wanted = options.pool_segments as u64;
+        let wanted = options.preallocated_segments as u64;
         let recovered = chronik_wal::open(options, &mut Nothing)?;
-        let (sink, notices) = sync_channel(4096);
+        let (sink, events) = sync_channel(4096);
         let (writer, _reader, mut index) = recovered.start(move |event| {
             // The receiver is gone once the bench has finished.
             let _ = sink.send(event);
@@ -324,7 +324,7 @@ impl BenchLog {
         let started = Instant::now();
         while writer.stats().pool < wanted {
             if started.elapsed() > Duration::from_secs(120) {
-                return Err("no segment was pre-written in two minutes".into());
+                return Err("no segment was preallocated in two minutes".into());
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -337,7 +337,7 @@ impl BenchLog {
         let mut log = Self {
             writer,
             index,
-            notices,
+            events,
             body,
             next_index: 1,
             last_token: 0,
@@ -375,7 +375,7 @@ impl BenchLog {
     fn commit(&mut self, records: Vec<Record>) -> Result<(), Failure> {
         let token = self.submit(records)?;
         loop {
-            match self.notices.recv()? {
+            match self.events.recv()? {
                 WalEvent::Durable(tasks) => {
                     let done = tasks.iter().any(|task| task.token == token);
                     for (group, row) in tasks.into_iter().flat_map(|task| task.rows) {
@@ -385,7 +385,7 @@ impl BenchLog {
                         return Ok(());
                     }
                 }
-                WalEvent::Segment(change) => self.follow(change)?,
+                WalEvent::Segment(change) => self.on_segment_change(change)?,
                 WalEvent::Checkpointed { .. } | WalEvent::Rewritten { .. } => {}
                 WalEvent::Damaged { damage, .. } => return Err(damage.into()),
                 WalEvent::Failed(error) => return Err(error.into()),
@@ -398,12 +398,12 @@ impl BenchLog {
         let token = self.last_token;
         self.writer
             .submit(vec![Task { records, token }])
-            .map_err(|refused| refused.reason)?;
+            .map_err(|rejected| rejected.reason)?;
         Ok(token)
     }
 
     /// At every roll old entries are trimmed, and a checkpoint releases their segments.
-    fn follow(&mut self, change: SegmentChange) -> Result<(), Failure> {
+    fn on_segment_change(&mut self, change: SegmentChange) -> Result<(), Failure> {
         let rolled = matches!(change, SegmentChange::Opened(_));
         self.index.apply(change);
         let retention = Retention {
@@ -427,7 +427,7 @@ impl BenchLog {
             self.submit(vec![record])?;
             self.writer
                 .checkpoint(Vec::new())
-                .map_err(|refused| refused.reason)?;
+                .map_err(|rejected| rejected.reason)?;
         }
         Ok(())
     }

@@ -42,7 +42,9 @@ pub enum OpenError {
     },
     #[error("{} belongs to another node", path.display())]
     ForeignNode { path: PathBuf },
-    #[error("group {group:#x} misses entries {first}..={last}: a segment file is gone or damaged")]
+    #[error(
+        "entries {first}..={last} of Raft group {group:#x} are missing: a segment file is missing or damaged"
+    )]
     MissingEntries {
         group: GroupUid,
         first: u64,
@@ -64,12 +66,12 @@ pub enum WalError {
         #[source]
         source: io::Error,
     },
-    #[error("record of unknown group {group:#x}: it was never created or already destroyed")]
+    #[error("record of unknown Raft group {group:#x}: it was never created or already destroyed")]
     UnknownGroup { group: GroupUid },
-    #[error("group {group:#x}: index {index} or its offset is beyond 2^62")]
+    #[error("Raft group {group:#x}: index {index} or its offset is beyond 2^62")]
     OutOfRange { group: GroupUid, index: u64 },
     #[error(
-        "group {group:#x}: index {index} does not follow {last_index} (trimmed at {trim_index})"
+        "Raft group {group:#x}: index {index} does not follow {last_index} (trimmed at {trim_index})"
     )]
     Gap {
         group: GroupUid,
@@ -106,7 +108,7 @@ pub struct Damage {
 
 /// Why tasks were rejected; they are returned unchanged.
 #[derive(thiserror::Error)]
-#[error("the log did not take the tasks: {reason}")]
+#[error("the WAL rejected the tasks: {reason}")]
 pub struct Rejected<V> {
     pub reason: RejectReason,
     pub returned: V,

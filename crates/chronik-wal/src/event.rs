@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use crate::error::{Damage, WalError};
+use crate::format::index_file::RowRange;
+use crate::format::segment::Segment;
 use crate::record::{Durable, GroupUid};
-use crate::sealed::Place;
-use crate::segment::Segment;
 
 /// An event of the log. The sink is called on the WAL thread and must not block.
 #[derive(Debug)]
@@ -35,12 +35,15 @@ pub enum SegmentChange {
     /// moment for a checkpoint.
     Opened(Arc<Segment>),
     /// The segment's rows are now in its index file.
-    Sealed { segment: u64, places: Arc<[Place]> },
+    Sealed {
+        segment: u64,
+        ranges: Arc<[RowRange]>,
+    },
     /// Live rows of `sources` were copied into `target`.
     Moved {
         target: Arc<Segment>,
         sources: Vec<u64>,
-        places: Arc<[Place]>,
+        ranges: Arc<[RowRange]>,
     },
     /// The segment holds no live entries and is about to be reused.
     Recycled { segment: u64 },

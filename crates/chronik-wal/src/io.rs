@@ -13,8 +13,8 @@ use rustix::fs::{Advice, FallocateFlags, OFlags};
 use crate::limits::BLOCK_BYTES;
 
 /// How long `open` is retried on EMFILE or ENFILE.
-const FILES_PATIENCE: Duration = Duration::from_secs(30);
-const FILES_RETRY: Duration = Duration::from_millis(20);
+const EMFILE_TIMEOUT: Duration = Duration::from_secs(30);
+const EMFILE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Rounds up to whole blocks.
 pub(crate) const fn blocks_up(bytes: usize) -> usize {
@@ -78,17 +78,17 @@ pub(crate) fn open_write(path: &Path, direct: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true);
     options.custom_flags(flags.cast_signed());
-    patiently(|| options.open(path))
+    retry_on_emfile(|| options.open(path))
 }
 
 /// Opens a file needed for writing, retrying on EMFILE or ENFILE. Running out of descriptors says nothing about the
 /// disk: failing the log for it would take the node down only because many clients connected at once.
-fn patiently(open: impl Fn() -> io::Result<File>) -> io::Result<File> {
+fn retry_on_emfile(open: impl Fn() -> io::Result<File>) -> io::Result<File> {
     let begun = Instant::now();
     loop {
         match open() {
-            Err(error) if has_no_files_left(&error) && begun.elapsed() < FILES_PATIENCE => {
-                thread::sleep(FILES_RETRY);
+            Err(error) if is_out_of_descriptors(&error) && begun.elapsed() < EMFILE_TIMEOUT => {
+                thread::sleep(EMFILE_RETRY_DELAY);
             }
             opened => return opened,
         }
@@ -107,7 +107,7 @@ pub(crate) fn open_read(path: &Path, direct: bool) -> io::Result<File> {
 fn create(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true);
-    patiently(|| options.open(path))
+    retry_on_emfile(|| options.open(path))
 }
 
 /// Creates a file of `bytes` whose blocks are reserved.
@@ -138,7 +138,7 @@ pub(crate) fn probe_direct(directory: &Path) -> bool {
 
 /// Fsyncs a directory, making its entries durable.
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
-    patiently(|| File::open(directory))?.sync_all()
+    retry_on_emfile(|| File::open(directory))?.sync_all()
 }
 
 /// Writes a whole file under a temporary name, and renames it into place once it is durable.
@@ -181,7 +181,7 @@ pub(crate) fn is_disk_full(error: &io::Error) -> bool {
 }
 
 /// Whether an error says that this process, or the machine, has too many files open.
-pub(crate) fn has_no_files_left(error: &io::Error) -> bool {
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     use rustix::io::Errno;
     matches!(
         Errno::from_io_error(error),
@@ -209,18 +209,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_many_open_files_pass_and_a_broken_disk_does_not() {
-        let asked = Cell::new(0);
+    fn emfile_is_retried_and_eio_is_not() {
+        let attempts = Cell::new(0);
         let open = |error: Errno| {
-            asked.set(asked.get() + 1);
-            match asked.get() {
+            attempts.set(attempts.get() + 1);
+            match attempts.get() {
                 1 | 2 => Err(error.into()),
                 _ => File::open("/dev/null"),
             }
         };
-        assert!(patiently(|| open(Errno::MFILE)).is_ok());
-        assert_eq!(asked.take(), 3);
-        assert!(patiently(|| open(Errno::IO)).is_err());
-        assert_eq!(asked.get(), 1);
+        assert!(retry_on_emfile(|| open(Errno::MFILE)).is_ok());
+        assert_eq!(attempts.take(), 3);
+        assert!(retry_on_emfile(|| open(Errno::IO)).is_err());
+        assert_eq!(attempts.get(), 1);
     }
 }

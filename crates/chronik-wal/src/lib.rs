@@ -24,14 +24,11 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `frame`, `segment`, `sealed`, `checkpoint` | on-disk formats: frames and records, segment headers, index files, group states |
-//! | `appender` | the WAL thread: frames, fsyncs, rolls; the only thread that appends |
-//! | `helper`, `jobs`, `pool`, `demand`, `defrag`, `rewrite` | the low-priority thread: preallocation, sealing, checkpoints, recycling, and sorted copies, verbatim or filtered by the owner |
-//! | `ledger` | every group's latest state, and the live entries of each segment |
-//! | `index`, `plan`, `cursor` | the owner's side: rows and spans, and selecting those to read |
-//! | `reader`, `window`, `convoy` | blocking reads, the block cache with prefetching, and read sessions that keep a client's groups close enough to share it |
-//! | `open_files` | the bounded cache of file descriptors for reads |
-//! | `recovery`, `scan` | rebuilding the ledger and the index from files; torn writes and damage |
+//! | `format` | on-disk formats: frames and records, segment headers, index files, the checkpoint |
+//! | `write` | the WAL thread, the only one that appends: frames, fsyncs, rolls; the manifest of live entries |
+//! | `read` | the owner's index, read plans, blocking reads, the block cache with prefetching, read sessions |
+//! | `maintenance` | the low-priority thread: preallocation, sealing, checkpoints, recycling, defragmentation, rewrites |
+//! | `recovery` | rebuilding the manifest and the index from files; torn writes and damage |
 //!
 //! # What the owner must guarantee
 //!
@@ -40,7 +37,7 @@
 //! - An entry's index is at most one above the group's last; a later record of an index replaces it and everything
 //!   above it.
 //! - [`Index::reset`], [`Index::trim`] and [`Index::remove`] are called once the corresponding records are durable;
-//!   rows and segment changes are applied in the order of the notices.
+//!   rows and segment changes are applied in the order of the events.
 //! - After [`WalEvent::Failed`] the process stops. The kernel may report a lost write only once, so a retry could
 //!   acknowledge lost data.
 //! - Retriable writes stay within [`Writer::writable_bytes`]: the rest of the space is for trimming, without which
@@ -53,50 +50,33 @@
 //! ones. Every file in `wal/` has a valid first page: a spare gets its header and an fsync before it is renamed into
 //! place.
 
-mod appender;
-mod block_cache;
-mod checkpoint;
-mod cursor;
-mod defrag;
 mod error;
 mod event;
-mod frame;
-mod index;
+mod format;
 mod io;
-mod jobs;
 mod limits;
 mod maintenance;
-mod manifest;
-mod open_files;
 mod options;
-mod plan;
-mod pool;
-mod preallocation_rate;
-mod read_session;
-mod reader;
+mod read;
 mod record;
 mod recovery;
-mod rewrite;
-mod scan;
-mod sealed;
-mod segment;
 mod stats;
-mod writer;
+mod write;
 
-pub use block_cache::Prefetch;
 pub use error::{Damage, OpenError, ReadError, RejectReason, Rejected, WalError};
 pub use event::{SegmentChange, WalEvent};
-pub use index::{Extent, From, Index, Retention, SealedPiece};
+pub use format::index_file::RowRange;
+pub use format::segment::Segment;
+pub use maintenance::rewrite::{Rewrite, RewriteRequest, Rewritten};
 pub use options::{IoMode, Options};
-pub use plan::Plan;
-pub use read_session::ReadSession;
-pub use reader::{Reader, StoredEntry};
+pub use read::block_cache::Prefetch;
+pub use read::index::{Extent, From, Index, Retention, SealedPiece};
+pub use read::plan::Plan;
+pub use read::reader::{Reader, StoredEntry};
+pub use read::session::ReadSession;
 pub use record::{Durable, GroupUid, Kind, Record, Row, Task, Trim, flags};
 pub use recovery::{Recovered, RecoveredGroup, Visitor, open};
 #[doc(hidden)]
 pub use recovery::{fuzz_script, fuzz_segment};
-pub use rewrite::{Rewrite, RewriteRequest, Rewritten};
-pub use sealed::Place;
-pub use segment::Segment;
 pub use stats::Stats;
-pub use writer::Writer;
+pub use write::writer::Writer;

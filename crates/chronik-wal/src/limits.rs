@@ -10,10 +10,10 @@ pub(crate) const SORTED_BIT: u32 = 1 << 31;
 /// How many submits and checkpoints may wait for the WAL thread.
 pub(crate) const QUEUE_COMMANDS: usize = 1024;
 
-/// How many jobs may be queued for the helper before the WAL thread keeps them in its own backlog.
+/// How many jobs may be queued for the maintenance thread before the WAL thread keeps them in its own backlog.
 pub(crate) const QUEUE_JOBS: usize = 256;
 
-/// How many reports of the helper may wait for the WAL thread.
+/// How many reports of the maintenance thread may wait for the WAL thread.
 pub(crate) const QUEUE_REPORTS: usize = 256;
 
 /// Maximum bytes of tasks that the WAL thread takes from its queue before it writes.
@@ -28,9 +28,9 @@ pub(crate) const LINGER_PAUSE_FRAMES: u32 = 15;
 /// Retry interval while the disk is full.
 pub(crate) const DISK_FULL_RETRY_MS: u64 = 200;
 
-/// The helper's maximum write size, and its rate limits. Preallocation runs faster while the log itself grows faster.
-pub(crate) const HELPER_STEP_BYTES: usize = 2 << 20;
-pub(crate) const PREWRITE_BYTES_PER_S: u64 = 64 << 20;
+/// The maintenance thread's maximum write size, and its rate limits. Preallocation runs faster while the log itself grows faster.
+pub(crate) const MAINTENANCE_STEP_BYTES: usize = 2 << 20;
+pub(crate) const PREALLOCATION_BYTES_PER_S: u64 = 64 << 20;
 pub(crate) const DEFRAG_BYTES_PER_S: u64 = 20 << 20;
 
 /// Entries that are this close in one segment are read together.
@@ -65,4 +65,4 @@ pub(crate) const WINDOW_BYTES: usize = 2 << 20;
 const _: () = assert!(READ_MAX_BYTES > READ_GAP_BYTES);
 // The longest read fits a window, wherever in its blocks it starts and ends.
 const _: () = assert!(WINDOW_BYTES >= READ_MAX_BYTES as usize + 2 * BLOCK_BYTES);
-const _: () = assert!(HELPER_STEP_BYTES.is_multiple_of(BLOCK_BYTES));
+const _: () = assert!(MAINTENANCE_STEP_BYTES.is_multiple_of(BLOCK_BYTES));

@@ -27,8 +27,8 @@ pub struct Options {
     /// Length of new segment files, a multiple of 4 KiB. Existing segments keep theirs, and a
     /// record that is longer gets a segment of its own.
     pub segment_bytes: u64,
-    /// Number of preallocated segments that the helper keeps ready.
-    pub pool_segments: usize,
+    /// Number of preallocated segments that the maintenance thread keeps ready.
+    pub preallocated_segments: usize,
     /// How segments are written.
     pub io: IoMode,
     /// Longest frame that is made of more than one record, a multiple of 4 KiB.
@@ -50,7 +50,7 @@ impl Options {
             dir: dir.into(),
             node_uuid,
             segment_bytes: 128 << 20,
-            pool_segments: 2,
+            preallocated_segments: 2,
             io: IoMode::Auto,
             frame_max: 4 << 20,
             read_bytes: 40 << 20,

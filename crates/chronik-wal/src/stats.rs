@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::preallocation_rate::Written;
+use crate::maintenance::preallocation_rate::Written;
 
 /// A snapshot of the counters.
 #[derive(Debug, Clone, Default)]
@@ -60,10 +60,10 @@ pub(crate) struct Counters {
     pub(crate) durable_lsn: AtomicU64,
     pub(crate) checkpoint_lsn: AtomicU64,
     /// Bytes that the log can still write without touching its reserve.
-    pub(crate) room_bytes: AtomicU64,
+    pub(crate) free_space_bytes: AtomicU64,
     /// Bytes submitted and not yet written.
     queued_bytes: AtomicU64,
-    /// Only the helper changes it.
+    /// Only the maintenance thread changes it.
     disk_full: AtomicBool,
     wants_checkpoint: AtomicBool,
     /// Set before the close command is sent, so that a full queue cannot keep the WAL thread from exiting.
@@ -90,7 +90,7 @@ impl Default for Counters {
             defragmented_bytes: AtomicU64::default(),
             durable_lsn: AtomicU64::default(),
             checkpoint_lsn: AtomicU64::default(),
-            room_bytes: AtomicU64::default(),
+            free_space_bytes: AtomicU64::default(),
             queued_bytes: AtomicU64::default(),
             disk_full: AtomicBool::default(),
             // The previous process may have stopped before it had freed everything.
@@ -163,9 +163,9 @@ impl Counters {
         self.queued_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn unclaimed_room(&self) -> u64 {
+    pub(crate) fn unclaimed_space(&self) -> u64 {
         let queued = self.queued_bytes.load(Ordering::Relaxed);
-        self.room_bytes
+        self.free_space_bytes
             .load(Ordering::Relaxed)
             .saturating_sub(queued)
     }

@@ -6,27 +6,27 @@ use std::path::{Path, PathBuf};
 
 use super::{corrupt, io_error};
 use crate::error::OpenError;
+use crate::format::index_file::Directory;
+use crate::format::segment::{Layout, SegmentHeader, rows_path};
 use crate::io::open_read;
 use crate::limits::{BLOCK_BYTES, SORTED_BIT};
-use crate::maintenance::remove_if_there;
+use crate::maintenance::remove_if_exists;
 use crate::options::Options;
-use crate::sealed::Directory;
-use crate::segment::{Layout, SegmentHeader, rows_path};
 
 /// A segment file as found on disk.
-pub(super) struct Found {
+pub(super) struct SegmentFile {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
     pub(super) directory: Option<Directory>,
 }
 
 /// The files of both namespaces, each by number.
-pub(super) struct FoundFiles {
-    pub(super) log: Vec<Found>,
-    pub(super) sorted: Vec<Found>,
+pub(super) struct SegmentFiles {
+    pub(super) log: Vec<SegmentFile>,
+    pub(super) sorted: Vec<SegmentFile>,
 }
 
-pub(super) fn list_segments(layout: &Layout, options: &Options) -> Result<FoundFiles, OpenError> {
+pub(super) fn list_segments(layout: &Layout, options: &Options) -> Result<SegmentFiles, OpenError> {
     let log = list_directory(&layout.log, options)?;
     let sorted = list_directory(&layout.sorted, options)?;
     for found in &log {
@@ -34,7 +34,7 @@ pub(super) fn list_segments(layout: &Layout, options: &Options) -> Result<FoundF
             return Err(corrupt(
                 &found.path,
                 0,
-                "the segment's number is not its name",
+                "the segment number does not match the file name",
             ));
         }
     }
@@ -47,20 +47,20 @@ pub(super) fn list_segments(layout: &Layout, options: &Options) -> Result<FoundF
             ));
         }
     }
-    Ok(FoundFiles { log, sorted })
+    Ok(SegmentFiles { log, sorted })
 }
 
-fn list_directory(directory: &Path, options: &Options) -> Result<Vec<Found>, OpenError> {
+fn list_directory(directory: &Path, options: &Options) -> Result<Vec<SegmentFile>, OpenError> {
     let failed = |source| io_error("read", directory, source);
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         match path.extension().and_then(|extension| extension.to_str()) {
-            Some("seg") => found.push(look_at_segment(path, options)?),
+            Some("seg") => found.push(read_segment_file(path, options)?),
             // Unfinished files left by the previous process.
-            Some("tmp" | "part") => remove_if_there(&path).map_err(failed)?,
+            Some("tmp" | "part") => remove_if_exists(&path).map_err(failed)?,
             Some("idx") if !path.with_extension("seg").exists() => {
-                remove_if_there(&path).map_err(failed)?
+                remove_if_exists(&path).map_err(failed)?
             }
             _ => {}
         }
@@ -69,7 +69,7 @@ fn list_directory(directory: &Path, options: &Options) -> Result<Vec<Found>, Ope
     Ok(found)
 }
 
-fn look_at_segment(path: PathBuf, options: &Options) -> Result<Found, OpenError> {
+fn read_segment_file(path: PathBuf, options: &Options) -> Result<SegmentFile, OpenError> {
     let failed = |source| io_error("read", &path, source);
     let file = open_read(&path, false).map_err(failed)?;
     let mut page = vec![0; BLOCK_BYTES];
@@ -103,7 +103,7 @@ fn look_at_segment(path: PathBuf, options: &Options) -> Result<Found, OpenError>
     };
     let directory =
         directory.filter(|found| found.number == header.number && found.salt == header.salt);
-    Ok(Found {
+    Ok(SegmentFile {
         path,
         header,
         directory,

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::Visitor;
-use super::files::Found;
+use super::files::SegmentFile;
 use super::replay::Replay;
-use crate::checkpoint::Checkpoint;
-use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, RecordHeader, write_record};
+use super::scan::Scan;
+use crate::format::checkpoint::Checkpoint;
+use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader, RecordHeader, write_record};
+use crate::format::segment::SegmentHeader;
 use crate::limits::BLOCK_BYTES;
 use crate::record::{GroupUid, Kind, Record, Row};
-use crate::scan::Scan;
-use crate::segment::SegmentHeader;
 
 /// This many records of a script always fit into a block, whatever their contents.
 const RECORDS_PER_FRAME: usize = 4;
@@ -44,7 +44,7 @@ pub fn fuzz_segment(bytes: &[u8]) -> usize {
         Ok(())
     };
     let mut scan = Scan::new(&mut read, header.salt, whole as u64);
-    let found = Found {
+    let found = SegmentFile {
         path: PathBuf::from("fuzz.seg"),
         header,
         directory: None,
@@ -69,8 +69,8 @@ pub fn fuzz_script(script: &[u8]) -> usize {
         .map(|frame| frame.iter().filter_map(record_of).collect())
         .collect();
     let mut bytes = segment_of(1, &frames);
-    let place = usize::from(u16::from_be_bytes([high, low])) % bytes.len();
-    bytes[place] ^= flipped;
+    let position = usize::from(u16::from_be_bytes([high, low])) % bytes.len();
+    bytes[position] ^= flipped;
     fuzz_segment(&bytes)
 }
 
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_gets_as_far_as_entries_unless_they_are_damaged() {
+    fn a_script_yields_entries_unless_they_are_damaged() {
         let create = [Kind::GroupCreate as u8, 1, 0, 0, 0, 0, 0, 0];
         let entry = [Kind::Entry as u8, 1, 1, 1, 0, 1, 0, 255];
         let script = |flipped| [&[17, 0, flipped][..], &create, &entry].concat();
@@ -162,7 +162,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn strange_columns_do_no_harm(
+        fn arbitrary_columns_do_not_panic(
             frames in proptest::collection::vec(proptest::collection::vec(record(), 1..6), 1..20),
             first_lsn in prop_oneof![Just(1_u64), any::<u64>()],
         ) {

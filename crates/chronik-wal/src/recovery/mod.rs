@@ -7,6 +7,7 @@
 mod files;
 mod fuzz;
 mod replay;
+mod scan;
 mod start;
 
 use std::io;
@@ -14,16 +15,16 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::checkpoint::Checkpoint;
 use crate::error::OpenError;
-use crate::index::Index;
+use crate::format::checkpoint::Checkpoint;
+use crate::format::segment::Layout;
 use crate::io::{probe_direct, sync_directory};
 use crate::limits::{BLOCK_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES};
-use crate::manifest::GroupState;
+use crate::maintenance::pool::Pool;
 use crate::options::{IoMode, Options};
-use crate::pool::Pool;
+use crate::read::index::Index;
 use crate::record::{GroupUid, Row, Trim};
-use crate::segment::Layout;
+use crate::write::manifest::GroupState;
 
 use self::files::list_segments;
 use self::replay::Replay;
@@ -130,8 +131,12 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         }
     };
     let checkpoint = Checkpoint::load(&layout.checkpoint())?;
-    let (pool, spares) = Pool::open(&layout.pool, options.segment_bytes, options.pool_segments)
-        .map_err(|source| io_error("read", &layout.pool, source))?;
+    let (pool, spares) = Pool::open(
+        &layout.pool,
+        options.segment_bytes,
+        options.preallocated_segments,
+    )
+    .map_err(|source| io_error("read", &layout.pool, source))?;
     let files = list_segments(&layout, &options)?;
     let mut replay = Replay::begin(direct, options.open_files, checkpoint, visitor);
     replay.replay(files)?;
@@ -146,7 +151,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         next_sorted: replay.next_sorted,
         files: replay.files,
         jobs: replay.jobs,
-        jobs_of_helper: replay.jobs_of_helper,
+        job_receiver: replay.job_receiver,
     };
     let mut groups: Vec<_> = parts
         .manifest
@@ -166,7 +171,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
 }
 
 fn check_options(options: &Options) -> Result<(), OpenError> {
-    let refuse = |option, reason: &str| {
+    let reject = |option, reason: &str| {
         Err(OpenError::Option {
             option,
             reason: reason.to_owned(),
@@ -176,7 +181,7 @@ fn check_options(options: &Options) -> Result<(), OpenError> {
     if !options.segment_bytes.is_multiple_of(block)
         || !(SEGMENT_MIN_BYTES..=SEGMENT_MAX_BYTES).contains(&options.segment_bytes)
     {
-        return refuse(
+        return reject(
             "segment_bytes",
             "it must be a multiple of 4096 between 64 KiB and 2 GiB",
         );
@@ -185,7 +190,7 @@ fn check_options(options: &Options) -> Result<(), OpenError> {
         || options.frame_max < BLOCK_BYTES
         || options.frame_max as u64 > options.segment_bytes - block
     {
-        return refuse(
+        return reject(
             "frame_max",
             "it must be a multiple of 4096, and 4096 bytes below segment_bytes at most",
         );

@@ -9,22 +9,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::files::{Found, FoundFiles};
+use super::files::{SegmentFile, SegmentFiles};
+use super::scan::{Scan, ScanEnd, ScanError};
 use super::start::Unsealed;
 use super::{RecoveredGroup, Visitor, corrupt, io_error};
-use crate::checkpoint::Checkpoint;
 use crate::error::OpenError;
-use crate::frame::{RecordHeader, RecordView, record_bytes};
-use crate::index::Index;
+use crate::format::checkpoint::Checkpoint;
+use crate::format::frame::{RecordHeader, RecordView, record_bytes};
+use crate::format::index_file::{Directory, RowRange, SealEvent, SealedRows};
+use crate::format::segment::{Segment, SegmentHeader, rows_path};
 use crate::io::{drop_cache, open_read, open_write, replace_file};
-use crate::jobs::{Jobs, TakenJobs};
 use crate::limits::SORTED_BIT;
-use crate::manifest::{Manifest, Span};
-use crate::open_files::OpenFiles;
+use crate::maintenance::jobs::{JobReceiver, Jobs};
+use crate::read::index::Index;
+use crate::read::open_files::OpenFiles;
 use crate::record::{GroupUid, Kind, Row, Trim};
-use crate::scan::{Scan, ScanEnd, ScanError};
-use crate::sealed::{Directory, Place, SealEvent, SealedRows};
-use crate::segment::{Segment, SegmentHeader, rows_path};
+use crate::write::manifest::{Manifest, Span};
 
 /// The state of a recovery.
 pub(super) struct Replay<'a> {
@@ -33,8 +33,8 @@ pub(super) struct Replay<'a> {
     pub(super) checkpoint_lsn: u64,
     pub(super) manifest: Manifest,
     pub(super) index: Index,
-    /// Trim points of the checkpoint are applied once all older frames are placed.
-    pub(super) settled: bool,
+    /// Trim points of the checkpoint are applied once all older frames are indexed.
+    pub(super) bounds_applied: bool,
     pub(super) next_lsn: u64,
     pub(super) next_number: u32,
     pub(super) next_sorted: u32,
@@ -43,10 +43,10 @@ pub(super) struct Replay<'a> {
     /// Where the newest segment that was read frame by frame ends.
     end: Option<(PathBuf, u64)>,
     /// Index files to write once the whole log is known to be good.
-    lost_rows: Vec<(PathBuf, Vec<u8>)>,
+    rebuilt_index_files: Vec<(PathBuf, Vec<u8>)>,
     pub(super) files: Arc<OpenFiles>,
     pub(super) jobs: Jobs,
-    pub(super) jobs_of_helper: TakenJobs,
+    pub(super) job_receiver: JobReceiver,
 }
 
 impl<'a> Replay<'a> {
@@ -56,7 +56,7 @@ impl<'a> Replay<'a> {
         checkpoint: Checkpoint,
         visitor: &'a mut dyn Visitor,
     ) -> Self {
-        let (jobs, jobs_of_helper) = Jobs::new();
+        let (jobs, job_receiver) = Jobs::new();
         let mut manifest = Manifest::default();
         let mut index = Index::default();
         for (uid, state) in checkpoint.groups {
@@ -71,22 +71,22 @@ impl<'a> Replay<'a> {
             checkpoint_lsn: checkpoint.lsn,
             manifest,
             index,
-            settled: false,
+            bounds_applied: false,
             next_lsn: 1,
             next_number: 1,
             next_sorted: 1,
             torn_bytes: 0,
             unsealed: Vec::new(),
             end: None,
-            lost_rows: Vec::new(),
+            rebuilt_index_files: Vec::new(),
             files: Arc::new(OpenFiles::new(open_files)),
             jobs,
-            jobs_of_helper,
+            job_receiver,
         }
     }
 
-    pub(super) fn replay(&mut self, files: FoundFiles) -> Result<(), OpenError> {
-        let FoundFiles { log, sorted } = files;
+    pub(super) fn replay(&mut self, files: SegmentFiles) -> Result<(), OpenError> {
+        let SegmentFiles { log, sorted } = files;
         let mut moved = self.add_sorted(sorted);
         let mut previous: Option<(u32, u64)> = None;
         let mut log = log.into_iter().peekable();
@@ -94,16 +94,16 @@ impl<'a> Replay<'a> {
             self.check_chain(&found, previous)?;
             let number = found.header.number;
             // Sources that have already been recycled were older than this segment.
-            self.place_moved_before(number, &mut moved);
+            self.add_moved_before(number, &mut moved);
             let moved = moved.remove(&number);
-            let covered = |next: &Found| next.header.first_lsn <= self.checkpoint_lsn + 1;
+            let covered = |next: &SegmentFile| next.header.first_lsn <= self.checkpoint_lsn + 1;
             match &found.directory {
                 Some(rows) if rows.last_lsn <= self.checkpoint_lsn => {
-                    self.place_sealed(&found, rows, moved);
+                    self.add_sealed(&found, rows, moved);
                 }
                 _ if log.peek().is_some_and(covered) => {
-                    let rows = self.seal_again(&found)?;
-                    self.place_sealed(&found, &rows, moved);
+                    let rows = self.rebuild_index_file(&found)?;
+                    self.add_sealed(&found, &rows, moved);
                 }
                 // Newer than the checkpoint: rows that were moved out of it are found here too.
                 _ => self.scan(&found, log.peek().is_none())?,
@@ -111,14 +111,14 @@ impl<'a> Replay<'a> {
             self.next_number = number + 1;
             previous = Some((number, self.next_lsn));
         }
-        self.place_moved_before(u32::MAX, &mut moved);
-        self.settle();
+        self.add_moved_before(u32::MAX, &mut moved);
+        self.apply_checkpoint_bounds();
         if self.next_lsn <= self.checkpoint_lsn {
             return Err(self.lost_frames());
         }
         match self.manifest.missing_entries() {
             Some((group, first, last)) => Err(OpenError::MissingEntries { group, first, last }),
-            None => self.write_lost_rows(),
+            None => self.write_rebuilt_index_files(),
         }
     }
 
@@ -133,7 +133,11 @@ impl<'a> Replay<'a> {
     }
 
     /// Every segment continues the one before it, unless what was between them is recycled.
-    fn check_chain(&self, found: &Found, previous: Option<(u32, u64)>) -> Result<(), OpenError> {
+    fn check_chain(
+        &self,
+        found: &SegmentFile,
+        previous: Option<(u32, u64)>,
+    ) -> Result<(), OpenError> {
         let (number, first_lsn) = (found.header.number, found.header.first_lsn);
         let adjacent = previous.is_some_and(|(before, _)| before + 1 == number);
         let follows = match previous {
@@ -160,8 +164,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn write_lost_rows(&mut self) -> Result<(), OpenError> {
-        for (path, rows) in self.lost_rows.drain(..) {
+    fn write_rebuilt_index_files(&mut self) -> Result<(), OpenError> {
+        for (path, rows) in self.rebuilt_index_files.drain(..) {
             replace_file(&path, &rows).map_err(|source| io_error("write", &path, source))?;
         }
         Ok(())
@@ -169,7 +173,7 @@ impl<'a> Replay<'a> {
 
     pub(super) fn new_segment(
         &mut self,
-        found: &Found,
+        found: &SegmentFile,
         last_lsn: u64,
         sealed: bool,
         written: u64,
@@ -182,17 +186,17 @@ impl<'a> Replay<'a> {
             Arc::clone(&self.files),
             self.jobs.clone(),
         ));
-        segment.grew_to(u64::MAX);
+        segment.set_written(u64::MAX);
         self.manifest
             .add_segment(Arc::clone(&segment), last_lsn, sealed, written);
         self.index.add_segment(Arc::clone(&segment));
         segment
     }
 
-    /// Registers sorted segments; their places substitute for the segments they were copied from.
-    fn add_sorted(&mut self, sorted: Vec<Found>) -> BTreeMap<u32, Vec<(u32, Place)>> {
+    /// Registers sorted segments; their row ranges substitute for the segments they were copied from.
+    fn add_sorted(&mut self, sorted: Vec<SegmentFile>) -> BTreeMap<u32, Vec<(u32, RowRange)>> {
         let mut newest: HashMap<(u32, GroupUid), u32> = HashMap::new();
-        let mut moved: BTreeMap<u32, Vec<(u32, Place)>> = BTreeMap::new();
+        let mut moved: BTreeMap<u32, Vec<(u32, RowRange)>> = BTreeMap::new();
         for found in sorted {
             let number = found.header.number;
             let Some(directory) = &found.directory else {
@@ -200,58 +204,58 @@ impl<'a> Replay<'a> {
             };
             self.new_segment(&found, directory.last_lsn, true, found.header.segment_bytes);
             self.next_sorted = (number & !SORTED_BIT) + 1;
-            for place in &directory.places {
-                let places = moved.entry(place.source).or_default();
+            for range in &directory.ranges {
+                let ranges = moved.entry(range.source).or_default();
                 // If entries were copied twice, the newer copy is complete.
-                if newest.insert((place.source, place.group), number) != Some(number) {
-                    places.retain(|(_, older)| older.group != place.group);
+                if newest.insert((range.source, range.group), number) != Some(number) {
+                    ranges.retain(|(_, older)| older.group != range.group);
                 }
-                places.push((number, *place));
+                ranges.push((number, *range));
             }
         }
         moved
     }
 
-    fn place_moved_before(&mut self, number: u32, moved: &mut BTreeMap<u32, Vec<(u32, Place)>>) {
+    fn add_moved_before(&mut self, number: u32, moved: &mut BTreeMap<u32, Vec<(u32, RowRange)>>) {
         while let Some(entry) = moved.first_entry().filter(|entry| *entry.key() < number) {
-            for (target, place) in entry.remove() {
-                self.place(target, &place);
+            for (target, range) in entry.remove() {
+                self.add_range(target, &range);
             }
         }
     }
 
-    fn place_sealed(
+    fn add_sealed(
         &mut self,
-        found: &Found,
+        found: &SegmentFile,
         directory: &Directory,
-        moved: Option<Vec<(u32, Place)>>,
+        moved: Option<Vec<(u32, RowRange)>>,
     ) {
         let number = found.header.number;
         self.new_segment(found, directory.last_lsn, true, found.header.segment_bytes);
         let moved = moved.unwrap_or_default();
         // A group whose entries were copied is read from the copy; the others are still in this segment.
-        for place in &directory.places {
-            if !moved.iter().any(|(_, copy)| copy.group == place.group) {
-                self.place(number, place);
+        for range in &directory.ranges {
+            if !moved.iter().any(|(_, copy)| copy.group == range.group) {
+                self.add_range(number, range);
             }
         }
         moved
             .iter()
-            .for_each(|(target, place)| self.place(*target, place));
+            .for_each(|(target, range)| self.add_range(*target, range));
         self.next_lsn = directory.last_lsn + 1;
     }
 
-    fn place(&mut self, segment: u32, place: &Place) {
+    fn add_range(&mut self, segment: u32, range: &RowRange) {
         let alive = self
             .manifest
-            .state(place.group)
-            .is_some_and(|state| place.last_lsn >= state.install_lsn);
+            .state(range.group)
+            .is_some_and(|state| range.last_lsn >= state.install_lsn);
         if alive {
             // An upper bound is good enough here.
-            let bytes = place.file_bytes();
-            let (first_index, last_index) = (place.first_index, place.last_index());
-            self.manifest.place(
-                place.group,
+            let bytes = range.file_bytes();
+            let (first_index, last_index) = (range.first_index, range.last_index());
+            self.manifest.add_span(
+                range.group,
                 Span {
                     segment,
                     first_index,
@@ -259,12 +263,12 @@ impl<'a> Replay<'a> {
                     bytes,
                 },
             );
-            self.index.insert_place(segment, place);
+            self.index.insert_range(segment, range);
         }
     }
 
     /// Rebuilds the index file of a segment that lost it, or never got one before the process stopped.
-    fn seal_again(&mut self, found: &Found) -> Result<Directory, OpenError> {
+    fn rebuild_index_file(&mut self, found: &SegmentFile) -> Result<Directory, OpenError> {
         let SegmentHeader {
             number,
             salt,
@@ -290,19 +294,20 @@ impl<'a> Replay<'a> {
         let sealed = SealedRows::from_events(number, last_lsn, &mut events);
         // Written only once the whole log is known to be consistent: damage must not be sealed.
         let rows = sealed.encode(number, salt, first_lsn, last_lsn);
-        self.lost_rows.push((rows_path(&found.path), rows));
+        self.rebuilt_index_files
+            .push((rows_path(&found.path), rows));
         Ok(Directory {
             number,
             salt,
             first_lsn,
             last_lsn,
-            places: sealed.places,
+            ranges: sealed.ranges,
         })
     }
 
     /// Reads a segment frame by frame, from the disk and not from memory that the stopped
     /// process may have left unsynced.
-    fn scan(&mut self, found: &Found, newest: bool) -> Result<(), OpenError> {
+    fn scan(&mut self, found: &SegmentFile, newest: bool) -> Result<(), OpenError> {
         let SegmentHeader {
             number,
             salt,
@@ -364,16 +369,18 @@ impl<'a> Replay<'a> {
         view: &RecordView<'_>,
     ) -> Result<(), String> {
         if view.header.lsn <= self.checkpoint_lsn {
-            self.place_covered(segment, row, view);
+            self.add_covered(segment, row, view);
             return Ok(());
         }
-        self.settle();
+        self.apply_checkpoint_bounds();
         let group = view.header.group;
         let stored = || Bytes::copy_from_slice(view.stored);
         let known = self.manifest.contains(group);
         self.manifest
             .apply(&view.header, segment, &stored)
-            .map_err(|misfit| format!("the record does not fit its group: {misfit:?}"))?;
+            .map_err(|error| {
+                format!("the record is out of sequence in its Raft group: {error:?}")
+            })?;
         let trim = Trim {
             index: view.header.index,
             term: view.header.term,
@@ -400,7 +407,7 @@ impl<'a> Replay<'a> {
     }
 
     /// For a frame that the checkpoint covers, only the entries' locations are needed.
-    fn place_covered(&mut self, segment: u32, row: &Row, view: &RecordView<'_>) {
+    fn add_covered(&mut self, segment: u32, row: &Row, view: &RecordView<'_>) {
         let group = view.header.group;
         if !self.manifest.contains(group) {
             return;
@@ -408,21 +415,21 @@ impl<'a> Replay<'a> {
         match view.header.kind {
             Kind::Entry => {
                 let bytes = record_bytes(row.len as usize) as u64;
-                self.manifest.place_entry(group, segment, row.index, bytes);
+                self.manifest.add_entry(group, segment, row.index, bytes);
                 self.index.insert(group, *row);
             }
             Kind::SnapshotInstall | Kind::GroupCreate => {
-                self.manifest.kill_from(group, 0);
+                self.manifest.truncate_from(group, 0);
                 self.index.reset(group, Trim::default());
             }
             _ => {}
         }
     }
 
-    /// Once all frames up to the checkpoint are placed, applies the checkpoint's start and end of each log. An entry
+    /// Once all frames up to the checkpoint are indexed, applies the checkpoint's start and end of each log. An entry
     /// may still be found although the entry that replaced it is already trimmed and gone.
-    fn settle(&mut self) {
-        if std::mem::replace(&mut self.settled, true) {
+    fn apply_checkpoint_bounds(&mut self) {
+        if std::mem::replace(&mut self.bounds_applied, true) {
             return;
         }
         let ends: Vec<_> = self
@@ -431,9 +438,10 @@ impl<'a> Replay<'a> {
             .map(|(uid, state)| (uid, state.trim, state.last_index, state.next_offset))
             .collect();
         for (uid, trim, last_index, next_offset) in ends {
-            self.manifest.kill_from(uid, last_index + 1);
-            self.manifest.kill_through(uid, trim.index);
-            self.index.settle(uid, trim, last_index, next_offset);
+            self.manifest.truncate_from(uid, last_index + 1);
+            self.manifest.trim_through(uid, trim.index);
+            self.index
+                .apply_checkpoint_bounds(uid, trim, last_index, next_offset);
         }
     }
 }

@@ -8,24 +8,24 @@ use std::sync::mpsc::sync_channel;
 use chronik_inbox::{Sender, inbox};
 
 use super::{Recovered, io_error};
-use crate::appender::{Active, Appender, Command, LoopState, enter_log};
 use crate::error::OpenError;
 use crate::event::WalEvent;
-use crate::index::Index;
+use crate::format::index_file::SealEvent;
+use crate::format::segment::{Layout, Segment};
 use crate::io::open_write;
-use crate::jobs::{Jobs, TakenJobs};
 use crate::limits::{BLOCK_BYTES, QUEUE_COMMANDS, QUEUE_REPORTS};
-use crate::maintenance::{Job, Maintenance, Report, SealOrder};
-use crate::manifest::Manifest;
-use crate::open_files::OpenFiles;
+use crate::maintenance::jobs::{JobReceiver, Jobs};
+use crate::maintenance::pool::Pool;
+use crate::maintenance::{Job, Maintenance, Report, SealJob};
 use crate::options::Options;
-use crate::pool::Pool;
-use crate::reader::Reader;
+use crate::read::index::Index;
+use crate::read::open_files::OpenFiles;
+use crate::read::reader::Reader;
 use crate::record::GroupUid;
-use crate::sealed::SealEvent;
-use crate::segment::{Layout, Segment};
 use crate::stats::Counters;
-use crate::writer::Writer;
+use crate::write::appender::{Active, Appender, Command, LoopState, activate_segment};
+use crate::write::manifest::Manifest;
+use crate::write::writer::Writer;
 
 impl Recovered {
     /// Returns the index of entry locations.
@@ -55,29 +55,31 @@ impl Recovered {
             Some(newest) => reopen(newest, direct_io)?,
             None => parts.create_active(&mut index, next_lsn, direct_io)?,
         };
-        let (commands, taken_commands) = inbox(QUEUE_COMMANDS);
-        let (reports, taken_reports) = sync_channel::<Report>(QUEUE_REPORTS);
+        let (commands, command_receiver) = inbox(QUEUE_COMMANDS);
+        let (reports, report_receiver) = sync_channel::<Report>(QUEUE_REPORTS);
         let counters = Arc::new(Counters::default());
         Counters::set(&counters.durable_lsn, durable_lsn);
         Counters::set(&counters.checkpoint_lsn, self.checkpoint_lsn);
         let to_wake: Sender<Command<T>> = commands.clone();
         let reader = Reader::new(direct_io, &parts.options);
-        let helper = Maintenance::new(
+        let maintenance = Maintenance::new(
             parts.layout.clone(),
             direct_io,
             parts.pool,
             Arc::clone(&counters),
-            parts.jobs_of_helper,
+            parts.job_receiver,
             reports,
             // A full queue wakes the WAL thread as well.
             move || drop(to_wake.try_send(Command::Wake)),
         )
-        .warming(reader.windows());
-        let helper = spawn("chronik-wal-aid", &parts.layout.log, move || helper.run())?;
+        .with_cache(reader.cache());
+        let maintenance = spawn("wal-maintenance", &parts.layout.log, move || {
+            maintenance.run()
+        })?;
         let backlog: VecDeque<Job> = parts
             .unsealed
             .into_iter()
-            .map(|full| Job::Seal(full.into_order()))
+            .map(|full| Job::Seal(full.into_job()))
             .collect();
         let log = parts.layout.log.clone();
         let appender = Appender {
@@ -91,11 +93,11 @@ impl Recovered {
             next_sorted: parts.next_sorted,
             spares: parts.spares.into(),
             counters: Arc::clone(&counters),
-            commands: taken_commands,
-            reports: taken_reports,
+            commands: command_receiver,
+            reports: report_receiver,
             files: parts.files,
             jobs: parts.jobs,
-            helper,
+            maintenance,
             sink,
         };
         appender.count_segments();
@@ -124,7 +126,7 @@ pub(super) struct Parts {
     pub(super) next_sorted: u32,
     pub(super) files: Arc<OpenFiles>,
     pub(super) jobs: Jobs,
-    pub(super) jobs_of_helper: TakenJobs,
+    pub(super) job_receiver: JobReceiver,
 }
 
 impl Parts {
@@ -140,7 +142,7 @@ impl Parts {
         }
         let number = self.next_number;
         let path = self.layout.segment(number);
-        let (salt, file) = enter_log(
+        let (salt, file) = activate_segment(
             &self.layout,
             &self.options,
             direct,
@@ -183,7 +185,7 @@ pub(super) struct Unsealed {
 }
 
 impl Unsealed {
-    fn into_order(self) -> SealOrder {
+    fn into_job(self) -> SealJob {
         let Self {
             segment,
             first_lsn,
@@ -191,7 +193,7 @@ impl Unsealed {
             events,
             ..
         } = self;
-        SealOrder {
+        SealJob {
             segment,
             first_lsn,
             last_lsn,
@@ -212,7 +214,7 @@ fn reopen(newest: Unsealed, direct: bool) -> Result<Active, OpenError> {
     let file = open_write(segment.path(), direct)
         .map_err(|source| io_error("open", segment.path(), source))?;
     // The segment is active again, so the bytes after this position are no longer final.
-    segment.grew_to(position);
+    segment.set_written(position);
     Ok(Active {
         segment,
         file,

@@ -54,7 +54,7 @@ fn entries_are_read_back_and_survive_a_restart() {
 }
 
 #[test]
-fn what_is_written_behind_a_window_is_read_too() {
+fn appends_after_a_cached_window_are_readable() {
     for io in [IoMode::Auto, IoMode::Buffered] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let options = Options {
@@ -167,7 +167,7 @@ fn sealed_segments_are_read_through_their_index_files() {
 }
 
 #[test]
-fn a_client_gets_its_groups_in_step_from_the_first_request_on() {
+fn a_session_keeps_its_groups_close_from_the_first_request() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let options = Options {
         read_bytes: 32 << 10,
@@ -197,7 +197,7 @@ fn a_client_gets_its_groups_in_step_from_the_first_request_on() {
 }
 
 #[test]
-fn a_client_gets_what_it_asks_for_whether_it_goes_on_or_jumps() {
+fn sequential_and_random_reads_return_the_requested_entries() {
     const ENTRIES: u64 = 600;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let options = Options {
@@ -217,7 +217,7 @@ fn a_client_gets_what_it_asks_for_whether_it_goes_on_or_jumps() {
     log.wait(|log| log.writer.stats().segments_sealed >= 2);
     log.checkpoint(vec![]);
     let (mut read_session, mut offset) = (ReadSession::default(), 0);
-    let mut reads_ahead = 0;
+    let mut prefetches = 0;
     let jumps = [0, 0, 1, 0, ENTRIES - 3, 0, 137].into_iter().cycle();
     for (jump, max_bytes) in jumps.zip([1, 2_000, 100_000, 1 << 20].repeat(100)) {
         offset = (offset + jump) % ENTRIES;
@@ -235,12 +235,12 @@ fn a_client_gets_what_it_asks_for_whether_it_goes_on_or_jumps() {
         let bytes: usize = entries.iter().map(|entry| entry.bytes.len()).sum();
         assert!(bytes <= max_bytes || entries.len() == 1);
         assert!(bytes + len_of(offset) > max_bytes || offset == ENTRIES);
-        if let Some(ahead) = read_session.take_prefetch() {
-            ahead.run();
-            reads_ahead += 1;
+        if let Some(prefetch) = read_session.take_prefetch() {
+            prefetch.run();
+            prefetches += 1;
         }
     }
-    assert!(reads_ahead > 0);
+    assert!(prefetches > 0);
     log.close();
 }
 
@@ -250,7 +250,7 @@ fn the_pool_is_filled_again_when_frames_are_small_again() {
     let options = Options {
         segment_bytes: 4 << 20,
         frame_max: 1 << 20,
-        pool_segments: 2,
+        preallocated_segments: 2,
         ..tiny_options(dir.path())
     };
     let mut log = Log::open(&options).expect("an empty directory");
@@ -259,10 +259,10 @@ fn the_pool_is_filled_again_when_frames_are_small_again() {
     for index in 1..=130 {
         log.append(next(index, 300 << 10));
     }
-    // There is no notice for a new spare, so poll.
+    // There is no event for a new spare, so poll.
     let deadline = Instant::now() + MAX_WAIT;
-    let mut patiently = (131..).take_while(|_| Instant::now() < deadline);
-    assert!(patiently.any(|index| {
+    let mut until_deadline = (131..).take_while(|_| Instant::now() < deadline);
+    assert!(until_deadline.any(|index| {
         log.append(next(index, 100));
         log.writer.stats().pool == 2
     }));
@@ -388,12 +388,12 @@ fn long_tasks_are_split_and_long_records_are_not() {
     records.push(entry(1, 11, 1, 10, vec![2; 40_000]));
     log.append(records);
     assert_eq!(log.read_all(1).len(), 11);
-    let refused = log.writer.submit(vec![Task {
+    let rejected = log.writer.submit(vec![Task {
         records: vec![entry(1, 12, 1, 11, vec![0; 2 << 30])],
         token: 0,
     }]);
     assert_eq!(
-        refused.expect_err("it fits into no segment").reason,
+        rejected.expect_err("it fits into no segment").reason,
         RejectReason::TooLarge
     );
     log.close();
@@ -403,7 +403,7 @@ fn long_tasks_are_split_and_long_records_are_not() {
 }
 
 #[test]
-fn records_that_do_not_fit_their_group_stop_the_log() {
+fn out_of_sequence_records_stop_the_log() {
     let wrong = [
         vec![entry(9, 1, 1, 0, "no such group")],
         vec![create(1), entry(1, 2, 1, 0, "a gap")],
@@ -424,20 +424,20 @@ fn records_that_do_not_fit_their_group_stop_the_log() {
         let mut log = Log::open(&tiny_options(dir.path())).expect("an empty directory");
         log.append(records);
         assert!(log.failed.is_some());
-        let refused = log.writer.submit(vec![Task {
+        let rejected = log.writer.submit(vec![Task {
             records: vec![create(3)],
             token: 0,
         }]);
         // The thread may still be exiting, but it accepts nothing any more.
-        if let Err(refused) = refused {
-            assert_eq!(refused.reason, RejectReason::Stopped);
+        if let Err(rejected) = rejected {
+            assert_eq!(rejected.reason, RejectReason::Stopped);
         }
         log.close();
     }
 }
 
 #[test]
-fn an_installed_snapshot_kills_what_was_before() {
+fn an_installed_snapshot_discards_earlier_entries() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let options = tiny_options(dir.path());
     let mut log = Log::open(&options).expect("an empty directory");
@@ -499,7 +499,7 @@ fn moved_rows_can_be_moved_again_after_a_restart() {
     log.wait(|log| log.moved == 1);
     log.close();
 
-    // Now places of several sources are next to each other in one sorted segment.
+    // Now row ranges of several sources are next to each other in one sorted segment.
     let mut log = Log::open(&options).expect("what was written");
     log.append(vec![whole(3)]);
     log.checkpoint(vec![]);
@@ -534,7 +534,7 @@ fn many_submits_share_a_sync() {
 }
 
 #[test]
-fn an_installed_snapshot_kills_sealed_entries_above_it() {
+fn an_installed_snapshot_discards_sealed_entries_above_it() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let options = tiny_options(dir.path());
     let mut log = Log::open(&options).expect("an empty directory");
@@ -587,7 +587,7 @@ fn a_destroyed_group_leaves_nothing_to_its_successor() {
 }
 
 #[test]
-fn what_replaced_entries_may_go_before_them() {
+fn superseding_entries_may_be_recycled_before_the_superseded_ones() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let options = tiny_options(dir.path());
     let mut log = Log::open(&options).expect("an empty directory");
@@ -652,7 +652,7 @@ fn a_damaged_segment_stays_and_does_not_stop_the_log() {
     let mut log = Log::open(&options).expect("an empty directory");
     log.append((1..=2).map(create).collect());
     log.append(vec![entry(2, 1, 1, 0, "idle")]);
-    let row = log.index.row(2, 1).expect("it is young");
+    let row = log.index.row(2, 1).expect("it is unsealed");
     for index in 1..=12 {
         log.append(vec![entry(1, index, 1, index - 1, vec![1; 6000])]);
     }

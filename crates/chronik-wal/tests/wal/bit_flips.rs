@@ -28,7 +28,7 @@ impl Rewrite for KeepAll {
 
 fn options(dir: &Path) -> Options {
     Options {
-        pool_segments: 0,
+        preallocated_segments: 0,
         io: IoMode::Buffered,
         // Without the block cache every read sees the file as it is now.
         read_bytes: 0,
@@ -61,14 +61,14 @@ fn filled_log(dir: &Path) -> Log {
 
 /// Copies the first sealed entries of a group into a sorted segment; returns the last index copied.
 fn rewrite(log: &mut Log, group: GroupUid) -> Option<u64> {
-    let order = RewriteRequest {
+    let request = RewriteRequest {
         group,
         first_index: 0,
         last_index: ENTRIES,
         rewrite: Arc::new(KeepAll),
     };
     let before = log.rewritten.len();
-    log.writer.rewrite(order).expect("the queue has room");
+    log.writer.rewrite(request).expect("the queue is not full");
     // It begins with the first checkpoint that finds no defragmentation running.
     while log.rewritten.len() == before {
         log.checkpoint(vec![]);
@@ -80,7 +80,7 @@ fn rewrite(log: &mut Log, group: GroupUid) -> Option<u64> {
 fn files_of(dir: &Path) -> Vec<PathBuf> {
     let entries = ["wal", "wal/sorted"]
         .into_iter()
-        .flat_map(|folder| fs::read_dir(dir.join(folder)).expect("a folder of the log"));
+        .flat_map(|directory| fs::read_dir(dir.join(directory)).expect("a folder of the log"));
     let paths = entries.map(|entry| entry.expect("an entry").path());
     let is_final = |path: &PathBuf| {
         path.extension()
@@ -148,7 +148,7 @@ fn a_flipped_bit_in_an_index_row_costs_that_entry_only() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let log = filled_log(dir.path());
     let path = dir.path().join("wal/0000000001.idx");
-    // The rows of group 1 follow the header and two places.
+    // The rows of group 1 follow the header and two row ranges.
     let rows_start = 64 + 2 * 80;
     let rows = log
         .index
@@ -183,7 +183,7 @@ fn a_rewrite_does_not_copy_a_damaged_payload() {
 }
 
 #[test]
-fn a_truncated_segment_serves_what_is_left() {
+fn a_truncated_segment_serves_its_remaining_entries() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let log = filled_log(dir.path());
     let last = log

@@ -14,7 +14,7 @@ const BLOCK: usize = 4096;
 fn options(dir: &Path) -> Options {
     // No spare segments, so that a directory is small and cheap to copy.
     Options {
-        pool_segments: 0,
+        preallocated_segments: 0,
         io: IoMode::Buffered,
         ..tiny_options(dir)
     }
@@ -40,7 +40,7 @@ fn entries_of(dir: &Path) -> Result<Vec<Vec<u8>>, OpenError> {
 }
 
 #[test]
-fn a_flipped_bit_is_cut_or_refused_at_every_position() {
+fn a_flipped_bit_is_truncated_or_rejected_at_every_position() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     write_log(dir.path(), &[vec![1; 90], vec![2; 5000], vec![3; 90]]);
     let path = segment(dir.path(), 1);
@@ -69,7 +69,7 @@ fn a_flipped_bit_is_cut_or_refused_at_every_position() {
                 assert_eq!(named, path);
                 assert!(
                     position < last_frame,
-                    "byte {position} is in the last frame, refused at {at}"
+                    "byte {position} is in the last frame, rejected at {at}"
                 );
                 assert!(
                     at as usize <= position && position < at as usize + 2 * BLOCK,
@@ -82,7 +82,7 @@ fn a_flipped_bit_is_cut_or_refused_at_every_position() {
 }
 
 #[test]
-fn damage_before_a_roll_is_refused() {
+fn damage_before_a_roll_is_rejected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     write_log(dir.path(), &vec![vec![7; 9000]; 12]);
     fs::remove_file(segment(dir.path(), 1).with_extension("idx")).expect("it was sealed");
@@ -97,7 +97,7 @@ fn damage_before_a_roll_is_refused() {
 }
 
 #[test]
-fn a_missing_segment_is_refused() {
+fn a_missing_segment_is_rejected() {
     for gone in 1..=3 {
         let dir = tempfile::tempdir().expect("a temporary directory");
         write_log(dir.path(), &vec![vec![7; 9000]; 14]);
@@ -116,7 +116,7 @@ fn a_missing_segment_is_refused() {
 }
 
 #[test]
-fn a_log_shorter_than_its_checkpoint_is_refused() {
+fn a_log_shorter_than_its_checkpoint_is_rejected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut log = Log::open(&options(dir.path())).expect("an empty directory");
     log.append(vec![create(1)]);
@@ -145,15 +145,15 @@ fn a_lost_sealed_segment_is_noticed_by_its_group() {
     log.checkpoint(vec![]);
     log.close();
     fs::remove_file(segment(dir.path(), 2)).expect("it is there");
-    let refused = entries_of(dir.path()).expect_err("entries are missing");
+    let rejected = entries_of(dir.path()).expect_err("entries are missing");
     assert!(
-        matches!(refused, OpenError::MissingEntries { group: 1, .. }),
-        "{refused}"
+        matches!(rejected, OpenError::MissingEntries { group: 1, .. }),
+        "{rejected}"
     );
 }
 
 #[test]
-fn newer_formats_and_foreign_files_are_refused_by_name() {
+fn newer_formats_and_foreign_files_have_their_own_errors() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     write_log(dir.path(), &[vec![1; 10]]);
     let path = segment(dir.path(), 1);
@@ -184,7 +184,7 @@ fn newer_formats_and_foreign_files_are_refused_by_name() {
 }
 
 #[test]
-fn a_damaged_checkpoint_is_refused() {
+fn a_damaged_checkpoint_is_rejected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut log = Log::open(&options(dir.path())).expect("an empty directory");
     log.append(vec![create(1)]);
@@ -196,10 +196,10 @@ fn a_damaged_checkpoint_is_refused() {
         let mut damaged = whole.clone();
         damaged[position] ^= 0x10;
         fs::write(&path, &damaged).expect("the checkpoint can be written");
-        let refused = entries_of(dir.path()).expect_err("a checkpoint has no spare bits");
+        let rejected = entries_of(dir.path()).expect_err("a checkpoint has no spare bits");
         assert!(
             matches!(
-                refused,
+                rejected,
                 OpenError::Corrupt { .. }
                     | OpenError::OlderFormat { .. }
                     | OpenError::NewerFormat { .. }
@@ -210,7 +210,7 @@ fn a_damaged_checkpoint_is_refused() {
 }
 
 #[test]
-fn a_cut_log_goes_on_where_it_was_cut() {
+fn appends_continue_after_a_torn_tail() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     write_log(dir.path(), &[vec![1; 100], vec![2; 9000]]);
     let path = segment(dir.path(), 1);
@@ -320,7 +320,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_segments_do_no_harm(tail in proptest::collection::vec(any::<u8>(), 0..20_000), flips in any::<u16>()) {
+    fn arbitrary_segments_do_not_panic(tail in proptest::collection::vec(any::<u8>(), 0..20_000), flips in any::<u16>()) {
         let dir = tempfile::tempdir().expect("a temporary directory");
         write_log(dir.path(), &[vec![1; 100]]);
         let mut bytes = fs::read(segment(dir.path(), 1)).expect("the segment");

@@ -104,12 +104,12 @@ fn run_child_and_kill(dir: &Path, lines: usize) -> u64 {
         .stdout(Stdio::piped())
         .spawn()
         .expect("the test can start itself");
-    let mut said = BufReader::new(child.stdout.take().expect("it is piped")).lines();
+    let mut output = BufReader::new(child.stdout.take().expect("it is piped")).lines();
     let mut last = 0;
     let mut seen = 0;
     let mut killed = false;
     // After the kill the pipe still holds what was acknowledged before.
-    while let Some(Ok(line)) = said.next() {
+    while let Some(Ok(line)) = output.next() {
         let Some(index) = line.split("durable ").nth(1) else {
             continue;
         };

@@ -34,7 +34,7 @@ enum Step {
     },
     Install {
         group: usize,
-        ahead: u64,
+        distance: u64,
     },
     Destroy {
         group: usize,
@@ -60,7 +60,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => (group.clone(), 0..12_u64, 1..4_usize)
             .prop_map(|(group, back, entries)| Step::Supersede { group, back, entries }),
         4 => (group.clone(), any::<u8>()).prop_map(|(group, share)| Step::Trim { group, share }),
-        1 => (group.clone(), 0..20_u64).prop_map(|(group, ahead)| Step::Install { group, ahead }),
+        1 => (group.clone(), 0..20_u64).prop_map(|(group, distance)| Step::Install { group, distance }),
         1 => group.clone().prop_map(|group| Step::Destroy { group }),
         2 => group.prop_map(|group| Step::Vote { group }),
         3 => any::<bool>().prop_map(|with_states| Step::Checkpoint { with_states }),
@@ -93,7 +93,7 @@ impl ModelGroup {
     }
 }
 
-struct World {
+struct Harness {
     dir: TempDir,
     options: Options,
     /// `None` only while the log is being reopened.
@@ -103,7 +103,7 @@ struct World {
     written: u64,
 }
 
-impl World {
+impl Harness {
     fn new(dir: TempDir) -> Self {
         let options = tiny_options(dir.path());
         let log = Some(Log::open(&options).expect("an empty directory"));
@@ -162,7 +162,7 @@ impl World {
                 entries,
             } => self.write_entries(group, back, entries, 50),
             Step::Trim { group, share } => self.trim(group, share),
-            Step::Install { group, ahead } => self.install(group, ahead),
+            Step::Install { group, distance } => self.install(group, distance),
             Step::Destroy { group } => {
                 let Some(uid) = self.pick(group) else { return };
                 self.groups.remove(&uid);
@@ -189,7 +189,7 @@ impl World {
         }
     }
 
-    /// The helper may be busy with anything while the files are copied.
+    /// The maintenance thread may be busy with anything while the files are copied.
     fn crash(&mut self) {
         let copy = tempfile::tempdir().expect("a temporary directory");
         copy_files(&self.options.dir.join("wal"), &copy.path().join("wal"));
@@ -258,12 +258,12 @@ impl World {
         self.log().append(vec![trim(uid, point)]);
     }
 
-    fn install(&mut self, group: usize, ahead: u64) {
+    fn install(&mut self, group: usize, distance: u64) {
         let Some(uid) = self.pick(group) else { return };
         self.written += 1;
         let body = Bytes::from(format!("snapshot {}", self.written));
         let model = self.groups.get_mut(&uid).expect("picked");
-        let index = model.trim.index + ahead;
+        let index = model.trim.index + distance;
         let record = Record {
             index,
             term: model.term + 1,
@@ -347,7 +347,7 @@ impl World {
 }
 
 fn copy_files(source: &Path, target: &Path) {
-    fs::create_dir_all(target).expect("the target can be made");
+    fs::create_dir_all(target).expect("the target can be created");
     let entries = fs::read_dir(source).expect("the source is there");
     let mut paths: Vec<_> = entries
         .map(|entry| entry.expect("it can be read").path())
@@ -368,14 +368,14 @@ fn copy_files(source: &Path, target: &Path) {
 
 fn play(steps: &[Step]) {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    World::new(dir).play(steps);
+    Harness::new(dir).play(steps);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, max_shrink_iters: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_log_says_what_the_model_says(steps in steps()) {
+    fn the_log_matches_the_model(steps in steps()) {
         play(&steps);
     }
 }

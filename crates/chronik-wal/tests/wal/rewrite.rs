@@ -14,12 +14,12 @@ const GROUPS: u64 = 3;
 
 /// Erases the entries whose index is a multiple of the first number, and shortens those of the second.
 #[derive(Debug)]
-struct Sieve {
+struct Filter {
     erased: u64,
     shortened: u64,
 }
 
-impl Sieve {
+impl Filter {
     fn apply(&self, index: u64, body: &[u8]) -> Option<Vec<u8>> {
         match index {
             index if index.is_multiple_of(self.erased) => None,
@@ -29,7 +29,7 @@ impl Sieve {
     }
 }
 
-impl Rewrite for Sieve {
+impl Rewrite for Filter {
     fn rewrite(&self, row: &Row, stored: &[u8]) -> Rewritten {
         match self.apply(row.index, stored) {
             None => Rewritten::Erased,
@@ -100,7 +100,7 @@ impl Run {
         }
     }
 
-    fn rewrite(&mut self, group: GroupUid, sieve: Sieve) {
+    fn rewrite(&mut self, group: GroupUid, filter: Filter) {
         self.log
             .wait(|log| log.writer.stats().segments_unsealed == 1);
         let last_index = self
@@ -109,15 +109,18 @@ impl Run {
             .sealed(group)
             .map(|piece| piece.last_index)
             .max();
-        let sieve = Arc::new(sieve);
-        let order = RewriteRequest {
+        let filter = Arc::new(filter);
+        let request = RewriteRequest {
             group,
             first_index: 0,
             last_index: last_index.unwrap_or(0),
-            rewrite: sieve.clone(),
+            rewrite: filter.clone(),
         };
         let before = self.log.rewritten.len();
-        self.log.writer.rewrite(order).expect("the queue has room");
+        self.log
+            .writer
+            .rewrite(request)
+            .expect("the queue is not full");
         // A running copy finishes first, and the rewrite then needs another checkpoint.
         while self.log.rewritten.len() == before {
             self.log.checkpoint(vec![]);
@@ -131,7 +134,7 @@ impl Run {
         };
         let expected = self.groups.get_mut(&group).expect("a group of the test");
         for (index, body) in expected.bodies.range_mut(..=reached) {
-            *body = body.take().and_then(|body| sieve.apply(*index, &body));
+            *body = body.take().and_then(|body| filter.apply(*index, &body));
         }
         let pieces = self.log.index.sealed(group);
         let done: Vec<_> = pieces.filter(|piece| piece.last_index <= reached).collect();
@@ -146,12 +149,12 @@ impl Run {
         }
         expected.trimmed = index;
         expected.bodies = expected.bodies.split_off(&(index + 1));
-        let place = Trim {
+        let trim_point = Trim {
             index,
             term: 1,
             offset: index,
         };
-        self.log.append(vec![trim(group, place)]);
+        self.log.append(vec![trim(group, trim_point)]);
     }
 
     fn reopen(self) -> Run {
@@ -198,7 +201,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn what_is_left_is_read(steps in prop::collection::vec(step(), 4..24)) {
+    fn reads_return_the_rewritten_entries(steps in prop::collection::vec(step(), 4..24)) {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let options = tiny_options(dir.path());
         let mut log = Log::open(&options).expect("an empty directory");
@@ -209,7 +212,7 @@ proptest! {
             match step {
                 Step::Append { count, bytes } => run.append(count, bytes),
                 Step::Rewrite { group, erased, shortened } => {
-                    run.rewrite(group, Sieve { erased, shortened });
+                    run.rewrite(group, Filter { erased, shortened });
                 }
                 Step::Trim { group } => run.trim(group),
                 Step::Reopen => run = run.reopen(),

@@ -8,12 +8,12 @@ use crate::support::{Log, create, entry, recover, tiny_options};
 const GROUPS: u64 = 10_000;
 
 #[test]
-fn ten_thousand_groups_come_back() {
+fn ten_thousand_groups_are_recovered() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let options = Options {
         segment_bytes: 8 << 20,
         frame_max: 4 << 20,
-        pool_segments: 0,
+        preallocated_segments: 0,
         ..tiny_options(dir.path())
     };
     let mut log = Log::open(&options).expect("an empty directory");
@@ -61,7 +61,7 @@ fn a_group_that_fills_its_segments_is_read_once() {
     let options = Options {
         segment_bytes: 32 << 20,
         frame_max: 4 << 20,
-        pool_segments: 0,
+        preallocated_segments: 0,
         ..tiny_options(dir.path())
     };
     let mut log = Log::open(&options).expect("an empty directory");
@@ -82,13 +82,13 @@ fn a_group_that_fills_its_segments_is_read_once() {
 
 /// Bytes that this thread has read from files.
 fn read_bytes() -> u64 {
-    let io = std::fs::read_to_string("/proc/thread-self/io").expect("Linux says it");
+    let io = std::fs::read_to_string("/proc/thread-self/io").expect("procfs is mounted");
     let count = io.lines().find_map(|line| line.strip_prefix("rchar: "));
     count.expect("it is counted").parse().expect("a number")
 }
 
 fn resident_bytes() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux says it");
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("procfs is mounted");
     let pages = statm.split(' ').nth(1).expect("it has seven numbers");
     pages.parse::<u64>().expect("a number") * 4096
 }

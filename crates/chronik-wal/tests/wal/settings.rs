@@ -37,7 +37,7 @@ fn segments_and_spares_of_another_size_are_read_and_never_reused() {
     for kib in [128, 64, 512, 64, 256] {
         let options = Options {
             segment_bytes: kib << 10,
-            pool_segments: 2,
+            preallocated_segments: 2,
             ..tiny_options(dir.path())
         };
         let mut log = Log::open(&options).expect("any segment size");
@@ -47,12 +47,12 @@ fn segments_and_spares_of_another_size_are_read_and_never_reused() {
         assert_holds(&log, first, last);
         // All segments of the previous size are recycled, and the pool is used after that.
         let index = append(&mut log, 50, 12_000);
-        let place = Trim {
+        let trim_point = Trim {
             index,
             term: 1,
             offset: index,
         };
-        log.append(vec![trim(1, place)]);
+        log.append(vec![trim(1, trim_point)]);
         log.wait(|log| log.writer.stats().segments_unsealed == 1);
         log.checkpoint(vec![]);
         log.wait(|log| log.recycled > 0);
@@ -85,7 +85,7 @@ fn reading_many_segments_keeps_few_files_open() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let options = Options {
         open_files: 4,
-        pool_segments: 0,
+        preallocated_segments: 0,
         ..tiny_options(dir.path())
     };
     let mut log = Log::open(&options).expect("an empty directory");

@@ -20,7 +20,7 @@ pub(crate) fn tiny_options(dir: &Path) -> Options {
     Options {
         segment_bytes: 64 << 10,
         frame_max: 16 << 10,
-        pool_segments: 1,
+        preallocated_segments: 1,
         linger_max: Duration::ZERO,
         io: IoMode::Auto,
         ..Options::new(dir, NODE)
@@ -95,7 +95,7 @@ pub(crate) struct Log {
     pub(crate) index: Index,
     pub(crate) groups: BTreeMap<GroupUid, RecoveredGroup>,
     pub(crate) seen: Seen,
-    notices: Receiver<WalEvent<u64>>,
+    events: Receiver<WalEvent<u64>>,
     done: HashSet<u64>,
     next_token: u64,
     pub(crate) checkpoints: u64,
@@ -120,7 +120,7 @@ impl Log {
             .into_iter()
             .map(|group| (group.uid, group))
             .collect();
-        let (sink, notices) = sync_channel(4096);
+        let (sink, events) = sync_channel(4096);
         let (writer, reader, index) = recovered.start(move |event| {
             // The receiver is gone once the test ends.
             let _ = sink.send(event);
@@ -131,7 +131,7 @@ impl Log {
             index,
             groups,
             seen,
-            notices,
+            events,
             done: HashSet::new(),
             next_token: 0,
             checkpoints: 0,
@@ -143,7 +143,7 @@ impl Log {
         })
     }
 
-    pub(crate) fn take(&mut self, event: WalEvent<u64>) {
+    pub(crate) fn handle_event(&mut self, event: WalEvent<u64>) {
         match event {
             WalEvent::Durable(tasks) => {
                 for task in tasks {
@@ -168,14 +168,14 @@ impl Log {
         }
     }
 
-    /// Handles notices until `enough` returns true.
+    /// Handles events until `enough` returns true.
     pub(crate) fn wait(&mut self, enough: impl Fn(&Self) -> bool) {
         while !enough(self) && self.failed.is_none() {
             let event = self
-                .notices
+                .events
                 .recv_timeout(MAX_WAIT)
-                .expect("the log should have said something");
-            self.take(event);
+                .expect("the log reports an event");
+            self.handle_event(event);
         }
     }
 
@@ -193,7 +193,7 @@ impl Log {
         let token = self.next_token;
         self.writer
             .submit(vec![Task { records, token }])
-            .expect("the queue has room");
+            .expect("the queue is not full");
         token
     }
 
@@ -223,7 +223,9 @@ impl Log {
 
     pub(crate) fn checkpoint(&mut self, states: Vec<(GroupUid, Bytes)>) {
         let before = self.checkpoints;
-        self.writer.checkpoint(states).expect("the queue has room");
+        self.writer
+            .checkpoint(states)
+            .expect("the queue is not full");
         self.wait(|log| log.checkpoints > before || log.failed.is_some());
     }
 
@@ -239,11 +241,9 @@ impl Log {
     }
 
     pub(crate) fn close(self) {
-        let Self {
-            writer, notices, ..
-        } = self;
+        let Self { writer, events, .. } = self;
         // Without a receiver the sink cannot block while the threads end.
-        drop(notices);
+        drop(events);
         writer.close();
     }
 }

@@ -1,0 +1,338 @@
+//! A segment file while it is in the log: its name, its header page, and the references that keep it readable.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use crate::error::{Damage, OpenError, ReadError};
+use crate::format::frame::{
+    FRAME_HEADER_BYTES, RecordHeader, read_record, record_bytes, u32_at, u64_at,
+};
+use crate::format::index_file::{Directory, ROW_BYTES, decode_row, read_rows_start};
+use crate::io::{blocks_up, is_out_of_descriptors, no_readahead, open_read};
+use crate::limits::{BLOCK_BYTES, SORTED_BIT};
+use crate::maintenance::jobs::Jobs;
+use crate::read::open_files::{FileKind, OpenFiles};
+use crate::record::{GroupUid, Kind, Row};
+
+/// A segment file that rows may point into. Plans and the index hold references to it, and it is reused only after the
+/// last one is dropped.
+#[derive(Debug)]
+pub struct Segment {
+    number: u32,
+    salt: u32,
+    path: PathBuf,
+    files: Arc<OpenFiles>,
+    /// Position of the first row in its index file.
+    rows_start: OnceLock<u64>,
+    retired: AtomicBool,
+    /// Up to here its bytes are final.
+    written: AtomicU64,
+    maintenance: Jobs,
+}
+
+impl Segment {
+    pub(crate) fn new(
+        number: u32,
+        salt: u32,
+        path: PathBuf,
+        files: Arc<OpenFiles>,
+        maintenance: Jobs,
+    ) -> Self {
+        Self {
+            number,
+            salt,
+            path,
+            files,
+            rows_start: OnceLock::new(),
+            retired: AtomicBool::new(false),
+            written: AtomicU64::new(0),
+            maintenance,
+        }
+    }
+
+    /// The number that rows carry.
+    pub fn number(&self) -> u64 {
+        u64::from(self.number)
+    }
+
+    pub(crate) fn short_number(&self) -> u32 {
+        self.number
+    }
+
+    pub(crate) fn salt(&self) -> u32 {
+        self.salt
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn rows_path(&self) -> PathBuf {
+        rows_path(&self.path)
+    }
+
+    /// The file for buffered reads.
+    pub(crate) fn file(&self) -> io::Result<Arc<File>> {
+        let open = || open_cached(&self.path);
+        self.files
+            .get_or_open(self.number, FileKind::Buffered, open)
+    }
+
+    /// The file for reads of whole blocks, bypassing the page cache if `direct`.
+    pub(crate) fn window_file(&self, direct: bool) -> io::Result<Arc<File>> {
+        if !direct {
+            return self.file();
+        }
+        let open = || open_read(&self.path, true);
+        self.files.get_or_open(self.number, FileKind::Direct, open)
+    }
+
+    fn rows_file(&self) -> io::Result<Arc<File>> {
+        let open = || open_cached(&self.rows_path());
+        self.files.get_or_open(self.number, FileKind::Index, open)
+    }
+
+    /// Reads and verifies the directory of the index file, on behalf of the entry `index`.
+    pub(crate) fn read_directory(&self, index: u64) -> Result<Directory, ReadError> {
+        let read = self.rows_file().and_then(|file| Directory::read(&file));
+        let directory = read.map_err(|error| self.read_error(self.rows_path(), index, 0, error))?;
+        let reason = "the index header does not match its checksum";
+        directory
+            .filter(|directory| (directory.number, directory.salt) == (self.number, self.salt))
+            .ok_or_else(|| self.damage(self.rows_path(), index, 0, reason))
+    }
+
+    /// Reads `count` rows of the index file from row number `first_row` on, and verifies each by itself. `first_index` is
+    /// the log index of the first.
+    pub(crate) fn read_rows(
+        &self,
+        first_row: u64,
+        first_index: u64,
+        count: usize,
+    ) -> Result<impl Iterator<Item = Result<Row, ReadError>>, ReadError> {
+        let failed =
+            |position, error| self.read_error(self.rows_path(), first_index, position, error);
+        let file = self.rows_file().map_err(|error| failed(0, error))?;
+        let rows_start = match self.rows_start.get() {
+            Some(start) => *start,
+            None => {
+                let start = read_rows_start(&file).map_err(|error| failed(0, error))?;
+                *self.rows_start.get_or_init(|| start)
+            }
+        };
+        let position_of = move |row: u64| rows_start + row * ROW_BYTES as u64;
+        let mut bytes = vec![0; count * ROW_BYTES];
+        file.read_exact_at(&mut bytes, position_of(first_row))
+            .map_err(|error| failed(position_of(first_row), error))?;
+        Ok((0..count).map(move |nth| {
+            let (row, index) = (first_row + nth as u64, first_index + nth as u64);
+            let bytes = &bytes[nth * ROW_BYTES..][..ROW_BYTES];
+            decode_row(bytes, self.number, self.salt, row, index).ok_or_else(|| {
+                let reason = "an index row does not match its checksum";
+                self.damage(self.rows_path(), index, position_of(row), reason)
+            })
+        }))
+    }
+
+    /// Checks that `record` is intact and is the entry that `row` describes.
+    pub(crate) fn verify_entry(
+        &self,
+        group: GroupUid,
+        row: &Row,
+        record: &[u8],
+    ) -> Result<RecordHeader, ReadError> {
+        let damage =
+            |reason| self.damage(self.path.clone(), row.index, row.position.into(), reason);
+        let (header, _) = read_record(record, self.salt).map_err(damage)?;
+        let found = (
+            header.kind,
+            header.group,
+            header.row(self.number, row.position),
+        );
+        if found != (Kind::Entry, group, *row) {
+            return Err(damage("the record does not match its index row"));
+        }
+        Ok(header)
+    }
+
+    /// Classifies a failed read of the entry `index`: unless the process lacks resources, it is damage.
+    pub(crate) fn read_error(
+        &self,
+        path: PathBuf,
+        index: u64,
+        position: u64,
+        source: io::Error,
+    ) -> ReadError {
+        if is_out_of_descriptors(&source) || source.kind() == io::ErrorKind::OutOfMemory {
+            return ReadError::Io { path, source };
+        }
+        self.damage(path, index, position, &source.to_string())
+    }
+
+    pub(crate) fn damage(
+        &self,
+        path: PathBuf,
+        index: u64,
+        position: u64,
+        reason: &str,
+    ) -> ReadError {
+        ReadError::Damaged(Damage {
+            index,
+            segment: self.number,
+            path,
+            position,
+            reason: reason.to_owned(),
+        })
+    }
+
+    /// Returns the position up to which the bytes are final.
+    pub(crate) fn written(&self) -> u64 {
+        self.written.load(Ordering::Acquire)
+    }
+
+    /// Everything before `position` is on disk and will not change.
+    pub(crate) fn set_written(&self, position: u64) {
+        self.written.store(position, Ordering::Release);
+    }
+
+    /// Marks the segment as dead: dropping the last reference sends it to the pool.
+    pub(crate) fn retire(&self) {
+        self.retired.store(true, Ordering::Release);
+    }
+}
+
+impl Drop for Segment {
+    fn drop(&mut self) {
+        self.files.close_segment(self.number);
+        if *self.retired.get_mut() {
+            // If the maintenance thread is gone, the first checkpoint after the next start finds the segment
+            // dead again.
+            self.maintenance.free(std::mem::take(&mut self.path));
+        }
+    }
+}
+
+/// A file for reads from the page cache.
+fn open_cached(path: &Path) -> io::Result<File> {
+    let file = open_read(path, false)?;
+    no_readahead(&file)?;
+    Ok(file)
+}
+
+/// Length of the smallest segment that holds a record with this many stored bytes.
+pub(crate) fn bytes_to_hold(stored_len: usize) -> u64 {
+    (BLOCK_BYTES + blocks_up(FRAME_HEADER_BYTES + record_bytes(stored_len))) as u64
+}
+
+/// The directories and names of one log.
+#[derive(Debug, Clone)]
+pub(crate) struct Layout {
+    pub(crate) log: PathBuf,
+    pub(crate) pool: PathBuf,
+    pub(crate) sorted: PathBuf,
+}
+
+impl Layout {
+    pub(crate) fn of(data_directory: &Path) -> Self {
+        let log = data_directory.join("wal");
+        Self {
+            pool: log.join("pool"),
+            sorted: log.join("sorted"),
+            log,
+        }
+    }
+
+    pub(crate) fn segment(&self, number: u32) -> PathBuf {
+        if number & SORTED_BIT == 0 {
+            self.log.join(format!("{number:010}.seg"))
+        } else {
+            self.sorted
+                .join(format!("{:010}.seg", number & !SORTED_BIT))
+        }
+    }
+
+    pub(crate) fn checkpoint(&self) -> PathBuf {
+        self.log.join("checkpoint")
+    }
+}
+
+/// The index file that belongs to a segment file.
+pub(crate) fn rows_path(segment: &Path) -> PathBuf {
+    segment.with_extension("idx")
+}
+
+/// The version of frames, segment headers and index files.
+pub(crate) const FORMAT_VERSION: u32 = 2;
+
+/// Rejects a file of another format version.
+pub(crate) fn check_format(found: u32, path: &Path) -> Result<(), OpenError> {
+    let (path, known) = (path.to_owned(), FORMAT_VERSION);
+    match found.cmp(&known) {
+        std::cmp::Ordering::Equal => Ok(()),
+        std::cmp::Ordering::Less => Err(OpenError::OlderFormat { path, found, known }),
+        std::cmp::Ordering::Greater => Err(OpenError::NewerFormat { path, found, known }),
+    }
+}
+
+/// Far beyond what a node reaches in its lifetime, and far from an overflow.
+pub(crate) const LSN_MAX: u64 = 1 << 62;
+
+const SEGMENT_MAGIC: [u8; 8] = *b"CHRONSEG";
+const HEADER_CHECKED_BYTES: usize = 64;
+
+/// The first page of a segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SegmentHeader {
+    pub(crate) node_uuid: [u8; 16],
+    pub(crate) number: u32,
+    pub(crate) salt: u32,
+    pub(crate) first_lsn: u64,
+    pub(crate) segment_bytes: u64,
+}
+
+impl SegmentHeader {
+    pub(crate) fn write(&self, page: &mut [u8]) {
+        let page = &mut page[..BLOCK_BYTES];
+        page.fill(0);
+        page[0..8].copy_from_slice(&SEGMENT_MAGIC);
+        page[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        page[12..16].copy_from_slice(&self.number.to_le_bytes());
+        page[16..32].copy_from_slice(&self.node_uuid);
+        page[32..40].copy_from_slice(&self.first_lsn.to_le_bytes());
+        page[40..48].copy_from_slice(&self.segment_bytes.to_le_bytes());
+        page[48..52].copy_from_slice(&self.salt.to_le_bytes());
+        let checksum = crc32c::crc32c(&page[..HEADER_CHECKED_BYTES]);
+        page[HEADER_CHECKED_BYTES..HEADER_CHECKED_BYTES + 4]
+            .copy_from_slice(&checksum.to_le_bytes());
+    }
+
+    pub(crate) fn read(page: &[u8], path: &Path) -> Result<Self, OpenError> {
+        let corrupt = |reason: &str| OpenError::Corrupt {
+            path: path.to_owned(),
+            position: 0,
+            reason: reason.to_owned(),
+        };
+        if page.len() < BLOCK_BYTES || page[0..8] != SEGMENT_MAGIC {
+            return Err(corrupt("it does not start with a segment header"));
+        }
+        // The checksum comes first, so that a damaged version is not taken for a newer one.
+        if u32_at(page, HEADER_CHECKED_BYTES) != crc32c::crc32c(&page[..HEADER_CHECKED_BYTES]) {
+            return Err(corrupt("the segment header does not match its checksum"));
+        }
+        check_format(u32_at(page, 8), path)?;
+        if u64_at(page, 32) > LSN_MAX {
+            return Err(corrupt("the segment header has an impossible lsn"));
+        }
+        Ok(Self {
+            number: u32_at(page, 12),
+            node_uuid: *page[16..32].first_chunk().expect("the slice has 16 bytes"),
+            first_lsn: u64_at(page, 32),
+            segment_bytes: u64_at(page, 40),
+            salt: u32_at(page, 48),
+        })
+    }
+}

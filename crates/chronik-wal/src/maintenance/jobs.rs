@@ -1,0 +1,97 @@
+//! The channel to the maintenance thread: a bounded queue of jobs, and a list of segments that are no longer in use.
+
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use crate::limits::QUEUE_JOBS;
+use crate::maintenance::Job;
+
+/// The sending end, held by all other threads.
+#[derive(Debug, Clone)]
+pub(crate) struct Jobs {
+    queue: SyncSender<Job>,
+    freed: Arc<Mutex<Vec<PathBuf>>>,
+}
+
+/// The maintenance thread's receiving end.
+#[derive(Debug)]
+pub(crate) struct JobReceiver {
+    queue: Receiver<Job>,
+    freed: Arc<Mutex<Vec<PathBuf>>>,
+}
+
+impl Jobs {
+    pub(crate) fn new() -> (Self, JobReceiver) {
+        let (queue, taken) = sync_channel(QUEUE_JOBS);
+        let freed = Arc::default();
+        let jobs = Self {
+            queue,
+            freed: Arc::clone(&freed),
+        };
+        let queue = taken;
+        (jobs, JobReceiver { queue, freed })
+    }
+
+    /// Returns the job if the queue is full. If the maintenance thread has exited, the job is dropped.
+    pub(crate) fn try_send(&self, job: Job) -> Option<Job> {
+        match self.queue.try_send(job) {
+            Err(TrySendError::Full(job)) => Some(job),
+            Ok(()) | Err(TrySendError::Disconnected(_)) => None,
+        }
+    }
+
+    /// Lists a segment for recycling. The thread that drops the last reference can neither block on the queue nor retry
+    /// later.
+    pub(crate) fn free(&self, segment: PathBuf) {
+        lock(&self.freed).push(segment);
+        // If the queue is full, the jobs in it also make the maintenance thread check the list.
+        self.try_send(Job::Recycle);
+    }
+}
+
+impl JobReceiver {
+    /// The next job, or a timeout once `due` has come.
+    pub(crate) fn next(&self, due: Option<Instant>) -> Result<Job, RecvTimeoutError> {
+        match due {
+            None => self
+                .queue
+                .recv()
+                .map_err(|_| RecvTimeoutError::Disconnected),
+            Some(due) => self
+                .queue
+                .recv_timeout(due.saturating_duration_since(Instant::now())),
+        }
+    }
+
+    pub(crate) fn has_freed(&self) -> bool {
+        !lock(&self.freed).is_empty()
+    }
+
+    pub(crate) fn take_freed(&self) -> Option<PathBuf> {
+        lock(&self.freed).pop()
+    }
+}
+
+fn lock(freed: &Mutex<Vec<PathBuf>>) -> std::sync::MutexGuard<'_, Vec<PathBuf>> {
+    freed
+        .lock()
+        .expect("nothing panics while it holds the lock")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_freed_segment_is_lost_however_many_there_are() {
+        let (jobs, taken) = Jobs::new();
+        for number in 0..3 * QUEUE_JOBS {
+            jobs.free(number.to_string().into());
+        }
+        assert!(matches!(taken.next(None), Ok(Job::Recycle)));
+        let freed = std::iter::from_fn(|| taken.take_freed());
+        assert_eq!(freed.count(), 3 * QUEUE_JOBS);
+    }
+}

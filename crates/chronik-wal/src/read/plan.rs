@@ -1,0 +1,241 @@
+//! A read plan lists where the wanted entries may be: durable ones only, in segments that it pins against reuse. The
+//! exact entries are chosen later, on a thread that may read index files.
+
+use std::sync::Arc;
+
+use crate::error::ReadError;
+use crate::format::segment::Segment;
+use crate::read::cursor::RowCursor;
+use crate::read::index::From;
+use crate::record::{GroupUid, Row};
+
+/// How much an erased entry counts toward a byte limit.
+const ERASED_COST_BYTES: u64 = 64;
+
+/// What to read; pins the segments that contain it.
+#[derive(Debug, Clone, Default)]
+pub struct Plan {
+    pub(crate) group: GroupUid,
+    pub(crate) parts: Vec<Part>,
+    pub(crate) pick: Pick,
+}
+
+/// Entries in one segment.
+#[derive(Debug, Clone)]
+pub(crate) enum Part {
+    Rows {
+        segment: Arc<Segment>,
+        rows: Vec<Row>,
+    },
+    /// To be found in the index file, from row `first_row` on.
+    Sealed {
+        segment: Arc<Segment>,
+        first_row: u64,
+        first_index: u64,
+        last_index: u64,
+        /// Approximate total size of the entries.
+        bytes: u64,
+    },
+}
+
+/// Which entries of a plan's parts are wanted.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Pick {
+    Bytes {
+        from: From,
+        max_bytes: usize,
+    },
+    /// Of the entries that end after `offset`.
+    FirstAtOrAfter {
+        offset: u64,
+        ts: i64,
+    },
+    /// Also among the entries that end after `offset`.
+    Newest {
+        offset: u64,
+    },
+}
+
+impl Default for Pick {
+    fn default() -> Self {
+        Self::Bytes {
+            from: From::Index(0),
+            max_bytes: 0,
+        }
+    }
+}
+
+/// The rows of one segment that are to be read.
+#[derive(Debug)]
+pub(crate) struct Chosen<'a> {
+    pub(crate) segment: &'a Arc<Segment>,
+    pub(crate) rows: Vec<Row>,
+}
+
+impl Plan {
+    /// Whether there is nothing to read.
+    pub fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    pub(crate) fn first_row(&self) -> Option<Row> {
+        let Pick::Bytes { from, .. } = self.pick else {
+            return None;
+        };
+        let mut rows = RowCursor::for_bytes(self.parts.first()?, 0);
+        rows.seek(from, None).ok()?;
+        rows.next()?.ok()?.first().copied()
+    }
+
+    /// Chooses the rows to read. They begin near `likely_index` if a client continues where it left off, and
+    /// `count_near` returns how many of the given rows it may read now. They end before the first unreadable row, whose
+    /// error is added to `errors`.
+    pub(crate) fn choose(
+        &self,
+        likely_index: Option<u64>,
+        count_near: &dyn Fn(&[Row]) -> usize,
+        errors: &mut Vec<ReadError>,
+    ) -> Vec<Chosen<'_>> {
+        let one = match self.pick {
+            Pick::Bytes { from, max_bytes } => {
+                return self.fill(from, max_bytes as u64, likely_index, count_near, errors);
+            }
+            Pick::FirstAtOrAfter { offset, ts } => self.first_at_or_after(offset, ts),
+            Pick::Newest { offset } => self.newest(offset),
+        };
+        let one = one.map_err(|error| errors.push(error)).unwrap_or_default();
+        let chosen = one.map(|(segment, row)| Chosen {
+            segment,
+            rows: vec![row],
+        });
+        chosen.into_iter().collect()
+    }
+
+    /// Whether the caller can make progress with these entries, if the ones after them cannot be read.
+    pub(crate) fn is_progress<'a>(&self, mut rows: impl Iterator<Item = &'a Row>) -> bool {
+        let wants_all = matches!(
+            self.pick,
+            Pick::Bytes {
+                from: From::Index(_),
+                ..
+            }
+        );
+        rows.any(|row| wants_all || row.record_count > 0)
+    }
+
+    fn fill(
+        &self,
+        from: From,
+        mut left_bytes: u64,
+        likely_index: Option<u64>,
+        count_near: &dyn Fn(&[Row]) -> usize,
+        errors: &mut Vec<ReadError>,
+    ) -> Vec<Chosen<'_>> {
+        let mut chosen = Vec::new();
+        for part in &self.parts {
+            let mut cursor = RowCursor::for_bytes(part, left_bytes);
+            if chosen.is_empty()
+                && let Err(error) = cursor.seek(from, likely_index)
+            {
+                errors.push(error);
+                if !matches!(from, From::Offset(offset) if cursor.seek_past_damage(offset).is_ok())
+                {
+                    break;
+                }
+            }
+            let mut rows = Vec::new();
+            let mut is_full = false;
+            while !is_full && let Some(chunk) = cursor.next() {
+                let Ok(mut chunk) = chunk.map_err(|error| errors.push(error)) else {
+                    is_full = true;
+                    break;
+                };
+                // A read by offset skips erased entries; a read by index copies the log and must see them.
+                if matches!(from, From::Offset(_)) {
+                    chunk.retain(|row| !row.is_erased());
+                }
+                // Progress takes precedence over the limit: the first entry always fits.
+                let least = usize::from(chosen.is_empty() && rows.is_empty());
+                let fits = count_within(&chunk, left_bytes)
+                    .min(count_near(&chunk))
+                    .max(least);
+                is_full = fits < chunk.len();
+                chunk.truncate(fits);
+                left_bytes = left_bytes.saturating_sub(chunk.iter().map(cost_of).sum());
+                match rows.is_empty() {
+                    true => rows = chunk,
+                    false => rows.append(&mut chunk),
+                }
+            }
+            if !rows.is_empty() {
+                let segment = part.segment();
+                chosen.push(Chosen { segment, rows });
+            }
+            if is_full {
+                break;
+            }
+        }
+        chosen
+    }
+
+    fn first_at_or_after(
+        &self,
+        offset: u64,
+        ts: i64,
+    ) -> Result<Option<(&Arc<Segment>, Row)>, ReadError> {
+        let has_it = |row: &Row| has_records_after(row, offset) && row.max_ts >= ts;
+        for part in &self.parts {
+            for chunk in RowCursor::for_all(part) {
+                if let Some(row) = chunk?.into_iter().find(has_it) {
+                    return Ok(Some((part.segment(), row)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn newest(&self, offset: u64) -> Result<Option<(&Arc<Segment>, Row)>, ReadError> {
+        let mut newest: Option<(&Arc<Segment>, Row)> = None;
+        for part in &self.parts {
+            for chunk in RowCursor::for_all(part) {
+                for row in chunk? {
+                    let is_newer = newest.is_none_or(|(_, best)| row.max_ts > best.max_ts);
+                    if is_newer && has_records_after(&row, offset) {
+                        newest = Some((part.segment(), row));
+                    }
+                }
+            }
+        }
+        Ok(newest)
+    }
+}
+
+impl Part {
+    pub(crate) fn segment(&self) -> &Arc<Segment> {
+        match self {
+            Part::Rows { segment, .. } | Part::Sealed { segment, .. } => segment,
+        }
+    }
+}
+
+/// How many of the first rows stay within a limit.
+pub(crate) fn count_within(rows: &[Row], max_bytes: u64) -> usize {
+    let mut sum = 0;
+    let fits = |row: &&Row| {
+        sum += cost_of(row);
+        sum <= max_bytes
+    };
+    rows.iter().take_while(fits).count()
+}
+
+/// How much an entry counts toward a byte limit; erased entries take memory too.
+fn cost_of(row: &Row) -> u64 {
+    match row.is_erased() {
+        true => ERASED_COST_BYTES,
+        false => u64::from(row.len),
+    }
+}
+
+fn has_records_after(row: &Row, offset: u64) -> bool {
+    !row.is_erased() && row.next_offset() > offset
+}
