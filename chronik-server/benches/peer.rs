@@ -19,7 +19,7 @@ use chronik_core::ids::NodeId;
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_server::peer::{
     self, ClusterIdentity, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options, Peers,
-    Refused,
+    SendError,
 };
 use chronik_server::telemetry::metrics::Metrics;
 use clap::Parser;
@@ -74,11 +74,11 @@ fn main() {
         "{}",
         latency("control lane, beside bulk", &sender, receiver.id, seconds)
     );
-    let refused = shard.join().unwrap();
+    let rejected = shard.join().unwrap();
     let elapsed = start.elapsed().as_secs_f64();
     let gigabytes = received.load(Ordering::Relaxed) as f64 / 1e9;
     println!(
-        "bulk: {:.0} MB/s over {elapsed:.1} s, {refused} refused because the lane was full",
+        "bulk: {:.0} MB/s over {elapsed:.1} s, {rejected} rejected because the lane was full",
         gigabytes * 1e3 / elapsed
     );
     let mut total = 0.0;
@@ -106,7 +106,7 @@ struct Node {
     peers: Peers,
     runtime: Runtime,
     _stop: watch::Sender<bool>,
-    _belonging: watch::Sender<ClusterIdentity>,
+    _cluster_identity: watch::Sender<ClusterIdentity>,
 }
 
 /// Counts the bytes of entries and discards them.
@@ -138,14 +138,14 @@ impl Node {
             .unwrap();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (belonging, belongs) = watch::channel(ClusterIdentity::default());
+        let (cluster_identity, identity_changes) = watch::channel(ClusterIdentity::default());
         let (peers, transport) = peer::new(Options {
             node: NodeId(id),
             boot: id,
-            belonging: belongs,
+            cluster_identity: identity_changes,
             wal_ok: Arc::new(|| true),
-            ping: Duration::from_millis(100),
-            suspect_after: Duration::from_secs(1),
+            heartbeat_interval: Duration::from_millis(100),
+            failure_timeout: Duration::from_secs(1),
             limits: Limits::default(),
             metrics: Arc::<Metrics>::default(),
         });
@@ -157,7 +157,7 @@ impl Node {
             peers,
             runtime,
             _stop: stop,
-            _belonging: belonging,
+            _cluster_identity: cluster_identity,
         }
     }
 
@@ -171,7 +171,7 @@ impl Node {
 
 /// Sends like a shard: a few messages per loop iteration, then a flush. Returns how often the lane was full.
 fn send(mut peers: Peers, to: NodeId, arguments: &Arguments) -> u64 {
-    const TURN: Duration = Duration::from_millis(1);
+    const ITERATION: Duration = Duration::from_millis(1);
     let entry = Entry {
         data: vec![7; arguments.entry].into(),
         ..Entry::default()
@@ -180,7 +180,7 @@ fn send(mut peers: Peers, to: NodeId, arguments: &Arguments) -> u64 {
     message.set_msg_type(MessageType::MsgAppend);
     message.set_entries(vec![entry].into());
     let start = Instant::now();
-    let (mut sent, mut refused) = (0u64, 0);
+    let (mut sent, mut rejected) = (0u64, 0);
     while start.elapsed() < Duration::from_secs(arguments.seconds) {
         let due = match arguments.rate {
             0 => u64::MAX,
@@ -190,21 +190,21 @@ fn send(mut peers: Peers, to: NodeId, arguments: &Arguments) -> u64 {
             let message = message.clone();
             match peers.send(to, Lane::Bulk, GroupMessage { group: 1, message }) {
                 Ok(()) => sent += arguments.entry as u64,
-                Err(Refused::Full) => {
-                    refused += 1;
+                Err(SendError::QueueFull) => {
+                    rejected += 1;
                     break;
                 }
                 Err(other) => panic!("{other}"),
             }
         }
         peers.flush();
-        thread::sleep(TURN);
+        thread::sleep(ITERATION);
     }
     println!(
         "bench-shard: {:.3} CPU s",
         cpu_of(Path::new("/proc/thread-self"))
     );
-    refused
+    rejected
 }
 
 /// Requests one after the other, with a pause between them.

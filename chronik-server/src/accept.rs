@@ -96,7 +96,7 @@ impl Connections {
             match accepted {
                 Ok((stream, client)) => {
                     // If no slot can be freed, close it at once: a client left in the backlog would hang.
-                    if self.make_room(client).await {
+                    if self.free_slot(client).await {
                         let activity = Activity::new(self.created_at);
                         let task = self.tasks.spawn(serve(stream, client, activity.clone()));
                         self.open.insert(task.id(), (task, activity));
@@ -120,7 +120,7 @@ impl Connections {
     }
 
     /// Whether one more connection fits, if necessary after closing another.
-    async fn make_room(&mut self, client: SocketAddr) -> bool {
+    async fn free_slot(&mut self, client: SocketAddr) -> bool {
         if self.open.len() < self.cap {
             return true;
         }

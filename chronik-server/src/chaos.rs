@@ -2,7 +2,7 @@
 
 /// The faults that a test wants injected.
 #[derive(Clone, Debug, Default)]
-pub struct Orders {
+pub struct FaultSettings {
     /// `CHRONIK_CHAOS_MUTANT`: the name of the bug to inject.
     #[cfg(feature = "chaos")]
     pub mutant: Option<String>,
@@ -12,7 +12,7 @@ pub struct Orders {
 }
 
 pub(crate) use hooks::clock_offset_ms;
-pub use hooks::obey;
+pub use hooks::install;
 
 #[cfg(feature = "chaos")]
 mod hooks {
@@ -22,19 +22,19 @@ mod hooks {
     use chronik_fault::{Fault, Planted, UnknownFault};
     use tracing::warn;
 
-    use super::Orders;
+    use super::FaultSettings;
 
     static CLOCK_OFFSET_FILE: OnceLock<PathBuf> = OnceLock::new();
 
     /// Warns that this is a fault-injection build, and injects the requested faults.
-    pub fn obey(orders: &Orders) -> Result<Planted, UnknownFault> {
-        let fault: Option<Fault> = orders.mutant.as_deref().map(str::parse).transpose()?;
-        if let Some(file) = &orders.clock_offset_file {
+    pub fn install(settings: &FaultSettings) -> Result<Planted, UnknownFault> {
+        let fault: Option<Fault> = settings.mutant.as_deref().map(str::parse).transpose()?;
+        if let Some(file) = &settings.clock_offset_file {
             CLOCK_OFFSET_FILE.get_or_init(|| file.clone());
         }
         warn!(
             planted = fault.map_or("nothing", Fault::name),
-            "this build can be broken on purpose: it is not meant for clients"
+            "this build has fault injection enabled; do not use it in production"
         );
         Ok(fault.map_or(Planted::NOTHING, Planted::new))
     }
@@ -51,10 +51,10 @@ mod hooks {
 mod hooks {
     use chronik_fault::{Planted, UnknownFault};
 
-    use super::Orders;
+    use super::FaultSettings;
 
     /// This build does not support fault injection.
-    pub fn obey(_: &Orders) -> Result<Planted, UnknownFault> {
+    pub fn install(_: &FaultSettings) -> Result<Planted, UnknownFault> {
         Ok(Planted::NOTHING)
     }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use crate::chaos;
 use definition::config_table;
 
-pub use definition::{ChangeNeeds, Definition, Section};
+pub use definition::{Definition, Mutability, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
 pub use value::{
     Bootstrap, Endpoint, IoMode, LogFilter, LogFormat, Peer, Size, SnapshotCompression, ValueError,
@@ -28,13 +28,13 @@ config_table! {
     /// Identity and data directory of this node.
     node: Node {
         /// Id of this node, unique in its cluster; a data directory that belongs to another id is rejected.
-        id: u32 = "1", range "0" to "2147483647", change Birth;
+        id: u32 = "1", range "0" to "2147483647", change Immutable;
         /// Rack or zone of this node, reported to clients so that they can fetch from a nearby replica; empty means none.
         rack: Option<String> = "", change Restart;
         /// Directory for all data of this node; it is created if missing and locked while in use.
         data_dir: PathBuf = "./chronik-data", change Restart;
-        /// Whether a small watchdog process monitors a node of a cluster: if the node freezes (stopped, traced, dumping core), the watchdog closes its client connections after `raft.suspect_after`, so that clients move to the new leaders.
-        guard: bool = "true", change Restart;
+        /// Whether a small watchdog process monitors a node of a cluster: if the node freezes (stopped, traced, dumping core), the watchdog closes its client connections after `peer.failure_timeout`, so that clients move to the new leaders.
+        watchdog: bool = "true", change Restart;
     }
 
     /// The listener for Kafka clients.
@@ -47,12 +47,16 @@ config_table! {
         send_buffer_bytes: Size = "512KiB", range "0B" to "64MiB", change Restart;
     }
 
-    /// The listener for other nodes.
-    peer: PeerDoor {
+    /// The listener for other nodes, and failure detection.
+    peer: PeerTransport {
         /// Address on which other nodes of the cluster are served; port 0 takes a free one.
         listen: Endpoint = "127.0.0.1:9192", change Restart;
         /// Address advertised to other nodes; empty means this node's entry in `cluster.peers`, or else the listening address.
         advertised: Option<Endpoint> = "", change Restart;
+        /// Interval between the heartbeats that nodes send each other.
+        heartbeat_interval: Duration = "200ms", range "10ms" to "10s", change Restart;
+        /// Time without a heartbeat response from a node after which the Raft groups it leads elect another leader; at least three node heartbeats. A node whose disk stalls for that long transfers leadership by itself.
+        failure_timeout: Duration = "1s", range "100ms" to "1m", change Restart;
     }
 
     /// The admin listener.
@@ -64,7 +68,7 @@ config_table! {
     /// The cluster this node belongs to.
     cluster: Cluster {
         /// Id of the cluster; empty means that it is generated at bootstrap. If set, a data directory of another cluster is rejected, and the cluster bootstraps only once all its nodes are reachable.
-        id: Option<String> = "", change Birth;
+        id: Option<String> = "", change Immutable;
         /// Nodes of the cluster as `ID@HOST:PEERPORT`, this one included; empty means a single node.
         peers: Vec<Peer> = "", change Restart;
         /// Which nodes of `cluster.peers` must be present and empty to form a new cluster: a `majority`, or `all`. Set `all` in production: with `majority`, two nodes that lost their disks form a new, empty cluster while the third is down.
@@ -92,7 +96,7 @@ config_table! {
         /// How long an empty group waits for more members before its first rebalance, extended while more members join; tests set 0s.
         initial_rebalance_delay: Duration = "500ms", range "0s" to "5m", change Restart;
         /// Number of partitions of the internal topic that stores committed offsets; fixed when that topic is created.
-        offsets_partitions: u32 = "8", range "1" to "1000", change Birth;
+        offsets_partitions: u32 = "8", range "1" to "1000", change Immutable;
     }
 
     /// Consensus.
@@ -103,10 +107,6 @@ config_table! {
         heartbeat_ticks: u32 = "2", range "1" to "1000", change Restart;
         /// Ticks without a leader before a follower starts an election; at least four heartbeats.
         election_ticks: u32 = "8", range "4" to "10000", change Restart;
-        /// Interval between the heartbeats that nodes send each other.
-        peer_ping: Duration = "200ms", range "10ms" to "10s", change Restart;
-        /// Time without hearing from a node after which the Raft groups it leads elect another leader; at least three node heartbeats. A node whose disk stalls for that long transfers leadership by itself.
-        suspect_after: Duration = "1s", range "100ms" to "1m", change Restart;
         /// Number of entries that stateful Raft groups (the metadata group and the consumer offsets partitions) may write before the node takes a snapshot; the metadata group then discards the entries that its snapshot covers.
         snapshot_log_entries: u64 = "10000", range "100" to "10000000", change Restart;
         /// Number of bytes that stateful Raft groups may write before the node takes a snapshot.
@@ -121,7 +121,7 @@ config_table! {
 
     /// When a replica counts as in sync with its leader.
     replica: Replica {
-        /// A replica that lacks entries that its leader had this long ago is out of sync.
+        /// A follower that has not caught up with its leader for this long leaves the ISR, like Kafka's `replica.lag.time.max.ms`.
         lag_max_time: Duration = "10s", range "100ms" to "1h", change Restart;
     }
 
@@ -130,7 +130,7 @@ config_table! {
         /// Size of new segment files; existing segments keep their size and stay readable.
         segment_size: Size = "128MiB", range "8MiB" to "2GiB", change Restart;
         /// Number of preallocated segment files, so that rolling to a new segment does not delay writes. While fsyncs are large and gain nothing from preallocation, one is enough. The last one is the reserve for a full disk.
-        pool_segments: u32 = "2", range "1" to "64", change Restart;
+        preallocated_segments: u32 = "2", range "1" to "64", change Restart;
         /// How segments are written: `direct` bypasses the page cache, `buffered` uses it, `auto` is direct wherever supported.
         io: IoMode = "auto", change Restart;
         /// Maximum size of a WAL frame, which is the most that one fsync makes durable.
@@ -150,11 +150,11 @@ config_table! {
     /// Node-wide limits.
     limits: Limits {
         /// Maximum size of a client request; requests that carry no records have a lower fixed limit.
-        frame_bytes: Size = "100MiB", range "1MiB" to "1GiB", change Restart;
+        max_request_bytes: Size = "100MiB", range "1MiB" to "1GiB", change Restart;
         /// Maximum number of open Kafka connections. It is lowered so that all listeners together use at most half of the hard limit of open files; the log shows the result at start. At the cap, a new connection replaces one that has not sent a request yet, or else is closed.
         connections: u32 = "10000", range "1" to "1000000", change Restart;
-        /// Memory for requests that were read and not yet answered; at least `limits.frame_bytes`. Half is for requests up to 2MiB, an eighth for those up to 16MiB and the rest for larger ones; each part is raised to hold one such request. While a part is exhausted and stalled clients hold a large share of it, their connections are closed.
-        request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
+        /// Memory for requests that were read and not yet responded to; at least `limits.max_request_bytes`. Half is for requests up to 2MiB, an eighth for those up to 16MiB and the rest for larger ones; each part is raised to hold one such request. While a part is exhausted and stalled clients hold a large share of it, their connections are closed.
+        queued_request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
     }
 
     /// Removal of old records.
@@ -169,8 +169,8 @@ config_table! {
     compaction: Compaction {
         /// Time between two checks for partitions that need compaction. While some do, each pass starts when the previous one ends.
         check_interval: Duration = "15s", range "100ms" to "1h", change Restart;
-        /// Memory for the keys of one pass; a partition with more keys in one full segment is not compacted.
-        key_bytes: Size = "64MiB", range "1MiB" to "64GiB", change Restart;
+        /// Memory for the keys of one compaction pass; a partition with more keys in one full segment is not compacted.
+        dedupe_buffer_bytes: Size = "64MiB", range "1MiB" to "64GiB", change Restart;
     }
 
     /// Logging to standard error.
@@ -190,7 +190,7 @@ pub struct Environment {
     /// `NO_COLOR` is set to something: see <https://no-color.org>.
     pub no_color: bool,
     /// The faults that a test wants injected.
-    pub chaos: chaos::Orders,
+    pub chaos: chaos::FaultSettings,
 }
 
 impl Environment {

@@ -42,9 +42,9 @@ pub const CONNECTION_DRAIN: Duration = Duration::from_secs(5);
 pub const LISTEN_BACKLOG: i32 = 4096;
 
 /// Interval of a node's heartbeats to its watchdog.
-pub const GUARD_BEAT: Duration = Duration::from_millis(100);
+pub const WATCHDOG_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of one watchdog poll for a heartbeat.
-pub const GUARD_LOOK: Duration = Duration::from_millis(200);
+pub const WATCHDOG_POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent admin connections.
 pub const ADMIN_CONNECTIONS: usize = 64;
 /// Header lines of an admin request.
@@ -82,8 +82,9 @@ const _: () = assert!(CONNECTION_WRITE.as_secs() <= REQUEST_ARRIVAL.as_secs());
 const _: () = assert!(CONNECTION_DRAIN.as_secs() + ADMIN_DRAIN.as_secs() < 30);
 // Idempotent clients keep five requests in flight; a bound below that would stall every one of them.
 const _: () = assert!(CONNECTION_REQUESTS >= 5);
-// One late heartbeat must not count as silence.
-const _: () = assert!(GUARD_LOOK.as_millis() >= 2 * GUARD_BEAT.as_millis());
+// One late heartbeat must not cause an empty poll.
+const _: () =
+    assert!(WATCHDOG_POLL_TIMEOUT.as_millis() >= 2 * WATCHDOG_HEARTBEAT_INTERVAL.as_millis());
 // An event stream ends before its connection is closed.
 const _: () = assert!(EVENTS_STREAM_LIFETIME.as_secs() < ADMIN_CONNECTION_LIFETIME.as_secs());
 // All admin connections together hold little memory, since they are served before authentication.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use chronik_server::admin;
 use chronik_server::backup::restore::{self, RestoreRequest};
 use chronik_server::config::{self, ConfigError, Environment, Loaded, Sources};
-use chronik_server::node::cli::{self, Document, Invocation, Look};
+use chronik_server::node::cli::{self, Document, Invocation, SnapshotAction};
 use chronik_server::node::server::{self, Exit, ServerError};
 use chronik_server::node::watchdog::{self, WatchdogArgs};
 use chronik_server::storage::data_dir::DataDirError;
@@ -23,7 +23,7 @@ use tracing::{error, warn};
 /// Something went wrong while running.
 const FAILED: u8 = 1;
 /// The command line or the configuration is wrong: trying again does not help.
-const MISUSED: u8 = 2;
+const USAGE_ERROR: u8 = 2;
 /// The storage failed or holds data that must not be touched; an operator has to investigate.
 const STORAGE_FAILED: u8 = 70;
 
@@ -35,31 +35,31 @@ fn main() -> ExitCode {
     match cli::parse(std::env::args_os(), environment) {
         Ok(Invocation::Serve(sources)) => match sources.load() {
             Ok(loaded) => serve(loaded, no_color, &chaos),
-            Err(error) => refuse(&error),
+            Err(error) => report_config_error(&error),
         },
         Ok(Invocation::Check(sources)) => check(sources),
-        Ok(Invocation::Restore(sources, wish)) => match sources.load() {
-            Ok(loaded) => restore(&loaded, &wish),
-            Err(error) => refuse(&error),
+        Ok(Invocation::Restore(sources, request)) => match sources.load() {
+            Ok(loaded) => restore(&loaded, &request),
+            Err(error) => report_config_error(&error),
         },
-        Ok(Invocation::Look(file, look)) => look_at(&file, look),
+        Ok(Invocation::Snapshot(file, action)) => examine_snapshot(&file, action),
         Ok(Invocation::Print(document)) => print(&text_of(document)),
-        Ok(Invocation::Guard(ward)) => guard(ward),
+        Ok(Invocation::Watchdog(args)) => run_watchdog(args),
         Err(error) => {
             // Help and version are reported as errors too, but carry a success exit code.
             let _ = error.print();
-            ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(MISUSED))
+            ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(USAGE_ERROR))
         }
     }
 }
 
-fn serve(loaded: Loaded, no_color: bool, chaos: &chaos::Orders) -> ExitCode {
+fn serve(loaded: Loaded, no_color: bool, chaos: &chaos::FaultSettings) -> ExitCode {
     let log = logging::start(&loaded.config.log, no_color);
-    let planted = match chaos::obey(chaos) {
+    let planted = match chaos::install(chaos) {
         Ok(planted) => planted,
         Err(error) => {
             error!("{error}");
-            return ExitCode::from(MISUSED);
+            return ExitCode::from(USAGE_ERROR);
         }
     };
     for warning in &loaded.warnings {
@@ -68,13 +68,13 @@ fn serve(loaded: Loaded, no_color: bool, chaos: &chaos::Orders) -> ExitCode {
     let runtime = match runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
-            error!(%error, "threads cannot be started");
+            error!(%error, "cannot start the runtime's threads");
             return ExitCode::from(FAILED);
         }
     };
     let metrics = Arc::new(Metrics::default());
     let outcome = runtime.block_on(server::run(loaded, planted, metrics, log));
-    // Tasks that still run were told to stop and did not in time, so do not wait for them.
+    // Tasks that still run did not stop in time, so do not wait for them.
     runtime.shutdown_background();
     match outcome {
         Ok(Exit::Stop) => ExitCode::SUCCESS,
@@ -100,14 +100,14 @@ fn restart() -> io::Error {
     }
 }
 
-fn guard(ward: WatchdogArgs) -> ExitCode {
-    match watchdog::keep(ward) {
+fn run_watchdog(args: WatchdogArgs) -> ExitCode {
+    match watchdog::run(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let process = ward.process;
+            let process = args.process;
             let _ = writeln!(
                 io::stderr(),
-                "chronik-server: the guard of process {process} cannot hang up for it: {error}"
+                "chronik-server: the watchdog cannot close the client connections of process {process}: {error}"
             );
             ExitCode::from(FAILED)
         }
@@ -127,28 +127,28 @@ fn check(sources: Sources) -> ExitCode {
             );
             print(&format!("{warnings}the configuration is valid ({file})\n"))
         }
-        Err(error) => refuse(&error),
+        Err(error) => report_config_error(&error),
     }
 }
 
 /// Prints the result or the error as one JSON object, for both programs and people.
-fn restore(loaded: &Loaded, wish: &RestoreRequest) -> ExitCode {
-    match restore::run(&loaded.config, wish) {
+fn restore(loaded: &Loaded, request: &RestoreRequest) -> ExitCode {
+    match restore::run(&loaded.config, request) {
         Ok(restoration) => print(&format!("{}\n", json!(restoration))),
-        Err(refused) => {
-            print(&format!("{}\n", refused.to_admin().to_json()));
+        Err(error) => {
+            print(&format!("{}\n", error.to_admin().to_json()));
             ExitCode::from(FAILED)
         }
     }
 }
 
-fn look_at(file: &Path, look: Look) -> ExitCode {
-    let (found, is_sound) = match look {
-        Look::Inspect => admin::inspect_file(file),
-        Look::Verify => admin::verify_file(file),
+fn examine_snapshot(file: &Path, action: SnapshotAction) -> ExitCode {
+    let (found, is_valid) = match action {
+        SnapshotAction::Inspect => admin::inspect_file(file),
+        SnapshotAction::Verify => admin::verify_file(file),
     };
     let printed = print(&format!("{found}\n"));
-    match is_sound {
+    match is_valid {
         true => printed,
         false => ExitCode::from(FAILED),
     }
@@ -177,7 +177,7 @@ fn exit_code(error: &ServerError) -> u8 {
         ServerError::DataDir(
             DataDirError::OtherNode { .. } | DataDirError::OtherCluster { .. },
         )
-        | ServerError::IdInUse(_) => MISUSED,
+        | ServerError::IdInUse(_) => USAGE_ERROR,
         ServerError::DataDir(DataDirError::InUse { .. }) => FAILED,
         ServerError::DataDir(_) | ServerError::Start(_) => STORAGE_FAILED,
         ServerError::Listen { .. } | ServerError::System(_) | ServerError::Ended => FAILED,
@@ -185,11 +185,11 @@ fn exit_code(error: &ServerError) -> u8 {
 }
 
 /// Prints configuration errors, before logging is initialized.
-fn refuse(error: &ConfigError) -> ExitCode {
+fn report_config_error(error: &ConfigError) -> ExitCode {
     for line in logging::chain(error).lines() {
         let _ = writeln!(io::stderr(), "chronik-server: {line}");
     }
-    ExitCode::from(MISUSED)
+    ExitCode::from(USAGE_ERROR)
 }
 
 /// A broken pipe is not an error: the reader has read enough.

@@ -98,10 +98,10 @@ async fn connect(node: NodeId, victim: Listeners, stopping: watch::Receiver<bool
     let (peers, transport) = peer::new(peer::Options {
         node,
         boot: 7,
-        belonging: watch::channel(ClusterIdentity::default()).1,
+        cluster_identity: watch::channel(ClusterIdentity::default()).1,
         wal_ok: Arc::new(|| true),
-        ping: Duration::from_millis(200),
-        suspect_after: BOUND,
+        heartbeat_interval: Duration::from_millis(200),
+        failure_timeout: BOUND,
         limits: peer::Limits {
             connect_timeout: BOUND,
             ..peer::Limits::default()

@@ -178,7 +178,7 @@ fn a_server_for_clients_cannot_be_broken_on_purpose() {
     let program = String::from_utf8_lossy(&program);
     let has = |text: &str| program.contains(text);
     assert!(has("the disk is full"), "this is no server");
-    assert!(!has("this build can be broken on purpose"));
+    assert!(!has("this build has fault injection enabled"));
     assert!(!has("CHRONIK_CHAOS_MUTANT"));
     assert!(!has("CHRONIK_CLOCK_OFFSET_FILE"));
 }

@@ -24,7 +24,7 @@ fn the_newest_value_of_each_key_survives() {
     let dir = test_dir();
     let cluster = ChronikOptions::new(server(), dir.path())
         .with("wal.segment_size", "8MiB")
-        .with("wal.pool_segments", "1")
+        .with("wal.preallocated_segments", "1")
         .with("compaction.check_interval", "200ms")
         .cluster(ALL.len())
         .unwrap();

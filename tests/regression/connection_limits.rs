@@ -66,8 +66,8 @@ fn four_hundred_trickling_connections_hold_up_no_other_client() {
 #[test]
 fn padded_long_polls_hold_up_no_other_client() {
     let broker = start(&[
-        ("limits.frame_bytes", "4MiB"),
-        ("limits.request_bytes", "8MiB"),
+        ("limits.max_request_bytes", "4MiB"),
+        ("limits.queued_request_bytes", "8MiB"),
     ]);
     let _parked = send_from(&broker, 1, &padded_fetch(300_000, i32::MAX, MIB).repeat(12));
     assert_served(broker.kafka_address());
@@ -78,8 +78,8 @@ fn padded_long_polls_hold_up_no_other_client() {
 #[test]
 fn clients_that_do_not_read_responses_hold_up_no_other_client() {
     let broker = start(&[
-        ("limits.frame_bytes", "4MiB"),
-        ("limits.request_bytes", "8MiB"),
+        ("limits.max_request_bytes", "4MiB"),
+        ("limits.queued_request_bytes", "8MiB"),
     ]);
     let mut wire = Wire::connect(&broker);
     for _ in 0..40 {
@@ -143,7 +143,7 @@ fn a_node_with_1024_descriptors_survives_1100_idle_clients() {
     let (dir, listeners) = (test_dir(), Listeners::free().unwrap());
     let mut launch = ChronikOptions::new(server(), dir.path())
         .with("wal.segment_size", "8MiB")
-        .with("wal.pool_segments", "1")
+        .with("wal.preallocated_segments", "1")
         .launch(listeners)
         .unwrap();
     let script = "ulimit -Sn 256 && ulimit -Hn 1024 && exec \"$0\" \"$@\"";

@@ -207,7 +207,7 @@ fn storage_settings_can_change_between_starts() {
         let options = ChronikOptions::new(server(), dir.path())
             .with("wal.segment_size", segment_size)
             .with("wal.frame_max", frame_max)
-            .with("wal.pool_segments", pool)
+            .with("wal.preallocated_segments", pool)
             .with("wal.io", io)
             .with("raft.snapshot_compression", compression)
             .with("cache.read_bytes", segment_size)

@@ -96,7 +96,7 @@ impl Nodes {
         let dir = test_dir();
         let options = patient(&dir)
             .with("wal.segment_size", "8MiB")
-            .with("wal.pool_segments", "1")
+            .with("wal.preallocated_segments", "1")
             .with("replica.lag_max_time", "2s");
         let mut cluster = options.cluster(ALL.len()).unwrap();
         let mount = |id: &usize| SmallDisk::mount(cluster.node(*id).data_dir());

@@ -63,7 +63,7 @@ fn compaction_starts_the_next_pass_when_one_ends() {
     let dir = test_dir();
     let options = ChronikOptions::new(server(), dir.path())
         .with("wal.segment_size", "8MiB")
-        .with("wal.pool_segments", "1")
+        .with("wal.preallocated_segments", "1")
         .with("compaction.check_interval", "5s");
     let broker = Broker::of(options.start().unwrap(), dir);
     let topic = format!(

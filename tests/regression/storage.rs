@@ -55,7 +55,7 @@ fn a_full_disk_refuses_writes_serves_reads_and_recovers() {
     let small = small_disk(&dir.path().join("data"));
     let options = ChronikOptions::new(small, dir.path())
         .with("wal.segment_size", "8MiB")
-        .with("wal.pool_segments", "1");
+        .with("wal.preallocated_segments", "1");
     let mut broker = Broker::of(options.start().expect("a node on a small disk"), dir);
     let before = load(&broker, 3_000).expect("the disk has space");
     load_within(&broker, "filler", 100_000, REFUSAL_MS).expect_err("the disk is full");

@@ -164,7 +164,7 @@ pub(crate) fn test_dir() -> TestDir {
 /// stall that long. A dead node is still detected immediately.
 pub(crate) fn patient(dir: &TestDir) -> ChronikOptions {
     ChronikOptions::new(server(), dir.path())
-        .with("raft.suspect_after", "5s")
+        .with("peer.failure_timeout", "5s")
         .with("raft.election_ticks", "20")
 }
 

@@ -20,7 +20,7 @@ pub(super) fn launch(
         .with("group.initial_rebalance_delay", "0ms")
         // Small segments, so that they roll, are reused and fill a small disk within one scenario.
         .with("wal.segment_size", "8MiB")
-        .with("wal.pool_segments", "1")
+        .with("wal.preallocated_segments", "1")
         .with("log.format", "json");
     if addresses.len() > 1 {
         let peers = addresses

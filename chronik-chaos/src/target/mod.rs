@@ -29,7 +29,7 @@ use crate::scenario::ClusterSpec;
 /// The file next to a node's data directory that holds its clock offset.
 pub(crate) const CLOCK_OFFSET: &str = "clock-offset";
 /// Part of the startup message of a server built with fault injection.
-const BREAKABLE: &str = "this build can be broken on purpose";
+const BREAKABLE: &str = "this build has fault injection enabled";
 /// Environment variable that gives such a server the path of the clock offset file.
 const CLOCK_OFFSET_VARIABLE: &str = "CHRONIK_CLOCK_OFFSET_FILE";
 

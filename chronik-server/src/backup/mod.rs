@@ -32,7 +32,7 @@ pub(crate) use task::SnapshotTask;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) node: NodeId,
-    limits: schedule::Limits,
+    thresholds: schedule::Thresholds,
     keep: usize,
     codec: SnapshotCompression,
 }
@@ -50,12 +50,12 @@ pub(crate) struct Sources {
 pub(crate) struct Snapshots {
     dir: SnapshotDir,
     registry: watch::Sender<SnapshotRegistry>,
-    orders: mpsc::Sender<Order>,
+    commands: mpsc::Sender<Command>,
 }
 
 /// A request to the snapshot task.
-enum Order {
-    Make {
+enum Command {
+    Create {
         id: u64,
     },
     Remove {
@@ -69,13 +69,13 @@ enum Order {
 pub(crate) struct Busy;
 
 /// Capacity of the snapshot task's queue.
-const ORDERS: usize = 8;
+const QUEUE_CAPACITY: usize = 8;
 
 /// Returns the handle and the snapshot task. No snapshot is created until [`SnapshotTask::run`] runs.
 pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, SnapshotTask) {
     let settings = Settings {
         node: NodeId(config.node.id.into()),
-        limits: schedule::Limits {
+        thresholds: schedule::Thresholds {
             log_bytes: config.raft.snapshot_log_size.bytes(),
             log_entries: config.raft.snapshot_log_entries,
             interval: config.raft.snapshot_interval,
@@ -83,14 +83,14 @@ pub(crate) fn new(config: &Config, sources: Sources) -> (Snapshots, SnapshotTask
         keep: config.raft.snapshot_keep as usize,
         codec: config.raft.snapshot_compression,
     };
-    let (orders, inbox) = mpsc::channel(ORDERS);
+    let (commands, inbox) = mpsc::channel(QUEUE_CAPACITY);
     let snapshots = Snapshots {
         dir: SnapshotDir::of(&config.node.data_dir),
         registry: watch::Sender::new(SnapshotRegistry::default()),
-        orders,
+        commands,
     };
-    let maker = SnapshotTask::new(settings, sources, snapshots.clone(), inbox);
-    (snapshots, maker)
+    let task = SnapshotTask::new(settings, sources, snapshots.clone(), inbox);
+    (snapshots, task)
 }
 
 impl Snapshots {
@@ -105,16 +105,16 @@ impl Snapshots {
         group: Option<(GroupUid, String)>,
         cause: Cause,
     ) -> Result<u64, Busy> {
-        let permit = self.orders.try_reserve().map_err(|_| Busy)?;
+        let permit = self.commands.try_reserve().map_err(|_| Busy)?;
         let id = self.reserve(group, cause);
-        permit.send(Order::Make { id });
+        permit.send(Command::Create { id });
         Ok(id)
     }
 
     /// Deletes a snapshot permanently and returns the bytes freed; `None` if the node is stopping or overloaded.
     pub(crate) async fn remove(&self, id: u64) -> Option<std::io::Result<u64>> {
         let (reply, removed) = oneshot::channel();
-        self.orders.try_send(Order::Remove { id, reply }).ok()?;
+        self.commands.try_send(Command::Remove { id, reply }).ok()?;
         removed.await.ok()
     }
 
@@ -128,15 +128,15 @@ impl Snapshots {
         blocking(move || read(&file)).await
     }
 
-    /// Reads `most` bytes of a snapshot from an offset, or fewer at its end.
+    /// Reads `max_bytes` bytes of a snapshot from an offset, or fewer at its end.
     pub(crate) async fn chunk(
         &self,
         id: u64,
         offset: u64,
-        most: usize,
+        max_bytes: usize,
     ) -> std::io::Result<Vec<u8>> {
         let dir = self.dir.clone();
-        blocking(move || dir.chunk(id, offset, most)).await
+        blocking(move || dir.chunk(id, offset, max_bytes)).await
     }
 
     /// Updates the recorded state of a snapshot.

@@ -65,8 +65,8 @@ impl SnapshotRegistry {
         }
     }
 
-    /// Registers a snapshot found in the folder at startup.
-    pub(crate) fn found(&mut self, id: u64, found: Result<(Header, FileInfo), FormatError>) {
+    /// Registers a snapshot found in the directory at startup.
+    pub(crate) fn add_existing(&mut self, id: u64, found: Result<(Header, FileInfo), FormatError>) {
         let row = match found {
             Ok((header, info)) => Row {
                 group: header.group,
@@ -99,14 +99,14 @@ impl SnapshotRegistry {
     /// Returns the creation time of the newest snapshot of the whole node.
     pub(crate) fn newest_ms(&self) -> Option<u64> {
         let mut newest = self.rows.iter().rev();
-        let is_it = |(_, row): &(&u64, &Row)| {
+        let is_node_snapshot = |(_, row): &(&u64, &Row)| {
             row.group.is_none() && matches!(row.state, State::Complete(_))
         };
-        newest.find(is_it).map(|(id, _)| *id)
+        newest.find(is_node_snapshot).map(|(id, _)| *id)
     }
 
     /// Returns the number of complete snapshot files and their total bytes.
-    pub(crate) fn held(&self) -> (usize, u64) {
+    pub(crate) fn totals(&self) -> (usize, u64) {
         let info = self.rows.values().filter_map(|row| match &row.state {
             State::Complete(info) => Some(info.bytes),
             _ => None,
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_never_repeat_and_the_oldest_of_each_kind_go() {
+    fn ids_never_repeat_and_the_oldest_of_each_kind_expire() {
         let mut registry = SnapshotRegistry::default();
         let ids: Vec<u64> = [None, Some(1), None, None, Some(1), Some(7)]
             .map(|group| registry.reserve(50, row(group)))
@@ -141,13 +141,13 @@ mod tests {
     }
 
     #[test]
-    fn what_came_to_nothing_is_remembered_for_a_while() {
+    fn only_recent_failures_are_remembered() {
         let mut registry = SnapshotRegistry::default();
         for now in 0..10 {
             let id = registry.reserve(now, row(None));
             registry.set_state(id, State::Failed("the disk is full".to_owned()));
         }
         assert_eq!(registry.rows.len(), FAILURES);
-        assert_eq!((registry.newest_ms(), registry.held()), (None, (0, 0)));
+        assert_eq!((registry.newest_ms(), registry.totals()), (None, (0, 0)));
     }
 }

@@ -6,7 +6,7 @@ use crate::storage::snapshot::format::Cause;
 
 /// The thresholds that trigger the next snapshot.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct Thresholds {
     pub(crate) log_bytes: u64,
     pub(crate) log_entries: u64,
     pub(crate) interval: Duration,
@@ -14,23 +14,25 @@ pub(crate) struct Limits {
 
 /// What the stateful Raft groups wrote since the last snapshot, and the time elapsed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Since {
+pub(crate) struct SinceLastSnapshot {
     pub(crate) log_bytes: u64,
     pub(crate) log_entries: u64,
     pub(crate) elapsed: Duration,
 }
 
 /// Minimum age of the last snapshot before the write volume can trigger another.
-const PAUSE: Duration = Duration::from_secs(30);
+const MIN_INTERVAL: Duration = Duration::from_secs(30);
 
-impl Limits {
+impl Thresholds {
     /// Returns why a snapshot is due, if it is.
-    pub(crate) fn reached(&self, since: Since) -> Option<Cause> {
+    pub(crate) fn reached(&self, since: SinceLastSnapshot) -> Option<Cause> {
         match since {
-            Since { elapsed, .. } if elapsed >= self.interval => Some(Cause::Time),
-            Since { elapsed, .. } if elapsed < PAUSE => None,
-            Since { log_bytes, .. } if log_bytes >= self.log_bytes => Some(Cause::Size),
-            Since { log_entries, .. } if log_entries >= self.log_entries => Some(Cause::Count),
+            SinceLastSnapshot { elapsed, .. } if elapsed >= self.interval => Some(Cause::Time),
+            SinceLastSnapshot { elapsed, .. } if elapsed < MIN_INTERVAL => None,
+            SinceLastSnapshot { log_bytes, .. } if log_bytes >= self.log_bytes => Some(Cause::Size),
+            SinceLastSnapshot { log_entries, .. } if log_entries >= self.log_entries => {
+                Some(Cause::Count)
+            }
             _ => None,
         }
     }
@@ -41,14 +43,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn size_count_and_time_each_suffice_but_not_at_any_pace() {
-        let limits = Limits {
+    fn each_threshold_triggers_but_volume_is_rate_limited() {
+        let thresholds = Thresholds {
             log_bytes: 1000,
             log_entries: 10,
             interval: Duration::from_secs(3600),
         };
         let since = |log_bytes, log_entries, seconds| {
-            limits.reached(Since {
+            thresholds.reached(SinceLastSnapshot {
                 log_bytes,
                 log_entries,
                 elapsed: Duration::from_secs(seconds),

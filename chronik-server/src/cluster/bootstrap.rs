@@ -1,8 +1,8 @@
 //! Bootstrap of a node with an empty data directory: it forms a new cluster with other empty nodes, or joins an
 //! existing one.
 //!
-//! Founding nodes take part in their first incarnation, all with the same list of voters, so a node may be a founder
-//! only if it cannot be mistaken for a wiped node. A founder lists the data directories that it saw empty; a node that
+//! Bootstrap voters take part in their first incarnation, all with the same list of voters, so a node may be one
+//! only if it cannot be mistaken for a wiped node. A bootstrap voter lists the data directories that it saw empty; a node that
 //! is missing from that list waits for the cluster and joins it with its own incarnation number.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::cluster::fencing::ask_member_status;
+use crate::cluster::fencing::query_member_status;
 use crate::config::{Bootstrap, Config};
 use crate::peer::Peers;
 use crate::rpc::{BootstrapState, MemberStatus, Reply, Request};
@@ -23,55 +23,71 @@ use crate::storage::data_dir::Identity;
 
 /// The bootstrap state that an empty node exchanges with its peers.
 pub(crate) struct Bootstrapper<'a> {
-    pub(crate) config: &'a Config,
-    pub(crate) peers: &'a Peers,
-    pub(crate) boot: u64,
-    pub(crate) standing: &'a watch::Sender<BootstrapState>,
+    config: &'a Config,
+    peers: &'a Peers,
+    boot: u64,
+    bootstrap_state: &'a watch::Sender<BootstrapState>,
     /// What the node is waiting for, shown to operators.
-    pub(crate) waiting_for: &'a watch::Sender<Option<String>>,
+    waiting_for: &'a watch::Sender<Option<String>>,
 }
 
 /// Another live process has this node's id.
 pub(crate) struct IdInUse;
 
 /// Timeout for a status request: one round trip, which a running node completes within this time.
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for a join request, which needs a commit in the cluster being joined.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Poll interval for unreachable nodes: there is no notification when they start.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a majority waits for the remaining nodes, so that nodes started together bootstrap together.
 const WAIT_FOR_ALL: Duration = Duration::from_secs(1);
 /// How often the reason for waiting is logged again.
-const SAY_AGAIN: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-impl Bootstrapper<'_> {
+impl<'a> Bootstrapper<'a> {
+    pub(crate) fn new(
+        config: &'a Config,
+        peers: &'a Peers,
+        boot: u64,
+        bootstrap_state: &'a watch::Sender<BootstrapState>,
+        waiting_for: &'a watch::Sender<Option<String>>,
+    ) -> Self {
+        Self {
+            config,
+            peers,
+            boot,
+            bootstrap_state,
+            waiting_for,
+        }
+    }
+
     /// Waits until this node belongs to a cluster, and returns its identity in that cluster.
-    pub(crate) async fn belong(&self, identity: Identity) -> Result<Identity, IdInUse> {
+    pub(crate) async fn bootstrap_or_join(&self, identity: Identity) -> Result<Identity, IdInUse> {
         let mut majority_since = None;
-        let mut said_at: Option<Instant> = None;
+        let mut logged_at: Option<Instant> = None;
         loop {
-            let answers = self.ask_all().await;
-            if let Some(joined) = self.try_join(&identity, &answers).await? {
+            let states = self.probe_peers().await;
+            if let Some(joined) = self.try_join(&identity, &states).await? {
                 return Ok(joined);
             }
-            match self.may_found(&identity, &answers) {
-                Founding::Now => return Ok(self.found(identity, &answers)),
-                Founding::OnceAllHadTime => {
+            match self.decide(&identity, &states) {
+                Decision::Bootstrap => return Ok(self.form_cluster(identity, &states)),
+                Decision::BootstrapAfterGrace => {
                     let since = *majority_since.get_or_insert_with(Instant::now);
                     if since.elapsed() >= WAIT_FOR_ALL {
-                        return Ok(self.found(identity, &answers));
+                        return Ok(self.form_cluster(identity, &states));
                     }
                 }
-                Founding::Not => majority_since = None,
+                Decision::Wait => majority_since = None,
             }
-            let reason = self.what_is_missing(&identity, &answers);
-            if said_at.is_none_or(|at| at.elapsed() >= SAY_AGAIN) {
+            let reason = self.waiting_reason(&identity, &states);
+            if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
                 info!("{reason}");
-                said_at = Some(Instant::now());
+                logged_at = Some(Instant::now());
             }
             self.waiting_for.send_replace(Some(reason));
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
 
@@ -83,44 +99,42 @@ impl Bootstrapper<'_> {
             .map(|peer| NodeId(peer.id.into()))
     }
 
-    async fn ask_all(&self) -> BTreeMap<NodeId, BootstrapState> {
+    async fn probe_peers(&self) -> BTreeMap<NodeId, BootstrapState> {
         let probe = Request::Probe {
             peers: peers_hash(self.config),
         };
         let probe = &probe;
-        let asked = self.others().map(|node| async move {
-            let answer = probe.send(self.peers, node, ASK_TIMEOUT).await;
-            (node, answer)
+        let probes = self.others().map(|node| async move {
+            let reply = probe.send(self.peers, node, PROBE_TIMEOUT).await;
+            (node, reply)
         });
-        let mut standings = BTreeMap::new();
-        for (node, answer) in futures_util::future::join_all(asked).await {
-            match answer {
-                Some(Reply::BootstrapState(standing)) => _ = standings.insert(node, standing),
+        let mut states = BTreeMap::new();
+        for (node, reply) in futures_util::future::join_all(probes).await {
+            match reply {
+                Some(Reply::BootstrapState(state)) => _ = states.insert(node, state),
                 Some(Reply::Rejected(reason)) => warn!(%node, "{reason}"),
                 _ => {}
             }
         }
-        standings
+        states
     }
 
     /// Asks the peers that already belong to a cluster to admit this node with a new incarnation number.
     async fn try_join(
         &self,
         identity: &Identity,
-        answers: &BTreeMap<NodeId, BootstrapState>,
+        states: &BTreeMap<NodeId, BootstrapState>,
     ) -> Result<Option<Identity>, IdInUse> {
-        let members = answers
-            .iter()
-            .filter_map(|(node, standing)| match standing {
-                BootstrapState::Member { cluster_id } => Some((*node, cluster_id)),
-                _ => None,
-            });
+        let members = states.iter().filter_map(|(node, state)| match state {
+            BootstrapState::Member { cluster_id } => Some((*node, cluster_id)),
+            _ => None,
+        });
         let members: Vec<(NodeId, &Arc<str>)> = members.collect();
         let Some((_, id)) = members.first() else {
             return Ok(None);
         };
         if let Some((node, other)) = members.iter().find(|(_, other)| other != id) {
-            warn!(%node, "two clusters meet here, {id} and {other}: this node joins neither");
+            warn!(%node, "the nodes of `cluster.peers` belong to two clusters, {id} and {other}; joining neither");
             return Ok(None);
         }
         if let Some(configured) = &self.config.cluster.id
@@ -131,7 +145,7 @@ impl Bootstrapper<'_> {
             );
             return Ok(None);
         }
-        if identity.is_expected() && identity.cluster_id != ***id {
+        if identity.awaits_rejoin() && identity.cluster_id != ***id {
             let own = &identity.cluster_id;
             warn!(
                 "this node was restored for cluster {own}, but the nodes of `cluster.peers` belong to {id}: it does not join"
@@ -139,7 +153,7 @@ impl Bootstrapper<'_> {
             return Ok(None);
         }
         // Admission ends the node's previous incarnation for good.
-        match ask_member_status(self.peers, 0, self.boot).await {
+        match query_member_status(self.peers, 0, self.boot).await {
             Some(MemberStatus::Current) => {}
             Some(MemberStatus::InUse) => return Err(IdInUse),
             _ => return Ok(None),
@@ -153,7 +167,7 @@ impl Bootstrapper<'_> {
                     incarnation,
                     cluster_id,
                 }) => {
-                    info!(cluster = %cluster_id, incarnation, "this node joins a cluster");
+                    info!(cluster = %cluster_id, incarnation, "joining the cluster");
                     return Ok(Some(Identity {
                         cluster_id: cluster_id.to_string(),
                         incarnation,
@@ -161,48 +175,43 @@ impl Bootstrapper<'_> {
                         ..identity.clone()
                     }));
                 }
-                Some(Reply::Rejected(reason)) => warn!(%node, "not admitted: {reason}"),
+                Some(Reply::Rejected(reason)) => warn!(%node, "join request rejected: {reason}"),
                 _ => {}
             }
         }
         Ok(None)
     }
 
-    fn may_found(
-        &self,
-        identity: &Identity,
-        answers: &BTreeMap<NodeId, BootstrapState>,
-    ) -> Founding {
+    fn decide(&self, identity: &Identity, states: &BTreeMap<NodeId, BootstrapState>) -> Decision {
         let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
-        let founders: Vec<&Vec<(NodeId, DirectoryId)>> = answers
+        let founders: Vec<&Vec<(NodeId, DirectoryId)>> = states
             .values()
-            .filter_map(|standing| match standing {
+            .filter_map(|state| match state {
                 BootstrapState::Bootstrapping { seen } => Some(seen),
                 _ => None,
             })
             .collect();
-        let is_member =
-            |standing: &BootstrapState| matches!(standing, BootstrapState::Member { .. });
-        if identity.is_expected()
-            || answers.values().any(is_member)
+        let is_member = |state: &BootstrapState| matches!(state, BootstrapState::Member { .. });
+        if identity.awaits_rejoin()
+            || states.values().any(is_member)
             || founders.iter().any(|seen| !seen.contains(&me))
         {
-            return Founding::Not;
+            return Decision::Wait;
         }
         let nodes = self.config.cluster.nodes();
-        let present = answers.len() + 1;
+        let present = states.len() + 1;
         match present > nodes / 2 {
             // Another node has started the bootstrap and counts on this node.
-            _ if !founders.is_empty() => Founding::Now,
-            true if present == nodes => Founding::Now,
-            true if self.needs_all().is_some() => Founding::Not,
-            true => Founding::OnceAllHadTime,
-            false => Founding::Not,
+            _ if !founders.is_empty() => Decision::Bootstrap,
+            true if present == nodes => Decision::Bootstrap,
+            true if self.requires_all_nodes().is_some() => Decision::Wait,
+            true => Decision::BootstrapAfterGrace,
+            false => Decision::Wait,
         }
     }
 
     /// The setting that forbids forming a cluster without every node, if there is one.
-    fn needs_all(&self) -> Option<&'static str> {
+    fn requires_all_nodes(&self) -> Option<&'static str> {
         let cluster = &self.config.cluster;
         match cluster.bootstrap {
             Bootstrap::All => Some("`cluster.bootstrap` is \"all\""),
@@ -211,30 +220,36 @@ impl Bootstrapper<'_> {
         }
     }
 
-    /// The configured nodes that did not answer, as "node 3" or "nodes 2 and 3".
-    fn unreachable(&self, answers: &BTreeMap<NodeId, BootstrapState>) -> Option<String> {
-        let silent = self.others().filter(|node| !answers.contains_key(node));
-        let silent: Vec<String> = silent.map(|node| node.to_string()).collect();
-        let noun = if silent.len() == 1 { "node" } else { "nodes" };
-        (!silent.is_empty()).then(|| format!("{noun} {}", silent.join(" and ")))
+    /// The configured nodes that did not respond, as "node 3" or "nodes 2 and 3".
+    fn unreachable(&self, states: &BTreeMap<NodeId, BootstrapState>) -> Option<String> {
+        let unreachable = self.others().filter(|node| !states.contains_key(node));
+        let unreachable: Vec<String> = unreachable.map(|node| node.to_string()).collect();
+        let noun = if unreachable.len() == 1 {
+            "node"
+        } else {
+            "nodes"
+        };
+        (!unreachable.is_empty()).then(|| format!("{noun} {}", unreachable.join(" and ")))
     }
 
-    fn found(&self, identity: Identity, answers: &BTreeMap<NodeId, BootstrapState>) -> Identity {
-        let empty = answers
-            .iter()
-            .filter_map(|(node, standing)| match standing {
-                BootstrapState::Empty { directory } => Some((*node, *directory)),
-                _ => None,
-            });
+    fn form_cluster(
+        &self,
+        identity: Identity,
+        states: &BTreeMap<NodeId, BootstrapState>,
+    ) -> Identity {
+        let empty = states.iter().filter_map(|(node, state)| match state {
+            BootstrapState::Empty { directory } => Some((*node, *directory)),
+            _ => None,
+        });
         let seen: Vec<_> = empty.collect();
-        info!(with = ?seen.iter().map(|(node, _)| node.0).collect::<Vec<_>>(), "this node founds a cluster");
-        if let Some(missing) = self.unreachable(answers) {
+        info!(peers = ?seen.iter().map(|(node, _)| node.0).collect::<Vec<_>>(), "bootstrapping a new cluster");
+        if let Some(missing) = self.unreachable(states) {
             warn!(
                 "forming a new, empty cluster without {missing}: data there from an earlier cluster will not be part of \
                  it; in production set `cluster.bootstrap = \"all\"`"
             );
         }
-        self.standing
+        self.bootstrap_state
             .send_replace(BootstrapState::Bootstrapping { seen: seen.clone() });
         let mut founders: Vec<u32> = self
             .config
@@ -256,28 +271,27 @@ impl Bootstrapper<'_> {
         }
     }
 
-    fn what_is_missing(
+    fn waiting_reason(
         &self,
         identity: &Identity,
-        answers: &BTreeMap<NodeId, BootstrapState>,
+        states: &BTreeMap<NodeId, BootstrapState>,
     ) -> String {
-        if identity.is_expected() {
+        if identity.awaits_rejoin() {
             return format!(
                 "the node has no current data and waits until a majority of cluster {} admits it; if all nodes are lost, restore a snapshot with --new-cluster",
                 identity.cluster_id
             );
         }
-        let is_member =
-            |standing: &BootstrapState| matches!(standing, BootstrapState::Member { .. });
-        if answers.values().any(is_member) {
+        let is_member = |state: &BootstrapState| matches!(state, BootstrapState::Member { .. });
+        if states.values().any(is_member) {
             return "the node has no data and waits until its cluster admits it, which takes a majority of nodes with their data; see `chronikctl doctor`".to_owned();
         }
-        match (self.unreachable(answers), self.needs_all()) {
+        match (self.unreachable(states), self.requires_all_nodes()) {
             (Some(missing), Some(setting)) => format!(
-                "the node has no data and waits for {missing} of `cluster.peers`: {setting}, so a cluster is formed only when every node answers"
+                "the node has no data and waits for {missing} of `cluster.peers`: {setting}, so a cluster is formed only when every node responds"
             ),
             (Some(missing), None) => format!(
-                "the node has no data and waits for its cluster: no answer from {missing} of `cluster.peers`"
+                "the node has no data and waits for its cluster: no response from {missing} of `cluster.peers`"
             ),
             (None, _) => {
                 "the node has no data and waits while the other nodes form the cluster".to_owned()
@@ -286,10 +300,11 @@ impl Bootstrapper<'_> {
     }
 }
 
-enum Founding {
-    Now,
-    OnceAllHadTime,
-    Not,
+/// Whether this node forms a new cluster.
+enum Decision {
+    Bootstrap,
+    BootstrapAfterGrace,
+    Wait,
 }
 
 /// Hash of the peer list, so that nodes with different lists do not form different clusters.

@@ -26,20 +26,36 @@ pub(crate) enum Fenced {
 }
 
 pub(crate) struct FenceMonitor {
-    pub(crate) incarnation: u64,
-    pub(crate) broker: Broker,
-    pub(crate) peers: Peers,
-    pub(crate) health: watch::Receiver<Health>,
+    incarnation: u64,
+    broker: Broker,
+    peers: Peers,
+    health: watch::Receiver<Health>,
     /// Why the node is not ready.
-    pub(crate) waiting_for: watch::Sender<Option<String>>,
+    waiting_for: watch::Sender<Option<String>>,
 }
 
-/// Covers the two calls that the other node makes before it answers.
+/// Covers the two calls that the other node makes before it responds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A fenced node gets no messages, so it has to ask.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+/// A fenced node gets no messages, so it has to poll.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl FenceMonitor {
+    pub(crate) fn new(
+        incarnation: u64,
+        broker: Broker,
+        peers: Peers,
+        health: watch::Receiver<Health>,
+        waiting_for: watch::Sender<Option<String>>,
+    ) -> Self {
+        Self {
+            incarnation,
+            broker,
+            peers,
+            health,
+            waiting_for,
+        }
+    }
+
     /// Returns once the node is fenced. It asks other nodes only while something is wrong.
     pub(crate) async fn run(mut self) -> Fenced {
         let mut views = self.broker.view_changes();
@@ -52,7 +68,7 @@ impl FenceMonitor {
                 MemberStatus::InUse => return Fenced::IdInUse,
                 MemberStatus::Removed => return Fenced::Removed,
                 MemberStatus::Undecided => None,
-                _ if is_rolled_back => self.ask_metadata_leader(health.lost_entries).await,
+                _ if is_rolled_back => self.request_rollback_verdict(health.lost_entries).await,
                 _ => Some(RollbackVerdict::Unconfirmed),
             };
             match verdict {
@@ -62,7 +78,7 @@ impl FenceMonitor {
                 None => {}
             }
             if is_rolled_back || !health.has_metadata_leader {
-                tokio::time::sleep(ASK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             tokio::select! {
@@ -80,20 +96,20 @@ impl FenceMonitor {
         match view.catalog.ending(settings.node, self.incarnation) {
             Some(Ending::Removed) => MemberStatus::Removed,
             None if health.has_metadata_leader => MemberStatus::Current,
-            _ => ask_member_status(&self.peers, self.incarnation, settings.boot)
+            _ => query_member_status(&self.peers, self.incarnation, settings.boot)
                 .await
                 .unwrap_or(MemberStatus::Undecided),
         }
     }
 
-    async fn ask_metadata_leader(&self, lost: Option<LostEntries>) -> Option<RollbackVerdict> {
+    async fn request_rollback_verdict(&self, lost: Option<LostEntries>) -> Option<RollbackVerdict> {
         let (node, incarnation) = (self.broker.settings().node, self.incarnation);
-        let here = self.broker.confirm_rollback(node, incarnation, lost).await;
-        if here.is_some() {
-            return here;
+        let local = self.broker.confirm_rollback(node, incarnation, lost).await;
+        if local.is_some() {
+            return local;
         }
         let request = Request::ConfirmRollback { incarnation, lost };
-        let replies = ask_all(&self.peers, &request).await;
+        let replies = broadcast(&self.peers, &request).await;
         replies.into_iter().find_map(|reply| match reply {
             Reply::Rollback(verdict) => Some(verdict),
             _ => None,
@@ -116,14 +132,14 @@ impl FenceMonitor {
 }
 
 /// Asks every reachable peer whether the process `boot` may act as this node. Returns the most restrictive
-/// answer, if there is any.
-pub(crate) async fn ask_member_status(
+/// response, if there is any.
+pub(crate) async fn query_member_status(
     peers: &Peers,
     incarnation: u64,
     boot: u64,
 ) -> Option<MemberStatus> {
     let request = Request::MemberStatus { incarnation, boot };
-    let replies = ask_all(peers, &request).await;
+    let replies = broadcast(peers, &request).await;
     let statuses = replies.into_iter().filter_map(|reply| match reply {
         Reply::MemberStatus(status) => Some(status),
         _ => None,
@@ -131,8 +147,8 @@ pub(crate) async fn ask_member_status(
     statuses.max()
 }
 
-async fn ask_all(peers: &Peers, request: &Request) -> Vec<Reply> {
-    let ask = |node: NodeId| request.send(peers, node, CALL_TIMEOUT);
-    let replies = join_all(peers.members().into_iter().map(ask)).await;
+async fn broadcast(peers: &Peers, request: &Request) -> Vec<Reply> {
+    let send = |node: NodeId| request.send(peers, node, CALL_TIMEOUT);
+    let replies = join_all(peers.members().into_iter().map(send)).await;
     replies.into_iter().flatten().collect()
 }

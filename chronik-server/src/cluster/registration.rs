@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::{error, info};
 
 use crate::broker::{Broker, View};
-use crate::cluster::fencing::ask_member_status;
+use crate::cluster::fencing::query_member_status;
 use crate::peer::{ClusterIdentity, Member, Peers};
 use crate::rpc::{BootstrapState, MemberStatus, Request};
 use crate::shard::NodeUpdate;
@@ -17,109 +17,133 @@ use crate::storage::data_dir::{DataDir, Identity};
 
 /// The task that keeps a node registered in its cluster.
 pub(crate) struct Registration {
-    pub(crate) node: Node,
-    pub(crate) identity: Identity,
-    pub(crate) data_dir: Arc<DataDir>,
-    /// The nodes from the configuration, used until the catalog overrides them.
-    pub(crate) configured: Vec<Member>,
-    pub(crate) broker: Broker,
-    pub(crate) peers: Peers,
-    /// Updates to broadcast about the groups that this node leads.
-    pub(crate) news: mpsc::Receiver<NodeUpdate>,
-    pub(crate) belonging: watch::Sender<ClusterIdentity>,
-    pub(crate) standing: watch::Sender<BootstrapState>,
+    node: Node,
+    identity: Identity,
+    data_dir: Arc<DataDir>,
+    broker: Broker,
+    peers: Peers,
+    cluster_identity: watch::Sender<ClusterIdentity>,
+    bootstrap_state: watch::Sender<BootstrapState>,
 }
 
-const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
+const BROADCAST_TIMEOUT: Duration = Duration::from_millis(500);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between registration attempts while there is no leader.
-const TRY_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Registration {
-    /// Follows the catalog until the node stops.
-    pub(crate) async fn run(mut self, mut stopping: watch::Receiver<bool>) {
+    pub(crate) fn new(
+        node: Node,
+        identity: Identity,
+        data_dir: Arc<DataDir>,
+        broker: Broker,
+        peers: Peers,
+        cluster_identity: watch::Sender<ClusterIdentity>,
+        bootstrap_state: watch::Sender<BootstrapState>,
+    ) -> Self {
+        Self {
+            node,
+            identity,
+            data_dir,
+            broker,
+            peers,
+            cluster_identity,
+            bootstrap_state,
+        }
+    }
+
+    /// Follows the catalog and broadcasts the shard's `updates` until the node stops. The `configured` nodes are used
+    /// until the catalog overrides them.
+    pub(crate) async fn run(
+        mut self,
+        configured: Vec<Member>,
+        mut updates: mpsc::Receiver<NodeUpdate>,
+        mut stopping: watch::Receiver<bool>,
+    ) {
         let mut changes = self.broker.view_changes();
         loop {
             let view = changes.borrow_and_update().clone();
-            self.follow(&view).await;
+            self.on_view_change(&view, &configured).await;
             let ending = view.catalog.ending(self.node.id, self.node.incarnation);
-            let must_register = ending.is_none() && !self.is_known(&view);
-            let news = tokio::select! {
+            let must_register = ending.is_none() && !self.is_registered(&view);
+            let update = tokio::select! {
                 biased;
                 () = stopped(&mut stopping) => return,
                 changed = changes.changed() => match changed {
                     Ok(()) => None,
                     Err(_) => return,
                 },
-                news = self.news.recv() => news,
+                update = updates.recv() => update,
                 () = register(&self.broker, &self.peers, &self.node), if must_register => None,
             };
-            if let Some(news) = news {
-                self.spread(&view, news).await;
+            if let Some(update) = update {
+                self.broadcast(&view, update).await;
             }
         }
     }
 
     /// Records the cluster id, once, and updates the node addresses.
-    async fn follow(&mut self, view: &Arc<View>) {
+    async fn on_view_change(&mut self, view: &Arc<View>, configured: &[Member]) {
         let cluster_id = &view.catalog.cluster_id;
         if self.identity.cluster_id.is_empty() && !cluster_id.is_empty() {
             self.identity.cluster_id = cluster_id.to_string();
             self.write_identity().await;
         }
-        if !self.identity.cluster_id.is_empty() && self.belonging.borrow().cluster_id.is_none() {
+        if !self.identity.cluster_id.is_empty()
+            && self.cluster_identity.borrow().cluster_id.is_none()
+        {
             let cluster_id: Arc<str> = self.identity.cluster_id.as_str().into();
-            info!(cluster = %cluster_id, incarnation = self.identity.incarnation, "this node belongs to a cluster");
-            self.standing.send_replace(BootstrapState::Member {
+            info!(cluster = %cluster_id, incarnation = self.identity.incarnation, "this node is a member of the cluster");
+            self.bootstrap_state.send_replace(BootstrapState::Member {
                 cluster_id: cluster_id.clone(),
             });
-            self.belonging.send_replace(ClusterIdentity {
+            self.cluster_identity.send_replace(ClusterIdentity {
                 cluster_id: Some(cluster_id),
                 incarnation: self.identity.incarnation,
             });
         }
-        self.peers.set_members(self.members(view));
+        self.peers.set_members(Self::members(view, configured));
     }
 
-    fn members(&self, view: &View) -> Vec<Member> {
+    fn members(view: &View, configured: &[Member]) -> Vec<Member> {
         let known = view.catalog.nodes.values().map(|node| Member {
             node: node.id,
             peer_address: node.peer_address.clone(),
         });
         let is_unknown = |member: &&Member| !view.catalog.nodes.contains_key(&member.node);
-        let configured = self.configured.iter().filter(is_unknown).cloned();
+        let configured = configured.iter().filter(is_unknown).cloned();
         known.chain(configured).collect()
     }
 
-    fn is_known(&self, view: &View) -> bool {
+    fn is_registered(&self, view: &View) -> bool {
         let known = view.catalog.nodes.get(&self.node.id);
         known.is_some_and(|known| **known == self.node)
     }
 
     /// Broadcasts to all nodes concurrently. An unreachable node catches up with the next full broadcast.
-    async fn spread(&self, view: &View, news: NodeUpdate) {
-        let news = match news {
-            NodeUpdate::LeaderAndIsr(leads) => Request::LeaderAndIsr(leads),
+    async fn broadcast(&self, view: &View, update: NodeUpdate) {
+        let update = match update {
+            NodeUpdate::LeaderAndIsr(leaders) => Request::LeaderAndIsr(leaders),
             NodeUpdate::CleanOffsets(logs) => Request::CleanOffsets(logs),
-            NodeUpdate::LeaderIneligible(is_full) => Request::LeaderIneligible(is_full),
+            NodeUpdate::LeaderIneligible(is_ineligible) => Request::LeaderIneligible(is_ineligible),
             NodeUpdate::Damaged(groups) => Request::Damaged(groups),
         };
-        let news = news.encode();
+        let update = update.encode();
         let others = view
             .catalog
             .nodes
             .keys()
             .filter(|node| **node != self.node.id);
-        let tell = |node: &NodeId| self.peers.call(*node, news.clone(), SPREAD_TIMEOUT);
-        futures_util::future::join_all(others.map(tell)).await;
+        let send = |node: &NodeId| self.peers.call(*node, update.clone(), BROADCAST_TIMEOUT);
+        futures_util::future::join_all(others.map(send)).await;
     }
 
     async fn write_identity(&self) {
         let (data_dir, identity) = (self.data_dir.clone(), self.identity.clone());
-        let write = move || data_dir.belongs(&identity);
+        let write = move || data_dir.write_identity(&identity);
         let written = tokio::task::spawn_blocking(write).await;
         if let Err(error) = written.expect("writing does not panic") {
-            error!(%error, "the cluster's id could not be written down; the next start asks for it again");
+            error!(%error, "cannot persist the cluster id; the next start reads it from the catalog again");
         }
     }
 }
@@ -127,15 +151,15 @@ impl Registration {
 async fn register(broker: &Broker, peers: &Peers, node: &Node) {
     let view = broker.view();
     let known = view.catalog.nodes.get(&node.id);
-    let has_moved = known.is_some_and(|known| known.peer_address != node.peer_address);
+    let address_changed = known.is_some_and(|known| known.peer_address != node.peer_address);
     // A process started from a copy of the directory must not take over the address of the live node.
-    let is_refused = has_moved && {
-        let status = ask_member_status(peers, node.incarnation, broker.settings().boot).await;
+    let is_rejected = address_changed && {
+        let status = query_member_status(peers, node.incarnation, broker.settings().boot).await;
         status.is_some_and(|status| status != MemberStatus::Current)
     };
     let register = Command::RegisterNode(node.clone());
-    if is_refused || broker.propose(register, REGISTER_TIMEOUT).await != Ok(Outcome::Done) {
-        tokio::time::sleep(TRY_AGAIN).await;
+    if is_rejected || broker.propose(register, REGISTER_TIMEOUT).await != Ok(Outcome::Done) {
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

@@ -8,21 +8,21 @@ use super::{Config, Size};
 
 /// Every rule that the configuration breaks.
 pub(super) fn problems(config: &Config, layers: &Layers) -> Vec<Problem> {
-    let broken = [
+    let violations = [
         advertised_address(config),
         replication_factor(config),
         in_sync_replicas(config),
         election_timeout(config),
-        suspicion(config),
+        failure_timeout(config),
         request_memory(config),
         segment_alignment(config),
         segment_size(config),
     ];
-    broken
+    violations
         .into_iter()
         .flatten()
-        .chain(peers::broken(config))
-        .chain(colliding_doors(config))
+        .chain(peers::violations(config))
+        .chain(colliding_listeners(config))
         .map(|(path, message)| Problem {
             origin: layers.origin_of(path),
             message,
@@ -41,25 +41,25 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         )
     });
     let minimum = config.cluster.in_sync_minimum();
-    let rigid = (factor > 2 && minimum == factor).then(|| {
+    let no_tolerance = (factor > 2 && minimum == factor).then(|| {
         format!(
             "`cluster.min_insync_replicas` = {minimum} is every replica: \
-             while one node is away, producers with acks=all are refused"
+             while one node is down, produce requests with acks=all are rejected"
         )
     });
     even.into_iter()
-        .chain(rigid)
+        .chain(no_tolerance)
         .chain(peers::warning(config))
         .collect()
 }
 
 /// The offending key and the error message.
-type Broken = (&'static str, String);
+type Violation = (&'static str, String);
 
 /// Direct writes and frames start and end on multiples of this.
 const BLOCK_BYTES: u64 = 4096;
 
-fn advertised_address(config: &Config) -> Option<Broken> {
+fn advertised_address(config: &Config) -> Option<Violation> {
     let kafka = &config.kafka;
     match &kafka.advertised {
         Some(advertised) if advertised.is_wildcard() => Some((
@@ -77,7 +77,7 @@ fn advertised_address(config: &Config) -> Option<Broken> {
         None if kafka.listen.is_wildcard() => Some((
             "kafka.listen",
             format!(
-                "`kafka.listen` = \"{}\" listens on every address, so clients must be told one of them: \
+                "`kafka.listen` = \"{}\" listens on every address, so one of them must be advertised to clients: \
                  set `kafka.advertised`, like \"broker-1.example:{}\"",
                 kafka.listen,
                 kafka.listen.port()
@@ -87,7 +87,7 @@ fn advertised_address(config: &Config) -> Option<Broken> {
     }
 }
 
-fn replication_factor(config: &Config) -> Option<Broken> {
+fn replication_factor(config: &Config) -> Option<Violation> {
     let factor = config.cluster.replication_factor();
     let nodes = config.cluster.nodes();
     (usize::from(factor) > nodes).then(|| {
@@ -98,7 +98,7 @@ fn replication_factor(config: &Config) -> Option<Broken> {
     })
 }
 
-fn in_sync_replicas(config: &Config) -> Option<Broken> {
+fn in_sync_replicas(config: &Config) -> Option<Violation> {
     let minimum = config.cluster.in_sync_minimum();
     let factor = config.cluster.replication_factor();
     (minimum > factor).then(|| {
@@ -110,46 +110,46 @@ fn in_sync_replicas(config: &Config) -> Option<Broken> {
     })
 }
 
-fn election_timeout(config: &Config) -> Option<Broken> {
+fn election_timeout(config: &Config) -> Option<Violation> {
     let raft = &config.raft;
     let least = raft.heartbeat_ticks.saturating_mul(4);
     (raft.election_ticks < least).then(|| {
         let message = format!(
             "`raft.election_ticks` = {} is less than four times `raft.heartbeat_ticks` = {}: \
-             one late heartbeat would depose a leader; write at least {least}",
+             one late heartbeat would trigger an election; write at least {least}",
             raft.election_ticks, raft.heartbeat_ticks
         );
         ("raft.election_ticks", message)
     })
 }
 
-fn suspicion(config: &Config) -> Option<Broken> {
-    let raft = &config.raft;
-    let least = raft.peer_ping * 3;
-    (raft.suspect_after < least).then(|| {
+fn failure_timeout(config: &Config) -> Option<Violation> {
+    let peer = &config.peer;
+    let least = peer.heartbeat_interval * 3;
+    (peer.failure_timeout < least).then(|| {
         let message = format!(
-            "`raft.suspect_after` = {:?} is less than three times `raft.peer_ping` = {:?}: \
-             one late sign of life would depose leaders; write at least {}ms",
-            raft.suspect_after,
-            raft.peer_ping,
+            "`peer.failure_timeout` = {:?} is less than three times `peer.heartbeat_interval` = {:?}: \
+             one late heartbeat would trigger a failover; write at least {}ms",
+            peer.failure_timeout,
+            peer.heartbeat_interval,
             least.as_millis()
         );
-        ("raft.suspect_after", message)
+        ("peer.failure_timeout", message)
     })
 }
 
-fn request_memory(config: &Config) -> Option<Broken> {
+fn request_memory(config: &Config) -> Option<Violation> {
     let limits = &config.limits;
-    (limits.request_bytes < limits.frame_bytes).then(|| {
+    (limits.queued_request_bytes < limits.max_request_bytes).then(|| {
         let message = format!(
-            "`limits.request_bytes` = {} cannot hold one request of `limits.frame_bytes` = {}",
-            limits.request_bytes, limits.frame_bytes
+            "`limits.queued_request_bytes` = {} cannot hold one request of `limits.max_request_bytes` = {}",
+            limits.queued_request_bytes, limits.max_request_bytes
         );
-        ("limits.request_bytes", message)
+        ("limits.queued_request_bytes", message)
     })
 }
 
-fn segment_alignment(config: &Config) -> Option<Broken> {
+fn segment_alignment(config: &Config) -> Option<Violation> {
     let aligned = |size: Size| size.bytes().is_multiple_of(BLOCK_BYTES);
     let (path, size) = [
         ("wal.segment_size", config.wal.segment_size),
@@ -164,7 +164,7 @@ fn segment_alignment(config: &Config) -> Option<Broken> {
     ))
 }
 
-fn segment_size(config: &Config) -> Option<Broken> {
+fn segment_size(config: &Config) -> Option<Violation> {
     let wal = &config.wal;
     (wal.segment_size.bytes() < 2 * wal.frame_max.bytes()).then(|| {
         let message = format!(
@@ -175,22 +175,22 @@ fn segment_size(config: &Config) -> Option<Broken> {
     })
 }
 
-fn colliding_doors(config: &Config) -> Vec<Broken> {
+fn colliding_listeners(config: &Config) -> Vec<Violation> {
     let listeners: [(&'static str, &Endpoint); 3] = [
         ("kafka.listen", &config.kafka.listen),
         ("peer.listen", &config.peer.listen),
         ("admin.listen", &config.admin.listen),
     ];
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for (position, (path, listener)) in listeners.iter().enumerate() {
         for (other_path, other) in &listeners[..position] {
             if listener.collides_with(other) {
                 let message = format!(
                     "`{path}` = \"{listener}\" collides with `{other_path}` = \"{other}\"; give each listener its own port"
                 );
-                broken.push((*path, message));
+                violations.push((*path, message));
             }
         }
     }
-    broken
+    violations
 }

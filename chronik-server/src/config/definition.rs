@@ -19,7 +19,7 @@ pub struct Definition {
     /// Smallest and largest value, both allowed.
     pub range: Option<(&'static str, &'static str)>,
     /// What a change of the value needs to take effect.
-    pub change: ChangeNeeds,
+    pub change: Mutability,
     /// The description of the key.
     pub sentence: &'static str,
 }
@@ -37,19 +37,19 @@ pub struct Section {
 
 /// What a change of a key needs to take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ChangeNeeds {
+pub enum Mutability {
     /// A new value takes effect at the next start.
     Restart,
     /// Immutable: the first value is stored with the data, and a different one is later rejected or ignored.
-    Birth,
+    Immutable,
 }
 
-impl ChangeNeeds {
+impl Mutability {
     /// The rule as a word.
     pub fn word(self) -> &'static str {
         match self {
             Self::Restart => "restart",
-            Self::Birth => "birth",
+            Self::Immutable => "immutable",
         }
     }
 
@@ -57,7 +57,7 @@ impl ChangeNeeds {
     pub fn sentence(self) -> &'static str {
         match self {
             Self::Restart => "A change takes effect at the next start.",
-            Self::Birth => "Fixed when the data is first written.",
+            Self::Immutable => "Fixed when the data is first written.",
         }
     }
 }
@@ -131,7 +131,7 @@ macro_rules! config_table {
                         kind: <$type as value::Value>::KIND,
                         default: $default,
                         range: config_table!(@range $($low $high)?),
-                        change: ChangeNeeds::$change,
+                        change: Mutability::$change,
                         sentence: concat!($($sentence),+).trim_ascii(),
                     },
                 )+],

@@ -17,7 +17,7 @@ pub(super) struct Assignment {
 
 /// What is wrong with one line of the file.
 #[derive(Debug)]
-pub(super) struct Fault {
+pub(super) struct LineError {
     pub(super) line: usize,
     pub(super) message: String,
 }
@@ -26,40 +26,40 @@ pub(super) struct Fault {
 #[derive(Debug, Default)]
 pub(super) struct Parsed {
     pub(super) assignments: Vec<Assignment>,
-    pub(super) faults: Vec<Fault>,
+    pub(super) errors: Vec<LineError>,
 }
 
 /// Reads the text of a configuration file. Values are checked later, by the same code as flags and environment.
 pub(super) fn parse(text: &str) -> Parsed {
     let mut parsed = Parsed::default();
     match DeTable::parse(text) {
-        Ok(table) => parsed.take_sections(text, table.get_ref()),
+        Ok(table) => parsed.parse_sections(text, table.get_ref()),
         Err(error) => {
             let message = error.message().to_owned();
-            parsed.refuse(text, error.span().unwrap_or_default(), message);
+            parsed.reject(text, error.span().unwrap_or_default(), message);
         }
     }
     parsed
 }
 
 impl Parsed {
-    fn take_sections(&mut self, text: &str, table: &DeTable<'_>) {
+    fn parse_sections(&mut self, text: &str, table: &DeTable<'_>) {
         for (name, value) in table {
             match value.get_ref() {
                 DeValue::Table(keys) if !keys.is_empty() => {
-                    self.take_keys(text, name.get_ref(), keys);
+                    self.parse_keys(text, name.get_ref(), keys);
                 }
                 DeValue::Table(_) => self.check_empty_section(text, name.span(), name.get_ref()),
-                _ => self.refuse_unknown(text, name.span(), name.get_ref()),
+                _ => self.reject_unknown(text, name.span(), name.get_ref()),
             }
         }
     }
 
-    fn take_keys(&mut self, text: &str, section: &str, keys: &DeTable<'_>) {
+    fn parse_keys(&mut self, text: &str, section: &str, keys: &DeTable<'_>) {
         for (name, value) in keys {
             let path = format!("{section}.{}", name.get_ref());
             let Some(definition) = find(&path) else {
-                self.refuse_unknown(text, name.span(), &path);
+                self.reject_unknown(text, name.span(), &path);
                 continue;
             };
             let line = line_of(text, name.span().start);
@@ -72,7 +72,7 @@ impl Parsed {
                 None => {
                     let expected = definition.kind.name;
                     let message = format!("`{path}` takes one value ({expected})");
-                    self.faults.push(Fault { line, message });
+                    self.errors.push(LineError { line, message });
                 }
             }
         }
@@ -82,18 +82,18 @@ impl Parsed {
         let known = || super::SECTIONS.iter().map(|section| section.name);
         if !known().any(|section| section == name) {
             let hint = did_you_mean(name, known());
-            self.refuse(text, span, format!("unknown section `{name}`; {hint}"));
+            self.reject(text, span, format!("unknown section `{name}`; {hint}"));
         }
     }
 
-    fn refuse_unknown(&mut self, text: &str, span: Range<usize>, path: &str) {
+    fn reject_unknown(&mut self, text: &str, span: Range<usize>, path: &str) {
         let hint = did_you_mean(path, definitions().map(|definition| definition.path));
-        self.refuse(text, span, format!("unknown key `{path}`; {hint}"));
+        self.reject(text, span, format!("unknown key `{path}`; {hint}"));
     }
 
-    fn refuse(&mut self, text: &str, span: Range<usize>, message: String) {
+    fn reject(&mut self, text: &str, span: Range<usize>, message: String) {
         let line = line_of(text, span.start);
-        self.faults.push(Fault { line, message });
+        self.errors.push(LineError { line, message });
     }
 }
 

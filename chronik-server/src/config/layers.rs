@@ -55,8 +55,8 @@ pub enum ConfigError {
         source: io::Error,
     },
     /// One or more values are invalid; all are listed, so that they can be fixed in one pass.
-    #[error("{}", listed(problems))]
-    Refused {
+    #[error("{}", join_lines(problems))]
+    Invalid {
         /// What is wrong, in the order of the file or the table.
         problems: Vec<Problem>,
     },
@@ -101,10 +101,10 @@ impl Sources {
         let mut layers = Layers::default();
         let file = self.file.or_else(|| file_of(&self.environment));
         if let Some(path) = &file {
-            layers.take_file(path.clone())?;
+            layers.add_file(path.clone())?;
         }
-        layers.take_environment(&self.environment);
-        layers.take_flags(self.flags);
+        layers.add_environment(&self.environment);
+        layers.add_flags(self.flags);
         let settings = layers.settings();
         let (config, warnings) = layers.into_config()?;
         Ok(Loaded {
@@ -139,21 +139,21 @@ impl fmt::Display for Origin {
 /// Values by path; the source with the highest precedence wins.
 #[derive(Debug, Default)]
 pub(super) struct Layers {
-    given: BTreeMap<&'static str, Given>,
+    values: BTreeMap<&'static str, RawValue>,
     problems: Vec<Problem>,
     warnings: Vec<String>,
 }
 
 /// A value as text, and where it was set.
 #[derive(Debug)]
-struct Given {
+struct RawValue {
     text: String,
     origin: Origin,
 }
 
 /// Hands typed values to the sections and remembers what could not be parsed.
 pub(super) struct Reader<'layers> {
-    given: &'layers BTreeMap<&'static str, Given>,
+    values: &'layers BTreeMap<&'static str, RawValue>,
     problems: Vec<Problem>,
 }
 
@@ -168,15 +168,15 @@ pub(super) fn defaults() -> Config {
 impl Layers {
     /// Where the value of a key comes from.
     pub(super) fn origin_of(&self, path: &str) -> Origin {
-        self.given
+        self.values
             .get(path)
-            .map_or(Origin::Default, |given| given.origin.clone())
+            .map_or(Origin::Default, |raw| raw.origin.clone())
     }
 
     fn settings(&self) -> Vec<Setting> {
         let setting = |definition: &'static Definition| {
-            let given = self.given.get(definition.path);
-            let text = given.map_or(definition.default, |given| &given.text);
+            let raw = self.values.get(definition.path);
+            let text = raw.map_or(definition.default, |raw| &raw.text);
             Setting {
                 definition,
                 text: text.to_owned(),
@@ -186,42 +186,42 @@ impl Layers {
         definitions().map(setting).collect()
     }
 
-    pub(super) fn take_text(&mut self, path: PathBuf, text: &str) {
+    pub(super) fn add_text(&mut self, path: PathBuf, text: &str) {
         let parsed = file::parse(text);
         let at = |line| Origin::File {
             path: path.clone(),
             line,
         };
-        for fault in parsed.faults {
-            let (origin, message) = (at(fault.line), fault.message);
+        for error in parsed.errors {
+            let (origin, message) = (at(error.line), error.message);
             self.problems.push(Problem { origin, message });
         }
         for assignment in parsed.assignments {
-            self.give(assignment.definition, assignment.text, at(assignment.line));
+            self.set(assignment.definition, assignment.text, at(assignment.line));
         }
     }
 
-    pub(super) fn take_environment(&mut self, environment: &Environment) {
+    pub(super) fn add_environment(&mut self, environment: &Environment) {
         for (variable, text) in &environment.variables {
             match definition_of_variable(variable) {
-                Some(definition) => self.take_variable(definition, variable, text),
+                Some(definition) => self.add_variable(definition, variable, text),
                 None if variable == FILE_VARIABLE => {}
                 None => self.warnings.push(unknown_variable(variable)),
             }
         }
     }
 
-    pub(super) fn take_flags(&mut self, flags: Vec<(&'static str, String)>) {
+    pub(super) fn add_flags(&mut self, flags: Vec<(&'static str, String)>) {
         for (path, text) in flags {
-            let definition = find(path).expect("flags are made from the table");
+            let definition = find(path).expect("flags are generated from the table");
             let flag = format!("--{}", definition.flag());
-            self.give(definition, text, Origin::Flag { flag });
+            self.set(definition, text, Origin::Flag { flag });
         }
     }
 
     pub(super) fn into_config(mut self) -> Result<(Config, Vec<String>), ConfigError> {
         let mut reader = Reader {
-            given: &self.given,
+            values: &self.values,
             problems: Vec::new(),
         };
         let config = Config::read(&mut reader);
@@ -239,27 +239,27 @@ impl Layers {
             Origin::File { line, .. } => *line,
             _ => usize::MAX,
         });
-        Err(ConfigError::Refused {
+        Err(ConfigError::Invalid {
             problems: self.problems,
         })
     }
 
-    fn take_file(&mut self, path: PathBuf) -> Result<(), ConfigError> {
+    fn add_file(&mut self, path: PathBuf) -> Result<(), ConfigError> {
         match std::fs::read_to_string(&path) {
             Ok(text) => {
-                self.take_text(path, &text);
+                self.add_text(path, &text);
                 Ok(())
             }
             Err(source) => Err(ConfigError::FileUnreadable { path, source }),
         }
     }
 
-    fn take_variable(&mut self, definition: &'static Definition, variable: &str, text: &OsString) {
+    fn add_variable(&mut self, definition: &'static Definition, variable: &str, text: &OsString) {
         let origin = Origin::Environment {
             variable: variable.to_owned(),
         };
         match text.to_str() {
-            Some(text) => self.give(definition, text.to_owned(), origin),
+            Some(text) => self.set(definition, text.to_owned(), origin),
             None => self.problems.push(Problem {
                 origin,
                 message: "the value is not UTF-8".to_owned(),
@@ -267,8 +267,9 @@ impl Layers {
         }
     }
 
-    fn give(&mut self, definition: &'static Definition, text: String, origin: Origin) {
-        self.given.insert(definition.path, Given { text, origin });
+    fn set(&mut self, definition: &'static Definition, text: String, origin: Origin) {
+        self.values
+            .insert(definition.path, RawValue { text, origin });
     }
 }
 
@@ -276,12 +277,12 @@ impl Reader<'_> {
     /// Returns the value of a key. If it cannot be parsed, records a problem and returns the default.
     pub(super) fn value<T: Value>(&mut self, path: &'static str) -> T {
         let definition = find(path).expect("a section reads only its own keys");
-        if let Some(given) = self.given.get(path) {
-            match parse(definition, &given.text) {
+        if let Some(raw) = self.values.get(path) {
+            match parse(definition, &raw.text) {
                 Ok(value) => return value,
                 Err(error) => self.problems.push(Problem {
-                    origin: given.origin.clone(),
-                    message: format!("`{path}` = \"{}\": {error}", given.text.escape_debug()),
+                    origin: raw.origin.clone(),
+                    message: format!("`{path}` = \"{}\": {error}", raw.text.escape_debug()),
                 }),
             }
         }
@@ -328,7 +329,7 @@ fn unknown_variable(variable: &str) -> String {
     format!("unknown environment variable {variable} is ignored; {hint}")
 }
 
-fn listed(problems: &[Problem]) -> String {
+fn join_lines(problems: &[Problem]) -> String {
     let lines: Vec<String> = problems.iter().map(Problem::to_string).collect();
     lines.join("\n")
 }

@@ -16,16 +16,16 @@ fn load(
     flags: &[(&'static str, &str)],
 ) -> Result<(Config, Vec<String>), ConfigError> {
     let mut layers = Layers::default();
-    layers.take_text("chronik.toml".into(), file);
-    layers.take_environment(&Environment {
+    layers.add_text("chronik.toml".into(), file);
+    layers.add_environment(&Environment {
         variables: variables
             .iter()
             .map(|(name, text)| ((*name).to_owned(), OsString::from(text)))
             .collect(),
         no_color: false,
-        chaos: chaos::Orders::default(),
+        chaos: chaos::FaultSettings::default(),
     });
-    layers.take_flags(
+    layers.add_flags(
         flags
             .iter()
             .map(|(path, text)| (*path, (*text).to_owned()))
@@ -34,9 +34,9 @@ fn load(
     layers.into_config()
 }
 
-fn refusal(file: &str) -> String {
+fn rejection(file: &str) -> String {
     load(file, &[], &[])
-        .expect_err("the file should be refused")
+        .expect_err("the file should be rejected")
         .to_string()
 }
 
@@ -79,18 +79,18 @@ fn a_flag_wins_over_the_environment_over_the_file_over_the_default() {
 #[test]
 fn an_unknown_key_names_its_line_and_the_nearest_key() {
     assert_eq!(
-        refusal("# head\n[kafka]\nlisten = \"127.0.0.1:1\"\nadvertized = \"a:1\"\n"),
+        rejection("# head\n[kafka]\nlisten = \"127.0.0.1:1\"\nadvertized = \"a:1\"\n"),
         "chronik.toml, line 4: unknown key `kafka.advertized`; did you mean `kafka.advertised`?"
     );
     assert_eq!(
-        refusal("[kafak]\nlisten = \"127.0.0.1:1\"\n"),
+        rejection("[kafak]\nlisten = \"127.0.0.1:1\"\n"),
         "chronik.toml, line 2: unknown key `kafak.listen`; did you mean `kafka.listen`?"
     );
     assert_eq!(
-        refusal("\n[kafak]\n"),
+        rejection("\n[kafak]\n"),
         "chronik.toml, line 2: unknown section `kafak`; did you mean `kafka`?"
     );
-    assert!(refusal("zzzzzzzzzzzzzzzzzzzzzzzzzzzzz = 1").contains("config default"));
+    assert!(rejection("zzzzzzzzzzzzzzzzzzzzzzzzzzzzz = 1").contains("config default"));
 }
 
 #[test]
@@ -100,10 +100,10 @@ fn dotted_keys_and_sections_are_the_same() {
 }
 
 #[test]
-fn all_problems_are_told_at_once_in_the_order_of_the_file() {
-    let refusal = refusal("[raft]\ntick = \"250\"\n[node]\nid = -1\nname = \"a\"\n");
+fn all_problems_are_reported_together_in_file_order() {
+    let rejection = rejection("[raft]\ntick = \"250\"\n[node]\nid = -1\nname = \"a\"\n");
     assert_eq!(
-        refusal.lines().collect::<Vec<_>>(),
+        rejection.lines().collect::<Vec<_>>(),
         [
             "chronik.toml, line 2: `raft.tick` = \"250\": a unit is missing: write 250ms",
             "chronik.toml, line 4: `node.id` = \"-1\": expected a whole number, not negative, like 8",
@@ -114,8 +114,8 @@ fn all_problems_are_told_at_once_in_the_order_of_the_file() {
 
 #[test]
 fn a_syntax_error_names_its_line() {
-    assert!(refusal("[node]\nid = 1\nid = 2\n").starts_with("chronik.toml, line 3: "));
-    assert!(refusal("[node\n").starts_with("chronik.toml, line 1: "));
+    assert!(rejection("[node]\nid = 1\nid = 2\n").starts_with("chronik.toml, line 3: "));
+    assert!(rejection("[node\n").starts_with("chronik.toml, line 1: "));
 }
 
 #[test]
@@ -149,10 +149,11 @@ fn quantities_carry_units() {
     let config = accepted("[wal]\nsegment_size = \"64 MiB\"\nlinger_max = \"2ms\"\n");
     assert_eq!(config.wal.segment_size, Size(64 << 20));
     assert_eq!(config.wal.linger_max, Duration::from_millis(2));
-    assert!(refusal("[wal]\nsegment_size = \"64MB\"\n").contains("unknown unit `MB`"));
-    assert!(refusal("[wal]\nsegment_size = 67108864\n").contains("a unit is missing"));
-    assert!(refusal("[wal]\nlinger_max = \"-1ms\"\n").contains("expected a duration"));
-    assert!(refusal("[cache]\ntail_bytes = \"99999999999999TiB\"\n").contains("expected a size"));
+    assert!(rejection("[wal]\nsegment_size = \"64MB\"\n").contains("unknown unit `MB`"));
+    assert!(rejection("[raft]\nsnapshot_interval = \"5M\"\n").contains("unknown unit `M`"));
+    assert!(rejection("[wal]\nsegment_size = 67108864\n").contains("a unit is missing"));
+    assert!(rejection("[wal]\nlinger_max = \"-1ms\"\n").contains("expected a duration"));
+    assert!(rejection("[cache]\ntail_bytes = \"99999999999999TiB\"\n").contains("expected a size"));
 }
 
 #[test]
@@ -165,7 +166,7 @@ fn values_are_written_as_they_are_read() {
 }
 
 #[test]
-fn rules_between_keys_name_the_value_to_write() {
+fn cross_key_errors_suggest_a_value() {
     let cases = [
         (
             "[raft]\nheartbeat_ticks = 3\n",
@@ -192,9 +193,9 @@ fn rules_between_keys_name_the_value_to_write() {
             "collides with `kafka.listen`",
         ),
         (
-            "[raft]\nsuspect_after = \"200ms\"\n",
-            "line 2: `raft.suspect_after` = 200ms is less than three times `raft.peer_ping` = 200ms: \
-             one late sign of life would depose leaders; write at least 600ms",
+            "[peer]\nfailure_timeout = \"200ms\"\n",
+            "line 2: `peer.failure_timeout` = 200ms is less than three times `peer.heartbeat_interval` = 200ms: \
+             one late heartbeat would trigger a failover; write at least 600ms",
         ),
         ("[wal]\nsegment_size = \"8388609B\"\n", "write 8196KiB"),
         (
@@ -202,18 +203,18 @@ fn rules_between_keys_name_the_value_to_write() {
             "at least two frames",
         ),
         (
-            "[limits]\nrequest_bytes = \"1MiB\"\n",
+            "[limits]\nqueued_request_bytes = \"1MiB\"\n",
             "cannot hold one request",
         ),
     ];
     for (file, expected) in cases {
-        let refusal = refusal(file);
-        assert!(refusal.contains(expected), "{file}: {refusal}");
+        let rejection = rejection(file);
+        assert!(rejection.contains(expected), "{file}: {rejection}");
     }
 }
 
 #[test]
-fn a_list_of_nodes_must_lead_everybody_to_everybody() {
+fn every_peer_must_be_reachable() {
     let cases = [
         (
             "[cluster]\npeers = [\"2@b:1\", \"3@c:1\"]\n",
@@ -241,7 +242,7 @@ fn a_list_of_nodes_must_lead_everybody_to_everybody() {
         ),
         (
             "[cluster]\npeers = [\"1@127.0.0.1:9\", \"2@127.0.0.1:8\"]\n",
-            "`peer.listen` = \"127.0.0.1:9192\" is another port than this node's entry \"1@127.0.0.1:9\"",
+            "`peer.listen` = \"127.0.0.1:9192\" has a different port than this node's entry \"1@127.0.0.1:9\"",
         ),
         (
             "[cluster]\npeers = [\"1@a:9192\", \"2@b:9192\"]\n",
@@ -249,8 +250,8 @@ fn a_list_of_nodes_must_lead_everybody_to_everybody() {
         ),
     ];
     for (file, expected) in cases {
-        let refusal = refusal(file);
-        assert!(refusal.contains(expected), "{file}: {refusal}");
+        let rejection = rejection(file);
+        assert!(rejection.contains(expected), "{file}: {rejection}");
     }
 }
 
@@ -269,7 +270,7 @@ fn three_nodes_replicate_three_times_and_need_a_majority() {
 }
 
 #[test]
-fn numbers_that_help_nobody_are_warned_about() {
+fn pointless_replica_counts_cause_warnings() {
     let two = "[cluster]\npeers = [\"1@localhost:9192\", \"2@localhost:9193\"]\n";
     let (_, warnings) = load(two, &[], &[]).expect("valid");
     assert!(
@@ -285,13 +286,13 @@ fn numbers_that_help_nobody_are_warned_about() {
     let three = "[cluster]\nmin_insync_replicas = 3\npeers = [\"1@localhost:9192\", \"2@localhost:1\", \"3@localhost:2\"]\n";
     let (_, warnings) = load(three, &[], &[]).expect("valid");
     assert!(
-        warnings[0].contains("while one node is away"),
+        warnings[0].contains("while one node is down"),
         "{warnings:?}"
     );
 }
 
 #[test]
-fn a_free_port_may_be_asked_for_everywhere() {
+fn port_zero_never_collides() {
     let flags = [
         ("kafka.listen", "127.0.0.1:0"),
         ("peer.listen", "127.0.0.1:0"),
@@ -324,7 +325,7 @@ fn the_default_file_uncommented_gives_the_defaults() {
 }
 
 #[test]
-fn documents_are_the_same_every_time_and_mention_every_key() {
+fn docs_are_deterministic_and_cover_every_key() {
     assert_eq!(docs::reference(), docs::reference());
     for definition in definitions() {
         assert!(docs::reference().contains(&format!("| `{}` |", definition.path)));
@@ -343,7 +344,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_file_or_a_refusal(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = load(&String::from_utf8_lossy(&bytes), &[], &[]);
     }
 }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use tracing_subscriber::filter::Targets;
 
 /// What the values of a key look like, for people and for the file format.
@@ -35,7 +36,7 @@ pub enum Literal {
 pub enum ValueError {
     /// The text has the wrong format.
     #[error("expected {expected}")]
-    Form {
+    Syntax {
         /// What the text should have been, with an example.
         expected: &'static str,
     },
@@ -220,7 +221,7 @@ impl LogFilter {
     pub fn targets(&self) -> Targets {
         self.text
             .parse()
-            .expect("the text was parsed when the value was made")
+            .expect("the text was parsed when the value was created")
     }
 }
 
@@ -260,7 +261,7 @@ impl Value for bool {
     };
 
     fn parse(text: &str) -> Result<Self, ValueError> {
-        text.parse().map_err(|_| ValueError::Form {
+        text.parse().map_err(|_| ValueError::Syntax {
             expected: "true or false",
         })
     }
@@ -272,7 +273,7 @@ macro_rules! integer_value {
             const KIND: Kind = Kind { name: "integer", placeholder: "N", literal: Literal::Bare };
 
             fn parse(text: &str) -> Result<Self, ValueError> {
-                text.parse().map_err(|_| ValueError::Form { expected: "a whole number, not negative, like 8" })
+                text.parse().map_err(|_| ValueError::Syntax { expected: "a whole number, not negative, like 8" })
             }
 
             fn compare(&self, other: &Self) -> Option<Ordering> {
@@ -293,7 +294,8 @@ impl Value for Duration {
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         let expected = "a duration like 500ms";
-        quantity(text, DURATION_UNITS, "ms", "us, ms, s, m, h, d", expected).map(Self::from_micros)
+        check_units(text, "us, ms, s, m, h, d", "ms")?;
+        humantime::parse_duration(text).map_err(|_| ValueError::Syntax { expected })
     }
 
     fn compare(&self, other: &Self) -> Option<Ordering> {
@@ -310,7 +312,12 @@ impl Value for Size {
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         let expected = "a size like 64MiB";
-        quantity(text, SIZE_UNITS, "MiB", "B, KiB, MiB, GiB, TiB", expected).map(Self)
+        check_units(text, "B, KiB, MiB, GiB, TiB", "MiB")?;
+        match text.parse() {
+            // The parser saturates on overflow.
+            Ok(ByteSize(bytes)) if bytes < u64::MAX => Ok(Self(bytes)),
+            _ => Err(ValueError::Syntax { expected }),
+        }
     }
 
     fn compare(&self, other: &Self) -> Option<Ordering> {
@@ -329,7 +336,7 @@ impl Value for String {
         let expected = "text of at most 255 visible characters without spaces";
         let fits = text.len() <= 255 && text.bytes().all(|byte| byte.is_ascii_graphic());
         fits.then(|| text.to_owned())
-            .ok_or(ValueError::Form { expected })
+            .ok_or(ValueError::Syntax { expected })
     }
 }
 
@@ -342,7 +349,7 @@ impl Value for PathBuf {
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         let fits = !text.is_empty() && !text.contains('\0');
-        fits.then(|| text.into()).ok_or(ValueError::Form {
+        fits.then(|| text.into()).ok_or(ValueError::Syntax {
             expected: "a path like /var/lib/chronik",
         })
     }
@@ -358,14 +365,14 @@ impl Value for Endpoint {
     fn parse(text: &str) -> Result<Self, ValueError> {
         let expected =
             "HOST:PORT, like 127.0.0.1:9092 or [::1]:9092; 0.0.0.0 stands for every address";
-        let refusal = ValueError::Form { expected };
-        let (host, port) = text.rsplit_once(':').ok_or(refusal.clone())?;
-        let port = port.parse().map_err(|_| refusal.clone())?;
+        let rejection = ValueError::Syntax { expected };
+        let (host, port) = text.rsplit_once(':').ok_or(rejection.clone())?;
+        let port = port.parse().map_err(|_| rejection.clone())?;
         let host = match host.strip_prefix('[') {
             Some(rest) => ipv6_host(rest),
             None => plain_host(host),
         };
-        host.map(|host| Self { host, port }).ok_or(refusal)
+        host.map(|host| Self { host, port }).ok_or(rejection)
     }
 }
 
@@ -377,90 +384,35 @@ impl Value for Peer {
     };
 
     fn parse(text: &str) -> Result<Self, ValueError> {
-        let refusal = ValueError::Form {
+        let rejection = ValueError::Syntax {
             expected: "ID@HOST:PEERPORT, like 1@127.0.0.1:9192",
         };
-        let (id, endpoint) = text.split_once('@').ok_or(refusal.clone())?;
-        let id = id.parse().map_err(|_| refusal.clone())?;
-        let endpoint = Endpoint::parse(endpoint).map_err(|_| refusal)?;
+        let (id, endpoint) = text.split_once('@').ok_or(rejection.clone())?;
+        let id = id.parse().map_err(|_| rejection.clone())?;
+        let endpoint = Endpoint::parse(endpoint).map_err(|_| rejection)?;
         Ok(Self { id, endpoint })
     }
 }
 
-impl Value for IoMode {
-    const KIND: Kind = Kind {
-        name: "auto, direct or buffered",
-        placeholder: "MODE",
-        literal: Literal::Quoted,
-    };
+macro_rules! enum_value {
+    ($Enum:ty, $name:literal, $placeholder:literal, $($text:literal => $Variant:ident),+) => {
+        impl Value for $Enum {
+            const KIND: Kind = Kind { name: $name, placeholder: $placeholder, literal: Literal::Quoted };
 
-    fn parse(text: &str) -> Result<Self, ValueError> {
-        match text {
-            "auto" => Ok(Self::Auto),
-            "direct" => Ok(Self::Direct),
-            "buffered" => Ok(Self::Buffered),
-            _ => Err(ValueError::Form {
-                expected: Self::KIND.name,
-            }),
+            fn parse(text: &str) -> Result<Self, ValueError> {
+                match text {
+                    $($text => Ok(Self::$Variant),)+
+                    _ => Err(ValueError::Syntax { expected: $name }),
+                }
+            }
         }
-    }
+    };
 }
 
-impl Value for Bootstrap {
-    const KIND: Kind = Kind {
-        name: "majority or all",
-        placeholder: "NODES",
-        literal: Literal::Quoted,
-    };
-
-    fn parse(text: &str) -> Result<Self, ValueError> {
-        match text {
-            "majority" => Ok(Self::Majority),
-            "all" => Ok(Self::All),
-            _ => Err(ValueError::Form {
-                expected: Self::KIND.name,
-            }),
-        }
-    }
-}
-
-impl Value for SnapshotCompression {
-    const KIND: Kind = Kind {
-        name: "zstd, gzip or none",
-        placeholder: "CODEC",
-        literal: Literal::Quoted,
-    };
-
-    fn parse(text: &str) -> Result<Self, ValueError> {
-        match text {
-            "zstd" => Ok(Self::Zstd),
-            "gzip" => Ok(Self::Gzip),
-            "none" => Ok(Self::None),
-            _ => Err(ValueError::Form {
-                expected: Self::KIND.name,
-            }),
-        }
-    }
-}
-
-impl Value for LogFormat {
-    const KIND: Kind = Kind {
-        name: "auto, human or json",
-        placeholder: "FORMAT",
-        literal: Literal::Quoted,
-    };
-
-    fn parse(text: &str) -> Result<Self, ValueError> {
-        match text {
-            "auto" => Ok(Self::Auto),
-            "human" => Ok(Self::Human),
-            "json" => Ok(Self::Json),
-            _ => Err(ValueError::Form {
-                expected: Self::KIND.name,
-            }),
-        }
-    }
-}
+enum_value!(IoMode, "auto, direct or buffered", "MODE", "auto" => Auto, "direct" => Direct, "buffered" => Buffered);
+enum_value!(Bootstrap, "majority or all", "NODES", "majority" => Majority, "all" => All);
+enum_value!(SnapshotCompression, "zstd, gzip or none", "CODEC", "zstd" => Zstd, "gzip" => Gzip, "none" => None);
+enum_value!(LogFormat, "auto, human or json", "FORMAT", "auto" => Auto, "human" => Human, "json" => Json);
 
 impl Value for LogFilter {
     const KIND: Kind = Kind {
@@ -475,7 +427,7 @@ impl Value for LogFilter {
         let text = text.to_owned();
         understood
             .then_some(Self { text })
-            .ok_or(ValueError::Form { expected })
+            .ok_or(ValueError::Syntax { expected })
     }
 }
 
@@ -513,16 +465,6 @@ impl<T: Value> Value for Vec<T> {
     }
 }
 
-/// Units in microseconds, smallest first.
-const DURATION_UNITS: &[(&str, u64)] = &[
-    ("us", 1),
-    ("ms", 1_000),
-    ("s", 1_000_000),
-    ("m", 60 * 1_000_000),
-    ("h", 3_600 * 1_000_000),
-    ("d", 86_400 * 1_000_000),
-];
-
 /// Units in bytes, smallest first.
 const SIZE_UNITS: &[(&str, u64)] = &[
     ("B", 1),
@@ -532,36 +474,18 @@ const SIZE_UNITS: &[(&str, u64)] = &[
     ("TiB", 1 << 40),
 ];
 
-/// Parses an integer with a unit into the smallest unit. Fractions are rejected: the next smaller unit expresses them
-/// exactly.
-fn quantity(
-    text: &str,
-    units: &[(&str, u64)],
-    likely_unit: &str,
-    known: &'static str,
-    expected: &'static str,
-) -> Result<u64, ValueError> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| ValueError::Form { expected })?;
-    let unit = unit.trim_start();
-    if unit.is_empty() {
-        let example = format!("{number}{likely_unit}");
+/// Accepts only the `known` units. The parsers know more, which invite mistakes: `M` is a month, and `MB` is 1000 kB.
+fn check_units(text: &str, known: &'static str, likely_unit: &str) -> Result<(), ValueError> {
+    if text.trim().parse::<f64>().is_ok() {
+        let example = format!("{text}{likely_unit}");
         return Err(ValueError::UnitMissing { example });
     }
-    if !unit.bytes().all(|byte| byte.is_ascii_alphabetic()) {
-        return Err(ValueError::Form { expected });
-    }
-    let (_, factor) = units
-        .iter()
-        .find(|(name, _)| *name == unit)
-        .ok_or_else(|| ValueError::UnitUnknown {
-            unit: unit.to_owned(),
-            known,
-        })?;
-    number
-        .checked_mul(*factor)
-        .ok_or(ValueError::Form { expected })
+    let mut units = text.split(|character: char| !character.is_alphabetic());
+    let unknown =
+        units.find(|unit| !unit.is_empty() && !known.split(", ").any(|name| name == *unit));
+    unknown
+        .map(str::to_owned)
+        .map_or(Ok(()), |unit| Err(ValueError::UnitUnknown { unit, known }))
 }
 
 /// The inside of `[...]`.

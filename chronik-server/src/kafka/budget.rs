@@ -10,7 +10,7 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 pub(super) const UNIT_BYTES: usize = 1 << 10;
 /// How long a client may hold request memory without progress while other requests wait for that memory.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The largest request of each size class, and the eighths of `limits.request_bytes` that the class gets.
+/// The largest request of each size class, and the eighths of `limits.queued_request_bytes` that the class gets.
 const SIZE_CLASSES: [(usize, u64); 3] = [(2 << 20, 4), (16 << 20, 1), (usize::MAX, 3)];
 
 /// Memory for requests, with a separate budget per size class, so that a request never queues behind much larger ones.

@@ -25,16 +25,16 @@ pub enum Invocation {
     /// Restore a data directory from snapshots.
     Restore(Sources, RestoreRequest),
     /// Inspect or verify a snapshot.
-    Look(PathBuf, Look),
+    Snapshot(PathBuf, SnapshotAction),
     /// Print a document and exit.
     Print(Document),
     /// Run as the watchdog of a node.
-    Guard(WatchdogArgs),
+    Watchdog(WatchdogArgs),
 }
 
 /// The operation to run on a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum SnapshotAction {
     Inspect,
     Verify,
 }
@@ -65,18 +65,18 @@ pub fn parse(
     };
     match matches.subcommand() {
         None => Ok(Invocation::Serve(sources)),
-        Some(("guard", guard)) => Ok(Invocation::Guard(ward(guard))),
+        Some(("watchdog", watchdog)) => Ok(Invocation::Watchdog(watchdog_args(watchdog))),
         Some(("metrics", _)) => Ok(Invocation::Print(Document::MetricsReference)),
-        Some(("restore", restore)) => Ok(Invocation::Restore(sources, wish_of(restore))),
+        Some(("restore", restore)) => Ok(Invocation::Restore(sources, restore_request(restore))),
         Some(("snapshot", snapshot)) => {
             let (verb, chosen) = snapshot.subcommand().expect("clap requires a verb");
-            let look = match verb {
-                "verify" => Look::Verify,
-                _ => Look::Inspect,
+            let action = match verb {
+                "verify" => SnapshotAction::Verify,
+                _ => SnapshotAction::Inspect,
             };
             let file = chosen.get_one::<PathBuf>("file");
             let file = file.expect("clap requires the file").clone();
-            Ok(Invocation::Look(file, look))
+            Ok(Invocation::Snapshot(file, action))
         }
         Some(("config", config)) => match config.subcommand() {
             Some(("check", _)) => Ok(Invocation::Check(sources)),
@@ -102,13 +102,13 @@ pub(crate) fn command() -> Command {
         .subcommand(restore_command())
         .subcommand(snapshot_command())
         .subcommand(metrics_command())
-        .subcommand(guard_command())
+        .subcommand(watchdog_command())
 }
 
 const EXAMPLES: &str = "\
 Examples:
   chronik-server
-      one node on this machine, no questions asked
+      a single node on this machine, with all defaults
   chronik-server --node-data-dir /var/lib/chronik --kafka-listen 0.0.0.0:9092 --kafka-advertised broker-1:9092
       one node that other machines reach as broker-1
   chronik-server config default > chronik.toml && chronik-server --config chronik.toml
@@ -117,7 +117,7 @@ Examples:
       what a key means, and its flag and variable
 
 A flag wins over the environment, the environment over the file, the file over the default.
-Exit codes: 0 stopped as asked, 1 failed while running, 2 wrong usage or configuration, 70 storage failed.";
+Exit codes: 0 clean shutdown, 1 failed while running, 2 wrong usage or configuration, 70 storage failed.";
 
 fn config_file_argument() -> Arg {
     Arg::new("config")
@@ -159,12 +159,12 @@ fn config_command() -> Command {
         .subcommand(Command::new("default").about("Print a file with every key and its default"))
         .subcommand(
             Command::new("explain")
-                .about("Say what a key means")
+                .about("Explain a key or a section")
                 .arg(key),
         )
         .subcommand(
             Command::new("check")
-                .about("Say whether file, environment and flags make a valid configuration"),
+                .about("Validate the configuration from file, environment and flags"),
         )
         .subcommand(Command::new("docs").about("Print the reference as Markdown"))
 }
@@ -177,29 +177,29 @@ fn restore_command() -> Command {
             .action(ArgAction::SetTrue)
     };
     Command::new("restore")
-        .about("Make a data directory of a snapshot, for a node that comes back or for a new cluster; prints JSON")
+        .about("Restore a data directory from snapshots, to rejoin a cluster or to bootstrap a new one; prints JSON")
         .arg(file_argument().num_args(1..).action(ArgAction::Append))
         .arg(flag(
             "new-cluster",
-            "All nodes are lost: begin a new cluster, without records, with one snapshot or one of each node",
+            "After losing all nodes: bootstrap a new cluster, without records, from one snapshot or one per node",
         ))
-        .arg(flag("dry-run", "Say what would be done, and do nothing"))
+        .arg(flag("dry-run", "Show what would be done without doing it"))
 }
 
 fn snapshot_command() -> Command {
     Command::new("snapshot")
-        .about("Look at a snapshot in a file; prints JSON")
+        .about("Inspect or verify a snapshot file; prints JSON")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .disable_help_subcommand(true)
         .subcommand(
             Command::new("inspect")
-                .about("Say what is in it")
+                .about("Show the contents of a snapshot")
                 .arg(file_argument()),
         )
         .subcommand(
             Command::new("verify")
-                .about("Say whether it can be trusted; exits 1 if not")
+                .about("Check the checksums and contents of a snapshot; exits 1 if it is invalid")
                 .arg(file_argument()),
         )
 }
@@ -207,12 +207,12 @@ fn snapshot_command() -> Command {
 fn file_argument() -> Arg {
     Arg::new("file")
         .value_name("FILE")
-        .help("A snapshot")
+        .help("A snapshot file")
         .required(true)
         .value_parser(clap::value_parser!(PathBuf))
 }
 
-fn wish_of(matches: &ArgMatches) -> RestoreRequest {
+fn restore_request(matches: &ArgMatches) -> RestoreRequest {
     let files = matches.get_many::<PathBuf>("file");
     RestoreRequest {
         files: files.expect("clap requires a file").cloned().collect(),
@@ -232,23 +232,23 @@ fn metrics_command() -> Command {
 }
 
 /// A hidden command: a node starts its own watchdog.
-fn guard_command() -> Command {
+fn watchdog_command() -> Command {
     let number = |name: &'static str| Arg::new(name).long(name).required(true);
-    Command::new("guard")
+    Command::new("watchdog")
         .hide(true)
-        .about("Watch a node and hang up on its clients while it is frozen")
+        .about("Monitor a node and close its client connections while it is frozen")
         .arg(number("process").value_parser(value_parser!(i32).range(1..)))
         .arg(number("port").value_parser(value_parser!(u16)))
-        .arg(number("silence-ms").value_parser(value_parser!(u64)))
+        .arg(number("timeout-ms").value_parser(value_parser!(u64)))
 }
 
-fn ward(matches: &ArgMatches) -> WatchdogArgs {
-    let missing = "clap refuses a guard without it";
-    let silence_ms = matches.get_one("silence-ms").expect(missing);
+fn watchdog_args(matches: &ArgMatches) -> WatchdogArgs {
+    let missing = "clap requires the argument";
+    let timeout_ms = matches.get_one("timeout-ms").expect(missing);
     WatchdogArgs {
         process: *matches.get_one("process").expect(missing),
         port: *matches.get_one("port").expect(missing),
-        silence: Duration::from_millis(*silence_ms),
+        timeout: Duration::from_millis(*timeout_ms),
     }
 }
 
@@ -297,15 +297,16 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_refuses_with_the_nearest_word() {
-        let refuse = |arguments: &[&str]| {
+    fn an_unknown_flag_or_key_gets_a_suggestion() {
+        let reject = |arguments: &[&str]| {
             let arguments = arguments.iter().map(OsString::from);
-            let error = parse(arguments, Environment::default()).expect_err("refused");
+            let error =
+                parse(arguments, Environment::default()).expect_err("the arguments are invalid");
             assert_eq!(error.exit_code(), 2);
             error.to_string()
         };
-        assert!(refuse(&["chronik-server", "--kafka-lisen", "a:1"]).contains("--kafka-listen"));
-        let unknown_key = refuse(&["chronik-server", "config", "explain", "raft.election_tick"]);
+        assert!(reject(&["chronik-server", "--kafka-lisen", "a:1"]).contains("--kafka-listen"));
+        let unknown_key = reject(&["chronik-server", "config", "explain", "raft.election_tick"]);
         assert!(
             unknown_key.contains("`raft.election_ticks`"),
             "{unknown_key}"

@@ -59,10 +59,10 @@ pub(super) fn kafka_limits(config: &Config, caps: ConnectionCaps) -> kafka::Limi
     let configured = &config.limits;
     kafka::Limits {
         connections: caps.kafka,
-        request_bytes: configured.request_bytes.bytes(),
+        request_bytes: configured.queued_request_bytes.bytes(),
         frame: FrameLimits {
-            produce_bytes: configured.frame_bytes.in_memory(),
-            other_bytes: limits::CONTROL_FRAME_BYTES.min(configured.frame_bytes.in_memory()),
+            produce_bytes: configured.max_request_bytes.in_memory(),
+            other_bytes: limits::CONTROL_FRAME_BYTES.min(configured.max_request_bytes.in_memory()),
             arrival_timeout: limits::REQUEST_ARRIVAL,
             slowest_bytes_per_s: limits::SLOWEST_BYTES_PER_S,
         },

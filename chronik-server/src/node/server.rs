@@ -28,7 +28,7 @@ use crate::kafka::{self, KafkaContext};
 use crate::limits;
 use crate::node::peer_runtime::PeerRuntime;
 use crate::node::resources::{self, ConnectionCaps};
-use crate::node::watchdog::Guard;
+use crate::node::watchdog::Watchdog;
 use crate::peer::{self, ClusterIdentity, Member, Peers, Transport};
 use crate::rpc::BootstrapState;
 use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatch};
@@ -49,12 +49,12 @@ pub enum ServerError {
     },
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    #[error("the node cannot start from its data")]
+    #[error("cannot recover the node from its data directory")]
     Start(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("the system gives no address, no signals or no thread")]
+    #[error("cannot get a listener's address, install a signal handler or start a thread")]
     System(#[source] io::Error),
-    #[error("a part of the node ended by itself; the log says why")]
-    Ended,
+    #[error("a task exited unexpectedly; see the log for the cause")]
+    TaskExited,
     #[error(
         "node id {0} is in use by another running process of this cluster; give this node another `node.id`, or stop that process first"
     )]
@@ -70,13 +70,13 @@ pub enum Exit {
 }
 
 /// Timeout for transferring this node's leadership to other nodes at shutdown.
-const HAND_OVER: Duration = Duration::from_secs(3);
+const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long clients are still served after the leadership transfer, so that they learn the new leaders over their
 /// existing connection. A client that loses all its connections at once in a fast rolling restart has to bootstrap
 /// again.
-const FAREWELL: Duration = Duration::from_millis(500);
+const CLIENT_REDIRECT_GRACE: Duration = Duration::from_millis(500);
 /// Timeout for draining client requests at shutdown.
-const DRAIN: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until a signal requests shutdown. All listeners are bound before anything else is awaited.
 pub async fn run(
@@ -95,7 +95,7 @@ pub async fn run(
     let (readiness, ready) = watch::channel(Readiness::starting());
     // These run until the very end: the admin API reports that the node is stopping, and peer messages are still
     // received.
-    let mut side = JoinSet::new();
+    let mut background = JoinSet::new();
     let peer_runtime = PeerRuntime::start().map_err(ServerError::System)?;
     let about = about(&config, settings, &listeners.addresses);
     let desk = Arc::new(Desk::new(about, metrics.clone(), ready.clone(), log));
@@ -104,14 +104,14 @@ pub async fn run(
         readiness: ready,
         desk: desk.clone(),
     };
-    side.spawn(admin::serve(
+    background.spawn(admin::serve(
         listeners.admin,
         caps.admin,
         state,
         std::future::pending(),
     ));
-    if let Some(guard) = guard(&config, &listeners.addresses) {
-        peer_runtime.spawn(guard.beat());
+    if let Some(watchdog) = start_watchdog(&config, &listeners.addresses) {
+        peer_runtime.spawn(watchdog.send_heartbeats());
     }
 
     let (data_dir, identity) = DataDir::open(&config)?;
@@ -122,7 +122,7 @@ pub async fn run(
     let started = tokio::select! {
         started = recover(&config, planted, &identity, &peer_context, metrics.clone()) => started?,
         () = signals.next() => {
-            info!("stopped while starting: nothing was served yet");
+            info!("stopped during startup, before serving any client");
             return Ok(Exit::Stop);
         }
     };
@@ -145,7 +145,7 @@ pub async fn run(
         state_log: started.state_log,
         metrics: metrics.clone(),
     };
-    let (snapshots, maker) = backup::new(&config, sources);
+    let (snapshots, snapshot_task) = backup::new(&config, sources);
     desk.open(
         shard.clone(),
         broker.clone(),
@@ -161,7 +161,7 @@ pub async fn run(
     let (waiting_for, waits_for) = watch::channel(None);
     let (stop_clients, clients_stopping) = watch::channel(false);
     let (exit, exit_wanted) = oneshot::channel();
-    let life = NodeLifecycle {
+    let lifecycle = NodeLifecycle {
         config: config.clone(),
         identity,
         data_dir,
@@ -169,12 +169,12 @@ pub async fn run(
         peer_context,
         broker: broker.clone(),
         shard: shard.clone(),
-        news: started.updates,
+        updates: started.updates,
         health: started.health.clone(),
         waiting_for,
         stop_clients: stop_clients.clone(),
     };
-    let leaves_clients_to_others = {
+    let has_clients_to_redirect = {
         let (broker, metrics) = (broker.clone(), metrics.clone());
         move || {
             let view = broker.view();
@@ -191,17 +191,17 @@ pub async fn run(
         metrics,
     ));
     let mut services = JoinSet::new();
-    services.spawn(life.run(exit, stopping.clone()));
-    services.spawn(coordinators.run(stopping.clone()));
-    services.spawn(watch);
-    services.spawn(maker.run(stopping.clone()));
-    services.spawn(async move {
+    services.spawn(named("lifecycle", lifecycle.run(exit, stopping.clone())));
+    services.spawn(named("coordinator", coordinators.run(stopping.clone())));
+    services.spawn(named("events", watch));
+    services.spawn(named("snapshots", snapshot_task.run(stopping.clone())));
+    services.spawn(named("kafka-listener", async move {
         let mut stopping = stopping;
         kafka::listener::serve(listeners.kafka, kafka_context, clients_stopping).await;
         // A decommissioned node keeps running without its Kafka listener.
         _ = stopping.wait_for(|stopping| *stopping).await;
-    });
-    side.spawn(announce(
+    }));
+    background.spawn(publish_readiness(
         started.health,
         waits_for,
         readiness.clone(),
@@ -212,23 +212,26 @@ pub async fn run(
         biased;
         Ok(exit) = exit_wanted => exit,
         () = signals.next() => {
-            info!("stopping: others lead, then clients are answered; a second signal stops at once");
+            info!("shutting down: transferring leadership, then draining client requests; a second signal stops immediately");
             Ok(Exit::Stop)
         }
         Some(ended) = services.join_next() => {
-            error!(?ended, "a room of the node ended by itself: the node stops");
-            Err(ServerError::Ended)
+            match ended {
+                Ok(name) => error!("task `{name}` exited unexpectedly; shutting down"),
+                Err(error) => error!(%error, "a task panicked; shutting down"),
+            }
+            Err(ServerError::TaskExited)
         }
     };
     readiness.send_replace(Readiness::stopping());
     let drain = async {
-        _ = tokio::time::timeout(HAND_OVER, shard.hand_off_leadership()).await;
-        if leaves_clients_to_others() {
-            tokio::time::sleep(FAREWELL).await;
+        _ = tokio::time::timeout(LEADERSHIP_TRANSFER_TIMEOUT, shard.hand_off_leadership()).await;
+        if has_clients_to_redirect() {
+            tokio::time::sleep(CLIENT_REDIRECT_GRACE).await;
         }
         stop_clients.send_replace(true);
         stop.send_replace(true);
-        _ = tokio::time::timeout(DRAIN, async {
+        _ = tokio::time::timeout(DRAIN_TIMEOUT, async {
             while services.join_next().await.is_some() {}
         })
         .await;
@@ -239,11 +242,17 @@ pub async fn run(
     tokio::select! {
         () = drain => info!("stopped"),
         () = signals.next() => {
-            warn!("stopped at once: the next start replays the end of the log");
+            warn!("stopped immediately; the next start replays the WAL from its last checkpoint");
             return outcome.map(|_| Exit::Stop);
         }
     }
     outcome
+}
+
+/// Makes a task return its name, for the log line in case it exits early.
+async fn named(name: &'static str, task: impl Future<Output = ()>) -> &'static str {
+    task.await;
+    name
 }
 
 fn admin_handler(desk: Arc<Desk>) -> AdminHandler {
@@ -255,13 +264,13 @@ fn admin_handler(desk: Arc<Desk>) -> AdminHandler {
 
 /// Starts the watchdog, except in a single-node cluster: no other node could take over, so its clients may as well
 /// wait.
-fn guard(config: &Config, listening: &Addresses) -> Option<Guard> {
-    if !config.node.guard || config.cluster.peers.len() < 2 {
+fn start_watchdog(config: &Config, listening: &Addresses) -> Option<Watchdog> {
+    if !config.node.watchdog || config.cluster.peers.len() < 2 {
         return None;
     }
-    let guard = Guard::start(listening.kafka, config.raft.suspect_after);
-    guard
-        .inspect_err(|error| warn!(%error, "there is no guard: should this process freeze, clients wait for it"))
+    let watchdog = Watchdog::start(listening.kafka, config.peer.failure_timeout);
+    watchdog
+        .inspect_err(|error| warn!(%error, "cannot start the watchdog; if this process freezes, clients will wait for their own timeouts"))
         .ok()
 }
 
@@ -270,8 +279,8 @@ struct PeerContext {
     boot: u64,
     peers: Peers,
     request_handler: Arc<PeerRequestHandler>,
-    belonging: watch::Sender<ClusterIdentity>,
-    standing: watch::Sender<BootstrapState>,
+    cluster_identity: watch::Sender<ClusterIdentity>,
+    bootstrap_state: watch::Sender<BootstrapState>,
     sync_watch: Arc<SyncWatch>,
 }
 
@@ -284,22 +293,22 @@ impl PeerContext {
     ) -> (Self, Transport) {
         // Unique for every start of the process.
         let boot = uuid::Uuid::new_v4().as_u64_pair().0;
-        let standing = watch::Sender::new(standing_of(identity));
-        let belonging = watch::Sender::new(ClusterIdentity {
+        let bootstrap_state = watch::Sender::new(bootstrap_state_of(identity));
+        let cluster_identity = watch::Sender::new(ClusterIdentity {
             cluster_id: cluster_of(identity),
             incarnation: identity.incarnation,
         });
-        let sync_watch = Arc::new(SyncWatch::new(config.raft.suspect_after));
+        let sync_watch = Arc::new(SyncWatch::new(config.peer.failure_timeout));
         let options = peer::Options {
             node: NodeId(config.node.id.into()),
             boot,
-            belonging: belonging.subscribe(),
+            cluster_identity: cluster_identity.subscribe(),
             wal_ok: {
                 let sync_watch = sync_watch.clone();
                 Arc::new(move || sync_watch.is_ok())
             },
-            ping: config.raft.peer_ping,
-            suspect_after: config.raft.suspect_after,
+            heartbeat_interval: config.peer.heartbeat_interval,
+            failure_timeout: config.peer.failure_timeout,
             limits: peer::Limits {
                 connections: caps.peer,
                 ..peer::Limits::default()
@@ -307,15 +316,16 @@ impl PeerContext {
             metrics: metrics.clone(),
         };
         let (peers, transport) = peer::new(options);
-        peers.set_members(configured(config));
+        peers.set_members(configured_members(config));
         let hash = bootstrap::peers_hash(config);
-        let request_handler = PeerRequestHandler::new(standing.subscribe(), hash, metrics.clone());
+        let request_handler =
+            PeerRequestHandler::new(bootstrap_state.subscribe(), hash, metrics.clone());
         let peer_context = PeerContext {
             boot,
             peers,
             request_handler: Arc::new(request_handler),
-            belonging,
-            standing,
+            cluster_identity,
+            bootstrap_state,
             sync_watch,
         };
         (peer_context, transport)
@@ -331,7 +341,7 @@ struct NodeLifecycle {
     peer_context: PeerContext,
     broker: Broker,
     shard: shard::ShardRouter,
-    news: mpsc::Receiver<NodeUpdate>,
+    updates: mpsc::Receiver<NodeUpdate>,
     health: watch::Receiver<Health>,
     waiting_for: watch::Sender<Option<String>>,
     /// Closes the Kafka listener and its connections.
@@ -346,7 +356,7 @@ impl NodeLifecycle {
         mut stopping: watch::Receiver<bool>,
     ) {
         let identity = tokio::select! {
-            identity = self.belong() => identity,
+            identity = self.ensure_member() => identity,
             _ = stopping.wait_for(|stopping| *stopping) => return,
         };
         let identity = match identity {
@@ -356,13 +366,13 @@ impl NodeLifecycle {
                 return;
             }
         };
-        let monitor = FenceMonitor {
-            incarnation: identity.incarnation,
-            broker: self.broker.clone(),
-            peers: self.peer_context.peers.clone(),
-            health: self.health,
-            waiting_for: self.waiting_for.clone(),
-        };
+        let monitor = FenceMonitor::new(
+            identity.incarnation,
+            self.broker.clone(),
+            self.peer_context.peers.clone(),
+            self.health,
+            self.waiting_for.clone(),
+        );
         let (node, data_dir) = (self.config.node.id, self.data_dir.clone());
         let fence = async {
             match monitor.run().await {
@@ -377,50 +387,51 @@ impl NodeLifecycle {
             }
             std::future::pending().await
         };
-        self.shard.set_membership(belong(&self.config, &identity));
-        let registration = Registration {
-            node: this_node(&self.config, &identity, &self.addresses),
+        self.shard
+            .set_membership(membership(&self.config, &identity));
+        let registration = Registration::new(
+            this_node(&self.config, &identity, &self.addresses),
             identity,
-            data_dir: self.data_dir,
-            configured: configured(&self.config),
-            broker: self.broker,
-            peers: self.peer_context.peers,
-            news: self.news,
-            belonging: self.peer_context.belonging,
-            standing: self.peer_context.standing,
-        };
+            self.data_dir,
+            self.broker,
+            self.peer_context.peers,
+            self.peer_context.cluster_identity,
+            self.peer_context.bootstrap_state,
+        );
         tokio::select! {
-            () = registration.run(stopping) => {}
+            () = registration.run(configured_members(&self.config), self.updates, stopping) => {}
             () = fence => {}
         }
     }
 
     /// Returns once this node is a member of a cluster and has persisted its identity.
-    async fn belong(&self) -> Result<Identity, ServerError> {
+    async fn ensure_member(&self) -> Result<Identity, ServerError> {
         if self.identity.incarnation > 0 {
             return Ok(self.identity.clone());
         }
-        let birth = Bootstrapper {
-            config: &self.config,
-            peers: &self.peer_context.peers,
-            boot: self.peer_context.boot,
-            standing: &self.peer_context.standing,
-            waiting_for: &self.waiting_for,
-        };
-        let identity = birth.belong(self.identity.clone()).await;
+        let bootstrapper = Bootstrapper::new(
+            &self.config,
+            &self.peer_context.peers,
+            self.peer_context.boot,
+            &self.peer_context.bootstrap_state,
+            &self.waiting_for,
+        );
+        let identity = bootstrapper.bootstrap_or_join(self.identity.clone()).await;
         let identity = identity.map_err(|IdInUse| ServerError::IdInUse(self.config.node.id))?;
         let (data_dir, written) = (self.data_dir.clone(), identity.clone());
-        let write = move || data_dir.belongs(&written);
+        let write = move || data_dir.write_identity(&written);
         let wrote = tokio::task::spawn_blocking(write).await;
         wrote.expect("writing does not panic")?;
-        self.peer_context.belonging.send_replace(ClusterIdentity {
-            cluster_id: cluster_of(&identity),
-            incarnation: identity.incarnation,
-        });
+        self.peer_context
+            .cluster_identity
+            .send_replace(ClusterIdentity {
+                cluster_id: cluster_of(&identity),
+                incarnation: identity.incarnation,
+            });
         if !identity.cluster_id.is_empty() {
             self.peer_context
-                .standing
-                .send_replace(standing_of(&identity));
+                .bootstrap_state
+                .send_replace(bootstrap_state_of(&identity));
         }
         self.waiting_for.send_replace(None);
         Ok(identity)
@@ -439,7 +450,7 @@ async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
 }
 
 /// Returns this node's identity in the Raft groups of its cluster.
-fn belong(config: &Config, identity: &Identity) -> Membership {
+fn membership(config: &Config, identity: &Identity) -> Membership {
     let founders = identity.founders.iter().map(|id| NodeId((*id).into()));
     let known = [Some(&identity.cluster_id), config.cluster.id.as_ref()];
     let cluster_id = known.into_iter().flatten().find(|id| !id.is_empty());
@@ -458,7 +469,7 @@ fn belong(config: &Config, identity: &Identity) -> Membership {
     }
 }
 
-fn standing_of(identity: &Identity) -> BootstrapState {
+fn bootstrap_state_of(identity: &Identity) -> BootstrapState {
     match cluster_of(identity) {
         Some(cluster_id) => BootstrapState::Member { cluster_id },
         None if identity.incarnation > 0 => BootstrapState::Bootstrapping {
@@ -481,7 +492,7 @@ fn cluster_of(identity: &Identity) -> Option<Arc<str>> {
 }
 
 /// The nodes that the configuration names, this one included.
-fn configured(config: &Config) -> Vec<Member> {
+fn configured_members(config: &Config) -> Vec<Member> {
     let member = |peer: &crate::config::Peer| Member {
         node: NodeId(peer.id.into()),
         peer_address: peer.endpoint.to_string(),
@@ -545,7 +556,7 @@ fn bound_send_buffers(listener: &TcpListener, bytes: usize) {
         return;
     }
     if let Err(error) = rustix::net::sockopt::set_socket_send_buffer_size(listener, bytes) {
-        warn!(%error, "send buffers keep the kernel's size");
+        warn!(%error, "cannot set the socket send buffer size; using the kernel's default");
     }
 }
 
@@ -592,12 +603,12 @@ async fn recover(
         tick: config.raft.tick,
         election_ticks: config.raft.election_ticks as usize,
         heartbeat_ticks: config.raft.heartbeat_ticks as usize,
-        suspect_after: config.raft.suspect_after,
+        suspect_after: config.peer.failure_timeout,
         cache_bytes: config.cache.tail_bytes.bytes() as usize,
         retention_interval: config.retention.check_interval,
         producer_id_expiration: config.retention.producer_id_expiration,
         compaction_interval: config.compaction.check_interval,
-        key_bytes: config.compaction.key_bytes.in_memory(),
+        key_bytes: config.compaction.dedupe_buffer_bytes.in_memory(),
         min_insync_replicas: config.cluster.in_sync_minimum().into(),
         snapshot_log_entries: config.raft.snapshot_log_entries,
         restored: Restored::of(&config.node.data_dir, identity),
@@ -612,7 +623,7 @@ async fn recover(
 fn log_options(config: &Config, planted: Planted, identity: &Identity) -> chronik_wal::Options {
     let mut options = chronik_wal::Options::new(&config.node.data_dir, identity.node_uuid);
     options.segment_bytes = config.wal.segment_size.bytes();
-    options.pool_segments = config.wal.pool_segments as usize;
+    options.preallocated_segments = config.wal.preallocated_segments as usize;
     options.frame_max = config.wal.frame_max.bytes() as usize;
     options.linger_max = config.wal.linger_max;
     options.read_bytes = config.cache.read_bytes.bytes() as usize;
@@ -707,7 +718,7 @@ fn coordinator_options(config: &Config, planted: Planted) -> coordinator::Option
 }
 
 /// Publishes to operators whether clients can be served, and if not, what is missing, until the node stops.
-async fn announce(
+async fn publish_readiness(
     mut health: watch::Receiver<Health>,
     mut waits_for: watch::Receiver<Option<String>>,
     readiness: watch::Sender<Readiness>,
@@ -716,16 +727,16 @@ async fn announce(
     loop {
         let not_ready = health.borrow_and_update().not_ready.clone();
         let reason = waits_for.borrow_and_update().clone().or(not_ready);
-        let told = reason.map_or_else(Readiness::serving, Readiness::waiting_for);
+        let next = reason.map_or_else(Readiness::serving, Readiness::waiting_for);
         let was_ready = readiness.borrow().ready;
-        let changed = readiness.send_if_modified(|present| {
-            let may_change = *present != Readiness::stopping();
-            may_change && std::mem::replace(present, told.clone()) != told
+        let changed = readiness.send_if_modified(|current| {
+            let may_change = *current != Readiness::stopping();
+            may_change && std::mem::replace(current, next.clone()) != next
         });
-        match (changed, told.ready, was_ready) {
+        match (changed, next.ready, was_ready) {
             (true, true, _) => info!(bootstrap = %format!("{host}:{port}"), "serving"),
-            (true, false, true) => warn!("no longer ready: {}", told.reasons.join("; ")),
-            (true, false, false) => debug!("{}", told.reasons.join("; ")),
+            (true, false, true) => warn!("no longer ready: {}", next.reasons.join("; ")),
+            (true, false, false) => debug!("{}", next.reasons.join("; ")),
             (false, ..) => {}
         }
         tokio::select! {

@@ -19,7 +19,7 @@ use rustix::process::{PTracer, Pid, set_ptracer};
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, warn};
 
-use crate::limits::{GUARD_BEAT, GUARD_LOOK};
+use crate::limits::{WATCHDOG_HEARTBEAT_INTERVAL, WATCHDOG_POLL_TIMEOUT};
 use sockets::KafkaSockets;
 
 /// The command-line arguments of the watchdog.
@@ -30,44 +30,47 @@ pub struct WatchdogArgs {
     /// The port on which it listens for clients.
     pub port: u16,
     /// Time without heartbeats after which other nodes take over.
-    pub silence: Duration,
+    pub timeout: Duration,
 }
 
 /// The watchdog of this process; it exits when this process does.
-pub(crate) struct Guard {
+pub(crate) struct Watchdog {
     process: Child,
-    beats: OwnedFd,
+    heartbeats: OwnedFd,
 }
 
-impl Guard {
+impl Watchdog {
     /// Starts the watchdog of a node that listens for clients at `kafka`.
-    pub(crate) fn start(kafka: SocketAddr, silence: Duration) -> io::Result<Guard> {
+    pub(crate) fn start(kafka: SocketAddr, timeout: Duration) -> io::Result<Watchdog> {
         let mut process = Command::new(std::env::current_exe()?)
-            .arg("guard")
+            .arg("watchdog")
             .args(["--process", &std::process::id().to_string()])
             .args(["--port", &kafka.port().to_string()])
-            .args(["--silence-ms", &silence.as_millis().to_string()])
+            .args(["--timeout-ms", &timeout.as_millis().to_string()])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn()?;
-        let beats = OwnedFd::from(process.stdin.take().expect("the pipe was asked for"));
+        let heartbeats = OwnedFd::from(process.stdin.take().expect("stdin is piped"));
         // A watchdog that does not read must not block the node.
-        rustix::io::ioctl_fionbio(&beats, true)?;
-        let guard = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
+        rustix::io::ioctl_fionbio(&heartbeats, true)?;
+        let watchdog = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
         // Where only ancestors may take file descriptors, the watchdog must be allowed explicitly; elsewhere this call
         // fails and is not needed.
-        let named = guard.map(|guard| set_ptracer(PTracer::ProcessID(guard)));
-        debug!(guard = process.id(), ?named, "the guard watches");
-        Ok(Guard { process, beats })
+        let permitted = watchdog.map(|watchdog| set_ptracer(PTracer::ProcessID(watchdog)));
+        debug!(watchdog = process.id(), ?permitted, "watchdog started");
+        Ok(Watchdog {
+            process,
+            heartbeats,
+        })
     }
 
     /// Sends heartbeats as long as the watchdog exists; the node keeps running without it.
-    pub(crate) async fn beat(mut self) {
-        let mut beat = interval(GUARD_BEAT);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    pub(crate) async fn send_heartbeats(mut self) {
+        let mut ticks = interval(WATCHDOG_HEARTBEAT_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            beat.tick().await;
-            match rustix::io::write(&self.beats, &[1]) {
+            ticks.tick().await;
+            match rustix::io::write(&self.heartbeats, &[1]) {
                 Ok(_) | Err(Errno::AGAIN | Errno::INTR) => {}
                 Err(_) => break,
             }
@@ -75,13 +78,13 @@ impl Guard {
         let ended = self.process.try_wait();
         warn!(
             ?ended,
-            "the guard is gone: should this process freeze, clients wait for it by their own timeouts"
+            "the watchdog exited; if this process freezes, clients will wait for their own timeouts"
         );
     }
 }
 
 /// A process that restarts in place would otherwise keep the old watchdog as a zombie.
-impl Drop for Guard {
+impl Drop for Watchdog {
     fn drop(&mut self) {
         _ = self.process.kill();
         _ = self.process.wait();
@@ -89,53 +92,53 @@ impl Drop for Guard {
 }
 
 /// The main loop of the watchdog; runs until the node's end of the pipe is closed.
-pub fn keep(ward: WatchdogArgs) -> io::Result<()> {
-    let beats = io::stdin();
-    let mut silence = Silence::default();
+pub fn run(args: WatchdogArgs) -> io::Result<()> {
+    let heartbeats = io::stdin();
+    let mut age = HeartbeatAge::default();
     loop {
         let begun = Instant::now();
-        match hear(&beats)? {
-            Heard::End => return Ok(()),
-            Heard::Beat => silence = Silence::default(),
-            Heard::Nothing => silence.lasts(begun.elapsed()),
+        match poll_heartbeat(&heartbeats)? {
+            PollResult::Closed => return Ok(()),
+            PollResult::Heartbeat => age = HeartbeatAge::default(),
+            PollResult::Timeout => age.add_empty_poll(begun.elapsed()),
         }
-        if silence.0 >= ward.silence {
-            KafkaSockets::of(ward)?.shut()?;
+        if age.0 >= args.timeout {
+            KafkaSockets::of(args)?.close_all()?;
         }
     }
 }
 
-enum Heard {
-    Beat,
-    Nothing,
-    End,
+enum PollResult {
+    Heartbeat,
+    Timeout,
+    Closed,
 }
 
 /// Polls briefly for a heartbeat.
-fn hear(beats: &io::Stdin) -> io::Result<Heard> {
-    let mut look = [PollFd::new(beats, PollFlags::IN)];
-    let moment = Timespec::try_from(GUARD_LOOK).expect("it is a moment");
-    match poll(&mut look, Some(&moment)) {
-        Ok(0) | Err(Errno::INTR) => return Ok(Heard::Nothing),
+fn poll_heartbeat(heartbeats: &io::Stdin) -> io::Result<PollResult> {
+    let mut polled = [PollFd::new(heartbeats, PollFlags::IN)];
+    let timeout = Timespec::try_from(WATCHDOG_POLL_TIMEOUT).expect("the timeout is short");
+    match poll(&mut polled, Some(&timeout)) {
+        Ok(0) | Err(Errno::INTR) => return Ok(PollResult::Timeout),
         Ok(_) => {}
         Err(error) => return Err(error.into()),
     }
-    Ok(match rustix::io::read(beats, &mut [0; 64])? {
-        0 => Heard::End,
-        _ => Heard::Beat,
+    Ok(match rustix::io::read(heartbeats, &mut [0; 64])? {
+        0 => PollResult::Closed,
+        _ => PollResult::Heartbeat,
     })
 }
 
 /// Time since the last heartbeat.
 #[derive(Clone, Copy, Debug, Default)]
-struct Silence(Duration);
+struct HeartbeatAge(Duration);
 
-impl Silence {
+impl HeartbeatAge {
     /// An empty poll counts only if it did not overrun: if the machine starves the watchdog of CPU, the node may be
     /// starved too rather than frozen.
-    fn lasts(&mut self, look: Duration) {
-        if look < 2 * GUARD_LOOK {
-            self.0 += GUARD_LOOK;
+    fn add_empty_poll(&mut self, elapsed: Duration) {
+        if elapsed < 2 * WATCHDOG_POLL_TIMEOUT {
+            self.0 += WATCHDOG_POLL_TIMEOUT;
         }
     }
 }

@@ -48,12 +48,12 @@ impl Breaker {
     }
 
     /// The peer is connected but does not respond.
-    pub(super) fn silent(&mut self) {
+    pub(super) fn on_timeout(&mut self) {
         self.state = State::Open;
     }
 
     /// A response arrived.
-    pub(super) fn answered(&mut self) {
+    pub(super) fn on_response(&mut self) {
         *self = Self::new();
     }
 }

@@ -11,15 +11,15 @@ use super::limits::CALLS;
 /// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    #[error("the breaker of the node is open: nothing was sent")]
+    #[error("the node is unreachable (circuit breaker open); the request was not sent")]
     Open,
-    #[error("no answer came in time; it is not known whether the request was obeyed")]
+    #[error("the request timed out; it may or may not have been executed")]
     TimedOut,
-    #[error("the node is not connected any more; it is not known whether the request was obeyed")]
+    #[error("the connection to the node was lost; the request may or may not have been executed")]
     Unreachable,
-    #[error("the node refused: {0}")]
+    #[error("the node rejected the request: {0}")]
     Rejected(String),
-    #[error("too many requests to the node wait for their answer")]
+    #[error("too many requests to the node are in flight")]
     Overloaded,
 }
 
@@ -30,10 +30,10 @@ pub(super) struct Calls {
 }
 
 /// Unregisters its request when dropped, whether or not a response arrived.
-pub(super) struct Ticket<'calls> {
+pub(super) struct PendingCall<'calls> {
     calls: &'calls Calls,
     pub(super) id: u64,
-    pub(super) answer: oneshot::Receiver<Result<Bytes, String>>,
+    pub(super) response: oneshot::Receiver<Result<Bytes, String>>,
 }
 
 #[derive(Debug, Default)]
@@ -43,24 +43,24 @@ struct Waiting {
 }
 
 impl Calls {
-    pub(super) fn open(&self) -> Result<Ticket<'_>, CallError> {
+    pub(super) fn register(&self) -> Result<PendingCall<'_>, CallError> {
         let mut waiting = self.lock();
         if waiting.by_id.len() >= CALLS {
             return Err(CallError::Overloaded);
         }
         waiting.last_id += 1;
         let id = waiting.last_id;
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         waiting.by_id.insert(id, sender);
-        Ok(Ticket {
+        Ok(PendingCall {
             calls: self,
             id,
-            answer,
+            response,
         })
     }
 
     /// Delivers a response. The caller may no longer be waiting for it.
-    pub(super) fn answer(&self, id: u64, outcome: Result<Bytes, String>) {
+    pub(super) fn complete(&self, id: u64, outcome: Result<Bytes, String>) {
         let sender = self.lock().by_id.remove(&id);
         if let Some(sender) = sender {
             // The caller may have just given up.
@@ -69,7 +69,7 @@ impl Calls {
     }
 
     /// Fails all outstanding requests immediately, because no response will arrive.
-    pub(super) fn abandon(&self) {
+    pub(super) fn fail_all(&self) {
         let abandoned = std::mem::take(&mut self.lock().by_id);
         drop(abandoned);
     }
@@ -79,7 +79,7 @@ impl Calls {
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
         self.calls.lock().by_id.remove(&self.id);
     }

@@ -41,9 +41,13 @@ impl Encoder for FrameCodec {
     fn encode(&mut self, frame: PeerFrame, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
         let len = frame.encoded_len();
         out.reserve(len);
-        let room = out.remaining_mut();
+        let capacity = out.remaining_mut();
         frame.encode(out);
-        debug_assert_eq!(room - out.remaining_mut(), len, "frames know their length");
+        debug_assert_eq!(
+            capacity - out.remaining_mut(),
+            len,
+            "frames know their length"
+        );
         Ok(())
     }
 

@@ -24,7 +24,7 @@ use super::backoff::Backoff;
 use super::codec::{FrameCodec, Received};
 use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame};
 use super::limits::{
-    BULK_PING, BULK_SILENCE, CALL_BYTES, CONTROL_SILENCE_SUSPICIONS, STREAM_WINDOW_BYTES,
+    BULK_PING, BULK_TIMEOUT, CALL_BYTES, CONTROL_TIMEOUT_FACTOR, STREAM_WINDOW_BYTES,
 };
 use super::link::Link;
 use super::liveness::{Liveness, LivenessSignal};
@@ -34,62 +34,62 @@ use super::transport::Shared;
 pub(super) const PATH: &str = "/chronik.peer.v1.Peer/Stream";
 
 /// Frame overhead on top of the body of a call.
-const HEAD_ROOM_BYTES: usize = 4096;
+const FRAME_OVERHEAD_BYTES: usize = 4096;
 
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 enum DialError {
     #[error("cannot connect: {0}")]
     Connect(#[source] io::Error),
-    #[error("connecting took longer than {0:?}")]
+    #[error("connecting timed out after {0:?}")]
     TimedOut(Duration),
     #[error("the connection failed: {0}")]
     Http(#[from] hyper::Error),
-    #[error("the address is none: {0}")]
+    #[error("invalid address: {0}")]
     Address(#[from] hyper::http::uri::InvalidUri),
     #[error("the stream failed: {0}")]
     Stream(Status),
     /// Retrying does not help until an operator fixes the mismatch.
     #[error("{0}")]
-    Contradiction(String),
-    #[error("the other side ended the stream")]
+    Mismatch(String),
+    #[error("the peer closed the stream")]
     Ended,
-    #[error("nothing was answered for {0:?}")]
-    Silent(Duration),
-    #[error("the control connection was given up")]
-    GivenUp,
-    #[error("an unexpected frame came back")]
+    #[error("no heartbeat response for {0:?}")]
+    HeartbeatTimeout(Duration),
+    #[error("the control connection was closed")]
+    ControlLaneClosed,
+    #[error("received an unexpected frame")]
     Unexpected,
 }
 
 /// Connects, serves the connection until it ends, and begins again.
 pub(super) async fn keep_connected(shared: &Shared, link: &Link, lane: Lane) {
-    let mut backoff = Backoff::new(shared.options.limits.backoff_max);
-    let mut diary = Diary::default();
+    let mut backoff = Backoff::new(shared.options().limits.backoff_max);
+    let mut log = ConnectionLog::default();
     loop {
         // Created before the attempt, so that a peer that appears during it is not missed.
-        let heard = link.heard[lane as usize].notified();
+        let peer_appeared = link.next_contact(lane);
         if lane == Lane::Control {
-            link.sign(LivenessSignal::Dialing);
+            link.signal(LivenessSignal::Dialing);
         }
         match connect(shared, link, lane).await {
             Ok(connection) => {
                 backoff.reset();
-                diary.connected(link, lane);
+                log.connected(link, lane);
                 let ended = serve(shared, link, lane, connection).await;
-                diary.broken(link, lane, &ended);
-                broken(shared, link, lane);
+                log.on_disconnect(link, lane, &ended);
+                on_disconnect(shared, link, lane);
             }
             Err(failed) => {
-                diary.failed(link, lane, &failed);
+                log.failed(link, lane, &failed);
                 if lane == Lane::Control {
-                    link.sign(LivenessSignal::DialFailed);
+                    link.signal(LivenessSignal::DialFailed);
                 }
             }
         }
         tokio::select! {
             () = tokio::time::sleep(backoff.next()) => {}
-            () = heard => {}
+            () = peer_appeared => {}
         }
     }
 }
@@ -102,14 +102,14 @@ struct Connection {
 }
 
 async fn connect(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, DialError> {
-    let bound = shared.options.limits.connect_timeout;
-    timeout(bound, open(shared, link, lane))
+    let connect_timeout = shared.options().limits.connect_timeout;
+    timeout(connect_timeout, open(shared, link, lane))
         .await
-        .map_err(|_| DialError::TimedOut(bound))?
+        .map_err(|_| DialError::TimedOut(connect_timeout))?
 }
 
 async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, DialError> {
-    let address = &link.member.peer_address;
+    let address = &link.member().peer_address;
     let tcp = TcpStream::connect(address)
         .await
         .map_err(DialError::Connect)?;
@@ -127,21 +127,21 @@ async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, Di
     });
     let origin: Uri = format!("http://{address}").parse()?;
     let mut client = Grpc::with_origin(Requests(requests), origin)
-        .max_decoding_message_size(CALL_BYTES + HEAD_ROOM_BYTES);
+        .max_decoding_message_size(CALL_BYTES + FRAME_OVERHEAD_BYTES);
     client.ready().await?;
-    let metrics = &shared.options.metrics;
+    let metrics = &shared.options().metrics;
     let hello = Hello::new(lane, link.node(), shared.identity());
-    let outflow = link.outbox(lane).connect(hello, link.label(), metrics);
-    let answer = client
+    let outgoing = link.outbox(lane).connect(hello, link.label(), metrics);
+    let response = client
         .streaming(
-            Request::new(outflow),
+            Request::new(outgoing),
             PathAndQuery::from_static(PATH),
             FrameCodec,
         )
         .await
-        .map_err(refusal)?;
-    let mut incoming = answer.into_inner();
-    let first = incoming.message().await.map_err(refusal)?;
+        .map_err(classify_status)?;
+    let mut incoming = response.into_inner();
+    let first = incoming.message().await.map_err(classify_status)?;
     let Some(Received {
         frame: PeerFrame::Hello(hello),
         ..
@@ -149,8 +149,8 @@ async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, Di
     else {
         return Err(DialError::Unexpected);
     };
-    if let Some(contradiction) = hello.contradiction(&shared.identity()) {
-        return Err(DialError::Contradiction(contradiction));
+    if let Some(mismatch) = hello.mismatch(&shared.identity()) {
+        return Err(DialError::Mismatch(mismatch));
     }
     Ok(Connection {
         incoming,
@@ -160,129 +160,138 @@ async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, Di
 
 /// Sends pings and handles responses until the connection fails.
 async fn serve(shared: &Shared, link: &Link, lane: Lane, mut connection: Connection) -> DialError {
-    let (ping, silence) = rhythm(shared, lane);
-    let mut given_up = link.given_up.subscribe();
+    let (ping, response_timeout) = heartbeat_timing(shared, lane);
+    let mut control_closed = link.subscribe_control_closed();
     let mut pings = interval(ping);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last_answer = Instant::now();
+    let mut last_response = Instant::now();
     loop {
         tokio::select! {
             received = connection.incoming.message() => {
                 match received.map(|received| received.map(|received| received.frame)) {
-                    Ok(Some(PeerFrame::Pong(pulse))) => {
-                        last_answer = Instant::now();
-                        if let Err(contradiction) = pong(shared, link, lane, &pulse) {
-                            return contradiction;
+                    Ok(Some(PeerFrame::Pong(heartbeat))) => {
+                        last_response = Instant::now();
+                        if let Err(mismatch) = handle_pong(shared, link, lane, &heartbeat) {
+                            return mismatch;
                         }
                     }
-                    Ok(Some(PeerFrame::Answer { id, outcome })) => link.calls.answer(id, outcome),
+                    Ok(Some(PeerFrame::Response { id, outcome })) => link.calls().complete(id, outcome),
                     Ok(Some(_)) => return DialError::Unexpected,
                     Ok(None) => return DialError::Ended,
-                    Err(status) => return refusal(status),
+                    Err(status) => return classify_status(status),
                 }
             }
             _ = pings.tick() => {
-                if last_answer.elapsed() >= silence {
-                    return DialError::Silent(silence);
+                if last_response.elapsed() >= response_timeout {
+                    return DialError::HeartbeatTimeout(response_timeout);
                 }
-                link.outbox(lane).push_urgent(PeerFrame::Ping(shared.pulse(shared.now_us())));
+                link.outbox(lane).push_urgent(PeerFrame::Ping(shared.heartbeat(shared.now_us())));
             }
-            _ = given_up.changed(), if lane == Lane::Bulk => return DialError::GivenUp,
+            _ = control_closed.changed(), if lane == Lane::Bulk => return DialError::ControlLaneClosed,
         }
     }
 }
 
 /// Returns the ping interval, and the timeout after which a silent connection is closed.
-fn rhythm(shared: &Shared, lane: Lane) -> (Duration, Duration) {
-    let options = &shared.options;
+fn heartbeat_timing(shared: &Shared, lane: Lane) -> (Duration, Duration) {
+    let options = shared.options();
     match lane {
         Lane::Control => (
-            options.ping,
-            options.suspect_after * CONTROL_SILENCE_SUSPICIONS,
+            options.heartbeat_interval,
+            options.failure_timeout * CONTROL_TIMEOUT_FACTOR,
         ),
-        Lane::Bulk => (BULK_PING, BULK_SILENCE),
+        Lane::Bulk => (BULK_PING, BULK_TIMEOUT),
     }
 }
 
-fn pong(shared: &Shared, link: &Link, lane: Lane, pulse: &NodeHeartbeat) -> Result<(), DialError> {
-    check(&pulse.identity, link, shared).map_err(DialError::Contradiction)?;
+fn handle_pong(
+    shared: &Shared,
+    link: &Link,
+    lane: Lane,
+    heartbeat: &NodeHeartbeat,
+) -> Result<(), DialError> {
+    check_identity(&heartbeat.identity, link, shared).map_err(DialError::Mismatch)?;
     if lane == Lane::Control {
-        let round_trip_us = shared.now_us().saturating_sub(pulse.echo);
-        let round_trips = shared.options.metrics.peer.round_trip.at(link.label());
+        let round_trip_us = shared.now_us().saturating_sub(heartbeat.echo);
+        let round_trips = shared.options().metrics.peer.round_trip.at(link.label());
         round_trips.observe(Duration::from_micros(round_trip_us));
-        link.sign(LivenessSignal::Answered);
-        link.sign(LivenessSignal::NodeHeartbeat {
-            boot: pulse.identity.boot,
-            wal_ok: pulse.wal_ok,
+        link.signal(LivenessSignal::Responded);
+        link.signal(LivenessSignal::NodeHeartbeat {
+            boot: heartbeat.identity.boot,
+            wal_ok: heartbeat.wal_ok,
         });
     }
     Ok(())
 }
 
-fn check(theirs: &Identity, link: &Link, shared: &Shared) -> Result<(), String> {
-    if theirs.node != link.node() {
+fn check_identity(remote: &Identity, link: &Link, shared: &Shared) -> Result<(), String> {
+    if remote.node != link.node() {
         return Err(format!(
-            "node {} was expected at {}, but node {} answers there",
+            "node {} was expected at {}, but node {} listens there; check `cluster.peers`",
             link.node(),
-            link.member.peer_address,
-            theirs.node
+            link.member().peer_address,
+            remote.node
         ));
     }
-    theirs.contradiction(&shared.identity()).map_or(Ok(()), Err)
+    remote.mismatch(&shared.identity()).map_or(Ok(()), Err)
 }
 
 /// Drops everything in flight and notifies the components that depend on it.
-fn broken(shared: &Shared, link: &Link, lane: Lane) {
+fn on_disconnect(shared: &Shared, link: &Link, lane: Lane) {
     link.outbox(lane).disconnect();
-    link.drop_waiting(lane, shared);
+    link.drop_queued(lane, shared);
     if lane == Lane::Control {
-        link.sign(LivenessSignal::Broken);
-        link.given_up.send_modify(|count| *count += 1);
+        link.signal(LivenessSignal::Broken);
+        link.notify_control_closed();
     }
-    let reconnects = shared.options.metrics.peer.disconnects.at(link.label());
+    let reconnects = shared.options().metrics.peer.disconnects.at(link.label());
     reconnects.increment();
-    shared.inbox.liveness(Liveness::Unreachable(link.node()));
+    shared.inbox().liveness(Liveness::Unreachable(link.node()));
 }
 
-fn refusal(status: Status) -> DialError {
+fn classify_status(status: Status) -> DialError {
     match status.code() {
-        Code::FailedPrecondition => DialError::Contradiction(status.message().to_owned()),
+        Code::FailedPrecondition => DialError::Mismatch(status.message().to_owned()),
         _ => DialError::Stream(status),
     }
 }
 
 /// Logs a failure once instead of at every attempt.
 #[derive(Default)]
-struct Diary {
+struct ConnectionLog {
     is_failing: bool,
-    contradiction: String,
+    mismatch: String,
 }
 
-impl Diary {
+impl ConnectionLog {
     fn connected(&mut self, link: &Link, lane: Lane) {
         *self = Self::default();
-        info!(peer = link.node().0, address = %link.member.peer_address, ?lane, "connected");
+        info!(peer = link.node().0, address = %link.member().peer_address, ?lane, "connected to peer");
     }
 
     /// The failure detector decides whether a broken connection matters.
-    fn broken(&mut self, link: &Link, lane: Lane, why: &DialError) {
-        match why {
-            DialError::Contradiction(_) => self.failed(link, lane, why),
-            _ => info!(peer = link.node().0, ?lane, "the connection ended: {why}"),
+    fn on_disconnect(&mut self, link: &Link, lane: Lane, error: &DialError) {
+        match error {
+            DialError::Mismatch(_) => self.failed(link, lane, error),
+            _ => info!(
+                peer = link.node().0,
+                ?lane,
+                "connection to peer lost: {error}"
+            ),
         }
     }
 
-    fn failed(&mut self, link: &Link, lane: Lane, why: &DialError) {
-        let (peer, address) = (link.node().0, &link.member.peer_address);
-        match why {
-            DialError::Contradiction(text) if *text != self.contradiction => {
-                self.contradiction.clone_from(text);
-                error!(peer, %address, "the nodes cannot talk: {text}");
+    fn failed(&mut self, link: &Link, lane: Lane, error: &DialError) {
+        let (peer, address) = (link.node().0, &link.member().peer_address);
+        match error {
+            DialError::Mismatch(text) if *text != self.mismatch => {
+                self.mismatch.clone_from(text);
+                error!(peer, %address, "cannot connect to peer: {text}");
             }
-            why if lane == Lane::Control && !self.is_failing => {
-                info!(peer, %address, "not connected: {why}; it is tried again until it works");
+            error if lane == Lane::Control && !self.is_failing => {
+                info!(peer, %address, "peer is unreachable: {error}; retrying");
             }
-            why => debug!(peer, %address, ?lane, "not connected: {why}"),
+            error => debug!(peer, %address, ?lane, "peer is unreachable: {error}"),
         }
         self.is_failing = true;
     }

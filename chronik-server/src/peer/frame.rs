@@ -23,9 +23,9 @@ pub enum PeerFrame {
     /// The heartbeat response, with the same echo.
     Pong(NodeHeartbeat),
     /// A request.
-    Ask { id: u64, question: Question },
+    Request { id: u64, payload: RequestBody },
     /// The response to the request with this id.
-    Answer {
+    Response {
         id: u64,
         outcome: Result<Bytes, String>,
     },
@@ -66,7 +66,7 @@ pub struct NodeHeartbeat {
 
 /// The body of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum RequestBody {
     /// Asks for the node's identity. Handled by the transport, so it works before there is a cluster.
     Identity,
     /// Any other request, passed to the layer above the transport.
@@ -88,9 +88,11 @@ impl PeerFrame {
                     .map(GroupMessage::encoded_len)
                     .sum::<usize>()
             }
-            Self::Ping(pulse) | Self::Pong(pulse) => 8 + 1 + pulse.identity.encoded_len(),
-            Self::Ask { question, .. } => 8 + 1 + question.body().len(),
-            Self::Answer { outcome, .. } => {
+            Self::Ping(heartbeat) | Self::Pong(heartbeat) => {
+                8 + 1 + heartbeat.identity.encoded_len()
+            }
+            Self::Request { payload, .. } => 8 + 1 + payload.body().len(),
+            Self::Response { outcome, .. } => {
                 8 + 1
                     + match outcome {
                         Ok(body) => body.len(),
@@ -120,16 +122,16 @@ impl PeerFrame {
                     message.encode(out);
                 }
             }
-            Self::Ping(pulse) => pulse.encode(PING, out),
-            Self::Pong(pulse) => pulse.encode(PONG, out),
-            Self::Ask { id, question } => {
-                out.put_u8(ASK);
+            Self::Ping(heartbeat) => heartbeat.encode(PING, out),
+            Self::Pong(heartbeat) => heartbeat.encode(PONG, out),
+            Self::Request { id, payload } => {
+                out.put_u8(REQUEST);
                 out.put_u64_le(*id);
-                out.put_u8(u8::from(matches!(question, Question::Call(_))));
-                out.put_slice(question.body());
+                out.put_u8(u8::from(matches!(payload, RequestBody::Call(_))));
+                out.put_slice(payload.body());
             }
-            Self::Answer { id, outcome } => {
-                out.put_u8(ANSWER);
+            Self::Response { id, outcome } => {
+                out.put_u8(RESPONSE);
                 out.put_u64_le(*id);
                 out.put_u8(u8::from(outcome.is_ok()));
                 match outcome {
@@ -147,11 +149,11 @@ impl PeerFrame {
         let frame = match kind {
             HELLO => Self::Hello(hello(&mut reader)?),
             MESSAGES => Self::Messages(messages(&mut reader)?),
-            PING => Self::Ping(pulse(&mut reader)?),
-            PONG => Self::Pong(pulse(&mut reader)?),
-            ASK => ask(&mut reader)?,
-            ANSWER => answer(&mut reader)?,
-            other => return Err(reader.refuse("the kind of a frame", u64::from(other))),
+            PING => Self::Ping(heartbeat(&mut reader)?),
+            PONG => Self::Pong(heartbeat(&mut reader)?),
+            REQUEST => request(&mut reader)?,
+            RESPONSE => response(&mut reader)?,
+            other => return Err(reader.invalid("the frame type", u64::from(other))),
         };
         reader.end()?;
         Ok(frame)
@@ -171,28 +173,28 @@ impl Hello {
     }
 
     /// Returns why this node and the sender are incompatible, if they are; `own` is the receiver's identity.
-    pub(super) fn contradiction(&self, own: &Identity) -> Option<String> {
+    pub(super) fn mismatch(&self, own: &Identity) -> Option<String> {
         let (oldest, newest) = (self.oldest_version, self.newest_version);
         if newest < OLDEST_VERSION || oldest > NEWEST_VERSION {
             return Some(format!(
-                "node {} speaks the versions {oldest} to {newest} of the protocol between nodes, \
-                 node {} speaks {OLDEST_VERSION} to {NEWEST_VERSION}: upgrade the older one in smaller steps",
+                "node {} supports peer protocol versions {oldest} to {newest}, \
+                 node {} supports {OLDEST_VERSION} to {NEWEST_VERSION}: upgrade the older one in smaller steps",
                 self.identity.node, own.node
             ));
         }
         if self.to != own.node {
             return Some(format!(
-                "node {} looks for node {} here, but this is node {}: one of them has a wrong `cluster.peers`",
+                "node {} expects node {} at this address, but this is node {}: one of them has a wrong `cluster.peers`",
                 self.identity.node, self.to, own.node
             ));
         }
-        self.identity.contradiction(own)
+        self.identity.mismatch(own)
     }
 }
 
 impl Identity {
     /// Returns why the two nodes cannot be in the same cluster, if they cannot.
-    pub(super) fn contradiction(&self, own: &Identity) -> Option<String> {
+    pub(super) fn mismatch(&self, own: &Identity) -> Option<String> {
         if self.node == own.node {
             return Some(format!(
                 "two nodes have the id {} (boot {:x} and boot {:x}): give one of them another `node.id`",
@@ -241,7 +243,7 @@ impl Identity {
         out.put_u64_le(self.incarnation);
         out.put_u64_le(self.boot);
         let cluster = self.cluster_text();
-        out.put_u8(u8::try_from(cluster.len()).expect("a cluster's id is bounded when it is made"));
+        out.put_u8(u8::try_from(cluster.len()).expect("a cluster id has at most 255 bytes"));
         out.put_slice(cluster.as_bytes());
     }
 
@@ -268,7 +270,7 @@ impl NodeHeartbeat {
     }
 }
 
-impl Question {
+impl RequestBody {
     fn body(&self) -> &[u8] {
         match self {
             Self::Identity => &[],
@@ -283,13 +285,13 @@ const HELLO: u8 = 1;
 const MESSAGES: u8 = 2;
 const PING: u8 = 3;
 const PONG: u8 = 4;
-const ASK: u8 = 5;
-const ANSWER: u8 = 6;
+const REQUEST: u8 = 5;
+const RESPONSE: u8 = 6;
 
 fn hello(reader: &mut Reader) -> Result<Hello, WireError> {
     let magic = reader.cut(MAGIC.len())?;
     if magic != MAGIC[..] {
-        return Err(reader.refuse("the magic number of a stream", u64::from(magic[0])));
+        return Err(reader.invalid("the magic number of a stream", u64::from(magic[0])));
     }
     Ok(Hello {
         oldest_version: reader.u16()?,
@@ -309,10 +311,10 @@ fn messages(reader: &mut Reader) -> Result<Vec<GroupMessage>, WireError> {
     Ok(messages)
 }
 
-fn pulse(reader: &mut Reader) -> Result<NodeHeartbeat, WireError> {
+fn heartbeat(reader: &mut Reader) -> Result<NodeHeartbeat, WireError> {
     Ok(NodeHeartbeat {
         echo: reader.u64()?,
-        wal_ok: reader.bool("whether the log is well")?,
+        wal_ok: reader.bool("the WAL health flag")?,
         identity: identity(reader)?,
     })
 }
@@ -324,7 +326,7 @@ fn identity(reader: &mut Reader) -> Result<Identity, WireError> {
     let len = reader.u8()?;
     let cluster = reader.cut(usize::from(len))?;
     let cluster = std::str::from_utf8(&cluster)
-        .map_err(|_| reader.refuse("the length of a cluster's id that is no text", len.into()))?;
+        .map_err(|_| reader.invalid("the length of a non-UTF-8 cluster id", len.into()))?;
     Ok(Identity {
         node,
         cluster_id: (!cluster.is_empty()).then(|| cluster.into()),
@@ -333,33 +335,33 @@ fn identity(reader: &mut Reader) -> Result<Identity, WireError> {
     })
 }
 
-fn ask(reader: &mut Reader) -> Result<PeerFrame, WireError> {
+fn request(reader: &mut Reader) -> Result<PeerFrame, WireError> {
     let id = reader.u64()?;
-    let is_call = reader.bool("whether a question is a call")?;
+    let is_call = reader.bool("the request type")?;
     let body = call_body(reader)?;
-    let question = match is_call {
-        true => Question::Call(body),
-        false if body.is_empty() => Question::Identity,
+    let payload = match is_call {
+        true => RequestBody::Call(body),
+        false if body.is_empty() => RequestBody::Identity,
         false => return Err(WireError::Trailing { left: body.len() }),
     };
-    Ok(PeerFrame::Ask { id, question })
+    Ok(PeerFrame::Request { id, payload })
 }
 
-fn answer(reader: &mut Reader) -> Result<PeerFrame, WireError> {
+fn response(reader: &mut Reader) -> Result<PeerFrame, WireError> {
     let id = reader.u64()?;
-    let is_success = reader.bool("whether an answer is a success")?;
+    let is_success = reader.bool("the response status")?;
     let body = call_body(reader)?;
     let outcome = match is_success {
         true => Ok(body),
         false => Err(String::from_utf8_lossy(&body).into_owned()),
     };
-    Ok(PeerFrame::Answer { id, outcome })
+    Ok(PeerFrame::Response { id, outcome })
 }
 
 fn call_body(reader: &mut Reader) -> Result<Bytes, WireError> {
     let body = reader.rest();
     match body.len() {
-        len if len > CALL_BYTES => Err(reader.refuse("the length of a call", len as u64)),
+        len if len > CALL_BYTES => Err(reader.invalid("the length of a call", len as u64)),
         _ => Ok(body),
     }
 }
@@ -375,6 +377,6 @@ fn lane(reader: &mut Reader) -> Result<Lane, WireError> {
     match reader.u8()? {
         0 => Ok(Lane::Control),
         1 => Ok(Lane::Bulk),
-        other => Err(reader.refuse("the lane of a stream", u64::from(other))),
+        other => Err(reader.invalid("the lane of a stream", u64::from(other))),
     }
 }

@@ -44,7 +44,7 @@ pub(super) const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 pub(super) const HTTP2_FRAME_BYTES: u32 = 1 << 20;
 
 /// Time allowed for a rejection to reach the rejected peer.
-pub(super) const FAREWELL: Duration = Duration::from_millis(500);
+pub(super) const REJECTION_FLUSH: Duration = Duration::from_millis(500);
 /// Idle time after which an incoming stream is closed; the sending node has abandoned it long before.
 pub(super) const STREAM_IDLE: Duration = Duration::from_secs(30);
 
@@ -55,17 +55,17 @@ pub(super) const CALLS_SERVED: usize = 1024;
 /// Maximum size of a request or response.
 pub(super) const CALL_BYTES: usize = 32 << 20;
 /// Maximum number of responses queued for sending.
-pub(super) const ANSWERS: usize = 2048;
+pub(super) const RESPONSES: usize = 2048;
 /// Maximum number of liveness signals queued for the failure detector.
-pub(super) const SIGNS: usize = 256;
+pub(super) const LIVENESS_SIGNALS: usize = 256;
 
 /// Heartbeat interval on the bulk lane, where heartbeats only check that the peer still reads it.
 pub(super) const BULK_PING: Duration = Duration::from_secs(1);
 /// Time without a response on the bulk lane after which it is reconnected.
-pub(super) const BULK_SILENCE: Duration = Duration::from_secs(20);
-/// Time without a response on the control lane after which both lanes are reconnected, in units of `suspect_after`. A
+pub(super) const BULK_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time without a response on the control lane after which both lanes are reconnected, in units of `failure_timeout`. A
 /// connection that survived a network partition retransmits with ever longer backoff; a new one does not.
-pub(super) const CONTROL_SILENCE_SUSPICIONS: u32 = 2;
+pub(super) const CONTROL_TIMEOUT_FACTOR: u32 = 2;
 /// The initial backoff between two attempts to connect.
 pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 /// Consecutive failed attempts after which a node whose connection broke is suspected, and its breaker opens.
@@ -77,5 +77,5 @@ const _: () = assert!(FRAME_BYTES * 2 < CALL_BYTES);
 const _: () = assert!(STREAM_WINDOW_BYTES as usize >= 2 * FRAME_BYTES);
 const _: () = assert!(CONNECTION_WINDOW_BYTES >= STREAM_WINDOW_BYTES);
 // The sending node times out first, so that it does not send into a closed stream.
-const _: () = assert!(BULK_SILENCE.as_secs() < STREAM_IDLE.as_secs());
-const _: () = assert!(BULK_PING.as_secs() * 4 < BULK_SILENCE.as_secs());
+const _: () = assert!(BULK_TIMEOUT.as_secs() < STREAM_IDLE.as_secs());
+const _: () = assert!(BULK_PING.as_secs() * 4 < BULK_TIMEOUT.as_secs());

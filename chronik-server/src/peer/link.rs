@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Instant;
 
 use chronik_core::ids::NodeId;
+use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, mpsc, watch};
 use tracing::{info, warn};
 
 use super::breaker::{Breaker, State};
 use super::call::Calls;
-use super::limits::SIGNS;
-use super::liveness::{Liveness, LivenessSignal, SuspectReason, Watch};
+use super::limits::LIVENESS_SIGNALS;
+use super::liveness::{FailureDetector, Liveness, LivenessSignal, SuspectReason};
 use super::outbox::Outbox;
 use super::transport::Shared;
 use super::{Lane, Member, dial};
@@ -20,19 +21,19 @@ use crate::telemetry::metrics::PeerNode;
 /// The shared handle to a peer.
 #[derive(Debug)]
 pub(super) struct Link {
-    pub(super) member: Member,
-    pub(super) calls: Calls,
+    member: Member,
+    calls: Calls,
     control: Arc<Outbox>,
     bulk: Arc<Outbox>,
     /// The breaker state of each lane, read by senders.
     breakers: [AtomicU8; 2],
-    signs: mpsc::Sender<LivenessSignal>,
+    signals: mpsc::Sender<LivenessSignal>,
     /// Notified when the peer contacts this node, so that a reconnect skips its backoff.
-    pub(super) heard: [Notify; 2],
+    appeared: [Notify; 2],
     /// Counts closed control connections; each one also closes the bulk connection.
-    pub(super) given_up: watch::Sender<u64>,
+    control_closed: watch::Sender<u64>,
     /// The cluster that the peer named in its last hello, if that is not this node's.
-    pub(super) foreign_cluster: watch::Sender<Option<Arc<str>>>,
+    foreign_cluster: watch::Sender<Option<Arc<str>>>,
 }
 
 impl Link {
@@ -40,23 +41,52 @@ impl Link {
         member: Member,
         lane_bytes: usize,
     ) -> (Arc<Self>, mpsc::Receiver<LivenessSignal>) {
-        let (signs, observed) = mpsc::channel(SIGNS);
+        let (signals, received_signals) = mpsc::channel(LIVENESS_SIGNALS);
         let link = Arc::new(Self {
             member,
             calls: Calls::default(),
             control: Outbox::new(lane_bytes),
             bulk: Outbox::new(lane_bytes),
             breakers: [State::Closed; 2].map(|state| AtomicU8::new(state.number())),
-            signs,
-            heard: [Notify::new(), Notify::new()],
-            given_up: watch::Sender::new(0),
+            signals,
+            appeared: [Notify::new(), Notify::new()],
+            control_closed: watch::Sender::new(0),
             foreign_cluster: watch::Sender::new(None),
         });
-        (link, observed)
+        (link, received_signals)
     }
 
     pub(super) fn node(&self) -> NodeId {
         self.member.node
+    }
+
+    pub(super) fn member(&self) -> &Member {
+        &self.member
+    }
+
+    pub(super) fn calls(&self) -> &Calls {
+        &self.calls
+    }
+
+    pub(super) fn foreign_cluster(&self) -> Option<Arc<str>> {
+        self.foreign_cluster.borrow().clone()
+    }
+
+    pub(super) fn set_foreign_cluster(&self, cluster_id: Option<Arc<str>>) {
+        self.foreign_cluster.send_replace(cluster_id);
+    }
+
+    /// Completes when the peer next contacts this node.
+    pub(super) fn next_contact(&self, lane: Lane) -> Notified<'_> {
+        self.appeared[lane as usize].notified()
+    }
+
+    pub(super) fn subscribe_control_closed(&self) -> watch::Receiver<u64> {
+        self.control_closed.subscribe()
+    }
+
+    pub(super) fn notify_control_closed(&self) {
+        self.control_closed.send_modify(|count| *count += 1);
     }
 
     pub(super) fn label(&self) -> PeerNode {
@@ -70,19 +100,19 @@ impl Link {
         }
     }
 
-    /// Whether the breaker refuses what would go over this lane.
-    pub(super) fn refuses(&self, lane: Lane) -> bool {
+    /// Whether the breaker rejects messages on this lane.
+    pub(super) fn is_breaker_open(&self, lane: Lane) -> bool {
         self.breakers[lane as usize].load(Ordering::Relaxed) != State::Closed.number()
     }
 
     /// Reports a liveness signal. Signals repeat, so one may be dropped if the queue is full.
-    pub(super) fn sign(&self, sign: LivenessSignal) {
-        let _ = self.signs.try_send(sign);
+    pub(super) fn signal(&self, signal: LivenessSignal) {
+        let _ = self.signals.try_send(signal);
     }
 
     /// The peer has just sent a hello: both lanes reconnect now if they were backing off.
     pub(super) fn peer_appeared(&self) {
-        self.heard.iter().for_each(Notify::notify_waiters);
+        self.appeared.iter().for_each(Notify::notify_waiters);
     }
 
     /// Closes the link: nothing that is queued will be sent.
@@ -90,17 +120,17 @@ impl Link {
         for breaker in &self.breakers {
             breaker.store(State::Open.number(), Ordering::Relaxed);
         }
-        self.drop_waiting(Lane::Control, shared);
-        self.drop_waiting(Lane::Bulk, shared);
+        self.drop_queued(Lane::Control, shared);
+        self.drop_queued(Lane::Bulk, shared);
     }
 
     /// Drops the messages queued on a lane, and fails the requests that awaited a response on it.
-    pub(super) fn drop_waiting(&self, lane: Lane, shared: &Shared) {
+    pub(super) fn drop_queued(&self, lane: Lane, shared: &Shared) {
         let lost = self.outbox(lane).clear();
-        let metrics = &shared.options.metrics.peer;
+        let metrics = &shared.options().metrics.peer;
         metrics.dropped.at(self.label()).add(lost as u64);
         if lane == Lane::Control {
-            self.calls.abandon();
+            self.calls.fail_all();
         }
     }
 }
@@ -109,36 +139,40 @@ impl Link {
 pub(super) async fn run(
     shared: Arc<Shared>,
     link: Arc<Link>,
-    observed: mpsc::Receiver<LivenessSignal>,
+    received_signals: mpsc::Receiver<LivenessSignal>,
 ) {
     tokio::join!(
-        watch_over(&shared, &link, observed),
+        run_failure_detector(&shared, &link, received_signals),
         dial::keep_connected(&shared, &link, Lane::Control),
         dial::keep_connected(&shared, &link, Lane::Bulk),
     );
 }
 
-async fn watch_over(shared: &Shared, link: &Link, mut observed: mpsc::Receiver<LivenessSignal>) {
-    let suspect_after = shared.options.suspect_after;
-    let mut watch = Watch::new(link.node(), suspect_after, Instant::now());
+async fn run_failure_detector(
+    shared: &Shared,
+    link: &Link,
+    mut received_signals: mpsc::Receiver<LivenessSignal>,
+) {
+    let failure_timeout = shared.options().failure_timeout;
+    let mut detector = FailureDetector::new(link.node(), failure_timeout, Instant::now());
     let mut breaker = Breaker::new();
     let mut is_congested = false;
     publish(shared, link, &breaker, is_congested);
     loop {
-        let deadline = watch.deadline();
+        let deadline = detector.deadline();
         let change = tokio::select! {
-            Some(sign) = observed.recv() => {
-                turn(&mut breaker, sign);
-                is_congested = match sign {
+            Some(signal) = received_signals.recv() => {
+                update_breaker(&mut breaker, signal);
+                is_congested = match signal {
                     LivenessSignal::Congested => true,
                     _ => is_congested && !link.outbox(Lane::Bulk).is_half_empty(),
                 };
-                watch.sign(sign, Instant::now())
+                detector.on_signal(signal, Instant::now())
             }
             () = until(deadline) => {
-                let change = watch.passed(Instant::now());
+                let change = detector.check_timeout(Instant::now());
                 if change.is_some() {
-                    breaker.silent();
+                    breaker.on_timeout();
                 }
                 change
             }
@@ -146,20 +180,20 @@ async fn watch_over(shared: &Shared, link: &Link, mut observed: mpsc::Receiver<L
         if matches!(change, Some(Liveness::Alive { .. })) {
             // A component that learns that the node is alive may send to it at once: messages are queued until the
             // lanes are connected.
-            breaker.answered();
+            breaker.on_response();
         }
         publish(shared, link, &breaker, is_congested);
         if let Some(change) = change {
-            tell(shared, link, change);
+            report_change(shared, link, change);
         }
     }
 }
 
-fn turn(breaker: &mut Breaker, sign: LivenessSignal) {
-    match sign {
+fn update_breaker(breaker: &mut Breaker, signal: LivenessSignal) {
+    match signal {
         LivenessSignal::Dialing => breaker.attempt(),
         LivenessSignal::DialFailed => breaker.failed(),
-        LivenessSignal::Answered => breaker.answered(),
+        LivenessSignal::Responded => breaker.on_response(),
         LivenessSignal::Broken
         | LivenessSignal::NodeHeartbeat { .. }
         | LivenessSignal::Stalled
@@ -176,7 +210,7 @@ fn publish(shared: &Shared, link: &Link, breaker: &Breaker, is_congested: bool) 
         State::Closed if is_congested => State::Open,
         state => state,
     };
-    let gauge = shared.options.metrics.peer.breaker.at(link.label());
+    let gauge = shared.options().metrics.peer.breaker.at(link.label());
     gauge.set(i64::from(bulk.number()));
     let set = |lane: Lane, state: State| {
         link.breakers[lane as usize].swap(state.number(), Ordering::Relaxed)
@@ -184,31 +218,31 @@ fn publish(shared: &Shared, link: &Link, breaker: &Breaker, is_congested: bool) 
     set(Lane::Bulk, bulk);
     let before = set(Lane::Control, control);
     if before == State::Closed.number() && control != State::Closed {
-        link.drop_waiting(Lane::Control, shared);
-        link.drop_waiting(Lane::Bulk, shared);
+        link.drop_queued(Lane::Control, shared);
+        link.drop_queued(Lane::Bulk, shared);
     }
 }
 
-fn tell(shared: &Shared, link: &Link, change: Liveness) {
+fn report_change(shared: &Shared, link: &Link, change: Liveness) {
     let (peer, address) = (link.node().0, &link.member.peer_address);
     match change {
         Liveness::Suspect { why, .. } => {
             let why = match why {
-                SuspectReason::Silent => "it is silent",
-                SuspectReason::Refused => "it is gone",
-                SuspectReason::Stalled => "its log stalls",
+                SuspectReason::Silent => "heartbeats timed out",
+                SuspectReason::Refused => "connection attempts fail",
+                SuspectReason::Stalled => "its WAL is stalled",
             };
-            warn!(peer, %address, "the node is suspected: {why}")
+            warn!(peer, %address, "node {peer} is suspected of failure: {why}; the partitions it leads will fail over")
         }
         Liveness::Alive { boot, .. } => {
-            info!(peer, %address, boot = format_args!("{boot:x}"), "the node is alive")
+            info!(peer, %address, boot = format_args!("{boot:x}"), "node {peer} is alive")
         }
         Liveness::Unreachable(_) => {}
     }
     let is_alive = matches!(change, Liveness::Alive { .. });
-    let gauge = shared.options.metrics.peer.alive.at(link.label());
+    let gauge = shared.options().metrics.peer.alive.at(link.label());
     gauge.set(i64::from(is_alive));
-    shared.inbox.liveness(change);
+    shared.inbox().liveness(change);
 }
 
 async fn until(deadline: Option<Instant>) {

@@ -43,24 +43,24 @@ pub(super) enum LivenessSignal {
     /// An attempt to connect to it failed.
     DialFailed,
     /// A response arrived over the control lane.
-    Answered,
+    Responded,
     /// It accepts records more slowly than they are sent, and its queue is full.
     Congested,
 }
 
 /// The failure detector state for one peer.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct FailureDetector {
     node: NodeId,
-    suspect_after: Duration,
-    last_pulse: Instant,
+    failure_timeout: Duration,
+    last_heartbeat: Instant,
     state: State,
     failed_dials: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Never heard from.
+    /// No heartbeat response yet.
     Unknown,
     Alive {
         boot: u64,
@@ -72,22 +72,22 @@ enum State {
 /// node gets that much more time.
 const GRACE_SHARE: u32 = 4;
 
-impl Watch {
-    pub(super) fn new(node: NodeId, suspect_after: Duration, now: Instant) -> Self {
+impl FailureDetector {
+    pub(super) fn new(node: NodeId, failure_timeout: Duration, now: Instant) -> Self {
         Self {
             node,
-            suspect_after,
-            last_pulse: now,
+            failure_timeout,
+            last_heartbeat: now,
             state: State::Unknown,
             failed_dials: 0,
         }
     }
 
     /// Handles a liveness signal.
-    pub(super) fn sign(&mut self, sign: LivenessSignal, now: Instant) -> Option<Liveness> {
-        match sign {
+    pub(super) fn on_signal(&mut self, signal: LivenessSignal, now: Instant) -> Option<Liveness> {
+        match signal {
             LivenessSignal::NodeHeartbeat { wal_ok: false, .. } | LivenessSignal::Stalled => {
-                self.last_pulse = now;
+                self.last_heartbeat = now;
                 self.failed_dials = 0;
                 self.suspect(SuspectReason::Stalled)
             }
@@ -103,7 +103,7 @@ impl Watch {
                     .then(|| self.suspect(SuspectReason::Refused))
                     .flatten()
             }
-            LivenessSignal::Dialing | LivenessSignal::Answered | LivenessSignal::Congested => None,
+            LivenessSignal::Dialing | LivenessSignal::Responded | LivenessSignal::Congested => None,
         }
     }
 
@@ -114,16 +114,16 @@ impl Watch {
             self.state,
             State::Suspect(SuspectReason::Silent | SuspectReason::Refused)
         );
-        (!is_silent).then(|| self.last_pulse + self.suspect_after)
+        (!is_silent).then(|| self.last_heartbeat + self.failure_timeout)
     }
 
     /// Checks the timeout. A check that runs much too late means that this node was stalled itself, so it first
     /// processes what arrived meanwhile.
-    pub(super) fn passed(&mut self, now: Instant) -> Option<Liveness> {
+    pub(super) fn check_timeout(&mut self, now: Instant) -> Option<Liveness> {
         let deadline = self.deadline()?;
-        let grace = self.suspect_after / GRACE_SHARE;
+        let grace = self.failure_timeout / GRACE_SHARE;
         if now >= deadline + grace {
-            self.last_pulse = now + grace - self.suspect_after;
+            self.last_heartbeat = now + grace - self.failure_timeout;
             return None;
         }
         (now >= deadline)
@@ -132,7 +132,7 @@ impl Watch {
     }
 
     fn alive(&mut self, boot: u64, now: Instant) -> Option<Liveness> {
-        self.last_pulse = now;
+        self.last_heartbeat = now;
         self.failed_dials = 0;
         let known = self.state == State::Alive { boot };
         self.state = State::Alive { boot };

@@ -65,10 +65,10 @@ impl GroupMessage {
         let kind = reader.u8()?;
         message.msg_type = *MESSAGE_TYPES
             .get(usize::from(kind))
-            .ok_or_else(|| reader.refuse("the type of a message", u64::from(kind)))?;
+            .ok_or_else(|| reader.invalid("the type of a message", u64::from(kind)))?;
         let present = reader.u16()?;
         if present & !(CONTENT | ((1 << NUMBERS) - 1)) != 0 {
-            return Err(reader.refuse("the content of a message", u64::from(present)));
+            return Err(reader.invalid("the field bitmap of a message", u64::from(present)));
         }
         let mut numbers = [0; NUMBERS];
         for (position, number) in numbers.iter_mut().enumerate() {
@@ -207,7 +207,7 @@ fn entries(reader: &mut Reader) -> Result<Vec<Entry>, WireError> {
         let kind = reader.u8()?;
         entry.entry_type = *ENTRY_TYPES
             .get(usize::from(kind))
-            .ok_or_else(|| reader.refuse("the type of an entry", u64::from(kind)))?;
+            .ok_or_else(|| reader.invalid("the type of an entry", u64::from(kind)))?;
         entry.term = reader.u64()?;
         entry.index = reader.u64()?;
         entry.context = reader.bytes()?;
@@ -245,7 +245,7 @@ fn snapshot(reader: &mut Reader) -> Result<Snapshot, WireError> {
         ..SnapshotMetadata::default()
     };
     metadata.set_conf_state(ConfState {
-        auto_leave: reader.bool("whether a joint state ends by itself")?,
+        auto_leave: reader.bool("the auto-leave flag")?,
         voters: member_list(reader)?,
         learners: member_list(reader)?,
         voters_outgoing: member_list(reader)?,

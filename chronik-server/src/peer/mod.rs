@@ -35,7 +35,7 @@ pub use frame::Identity;
 pub use limits::Limits;
 pub use liveness::{Liveness, SuspectReason};
 pub use message::GroupMessage;
-pub use peers::{Peers, Refused};
+pub use peers::{Peers, SendError};
 pub use transport::Transport;
 
 /// The two connections to a node, so that a long append never delays a heartbeat.
@@ -69,13 +69,13 @@ pub struct Options {
     pub node: NodeId,
     /// Differs on every start of the process.
     pub boot: u64,
-    pub belonging: watch::Receiver<ClusterIdentity>,
+    pub cluster_identity: watch::Receiver<ClusterIdentity>,
     /// Whether the WAL accepts writes: false once work has waited too long for an fsync.
     pub wal_ok: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Interval between node heartbeats.
-    pub ping: Duration,
+    pub heartbeat_interval: Duration,
     /// Time without a heartbeat after which a node is suspected.
-    pub suspect_after: Duration,
+    pub failure_timeout: Duration,
     pub limits: Limits,
     pub metrics: Arc<Metrics>,
 }

@@ -31,7 +31,7 @@ pub(super) struct Batch {
 }
 
 /// The stream of one connection. It ends when the next connection takes over.
-pub(super) struct Outflow {
+pub(super) struct OutgoingStream {
     outbox: Arc<Outbox>,
     connection: u64,
     hello: Option<Hello>,
@@ -60,7 +60,7 @@ impl Outbox {
 
     /// Whether `bytes` more fit in the queue. A nearly empty lane accepts one message of any size; otherwise a message
     /// larger than the limit could never be sent.
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
+    pub(super) fn has_capacity(&self, bytes: usize) -> bool {
         let waiting = self.bytes.load(Ordering::Relaxed);
         waiting < FRAME_BYTES || waiting + bytes <= self.bytes_max
     }
@@ -79,7 +79,7 @@ impl Outbox {
         wake(queue);
     }
 
-    /// Queues a frame ahead of all messages. The caller checks first that there is room.
+    /// Queues a frame ahead of all messages. The caller checks the capacity first.
     pub(super) fn push_urgent(&self, frame: PeerFrame) {
         let bytes = frame.encoded_len();
         let mut queue = self.lock();
@@ -94,12 +94,12 @@ impl Outbox {
         hello: Hello,
         peer: PeerNode,
         metrics: &Arc<Metrics>,
-    ) -> Outflow {
+    ) -> OutgoingStream {
         let mut queue = self.lock();
         queue.connection += 1;
         let connection = queue.connection;
         wake(queue);
-        Outflow {
+        OutgoingStream {
             outbox: self.clone(),
             connection,
             hello: Some(hello),
@@ -136,7 +136,7 @@ impl Batch {
     }
 }
 
-impl Stream for Outflow {
+impl Stream for OutgoingStream {
     type Item = PeerFrame;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<PeerFrame>> {

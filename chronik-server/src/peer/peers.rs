@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 use super::call::CallError;
-use super::frame::{Identity, PeerFrame, Question};
+use super::frame::{Identity, PeerFrame, RequestBody};
 use super::limits::BATCH_BYTES;
 use super::link::Link;
 use super::liveness::LivenessSignal;
@@ -23,13 +23,13 @@ use crate::telemetry::metrics::{Metrics, PeerNode};
 
 /// Why a message was rejected. It is lost; Raft resends what matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
-    #[error("as much waits for the node as may")]
-    Full,
-    #[error("the breaker of the node is open")]
-    Open,
-    #[error("the node is no member")]
-    Unknown,
+pub enum SendError {
+    #[error("the send queue for the node is full")]
+    QueueFull,
+    #[error("the circuit breaker of the node is open")]
+    BreakerOpen,
+    #[error("the node is not a cluster member")]
+    NotMember,
 }
 
 /// Sends messages to other nodes without blocking, and makes requests to them.
@@ -73,13 +73,13 @@ impl Peers {
     }
 
     /// Buffers one Raft message, to be sent at the next flush or earlier.
-    pub fn send(&mut self, to: NodeId, lane: Lane, message: GroupMessage) -> Result<(), Refused> {
-        self.look_for_changes();
+    pub fn send(&mut self, to: NodeId, lane: Lane, message: GroupMessage) -> Result<(), SendError> {
+        self.refresh_links();
         let Some(outgoing) = self.outgoing.iter_mut().find(|out| out.link.node() == to) else {
-            return Err(Refused::Unknown);
+            return Err(SendError::NotMember);
         };
         let len = message.encoded_len();
-        let outcome = outgoing.take(lane, message, len);
+        let outcome = outgoing.push(lane, message, len);
         if outcome.is_err() {
             self.metrics.peer.dropped.at(PeerNode(to.0)).increment();
         }
@@ -101,7 +101,8 @@ impl Peers {
         request: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        self.ask(to, Question::Call(request), deadline).await
+        self.send_request(to, RequestBody::Call(request), deadline)
+            .await
     }
 
     /// The nodes that this one connects to.
@@ -113,31 +114,34 @@ impl Peers {
         self.links.borrow().contains_key(&node)
     }
 
-    /// Members whose last connection was refused because they belong to another cluster, and the id of that cluster.
+    /// Members whose last connection was rejected because they belong to another cluster, and the id of that cluster.
     pub fn foreign_clusters(&self) -> BTreeMap<NodeId, Arc<str>> {
         let links = self.links.borrow();
-        let foreign =
-            |link: &Arc<Link>| Some((link.node(), link.foreign_cluster.borrow().clone()?));
+        let foreign = |link: &Arc<Link>| Some((link.node(), link.foreign_cluster()?));
         links.values().filter_map(foreign).collect()
     }
 
     /// Nodes to which nothing is sent, because their breakers are open on both lanes.
     pub fn open_breakers(&self) -> Vec<NodeId> {
         let links = self.links.borrow();
-        let refused = links.values().filter(|link| link.refuses(Lane::Control));
-        refused.map(|link| link.node()).collect()
+        let open = links
+            .values()
+            .filter(|link| link.is_breaker_open(Lane::Control));
+        open.map(|link| link.node()).collect()
     }
 
     /// Asks a node for its identity; works before there is a cluster.
     pub async fn hello(&self, to: NodeId, deadline: Duration) -> Result<Identity, CallError> {
-        let answer = self.ask(to, Question::Identity, deadline).await?;
-        Identity::from_bytes(answer).map_err(|error| CallError::Rejected(error.to_string()))
+        let response = self
+            .send_request(to, RequestBody::Identity, deadline)
+            .await?;
+        Identity::from_bytes(response).map_err(|error| CallError::Rejected(error.to_string()))
     }
 
-    async fn ask(
+    async fn send_request(
         &self,
         to: NodeId,
-        question: Question,
+        payload: RequestBody,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
         let deadline = (Instant::now() + deadline).into();
@@ -146,21 +150,21 @@ impl Peers {
             .ok()
             .flatten()
             .ok_or(CallError::Unreachable)?;
-        if link.refuses(Lane::Control) {
+        if link.is_breaker_open(Lane::Control) {
             return Err(CallError::Open);
         }
-        let mut ticket = link.calls.open()?;
-        let frame = PeerFrame::Ask {
-            id: ticket.id,
-            question,
+        let mut call = link.calls().register()?;
+        let frame = PeerFrame::Request {
+            id: call.id,
+            payload,
         };
         let outbox = link.outbox(Lane::Control);
-        if !outbox.has_room(frame.encoded_len()) {
+        if !outbox.has_capacity(frame.encoded_len()) {
             return Err(CallError::Overloaded);
         }
         outbox.push_urgent(frame);
-        match timeout_at(deadline, &mut ticket.answer).await {
-            Ok(Ok(Ok(answer))) => Ok(answer),
+        match timeout_at(deadline, &mut call.response).await {
+            Ok(Ok(Ok(response))) => Ok(response),
             Ok(Ok(Err(reason))) => Err(CallError::Rejected(reason)),
             Ok(Err(_)) => Err(CallError::Unreachable),
             Err(_) => Err(CallError::TimedOut),
@@ -175,7 +179,7 @@ impl Peers {
     }
 
     /// Picks up the links that the transport created or closed since the last call.
-    fn look_for_changes(&mut self) {
+    fn refresh_links(&mut self) {
         if !self.links.has_changed().unwrap_or(false) {
             return;
         }
@@ -206,16 +210,16 @@ impl Clone for Peers {
 }
 
 impl Outgoing {
-    fn take(&mut self, lane: Lane, message: GroupMessage, len: usize) -> Result<(), Refused> {
-        if self.link.refuses(lane) {
-            return Err(Refused::Open);
+    fn push(&mut self, lane: Lane, message: GroupMessage, len: usize) -> Result<(), SendError> {
+        if self.link.is_breaker_open(lane) {
+            return Err(SendError::BreakerOpen);
         }
         let collected = self.batch(lane).bytes;
-        if !self.link.outbox(lane).has_room(collected + len) {
+        if !self.link.outbox(lane).has_capacity(collected + len) {
             if lane == Lane::Bulk {
-                self.link.sign(LivenessSignal::Congested);
+                self.link.signal(LivenessSignal::Congested);
             }
-            return Err(Refused::Full);
+            return Err(SendError::QueueFull);
         }
         let batch = self.batch(lane);
         batch.push(message, len);

@@ -27,10 +27,10 @@ use tracing::{debug, error};
 
 use super::codec::{FrameCodec, Received};
 use super::dial::PATH;
-use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, Question};
+use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, RequestBody};
 use super::limits::{
-    ANSWERS, CALLS_SERVED, CONNECTION_WINDOW_BYTES, FAREWELL, HTTP2_FRAME_BYTES, STREAM_IDLE,
-    STREAM_WINDOW_BYTES,
+    CALLS_SERVED, CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES, REJECTION_FLUSH, RESPONSES,
+    STREAM_IDLE, STREAM_WINDOW_BYTES,
 };
 use super::liveness::LivenessSignal;
 use super::transport::Shared;
@@ -41,13 +41,14 @@ use crate::telemetry::metrics::PeerNode;
 /// Serves one connection, which carries one stream and closes when that stream ends.
 pub(super) async fn connection(shared: Arc<Shared>, tcp: TcpStream, activity: Activity) {
     if let Err(error) = tcp.set_nodelay(true) {
-        debug!(%error, "a peer's connection ended at once");
+        debug!(%error, "cannot set TCP_NODELAY; closing the peer's connection");
         return;
     }
     let (phase, mut phases) = watch::channel(Phase::Connected);
-    let hello_timeout = shared.options.limits.connect_timeout;
-    let service =
-        service_fn(move |request| answer(shared.clone(), phase.clone(), activity.clone(), request));
+    let hello_timeout = shared.options().limits.connect_timeout;
+    let service = service_fn(move |request| {
+        handle_http(shared.clone(), phase.clone(), activity.clone(), request)
+    });
     let connection = http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -56,12 +57,12 @@ pub(super) async fn connection(shared: Arc<Shared>, tcp: TcpStream, activity: Ac
         .serve_connection(TokioIo::new(tcp), service);
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
-        ended = connection.as_mut() => return note(ended),
+        ended = connection.as_mut() => return log_end(ended),
         () = end_of_stream(&mut phases, hello_timeout) => {}
     }
     connection.as_mut().graceful_shutdown();
-    if let Ok(ended) = timeout(FAREWELL, connection).await {
-        note(ended);
+    if let Ok(ended) = timeout(REJECTION_FLUSH, connection).await {
+        log_end(ended);
     }
 }
 
@@ -82,13 +83,13 @@ async fn end_of_stream(phases: &mut watch::Receiver<Phase>, hello_timeout: Durat
     }
 }
 
-fn note(ended: Result<(), hyper::Error>) {
+fn log_end(ended: Result<(), hyper::Error>) {
     if let Err(error) = ended {
         debug!(%error, "a peer's connection ended");
     }
 }
 
-async fn answer(
+async fn handle_http(
     shared: Arc<Shared>,
     phase: watch::Sender<Phase>,
     activity: Activity,
@@ -101,10 +102,10 @@ async fn answer(
     phase.send_replace(Phase::Streaming);
     let end = EndOfStream(phase);
     let mut grpc =
-        Grpc::new(FrameCodec).max_decoding_message_size(shared.options.limits.frame_bytes);
+        Grpc::new(FrameCodec).max_decoding_message_size(shared.options().limits.frame_bytes);
     Ok(grpc
         .streaming(
-            Greeter {
+            Handshake {
                 shared,
                 activity,
                 end: Some(end),
@@ -124,53 +125,53 @@ impl Drop for EndOfStream {
 }
 
 /// Reads the hello frame and decides whether to accept the stream.
-struct Greeter {
+struct Handshake {
     shared: Arc<Shared>,
     activity: Activity,
     end: Option<EndOfStream>,
 }
 
-impl StreamingService<Received> for Greeter {
+impl StreamingService<Received> for Handshake {
     type Response = PeerFrame;
-    type ResponseStream = Answers;
-    type Future = BoxFuture<'static, Result<Response<Answers>, Status>>;
+    type ResponseStream = Responses;
+    type Future = BoxFuture<'static, Result<Response<Responses>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Received>>) -> Self::Future {
         let shared = self.shared.clone();
         let end = self.end.take();
         let frames = request.into_inner();
-        greet(shared, frames, self.activity.clone(), end).boxed()
+        accept_stream(shared, frames, self.activity.clone(), end).boxed()
     }
 }
 
-async fn greet(
+async fn accept_stream(
     shared: Arc<Shared>,
     mut frames: Streaming<Received>,
     activity: Activity,
     end: Option<EndOfStream>,
-) -> Result<Response<Answers>, Status> {
-    let bound = shared.options.limits.connect_timeout;
-    let first = timeout(bound, frames.message())
+) -> Result<Response<Responses>, Status> {
+    let connect_timeout = shared.options().limits.connect_timeout;
+    let first = timeout(connect_timeout, frames.message())
         .await
-        .map_err(|_| Status::deadline_exceeded("no hello came"))??;
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for the hello frame"))??;
     let Some(Received {
         frame: PeerFrame::Hello(hello),
         ..
     }) = first
     else {
-        return Err(Status::invalid_argument("the first frame is no hello"));
+        return Err(Status::invalid_argument("the first frame is not a hello"));
     };
     let identity = shared.identity();
     if let Some(link) = shared.link(hello.identity.node) {
         let foreign = hello.identity.foreign_cluster(&identity);
-        link.foreign_cluster.send_replace(foreign.cloned());
+        link.set_foreign_cluster(foreign.cloned());
     }
-    if let Some(contradiction) = hello.contradiction(&identity) {
+    if let Some(mismatch) = hello.mismatch(&identity) {
         error!(
             peer = hello.identity.node.0,
-            "a node was refused: {contradiction}"
+            "rejected a peer's connection: {mismatch}"
         );
-        return Err(Status::failed_precondition(contradiction));
+        return Err(Status::failed_precondition(mismatch));
     }
     let peer = hello.identity.node;
     let superseded = shared.begin_stream(&hello.identity, hello.lane);
@@ -178,150 +179,154 @@ async fn greet(
         link.peer_appeared();
     }
     let member_stream = shared.link(peer).map(|_| activity.mark_busy());
-    let (sender, answers) = mpsc::channel(ANSWERS);
+    let (sender, responses) = mpsc::channel(RESPONSES);
     let reply = PeerFrame::Hello(Hello::new(hello.lane, peer, identity));
     let _ = sender.try_send(Ok(reply));
-    let mut reading = JoinSet::new();
-    let reader = Reading {
+    let mut reader_task = JoinSet::new();
+    let reader = StreamReader {
         shared,
         peer,
         lane: hello.lane,
-        answers: sender,
+        responses: sender,
         calls: FuturesUnordered::new(),
     };
-    reading.spawn(async move {
+    reader_task.spawn(async move {
         // The stream ends when this does, also when it is aborted.
         let _end = end;
         let _member_stream = member_stream;
         reader.run(frames, superseded).await;
     });
-    Ok(Response::new(Answers {
-        answers,
-        _reading: reading,
+    Ok(Response::new(Responses {
+        responses,
+        _reader_task: reader_task,
     }))
 }
 
 /// The response half of a stream; dropping it stops the reader.
-struct Answers {
-    answers: mpsc::Receiver<Result<PeerFrame, Status>>,
-    _reading: JoinSet<()>,
+struct Responses {
+    responses: mpsc::Receiver<Result<PeerFrame, Status>>,
+    _reader_task: JoinSet<()>,
 }
 
-impl Stream for Answers {
+impl Stream for Responses {
     type Item = Result<PeerFrame, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.answers.poll_recv(context)
+        self.responses.poll_recv(context)
     }
 }
 
 /// Reads one stream. Requests are handled here too, so that a stream is one task.
-struct Reading {
+struct StreamReader {
     shared: Arc<Shared>,
     peer: NodeId,
     lane: Lane,
-    answers: mpsc::Sender<Result<PeerFrame, Status>>,
+    responses: mpsc::Sender<Result<PeerFrame, Status>>,
     calls: FuturesUnordered<BoxFuture<'static, PeerFrame>>,
 }
 
 /// The peer reads responses too slowly, or violated the protocol.
-enum Fault {
+enum StreamError {
     SlowReader,
-    Refused(Status),
+    Rejected(Status),
 }
 
-impl Reading {
+impl StreamReader {
     async fn run(mut self, mut frames: Streaming<Received>, mut superseded: oneshot::Receiver<()>) {
         loop {
             let outcome = tokio::select! {
                 received = timeout(STREAM_IDLE, frames.message()) => match received {
-                    Ok(Ok(Some(received))) => self.take(received),
+                    Ok(Ok(Some(received))) => self.handle_frame(received),
                     Ok(Ok(None)) | Err(_) => return,
                     Ok(Err(status)) => {
                         debug!(peer = self.peer.0, lane = ?self.lane, %status, "a peer's stream broke");
                         return;
                     }
                 },
-                Some(answer) = self.calls.next(), if !self.calls.is_empty() => self.reply(answer),
+                Some(response) = self.calls.next(), if !self.calls.is_empty() => self.reply(response),
                 _ = &mut superseded => return,
             };
             match outcome {
                 Ok(()) => {}
-                Err(Fault::SlowReader) => return,
-                Err(Fault::Refused(status)) => {
+                Err(StreamError::SlowReader) => return,
+                Err(StreamError::Rejected(status)) => {
                     // If the queue is full, closing the stream is signal enough.
-                    let _ = self.answers.try_send(Err(status));
+                    let _ = self.responses.try_send(Err(status));
                     return;
                 }
             }
         }
     }
 
-    fn take(&mut self, received: Received) -> Result<(), Fault> {
+    fn handle_frame(&mut self, received: Received) -> Result<(), StreamError> {
         match received.frame {
             PeerFrame::Messages(messages) => {
                 self.messages(messages, received.bytes);
                 Ok(())
             }
-            PeerFrame::Ping(pulse) => self.ping(&pulse),
-            PeerFrame::Ask { id, question } => self.ask(id, question),
-            PeerFrame::Hello(_) | PeerFrame::Pong(_) | PeerFrame::Answer { .. } => {
-                Err(Fault::Refused(Status::invalid_argument(
-                    "this frame has no place in a stream",
-                )))
-            }
+            PeerFrame::Ping(heartbeat) => self.handle_ping(&heartbeat),
+            PeerFrame::Request { id, payload } => self.handle_request(id, payload),
+            PeerFrame::Hello(_) | PeerFrame::Pong(_) | PeerFrame::Response { .. } => Err(
+                StreamError::Rejected(Status::invalid_argument("unexpected frame type")),
+            ),
         }
     }
 
     fn messages(&self, messages: Vec<GroupMessage>, bytes: usize) {
-        let metrics = &self.shared.options.metrics.peer;
+        let metrics = &self.shared.options().metrics.peer;
         let label = PeerNode(self.peer.0);
         metrics.received.at(label).add(messages.len() as u64);
         metrics.received_bytes.at(label).add(bytes as u64);
-        self.shared.inbox.messages(self.peer, messages);
+        self.shared.inbox().messages(self.peer, messages);
     }
 
-    fn ping(&self, pulse: &NodeHeartbeat) -> Result<(), Fault> {
+    fn handle_ping(&self, heartbeat: &NodeHeartbeat) -> Result<(), StreamError> {
         let own = self.shared.identity();
-        if let Some(contradiction) = pulse.identity.contradiction(&own) {
-            error!(peer = self.peer.0, "a node was refused: {contradiction}");
-            return Err(Fault::Refused(Status::failed_precondition(contradiction)));
+        if let Some(mismatch) = heartbeat.identity.mismatch(&own) {
+            error!(
+                peer = self.peer.0,
+                "rejected a peer's connection: {mismatch}"
+            );
+            return Err(StreamError::Rejected(Status::failed_precondition(mismatch)));
         }
         if self.lane == Lane::Control
-            && !pulse.wal_ok
+            && !heartbeat.wal_ok
             && let Some(link) = self.shared.link(self.peer)
         {
-            link.sign(LivenessSignal::Stalled);
+            link.signal(LivenessSignal::Stalled);
         }
-        self.reply(PeerFrame::Pong(self.shared.pulse(pulse.echo)))
+        self.reply(PeerFrame::Pong(self.shared.heartbeat(heartbeat.echo)))
     }
 
-    fn ask(&mut self, id: u64, question: Question) -> Result<(), Fault> {
-        let body = match question {
-            Question::Identity => {
+    fn handle_request(&mut self, id: u64, payload: RequestBody) -> Result<(), StreamError> {
+        let body = match payload {
+            RequestBody::Identity => {
                 let outcome = Ok(Identity::to_bytes(&self.shared.identity()));
-                return self.reply(PeerFrame::Answer { id, outcome });
+                return self.reply(PeerFrame::Response { id, outcome });
             }
-            Question::Call(body) => body,
+            RequestBody::Call(body) => body,
         };
         if self.calls.len() >= CALLS_SERVED {
-            let outcome = Err("the node works on too many requests".to_owned());
-            return self.reply(PeerFrame::Answer { id, outcome });
+            let outcome = Err("the node has too many requests in progress".to_owned());
+            return self.reply(PeerFrame::Response { id, outcome });
         }
-        let outcome = self.shared.inbox.call(self.peer, body);
-        self.calls.push(answered(id, outcome).boxed());
+        let outcome = self.shared.inbox().call(self.peer, body);
+        self.calls.push(into_response_frame(id, outcome).boxed());
         Ok(())
     }
 
-    fn reply(&self, frame: PeerFrame) -> Result<(), Fault> {
-        self.answers
+    fn reply(&self, frame: PeerFrame) -> Result<(), StreamError> {
+        self.responses
             .try_send(Ok(frame))
-            .map_err(|_| Fault::SlowReader)
+            .map_err(|_| StreamError::SlowReader)
     }
 }
 
-async fn answered(id: u64, outcome: impl Future<Output = Result<Bytes, String>>) -> PeerFrame {
-    PeerFrame::Answer {
+async fn into_response_frame(
+    id: u64,
+    outcome: impl Future<Output = Result<Bytes, String>>,
+) -> PeerFrame {
+    PeerFrame::Response {
         id,
         outcome: outcome.await,
     }

@@ -29,8 +29,8 @@ pub struct Transport {
 
 /// What all tasks of the transport use.
 pub(super) struct Shared {
-    pub(super) options: Options,
-    pub(super) inbox: Arc<dyn Inbox>,
+    options: Options,
+    inbox: Arc<dyn Inbox>,
     links: watch::Receiver<Arc<Links>>,
     started: Instant,
     /// The streams that are read: a new one of the same peer and lane ends the last one.
@@ -57,7 +57,7 @@ pub(super) fn new(options: Options) -> (Peers, Transport) {
 }
 
 impl Transport {
-    /// Accepts and connects until it is told to stop.
+    /// Accepts and connects until `stopping` is set.
     pub async fn run(
         self,
         listener: TcpListener,
@@ -71,7 +71,7 @@ impl Transport {
             started: Instant::now(),
             streams: Mutex::default(),
         });
-        let mut keeper = Keeper {
+        let mut manager = LinkManager {
             shared: shared.clone(),
             links: self.links,
             running: HashMap::new(),
@@ -79,25 +79,33 @@ impl Transport {
         };
         tokio::select! {
             () = accept(shared, listener) => {}
-            () = keeper.keep(self.members) => {}
+            () = manager.follow_members(self.members) => {}
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }
-        keeper.set(Vec::new());
+        manager.set(Vec::new());
     }
 }
 
 impl Shared {
+    pub(super) fn options(&self) -> &Options {
+        &self.options
+    }
+
+    pub(super) fn inbox(&self) -> &dyn Inbox {
+        &*self.inbox
+    }
+
     pub(super) fn identity(&self) -> Identity {
-        let belonging = self.options.belonging.borrow().clone();
+        let cluster_identity = self.options.cluster_identity.borrow().clone();
         Identity {
             node: self.options.node,
-            cluster_id: belonging.cluster_id,
-            incarnation: belonging.incarnation,
+            cluster_id: cluster_identity.cluster_id,
+            incarnation: cluster_identity.incarnation,
             boot: self.options.boot,
         }
     }
 
-    pub(super) fn pulse(&self, echo: u64) -> NodeHeartbeat {
+    pub(super) fn heartbeat(&self, echo: u64) -> NodeHeartbeat {
         NodeHeartbeat {
             echo,
             wal_ok: (self.options.wal_ok)(),
@@ -136,15 +144,15 @@ impl Shared {
 }
 
 /// Creates links for added members and closes those of removed members.
-struct Keeper {
+struct LinkManager {
     shared: Arc<Shared>,
     links: watch::Sender<Arc<Links>>,
     running: HashMap<NodeId, AbortHandle>,
     tasks: JoinSet<()>,
 }
 
-impl Keeper {
-    async fn keep(&mut self, mut members: watch::Receiver<Vec<Member>>) {
+impl LinkManager {
+    async fn follow_members(&mut self, mut members: watch::Receiver<Vec<Member>>) {
         loop {
             let wanted = members.borrow_and_update().clone();
             self.set(wanted);
@@ -162,7 +170,7 @@ impl Keeper {
         wanted.retain(|member| member.node != self.shared.options.node);
         let mut links = Links::clone(&self.links.borrow());
         links.retain(|node, link| {
-            let stays = wanted.contains(&link.member) && self.running.contains_key(node);
+            let stays = wanted.contains(link.member()) && self.running.contains_key(node);
             if !stays {
                 if let Some(task) = self.running.remove(node) {
                     task.abort();
@@ -174,11 +182,11 @@ impl Keeper {
         wanted.retain(|member| !links.contains_key(&member.node));
         for member in wanted {
             let node = member.node;
-            let (link, signs) = Link::new(member, self.shared.options.limits.lane_bytes);
+            let (link, signals) = Link::new(member, self.shared.options.limits.lane_bytes);
             links.insert(node, link.clone());
             let task = self
                 .tasks
-                .spawn(link::run(self.shared.clone(), link, signs));
+                .spawn(link::run(self.shared.clone(), link, signals));
             self.running.insert(node, task);
         }
         self.links.send_replace(Arc::new(links));
@@ -189,13 +197,13 @@ impl Keeper {
         if let Err(error) = ended
             && !error.is_cancelled()
         {
-            error!(%error, "the link to a peer failed and is made anew");
+            error!(%error, "the task of a peer link failed; restarting it");
             self.running.retain(|_, task| task.id() != error.id());
         }
     }
 }
 
-/// Connections that are not a member's stream make room for new ones, so strangers cannot lock a member out.
+/// Connections that are not a member's stream are evicted for new ones, so unknown clients cannot lock a member out.
 async fn accept(shared: Arc<Shared>, listener: TcpListener) {
     let (cap, metrics) = (
         shared.options.limits.connections,

@@ -17,7 +17,7 @@ pub enum WireError {
         position: usize,
         value: u64,
     },
-    #[error("{left} bytes follow the end")]
+    #[error("{left} trailing bytes")]
     Trailing { left: usize },
 }
 
@@ -52,7 +52,7 @@ impl Reader {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            other => Err(self.refuse(what, u64::from(other))),
+            other => Err(self.invalid(what, u64::from(other))),
         }
     }
 
@@ -74,18 +74,18 @@ impl Reader {
             .map(|len| usize::try_from(len).expect("32 bits fit an address"))
     }
 
-    /// Reads a count of elements that take at least `least_bytes` each, so that any allocation for them is backed by
+    /// Reads a count of elements that take at least `min_bytes` each, so that any allocation for them is backed by
     /// received bytes.
     pub(super) fn count(
         &mut self,
         what: &'static str,
-        most: usize,
-        least_bytes: usize,
+        max: usize,
+        min_bytes: usize,
     ) -> Result<usize, WireError> {
         let count = self.len()?;
-        let justified = (self.bytes.len() - self.position) / least_bytes;
-        if count > most.min(justified) {
-            return Err(self.refuse(what, count as u64));
+        let justified = (self.bytes.len() - self.position) / min_bytes;
+        if count > max.min(justified) {
+            return Err(self.invalid(what, count as u64));
         }
         Ok(count)
     }
@@ -103,7 +103,7 @@ impl Reader {
         }
     }
 
-    pub(super) fn refuse(&self, what: &'static str, value: u64) -> WireError {
+    pub(super) fn invalid(&self, what: &'static str, value: u64) -> WireError {
         WireError::Value {
             what,
             position: self.position,

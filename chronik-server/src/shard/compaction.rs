@@ -138,7 +138,7 @@ impl Shard {
             return;
         };
         let Some(last) = last.filter(|last| last.last_index >= running.candidate.dirty_from) else {
-            warn!(%group, keys = keys.len(), "a full segment has more keys than `compaction.key_bytes` holds: the partition is not compacted");
+            warn!(%group, keys = keys.len(), "a full segment has more keys than `compaction.dedupe_buffer_bytes` holds: the partition is not compacted");
             self.compaction.too_large.insert(group);
             self.compaction.running = None;
             self.compact();

@@ -88,7 +88,7 @@ pub enum DataDirError {
         configured: String,
     },
     /// The identity file cannot be parsed.
-    #[error("{} is damaged ({reason}); restore it from a copy, because nothing else says whose data this is", path.display())]
+    #[error("{} is damaged ({reason}); restore it from a copy, because it is the only record of the directory's node and cluster", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -130,12 +130,12 @@ impl DataDir {
     /// Creates the directory if it is missing, locks it, and reads or writes its identity.
     pub fn open(config: &Config) -> Result<(Self, Identity), DataDirError> {
         let path = config.node.data_dir.clone();
-        make(&path)?;
+        create_directory(&path)?;
         let lock = Lock::take(&path)?;
         rollback::complete(&path, config)?;
         let identity = match Identity::read(&path)? {
             Some(identity) => identity,
-            None => birth(&path, config)?,
+            None => create_identity(&path, config)?,
         };
         check_owner(&path, &identity, config)?;
         permissions::restrict(&path);
@@ -170,7 +170,7 @@ impl DataDir {
 
     /// Locks an unused, empty directory for a node that is to start with restored data.
     pub fn take_vacant(path: &Path) -> Result<Self, DataDirError> {
-        make(path)?;
+        create_directory(path)?;
         let lock = Lock::take(path)?;
         let others = fs::read_dir(path).map_or(0, |entries| entries.count());
         if others > 1 {
@@ -186,7 +186,7 @@ impl DataDir {
     }
 
     /// Persists the cluster identity of this node.
-    pub fn belongs(&self, identity: &Identity) -> Result<(), DataDirError> {
+    pub fn write_identity(&self, identity: &Identity) -> Result<(), DataDirError> {
         identity.write(&self.path)
     }
 
@@ -201,16 +201,16 @@ impl DataDir {
     }
 }
 
-/// The folder of the log inside the data directory.
-const LOG_FOLDER: &str = "wal";
-/// The folder of snapshots inside the data directory.
-pub(crate) const SNAPSHOTS_FOLDER: &str = "snapshots";
+/// The directory of the log inside the data directory.
+const LOG_DIR: &str = "wal";
+/// The directory of snapshots inside the data directory.
+pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
 /// The initial state of a restored node, kept until its log contains it.
 pub(crate) const RESTORED_FILE: &str = "restored.snap";
 
-fn make(path: &Path) -> Result<(), DataDirError> {
+fn create_directory(path: &Path) -> Result<(), DataDirError> {
     fs::create_dir_all(path).map_err(|source| DataDirError::Io {
-        action: "make the data directory",
+        action: "create the data directory",
         path: path.to_owned(),
         source,
     })?;
@@ -224,9 +224,9 @@ fn make(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
-fn birth(path: &Path, config: &Config) -> Result<Identity, DataDirError> {
+fn create_identity(path: &Path, config: &Config) -> Result<Identity, DataDirError> {
     let has_log =
-        fs::read_dir(path.join(LOG_FOLDER)).is_ok_and(|mut entries| entries.next().is_some());
+        fs::read_dir(path.join(LOG_DIR)).is_ok_and(|mut entries| entries.next().is_some());
     if has_log {
         return Err(DataDirError::IdentityMissing {
             path: path.join(identity::FILE),
@@ -238,7 +238,7 @@ fn birth(path: &Path, config: &Config) -> Result<Identity, DataDirError> {
             path: path.to_owned(),
         });
     }
-    let identity = Identity::born(config);
+    let identity = Identity::new(config);
     identity.write(path)?;
     Ok(identity)
 }

@@ -34,10 +34,10 @@ pub fn start(log: &Log, no_color: bool) -> LogControl {
     };
     let (filter, handle) = reload::Layer::new(log.level.targets());
     let digest = Arc::new(Digest::default());
-    let remember = digest::Remember(digest.clone()).with_filter(LevelFilter::WARN);
+    let digest_layer = digest::DigestLayer(digest.clone()).with_filter(LevelFilter::WARN);
     tracing_subscriber::registry()
         .with(lines.with_filter(filter))
-        .with(remember)
+        .with(digest_layer)
         .init();
     panic::set_hook(Box::new(log_panic));
     LogControl {
@@ -85,10 +85,10 @@ impl LogControl {
     /// Sets the log filter and returns the previous one.
     pub fn set(&self, level: &str) -> Result<String, ValueError> {
         let filter = LogFilter::read(level)?;
-        let mut present = self.level.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.level.lock().unwrap_or_else(PoisonError::into_inner);
         // An error means that the subscriber is gone because the process is exiting.
         _ = self.handle.reload(filter.targets());
-        Ok(std::mem::replace(&mut *present, level.to_owned()))
+        Ok(std::mem::replace(&mut *current, level.to_owned()))
     }
 }
 
@@ -105,7 +105,7 @@ pub fn chain(error: &dyn std::error::Error) -> String {
 }
 
 fn log_panic(panic: &PanicHookInfo<'_>) {
-    let message = panic.payload_as_str().unwrap_or("a panic without words");
+    let message = panic.payload_as_str().unwrap_or("no message");
     let location = panic.location().map(ToString::to_string);
     let thread = std::thread::current().name().map(str::to_owned);
     let backtrace = Backtrace::capture();

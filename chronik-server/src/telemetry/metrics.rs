@@ -18,8 +18,8 @@ pub use label::{
     ProducePhase, Queue, SegmentState, TopicPhase, Version,
 };
 pub use series::{
-    Counter, Family, Gauge, Milliseconds, Peak, Raised, Seconds, SecondsCounter, SecondsSummary,
-    State,
+    Counter, Family, Gauge, GaugeGuard, Milliseconds, Peak, Seconds, SecondsCounter,
+    SecondsSummary, State,
 };
 
 use table::metrics_table;
@@ -279,9 +279,9 @@ impl Metrics {
         self.node.build.at(Version).set(1);
         let mut text = String::with_capacity(32 << 10);
         self.visit(&mut |definition, series| {
-            let (name, sentence, kind) = (definition.name, definition.sentence, series.kind());
+            let (name, help, kind) = (definition.name, definition.help, series.kind());
             // Writing to a string cannot fail.
-            let _ = write!(text, "# HELP {name} {sentence}\n# TYPE {name} {kind}\n");
+            let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
             series.render(name, "", &mut text);
         });
         text

@@ -16,7 +16,7 @@ fn a_disk_that_is_nearly_full_is_a_reason_until_there_is_room_again() {
     let data = dir.path().join("data");
     let options = ChronikOptions::new(small_disk(&data), dir.path())
         .with("wal.segment_size", "8MiB")
-        .with("wal.pool_segments", "1");
+        .with("wal.preallocated_segments", "1");
     let home = test_dir();
     let broker = Broker::of(options.start().expect("a node on a small disk"), dir);
     let admin = broker

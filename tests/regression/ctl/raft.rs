@@ -170,7 +170,7 @@ fn nothing_is_handed_to_a_replica_that_lags() {
     let dir = test_dir();
     // A frozen node counts as alive for this long, and misses what the others write meanwhile.
     let cluster = ChronikOptions::new(server(), dir.path())
-        .with("raft.suspect_after", "1m")
+        .with("peer.failure_timeout", "1m")
         .cluster(ALL.len());
     let three = Three::of(cluster.expect("three nodes"), dir);
     three.create_topic("orders");
@@ -403,7 +403,7 @@ fn a_node_with_a_full_disk_leads_nothing_that_others_could() {
     let program = small_disk(&dir.path().join("node-1/data"));
     let options = ChronikOptions::new(program, dir.path())
         .with("wal.segment_size", "8MiB")
-        .with("wal.pool_segments", "1");
+        .with("wal.preallocated_segments", "1");
     let three = Three::of(options.cluster(ALL.len()).expect("three nodes"), dir);
     let create = ["topic", "create", "orders", "-p", "3", "-r", "3", "--yes"];
     assert_eq!(three.run(&create).code, 0);

@@ -12,7 +12,7 @@ use chronik_core::catalog::Catalog;
 use chronik_core::consumer_group::Image;
 use chronik_core::ids::{GroupUid, NodeId};
 
-use self::restore_cluster::{Founding, RebornError};
+use self::restore_cluster::{NewCluster, NewClusterError};
 use crate::clock;
 use crate::config::{Config, SnapshotCompression};
 use crate::storage::data_dir::{DataDir, DataDirError, Identity, RESTORED_FILE};
@@ -31,31 +31,33 @@ pub struct RestoreRequest {
 
 /// Why nothing was restored.
 #[derive(Debug, thiserror::Error)]
-pub enum RestoreRefused {
+pub enum RestoreRejected {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error("{} cannot be restored: {source}", path.display())]
-    Unsound { path: PathBuf, source: FormatError },
-    #[error("{} is of one group: a node is restored from a snapshot of a node", path.display())]
+    Invalid { path: PathBuf, source: FormatError },
+    #[error("{} covers a single Raft group; a restore needs a snapshot of a whole node", path.display())]
     OneGroup { path: PathBuf },
-    #[error("the snapshots are of several clusters: {one} and {other}")]
+    #[error("the snapshots belong to different clusters: {one} and {other}")]
     SeveralClusters { one: String, other: String },
-    #[error("one snapshot is enough for a node that comes back: its cluster knows the rest")]
+    #[error(
+        "one snapshot is enough for a node that rejoins: it replicates the rest from its cluster"
+    )]
     TooMany,
     #[error("a single node is its whole cluster: no other node could admit it again")]
     Alone,
-    #[error("`cluster.id` is {configured}, but the snapshot is of cluster {found}")]
+    #[error("`cluster.id` is {configured}, but the snapshot belongs to cluster {found}")]
     OtherCluster { configured: String, found: String },
     #[error("`cluster.id` is {0}, but a new cluster gets an id of its own")]
     FixedCluster(String),
     #[error(transparent)]
-    Reborn(#[from] Box<dyn std::error::Error + Send + Sync>),
+    NewCluster(#[from] Box<dyn std::error::Error + Send + Sync>),
     #[error("the snapshot cannot be written to {}: {source}", path.display())]
     Write { path: PathBuf, source: FormatError },
 }
 
 /// The contents to write to the data directory.
-struct Beginning {
+struct RestorePlan {
     identity: Identity,
     header: Header,
     parts: Vec<Part>,
@@ -65,17 +67,17 @@ struct Beginning {
 const SECTION_BYTES: usize = 1 << 20;
 
 /// Performs the restore, or only reports what it would do in a dry run.
-pub fn run(config: &Config, wish: &RestoreRequest) -> Result<Restoration, RestoreRefused> {
+pub fn run(config: &Config, request: &RestoreRequest) -> Result<Restoration, RestoreRejected> {
     let directory = &config.node.data_dir;
     DataDir::check_vacant(directory)?;
-    if !wish.new_cluster {
-        match (wish.files.len(), config.cluster.nodes()) {
-            (1, 1) => return Err(RestoreRefused::Alone),
+    if !request.new_cluster {
+        match (request.files.len(), config.cluster.nodes()) {
+            (1, 1) => return Err(RestoreRejected::Alone),
             (1, _) => {}
-            _ => return Err(RestoreRefused::TooMany),
+            _ => return Err(RestoreRejected::TooMany),
         }
     }
-    let (files, parts) = read_all(&wish.files)?;
+    let (files, parts) = read_all(&request.files)?;
     let header = files[0].1.header.clone();
     let parts = restore_cluster::newest(parts);
     let catalog = files
@@ -85,46 +87,46 @@ pub fn run(config: &Config, wish: &RestoreRequest) -> Result<Restoration, Restor
     let catalog = catalog
         .expect("a snapshot of a node has the catalog")
         .clone();
-    let beginning = match wish.new_cluster {
-        true => found(config, header, &parts, &catalog)?,
-        false => come_back(config, header, parts.values().cloned().collect())?,
+    let plan = match request.new_cluster {
+        true => plan_new_cluster(config, header, &parts, &catalog)?,
+        false => plan_rejoin(config, header, parts.values().cloned().collect())?,
     };
-    let told = tell(config, wish, &beginning, &catalog, files);
-    if !wish.dry_run {
-        write(directory, beginning)?;
+    let restoration = report(config, request, &plan, &catalog, files);
+    if !request.dry_run {
+        write(directory, plan)?;
     }
-    Ok(told)
+    Ok(restoration)
 }
 
 /// Prepares a node that will rejoin its cluster.
-fn come_back(
+fn plan_rejoin(
     config: &Config,
     header: Header,
     parts: Vec<Part>,
-) -> Result<Beginning, RestoreRefused> {
+) -> Result<RestorePlan, RestoreRejected> {
     let found = header.cluster_id.clone();
     if let Some(configured) = config.cluster.id.clone().filter(|id| *id != found) {
-        return Err(RestoreRefused::OtherCluster { configured, found });
+        return Err(RestoreRejected::OtherCluster { configured, found });
     }
-    Ok(Beginning {
+    Ok(RestorePlan {
         identity: Identity {
             cluster_id: found,
             ..Identity::unjoined(config)
         },
-        header: made_here(header, config),
+        header: local_header(header, config),
         parts,
     })
 }
 
 /// Prepares the first node of a new cluster.
-fn found(
+fn plan_new_cluster(
     config: &Config,
     header: Header,
     parts: &BTreeMap<GroupUid, Part>,
     catalog: &Catalog,
-) -> Result<Beginning, RestoreRefused> {
+) -> Result<RestorePlan, RestoreRejected> {
     if let Some(configured) = &config.cluster.id {
-        return Err(RestoreRefused::FixedCluster(configured.clone()));
+        return Err(RestoreRejected::FixedCluster(configured.clone()));
     }
     let first = NodeId(config.node.id.into());
     let peers = config
@@ -137,30 +139,31 @@ fn found(
         nodes.push(first);
     }
     nodes.sort_unstable();
-    let founding = Founding {
+    let cluster = NewCluster {
         cluster_id: uuid::Uuid::new_v4().to_string(),
         first,
         nodes,
     };
-    let reborn = restore_cluster::reborn(parts, catalog, &founding);
-    let parts = reborn.map_err(|error: RebornError| RestoreRefused::Reborn(Box::new(error)))?;
-    Ok(Beginning {
+    let restored = restore_cluster::new_cluster_parts(parts, catalog, &cluster);
+    let parts =
+        restored.map_err(|error: NewClusterError| RestoreRejected::NewCluster(Box::new(error)))?;
+    Ok(RestorePlan {
         identity: Identity {
-            cluster_id: founding.cluster_id.clone(),
+            cluster_id: cluster.cluster_id.clone(),
             incarnation: 1,
             founders: vec![config.node.id],
             ..Identity::unjoined(config)
         },
         header: Header {
-            cluster_id: founding.cluster_id,
+            cluster_id: cluster.cluster_id,
             incarnation: 1,
-            ..made_here(header, config)
+            ..local_header(header, config)
         },
         parts,
     })
 }
 
-fn made_here(header: Header, config: &Config) -> Header {
+fn local_header(header: Header, config: &Config) -> Header {
     Header {
         node: NodeId(config.node.id.into()),
         incarnation: 0,
@@ -172,18 +175,18 @@ fn made_here(header: Header, config: &Config) -> Header {
 }
 
 /// Writes the identity last: without it, no node starts from the other files.
-fn write(directory: &Path, beginning: Beginning) -> Result<(), RestoreRefused> {
-    let Beginning {
+fn write(directory: &Path, plan: RestorePlan) -> Result<(), RestoreRejected> {
+    let RestorePlan {
         mut identity,
         header,
         parts,
-    } = beginning;
+    } = plan;
     let data_dir = DataDir::take_vacant(directory)?;
     let path = directory.join(RESTORED_FILE);
     let sha256 = write_parts(&path, &header, &parts);
-    let sha256 = sha256.map_err(|source| RestoreRefused::Write { path, source })?;
+    let sha256 = sha256.map_err(|source| RestoreRejected::Write { path, source })?;
     identity.restored = Some(hex(&sha256));
-    data_dir.belongs(&identity)?;
+    data_dir.write_identity(&identity)?;
     Ok(())
 }
 
@@ -206,23 +209,23 @@ fn write_parts(path: &Path, header: &Header, parts: &[Part]) -> Result<[u8; 32],
 
 type Files = Vec<(PathBuf, Content)>;
 
-fn read_all(paths: &[PathBuf]) -> Result<(Files, Vec<Part>), RestoreRefused> {
+fn read_all(paths: &[PathBuf]) -> Result<(Files, Vec<Part>), RestoreRejected> {
     let mut files: Files = Vec::new();
     let mut parts = Vec::new();
     for path in paths {
-        let read = read_parts(path).map_err(|source| RestoreRefused::Unsound {
+        let read = read_parts(path).map_err(|source| RestoreRejected::Invalid {
             path: path.clone(),
             source,
         });
         let (content, more) = read?;
         if content.header.group.is_some() || content.catalog.is_none() {
-            return Err(RestoreRefused::OneGroup { path: path.clone() });
+            return Err(RestoreRejected::OneGroup { path: path.clone() });
         }
         let other = &content.header.cluster_id;
         if let Some((_, first)) = files.first()
             && first.header.cluster_id != *other
         {
-            return Err(RestoreRefused::SeveralClusters {
+            return Err(RestoreRejected::SeveralClusters {
                 one: first.header.cluster_id.clone(),
                 other: other.clone(),
             });
@@ -234,14 +237,14 @@ fn read_all(paths: &[PathBuf]) -> Result<(Files, Vec<Part>), RestoreRefused> {
 }
 
 /// Builds the report of the restore, as text and counts.
-fn tell(
+fn report(
     config: &Config,
-    wish: &RestoreRequest,
-    beginning: &Beginning,
+    request: &RestoreRequest,
+    plan: &RestorePlan,
     catalog: &Catalog,
     files: Files,
 ) -> Restoration {
-    let images = beginning.parts.iter().filter_map(|part| {
+    let images = plan.parts.iter().filter_map(|part| {
         let image = part.consumer_groups.as_deref()?;
         Image::restore(image).ok()
     });
@@ -253,16 +256,16 @@ fn tell(
         "{} gets the state of {topics} topics with {partitions} partitions and {consumer_groups} consumer groups; no records are in it",
         config.node.data_dir.display()
     )];
-    match wish.new_cluster {
+    match request.new_cluster {
         true => changes.extend([
-            format!("node {node} begins a NEW cluster with an id of its own; cluster {from} must not run any more"),
-            "all records are lost: partitions are empty and go on at their old end offsets, so that committed offsets keep their meaning".to_owned(),
-            "what was written after the snapshot was made is not in it: its offsets are given again".to_owned(),
+            format!("node {node} bootstraps a NEW cluster with an id of its own; cluster {from} must not run any more"),
+            "all records are lost: partitions are empty and continue at their old end offsets, so that committed offsets keep their meaning".to_owned(),
+            "offsets written after the snapshot was created will be reused".to_owned(),
             "start this node first; the other nodes join it once it runs, with empty data directories".to_owned(),
         ]),
         false => changes.extend([
-            format!("node {node} comes back to cluster {from} as a new incarnation, once a majority of it lets it in"),
-            "records, and what changed since the snapshot was made, come from the other nodes".to_owned(),
+            format!("node {node} rejoins cluster {from} as a new incarnation, once a majority admits it"),
+            "records and changes since the snapshot are replicated from the other nodes".to_owned(),
         ]),
     }
     let file = |(path, content): (PathBuf, Content)| RestoredFile {
@@ -273,17 +276,17 @@ fn tell(
         created_ms: content.header.created_ms,
     };
     Restoration {
-        dry_run: wish.dry_run,
+        dry_run: request.dry_run,
         data_dir: config.node.data_dir.display().to_string(),
         node_id: node.into(),
-        new_cluster: wish.new_cluster,
+        new_cluster: request.new_cluster,
         from_cluster_id: from,
-        cluster_id: match wish.dry_run && wish.new_cluster {
+        cluster_id: match request.dry_run && request.new_cluster {
             // The id is generated only in a real restore.
             true => String::new(),
-            false => beginning.identity.cluster_id.clone(),
+            false => plan.identity.cluster_id.clone(),
         },
-        groups: beginning.parts.len() as u64,
+        groups: plan.parts.len() as u64,
         topics: topics as u64,
         partitions: partitions as u64,
         consumer_groups: consumer_groups as u64,
@@ -292,22 +295,22 @@ fn tell(
     }
 }
 
-impl RestoreRefused {
+impl RestoreRejected {
     /// Converts this to a machine-readable error, with a hint on what to try next.
     pub fn to_admin(&self) -> AdminError {
         let (code, check, hint) = match self {
-            RestoreRefused::DataDir(DataDirError::InUse { .. }) => (
+            RestoreRejected::DataDir(DataDirError::InUse { .. }) => (
                 Code::Blocked,
                 "IN_USE: ",
                 "stop the node that uses the directory",
             ),
-            RestoreRefused::DataDir(DataDirError::NotEmpty { .. }) => (
+            RestoreRejected::DataDir(DataDirError::NotEmpty { .. }) => (
                 Code::Blocked,
                 "NOT_EMPTY: ",
-                "move what is there to another place, or choose another directory",
+                "move its contents elsewhere, or choose another directory",
             ),
-            RestoreRefused::DataDir(_) | RestoreRefused::Write { .. } => (Code::Internal, "", ""),
-            RestoreRefused::Unsound { source, .. } => match source {
+            RestoreRejected::DataDir(_) | RestoreRejected::Write { .. } => (Code::Internal, "", ""),
+            RestoreRejected::Invalid { source, .. } => match source {
                 FormatError::Io(_) => (Code::NotFound, "", ""),
                 FormatError::Newer { .. } => (
                     Code::Blocked,
@@ -320,27 +323,29 @@ impl RestoreRefused {
                     "take another copy, or another snapshot",
                 ),
             },
-            RestoreRefused::OneGroup { .. } => {
+            RestoreRejected::OneGroup { .. } => {
                 (Code::Blocked, "ONE_GROUP: ", "chronikctl snapshot list")
             }
-            RestoreRefused::SeveralClusters { .. } => (Code::Blocked, "SEVERAL_CLUSTERS: ", ""),
-            RestoreRefused::TooMany => (
+            RestoreRejected::SeveralClusters { .. } => (Code::Blocked, "SEVERAL_CLUSTERS: ", ""),
+            RestoreRejected::TooMany => (
                 Code::InvalidArgument,
                 "",
                 "name one file, or add --new-cluster if all nodes are lost",
             ),
-            RestoreRefused::Alone => (
+            RestoreRejected::Alone => (
                 Code::Blocked,
                 "ALONE: ",
                 "name the other nodes with `cluster.peers`, or add --new-cluster if all nodes are lost",
             ),
-            RestoreRefused::OtherCluster { .. } => (Code::WrongCluster, "", ""),
-            RestoreRefused::FixedCluster(_) => {
+            RestoreRejected::OtherCluster { .. } => (Code::WrongCluster, "", ""),
+            RestoreRejected::FixedCluster(_) => {
                 (Code::Blocked, "FIXED_CLUSTER: ", "remove `cluster.id`")
             }
-            RestoreRefused::Reborn(_) => {
-                (Code::Blocked, "INCOMPLETE: ", "add the files it asks for")
-            }
+            RestoreRejected::NewCluster(_) => (
+                Code::Blocked,
+                "INCOMPLETE: ",
+                "add a snapshot of one of the listed nodes",
+            ),
         };
         AdminError::new(code, format!("{check}{self}")).hint(hint)
     }

@@ -14,7 +14,7 @@ use crate::storage::snapshot::Part;
 
 /// The new cluster's id, its first node, and all its nodes.
 #[derive(Clone, Debug)]
-pub(super) struct Founding {
+pub(super) struct NewCluster {
     pub(super) cluster_id: String,
     pub(super) first: NodeId,
     pub(super) nodes: Vec<NodeId>,
@@ -22,8 +22,8 @@ pub(super) struct Founding {
 
 /// Why a new cluster cannot be bootstrapped from these parts.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RebornError {
-    #[error("the consumer groups of group {group} cannot be read")]
+pub(super) enum NewClusterError {
+    #[error("cannot read the consumer groups in Raft group {group}")]
     ConsumerGroups {
         group: GroupUid,
         #[source]
@@ -59,16 +59,16 @@ pub(super) fn newest(parts: impl IntoIterator<Item = Part>) -> BTreeMap<GroupUid
 }
 
 /// Turns the same state into the start of a new cluster's history.
-pub(super) fn reborn(
+pub(super) fn new_cluster_parts(
     parts: &BTreeMap<GroupUid, Part>,
     catalog: &Catalog,
-    founding: &Founding,
-) -> Result<Vec<Part>, RebornError> {
+    cluster: &NewCluster,
+) -> Result<Vec<Part>, NewClusterError> {
     let meta = parts.get(&GroupUid::META);
     let meta = meta.expect("the catalog came from its part");
     let consumed = consumed(parts)?;
-    let catalog_after = catalog.reborn(&founding.cluster_id, founding.first, &founding.nodes);
-    let mut reborn = Vec::with_capacity(parts.len());
+    let catalog_after = catalog.reborn(&cluster.cluster_id, cluster.first, &cluster.nodes);
+    let mut restored = Vec::with_capacity(parts.len());
     let (mut absent, mut holders) = (Vec::new(), Vec::new());
     for topic in catalog.topics.values() {
         for (number, partition) in topic.partitions.iter().enumerate() {
@@ -77,22 +77,22 @@ pub(super) fn reborn(
                 holders.extend(partition.holders());
                 continue;
             };
-            let place = (topic.name.to_string(), number as i32);
-            let end_offset = end_offset(part, consumed.get(&place).copied());
-            reborn.push(without_records(part, end_offset, founding));
+            let topic_partition = (topic.name.to_string(), number as i32);
+            let end_offset = end_offset(part, consumed.get(&topic_partition).copied());
+            restored.push(without_records(part, end_offset, cluster));
         }
     }
     if !absent.is_empty() {
         holders.sort_unstable();
         holders.dedup();
-        return Err(RebornError::Missing {
+        return Err(NewClusterError::Missing {
             partitions: absent,
             nodes: holders,
         });
     }
     let state = catalog_after.encode();
-    reborn.push(begin(meta, state, founding));
-    Ok(reborn)
+    restored.push(single_voter_part(meta, state, cluster));
+    Ok(restored)
 }
 
 /// Returns the offset at which a log continues: after every known record, and after every record known to have been
@@ -108,7 +108,9 @@ fn end_offset(part: &Part, consumed: Option<i64>) -> i64 {
 }
 
 /// The largest offset that any consumer group committed, by topic and partition.
-fn consumed(parts: &BTreeMap<GroupUid, Part>) -> Result<BTreeMap<(String, i32), i64>, RebornError> {
+fn consumed(
+    parts: &BTreeMap<GroupUid, Part>,
+) -> Result<BTreeMap<(String, i32), i64>, NewClusterError> {
     let mut consumed = BTreeMap::new();
     for part in parts.values() {
         let Some(image) = &part.consumer_groups else {
@@ -116,7 +118,7 @@ fn consumed(parts: &BTreeMap<GroupUid, Part>) -> Result<BTreeMap<(String, i32), 
         };
         let group = part.group;
         let image = Image::restore(image);
-        let image = image.map_err(|source| RebornError::ConsumerGroups { group, source })?;
+        let image = image.map_err(|source| NewClusterError::ConsumerGroups { group, source })?;
         for (topic, partitions) in image.groups().flat_map(|(_, image)| &image.offsets) {
             for (partition, committed) in partitions {
                 let known = consumed.entry((topic.clone(), *partition)).or_insert(0);
@@ -127,20 +129,20 @@ fn consumed(parts: &BTreeMap<GroupUid, Part>) -> Result<BTreeMap<(String, i32), 
     Ok(consumed)
 }
 
-fn without_records(part: &Part, end_offset: i64, founding: &Founding) -> Part {
+fn without_records(part: &Part, end_offset: i64, cluster: &NewCluster) -> Part {
     let last_epoch = part.epochs.last().map(|start| start.epoch);
     let log = Log::without_records(end_offset, last_epoch, part.consumer_groups.clone());
-    let begun = begin(part, log.snapshot(part.committed), founding);
+    let restored = single_voter_part(part, log.snapshot(part.committed), cluster);
     Part {
         start_offset: end_offset,
         high_watermark: end_offset,
-        ..begun
+        ..restored
     }
 }
 
 /// Builds a single-voter group that continues after the last entry known to be committed.
-fn begin(part: &Part, state: Bytes, founding: &Founding) -> Part {
-    let first = ReplicaId::new(founding.first, 1);
+fn single_voter_part(part: &Part, state: Bytes, cluster: &NewCluster) -> Part {
+    let first = ReplicaId::new(cluster.first, 1);
     Part {
         term: (part.term + SKIPPED_TERMS).min(LARGEST_TERM).max(part.term),
         install: Install {

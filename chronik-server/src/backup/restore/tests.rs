@@ -13,28 +13,28 @@ use crate::config::{Config, Sources};
 use crate::storage::snapshot::tests::{header, meta, part};
 use crate::storage::snapshot::{Restored, SnapshotDir};
 
-/// A folder, and the configuration of the first of three nodes with its data in it.
-fn place() -> (TempDir, Config) {
-    let place = tempfile::tempdir().unwrap();
+/// A directory, and the configuration of the first of three nodes with its data in it.
+fn scratch() -> (TempDir, Config) {
+    let scratch = tempfile::tempdir().unwrap();
     let peers = "1@127.0.0.1:9192,2@127.0.0.1:9193,3@127.0.0.1:9194".to_owned();
     let sources = Sources {
         flags: vec![("cluster.peers", peers)],
         ..Sources::default()
     };
     let mut config = sources.load().unwrap().config;
-    config.node.data_dir = place.path().join("data");
-    (place, config)
+    config.node.data_dir = scratch.path().join("data");
+    (scratch, config)
 }
 
-fn saved(place: &TempDir, id: u64, header: &Header, parts: &[Part]) -> PathBuf {
-    let dir = SnapshotDir::of(place.path());
+fn saved(scratch: &TempDir, id: u64, header: &Header, parts: &[Part]) -> PathBuf {
+    let dir = SnapshotDir::of(scratch.path());
     let mut partial = dir.begin(id, SnapshotCompression::Zstd, header).unwrap();
     partial.writer().section(parts).unwrap();
     partial.end().unwrap();
     dir.file(id)
 }
 
-fn wish(files: &[&PathBuf]) -> RestoreRequest {
+fn request(files: &[&PathBuf]) -> RestoreRequest {
     RestoreRequest {
         files: files.iter().map(|file| (*file).clone()).collect(),
         new_cluster: false,
@@ -42,9 +42,9 @@ fn wish(files: &[&PathBuf]) -> RestoreRequest {
     }
 }
 
-fn refusal(config: &Config, wish: &RestoreRequest) -> AdminError {
-    run(config, wish)
-        .expect_err("it should be refused")
+fn rejection(config: &Config, request: &RestoreRequest) -> AdminError {
+    run(config, request)
+        .expect_err("it should be rejected")
         .to_admin()
 }
 
@@ -54,106 +54,109 @@ fn identity(config: &Config) -> Identity {
 }
 
 #[test]
-fn a_node_that_comes_back_has_its_cluster_and_no_life_yet() {
-    let (place, config) = place();
-    let file = saved(&place, 1, &header(), &[part(1024, 40, 33), meta()]);
-    let mut dry = wish(&[&file]);
+fn a_rejoining_node_has_its_cluster_id_and_no_incarnation() {
+    let (scratch, config) = scratch();
+    let file = saved(&scratch, 1, &header(), &[part(1024, 40, 33), meta()]);
+    let mut dry = request(&[&file]);
     dry.dry_run = true;
-    let told = run(&config, &dry).unwrap();
+    let planned = run(&config, &dry).unwrap();
     assert!(!config.node.data_dir.exists(), "a dry run writes nothing");
-    let done = run(&config, &wish(&[&file])).unwrap();
-    assert_eq!((told.groups, &told.changes), (done.groups, &done.changes));
+    let done = run(&config, &request(&[&file])).unwrap();
+    assert_eq!(
+        (planned.groups, &planned.changes),
+        (done.groups, &done.changes)
+    );
     assert_eq!(done.cluster_id, "green");
     let identity = identity(&config);
-    assert_eq!((identity.incarnation, identity.is_expected()), (0, true));
+    assert_eq!((identity.incarnation, identity.awaits_rejoin()), (0, true));
     let restored = Restored::of(&config.node.data_dir, &identity).expect("it says so");
     let parts = restored.read().unwrap();
     assert_eq!(parts.len(), 2);
-    let again = refusal(&config, &wish(&[&file]));
+    let again = rejection(&config, &request(&[&file]));
     assert!(again.message.starts_with("NOT_EMPTY"), "{again}");
     fs::write(config.node.data_dir.join(RESTORED_FILE), "something else").unwrap();
     assert!(restored.read().is_err());
 }
 
 #[test]
-fn what_cannot_be_right_is_refused_by_name() {
-    let (place, mut config) = place();
-    let whole = saved(&place, 1, &header(), &[meta()]);
+fn invalid_requests_are_rejected_with_their_own_codes() {
+    let (scratch, mut config) = scratch();
+    let whole = saved(&scratch, 1, &header(), &[meta()]);
     let blue = Header {
         cluster_id: "blue".to_owned(),
         ..header()
     };
-    let other = saved(&place, 2, &blue, &[meta()]);
+    let other = saved(&scratch, 2, &blue, &[meta()]);
     let of_one_group = Header {
         group: Some((GroupUid(1024), "orders/0".to_owned())),
         ..header()
     };
-    let group = saved(&place, 3, &of_one_group, &[part(1024, 40, 33)]);
+    let group = saved(&scratch, 3, &of_one_group, &[part(1024, 40, 33)]);
     let mut damaged = fs::read(&whole).unwrap();
     damaged[60] ^= 1;
-    let broken = place.path().join("broken.snap");
+    let broken = scratch.path().join("broken.snap");
     fs::write(&broken, damaged).unwrap();
-    let missing = place.path().join("missing.snap");
+    let missing = scratch.path().join("missing.snap");
     let new_cluster = |files: &[&PathBuf]| RestoreRequest {
         new_cluster: true,
-        ..wish(files)
+        ..request(files)
     };
     let cases = [
-        (wish(&[&broken]), "DAMAGED"),
-        (wish(&[&missing]), "cannot be restored"),
-        (wish(&[&group]), "ONE_GROUP"),
-        (wish(&[&whole, &whole]), "one snapshot is enough"),
+        (request(&[&broken]), "DAMAGED"),
+        (request(&[&missing]), "cannot be restored"),
+        (request(&[&group]), "ONE_GROUP"),
+        (request(&[&whole, &whole]), "one snapshot is enough"),
         (new_cluster(&[&whole, &other]), "SEVERAL_CLUSTERS"),
         (new_cluster(&[&whole]), "INCOMPLETE"),
     ];
-    for (wish, expected) in cases {
-        let refused = refusal(&config, &wish);
-        assert!(refused.message.contains(expected), "{expected}: {refused}");
+    for (request, expected) in cases {
+        let error = rejection(&config, &request);
+        assert!(error.message.contains(expected), "{expected}: {error}");
         assert!(!config.node.data_dir.exists());
     }
-    let incomplete = refusal(&config, &new_cluster(&[&whole]));
+    let incomplete = rejection(&config, &new_cluster(&[&whole]));
     assert!(
         incomplete.message.contains("orders/0, orders/1"),
         "{incomplete}"
     );
     config.cluster.id = Some("blue".to_owned());
-    let elsewhere = refusal(&config, &wish(&[&whole]));
+    let elsewhere = rejection(&config, &request(&[&whole]));
     assert_eq!(elsewhere.code, Code::WrongCluster);
     config.cluster = Config::default().cluster;
-    let alone = refusal(&config, &wish(&[&whole]));
+    let alone = rejection(&config, &request(&[&whole]));
     assert!(alone.message.starts_with("ALONE"), "{alone}");
     DataDir::open(&config).expect("a node uses it");
-    let used = refusal(&config, &new_cluster(&[&whole]));
+    let used = rejection(&config, &new_cluster(&[&whole]));
     assert!(used.message.starts_with("NOT_EMPTY"), "{used}");
 }
 
 #[test]
-fn half_a_restoration_is_no_node() {
-    let (_place, config) = place();
+fn an_interrupted_restore_does_not_start() {
+    let (_scratch, config) = scratch();
     fs::create_dir_all(&config.node.data_dir).unwrap();
     fs::write(config.node.data_dir.join(RESTORED_FILE), "half").unwrap();
-    let refused = DataDir::open(&config).expect_err("its owner is unknown");
-    assert!(matches!(refused, DataDirError::HalfRestored { .. }));
+    let error = DataDir::open(&config).expect_err("its owner is unknown");
+    assert!(matches!(error, DataDirError::HalfRestored { .. }));
 }
 
 #[test]
-fn a_new_cluster_begins_behind_everything_that_was_known() {
-    let (place, config) = place();
+fn a_new_cluster_starts_after_every_known_offset() {
+    let (scratch, config) = scratch();
     // Two nodes took their snapshots at different times, and consumers were ahead of one of them.
-    let older = saved(&place, 1, &header(), &[part(1024, 40, 33), meta()]);
+    let older = saved(&scratch, 1, &header(), &[part(1024, 40, 33), meta()]);
     let mut offsets = part(1025, 9, 7);
     offsets.consumer_groups = Some(image(&[("orders", 0, 57), ("orders", 1, i64::MAX)]));
     let newer = saved(
-        &place,
+        &scratch,
         2,
         &header(),
         &[part(1024, 55, 50), offsets.clone(), meta()],
     );
-    let wish = RestoreRequest {
+    let request = RestoreRequest {
         new_cluster: true,
-        ..wish(&[&older, &newer])
+        ..request(&[&older, &newer])
     };
-    let done = run(&config, &wish).unwrap();
+    let done = run(&config, &request).unwrap();
     assert_eq!((done.partitions, done.consumer_groups), (2, 1));
     let identity = identity(&config);
     assert_eq!(

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Broken;
+use super::Violation;
 use crate::config::{Config, Peer};
 
 /// Every rule that the list and this node's own addresses break.
-pub(super) fn broken(config: &Config) -> Vec<Broken> {
+pub(super) fn violations(config: &Config) -> Vec<Violation> {
     let rules = [
         repeated_ids(config),
         repeated_addresses(config),
@@ -14,7 +14,7 @@ pub(super) fn broken(config: &Config) -> Vec<Broken> {
         own_id(config),
         advertised(config),
         own_entry(config),
-        reach(config),
+        loopback_only(config),
     ];
     rules.into_iter().flatten().collect()
 }
@@ -36,7 +36,7 @@ pub(super) fn warning(config: &Config) -> Option<String> {
     }
 }
 
-fn repeated_ids(config: &Config) -> Option<Broken> {
+fn repeated_ids(config: &Config) -> Option<Violation> {
     let mut known = BTreeMap::new();
     for peer in &config.cluster.peers {
         if let Some(first) = known.insert(peer.id, peer) {
@@ -49,7 +49,7 @@ fn repeated_ids(config: &Config) -> Option<Broken> {
     None
 }
 
-fn repeated_addresses(config: &Config) -> Option<Broken> {
+fn repeated_addresses(config: &Config) -> Option<Violation> {
     let mut known = BTreeMap::new();
     for peer in &config.cluster.peers {
         if let Some(first) = known.insert(peer.endpoint.to_string(), peer) {
@@ -62,7 +62,7 @@ fn repeated_addresses(config: &Config) -> Option<Broken> {
     None
 }
 
-fn unusable_addresses(config: &Config) -> Option<Broken> {
+fn unusable_addresses(config: &Config) -> Option<Violation> {
     let unusable = |peer: &&Peer| peer.endpoint.is_wildcard() || peer.endpoint.port() == 0;
     let peer = config.cluster.peers.iter().find(unusable)?;
     list(format!(
@@ -72,7 +72,7 @@ fn unusable_addresses(config: &Config) -> Option<Broken> {
     ))
 }
 
-fn own_id(config: &Config) -> Option<Broken> {
+fn own_id(config: &Config) -> Option<Violation> {
     let cluster = &config.cluster;
     if cluster.peers.is_empty() || config.own_peer().is_some() {
         return None;
@@ -87,7 +87,7 @@ fn own_id(config: &Config) -> Option<Broken> {
     ))
 }
 
-fn advertised(config: &Config) -> Option<Broken> {
+fn advertised(config: &Config) -> Option<Violation> {
     let peer = &config.peer;
     match &peer.advertised {
         Some(advertised) if advertised.is_wildcard() || advertised.port() == 0 => Some((
@@ -102,7 +102,7 @@ fn advertised(config: &Config) -> Option<Broken> {
 }
 
 /// Other nodes reach this node through its entry in the list, so the entry must point to this node.
-fn own_entry(config: &Config) -> Option<Broken> {
+fn own_entry(config: &Config) -> Option<Violation> {
     let own = config.own_peer()?;
     let listen = &config.peer.listen;
     match &config.peer.advertised {
@@ -116,8 +116,8 @@ fn own_entry(config: &Config) -> Option<Broken> {
         None if listen.port() != own.endpoint.port() => Some((
             "peer.listen",
             format!(
-                "`peer.listen` = \"{listen}\" is another port than this node's entry \"{own}\" in `cluster.peers`; \
-                 write the same port, or set `peer.advertised` = \"{}\" if something forwards from there to here",
+                "`peer.listen` = \"{listen}\" has a different port than this node's entry \"{own}\" in `cluster.peers`; \
+                 write the same port, or set `peer.advertised` = \"{}\" if that port is forwarded to this one",
                 own.endpoint
             ),
         )),
@@ -126,7 +126,7 @@ fn own_entry(config: &Config) -> Option<Broken> {
 }
 
 /// A node that listens on the loopback only cannot be reached from other machines.
-fn reach(config: &Config) -> Option<Broken> {
+fn loopback_only(config: &Config) -> Option<Violation> {
     let own = config.own_peer()?;
     let listen = &config.peer.listen;
     let unreachable = config.cluster.peers.len() > 1
@@ -135,14 +135,14 @@ fn reach(config: &Config) -> Option<Broken> {
         && !own.endpoint.is_loopback();
     unreachable.then(|| {
         let message = format!(
-            "`peer.listen` = \"{listen}\" takes connections from this machine only, \
-             but `cluster.peers` tells other nodes \"{own}\"; write `peer.listen` = \"{}\"",
+            "`peer.listen` = \"{listen}\" accepts connections from this machine only, \
+             but `cluster.peers` advertises \"{own}\"; write `peer.listen` = \"{}\"",
             listen.on_every_address()
         );
         ("peer.listen", message)
     })
 }
 
-fn list(message: String) -> Option<Broken> {
+fn list(message: String) -> Option<Violation> {
     Some(("cluster.peers", message))
 }

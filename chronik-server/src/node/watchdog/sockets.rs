@@ -38,17 +38,17 @@ pub(super) struct Row {
 
 impl KafkaSockets {
     /// Finds the sockets of the process whose local port is the listener's port.
-    pub(super) fn of(ward: WatchdogArgs) -> io::Result<KafkaSockets> {
-        let pid = Pid::from_raw(ward.process).ok_or(io::ErrorKind::InvalidInput)?;
+    pub(super) fn of(args: WatchdogArgs) -> io::Result<KafkaSockets> {
+        let pid = Pid::from_raw(args.process).ok_or(io::ErrorKind::InvalidInput)?;
         let process = pidfd_open(pid, PidfdFlags::empty())?;
         let rows: Vec<Row> = ["tcp", "tcp6"]
             .iter()
             .filter_map(|table| fs::read_to_string(format!("/proc/self/net/{table}")).ok())
             .flat_map(|text| text.lines().filter_map(row).collect::<Vec<_>>())
-            .filter(|row| row.port == ward.port)
+            .filter(|row| row.port == args.port)
             .collect();
         let mut sockets = Vec::new();
-        for entry in fs::read_dir(format!("/proc/{}/fd", ward.process))? {
+        for entry in fs::read_dir(format!("/proc/{}/fd", args.process))? {
             let entry = entry?;
             let number = entry
                 .file_name()
@@ -71,19 +71,19 @@ impl KafkaSockets {
     }
 
     /// Closes all established connections and all those waiting in the accept queue.
-    pub(super) fn shut(&self) -> io::Result<()> {
+    pub(super) fn close_all(&self) -> io::Result<()> {
         for socket in &self.sockets {
             let number = socket.number;
-            let held = match pidfd_getfd(&self.process, number, PidfdGetfdFlags::empty()) {
-                Ok(held) => held,
+            let duplicate = match pidfd_getfd(&self.process, number, PidfdGetfdFlags::empty()) {
+                Ok(duplicate) => duplicate,
                 // The process has resumed or exited.
                 Err(Errno::BADF | Errno::SRCH) => continue,
                 Err(error) => return Err(error.into()),
             };
             match socket.listens {
-                true => turn_away(TcpListener::from(held)),
+                true => drain_accept_queue(TcpListener::from(duplicate)),
                 // The error is ignored: the client may have disconnected first.
-                false => _ = shutdown(held.as_fd(), Shutdown::Both),
+                false => _ = shutdown(duplicate.as_fd(), Shutdown::Both),
             }
         }
         Ok(())
@@ -91,7 +91,7 @@ impl KafkaSockets {
 }
 
 /// The listener is non-blocking because it is the node's own socket.
-fn turn_away(listener: TcpListener) {
+fn drain_accept_queue(listener: TcpListener) {
     while let Ok((client, _)) = listener.accept() {
         drop(client);
     }
@@ -100,13 +100,13 @@ fn turn_away(listener: TcpListener) {
 /// Parses a line of the table: slot, local address and port in hexadecimal, remote address, state, and the inode as the
 /// tenth field.
 pub(super) fn row(line: &str) -> Option<Row> {
-    let mut words = line.split_whitespace();
-    let (_, port) = words.nth(1)?.rsplit_once(':')?;
-    let state = words.nth(1)?;
+    let mut fields = line.split_whitespace();
+    let (_, port) = fields.nth(1)?.rsplit_once(':')?;
+    let state = fields.nth(1)?;
     Some(Row {
         port: u16::from_str_radix(port, 16).ok()?,
         state: u8::from_str_radix(state, 16).ok()?,
-        inode: words.nth(5)?.parse().ok()?,
+        inode: fields.nth(5)?.parse().ok()?,
     })
 }
 

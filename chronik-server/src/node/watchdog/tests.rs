@@ -5,11 +5,11 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use super::sockets::{KafkaSockets, Row, row};
-use super::{Silence, WatchdogArgs};
-use crate::limits::GUARD_LOOK;
+use super::{HeartbeatAge, WatchdogArgs};
+use crate::limits::WATCHDOG_POLL_TIMEOUT;
 
 #[test]
-fn a_row_of_the_kernels_table() {
+fn a_proc_net_tcp_row_is_parsed() {
     let line = "   0: 0100007F:2384 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 4711 1 0 100 0";
     let known = Row {
         port: 9092,
@@ -22,16 +22,16 @@ fn a_row_of_the_kernels_table() {
 }
 
 #[test]
-fn silence_counts_only_while_there_was_time_to_listen() {
-    let mut silence = Silence::default();
-    silence.lasts(GUARD_LOOK);
-    silence.lasts(10 * GUARD_LOOK);
-    silence.lasts(GUARD_LOOK);
-    assert_eq!(silence.0, 2 * GUARD_LOOK);
+fn an_overrun_poll_does_not_count() {
+    let mut age = HeartbeatAge::default();
+    age.add_empty_poll(WATCHDOG_POLL_TIMEOUT);
+    age.add_empty_poll(10 * WATCHDOG_POLL_TIMEOUT);
+    age.add_empty_poll(WATCHDOG_POLL_TIMEOUT);
+    assert_eq!(age.0, 2 * WATCHDOG_POLL_TIMEOUT);
 }
 
 #[test]
-fn clients_in_and_before_the_door_are_hung_up_on_and_nobody_else() {
+fn accepted_and_queued_clients_are_closed_and_no_others() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     listener.set_nonblocking(true).expect("it does not block");
     let other = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -42,21 +42,21 @@ fn clients_in_and_before_the_door_are_hung_up_on_and_nobody_else() {
             .expect("set");
         stream
     };
-    let mut inside = connect(&listener);
+    let mut accepted = connect(&listener);
     while listener.accept().map(std::mem::forget).is_err() {}
-    let mut outside = connect(&listener);
+    let mut queued = connect(&listener);
     let mut elsewhere = connect(&other);
-    let ward = WatchdogArgs {
+    let args = WatchdogArgs {
         process: std::process::id().cast_signed(),
         port: listener.local_addr().expect("bound").port(),
-        silence: Duration::ZERO,
+        timeout: Duration::ZERO,
     };
-    KafkaSockets::of(ward)
+    KafkaSockets::of(args)
         .expect("it is found")
-        .shut()
+        .close_all()
         .expect("shut");
-    assert_eq!(inside.read(&mut [0]).expect("the end"), 0);
-    assert_eq!(outside.read(&mut [0]).expect("the end"), 0);
+    assert_eq!(accepted.read(&mut [0]).expect("the end"), 0);
+    assert_eq!(queued.read(&mut [0]).expect("the end"), 0);
     assert!(
         elsewhere.read(&mut [0]).is_err(),
         "that connection stays open"

@@ -8,7 +8,7 @@ use chronik_core::raft::eraftpb::{
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::peer::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, Question};
+use crate::peer::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, RequestBody};
 use crate::peer::{GroupMessage, Lane};
 
 fn encoded(frame: &PeerFrame) -> Bytes {
@@ -52,7 +52,7 @@ fn a_heartbeat_is_small() {
 }
 
 #[test]
-fn a_count_that_the_bytes_do_not_justify_is_refused() {
+fn a_count_larger_than_the_frame_is_rejected() {
     const MESSAGES: u8 = 2;
     let mut bytes = vec![MESSAGES];
     bytes.extend(u32::MAX.to_le_bytes());
@@ -62,18 +62,18 @@ fn a_count_that_the_bytes_do_not_justify_is_refused() {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read(frame in any_frame()) {
+    fn frames_round_trip(frame in any_frame()) {
         let bytes = encoded(&frame);
         prop_assert_eq!(PeerFrame::decode(bytes), Ok(frame));
     }
 
     #[test]
-    fn a_frame_that_is_cut_or_too_long_is_refused(frame in any_frame(), cut in any::<prop::sample::Index>()) {
+    fn a_truncated_or_overlong_frame_is_rejected(frame in any_frame(), cut in any::<prop::sample::Index>()) {
         let bytes = encoded(&frame);
         let mut longer = BytesMut::from(&bytes[..]);
         longer.extend([0]);
         // The body of a request has no length of its own: a shorter or longer one is another request.
-        let is_open_ended = matches!(frame, PeerFrame::Ask { question: Question::Call(_), .. } | PeerFrame::Answer { .. });
+        let is_open_ended = matches!(frame, PeerFrame::Request { payload: RequestBody::Call(_), .. } | PeerFrame::Response { .. });
         if !is_open_ended {
             prop_assert!(PeerFrame::decode(bytes.slice(..cut.index(bytes.len()))).is_err());
             prop_assert!(PeerFrame::decode(longer.freeze()).is_err());
@@ -81,15 +81,15 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_do_not_panic(bytes in vec(any::<u8>(), 0..300)) {
         let _ = PeerFrame::decode(bytes.into());
     }
 
     #[test]
-    fn no_damage_panics(frame in any_frame(), place in any::<prop::sample::Index>(), byte in any::<u8>()) {
+    fn a_corrupt_byte_does_not_panic(frame in any_frame(), position in any::<prop::sample::Index>(), byte in any::<u8>()) {
         let mut bytes = BytesMut::from(&encoded(&frame)[..]);
-        let place = place.index(bytes.len());
-        bytes[place] = byte;
+        let position = position.index(bytes.len());
+        bytes[position] = byte;
         if let Ok(read) = PeerFrame::decode(bytes.freeze()) {
             // What is read can be written again, whatever it is.
             encoded(&read);
@@ -116,28 +116,28 @@ fn any_frame() -> impl Strategy<Value = PeerFrame> {
     prop_oneof![
         hello,
         vec(any_message(), 0..6).prop_map(PeerFrame::Messages),
-        any_pulse().prop_map(PeerFrame::Ping),
-        any_pulse().prop_map(PeerFrame::Pong),
-        any::<u64>().prop_map(|id| PeerFrame::Ask {
+        any_heartbeat().prop_map(PeerFrame::Ping),
+        any_heartbeat().prop_map(PeerFrame::Pong),
+        any::<u64>().prop_map(|id| PeerFrame::Request {
             id,
-            question: Question::Identity
+            payload: RequestBody::Identity
         }),
-        (any::<u64>(), any_bytes()).prop_map(|(id, body)| PeerFrame::Ask {
+        (any::<u64>(), any_bytes()).prop_map(|(id, body)| PeerFrame::Request {
             id,
-            question: Question::Call(body)
+            payload: RequestBody::Call(body)
         }),
-        (any::<u64>(), any_bytes()).prop_map(|(id, body)| PeerFrame::Answer {
+        (any::<u64>(), any_bytes()).prop_map(|(id, body)| PeerFrame::Response {
             id,
             outcome: Ok(body)
         }),
-        (any::<u64>(), "\\PC{0,20}").prop_map(|(id, reason)| PeerFrame::Answer {
+        (any::<u64>(), "\\PC{0,20}").prop_map(|(id, reason)| PeerFrame::Response {
             id,
             outcome: Err(reason)
         }),
     ]
 }
 
-fn any_pulse() -> impl Strategy<Value = NodeHeartbeat> {
+fn any_heartbeat() -> impl Strategy<Value = NodeHeartbeat> {
     let parts = (any::<u64>(), any::<bool>(), any_identity());
     parts.prop_map(|(echo, wal_ok, identity)| NodeHeartbeat {
         echo,

@@ -1,4 +1,4 @@
-//! Real transports over the loopback: order, requests, suspicion, refusal, recovery.
+//! Real transports over the loopback: ordering, requests, failure detection, rejection, recovery.
 
 use std::future;
 use std::net::SocketAddr;
@@ -18,22 +18,22 @@ use tokio::time::timeout;
 
 use crate::peer::{
     self, CallError, ClusterIdentity, GroupMessage, Inbox, Lane, Limits, Liveness, Member, Options,
-    Peers, Refused,
+    Peers, SendError,
 };
 use crate::telemetry::metrics::{Metrics, PeerNode};
 
 /// Far more than anything here takes; a test that waits longer has failed.
-const BOUND: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, PartialEq)]
-enum Heard {
+enum Received {
     Messages(NodeId, Vec<GroupMessage>),
     Liveness(Liveness),
 }
 
 /// Keeps what arrives, in order.
 struct Recorder {
-    heard: mpsc::Sender<Heard>,
+    events: mpsc::Sender<Received>,
     /// While this is set, the inbox blocks on records.
     is_stuck: Arc<AtomicBool>,
 }
@@ -48,23 +48,23 @@ impl Inbox for Recorder {
                 }
             });
         }
-        self.heard
-            .try_send(Heard::Messages(from, messages))
-            .expect("room for a test");
+        self.events
+            .try_send(Received::Messages(from, messages))
+            .expect("the test's channel is large enough");
     }
 
     fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         match &request[..] {
-            b"refuse" => future::ready(Err(format!("not for node {from}"))).boxed(),
+            b"reject" => future::ready(Err(format!("not for node {from}"))).boxed(),
             b"never" => future::pending().boxed(),
             _ => future::ready(Ok(request)).boxed(),
         }
     }
 
     fn liveness(&self, change: Liveness) {
-        self.heard
-            .try_send(Heard::Liveness(change))
-            .expect("room for a test");
+        self.events
+            .try_send(Received::Liveness(change))
+            .expect("the test's channel is large enough");
     }
 }
 
@@ -72,11 +72,11 @@ struct Node {
     id: NodeId,
     address: SocketAddr,
     peers: Peers,
-    heard: mpsc::Receiver<Heard>,
+    events: mpsc::Receiver<Received>,
     metrics: Arc<Metrics>,
     wal_ok: Arc<AtomicBool>,
     is_stuck: Arc<AtomicBool>,
-    belonging: watch::Sender<ClusterIdentity>,
+    cluster_identity: watch::Sender<ClusterIdentity>,
     stop: watch::Sender<bool>,
     running: JoinHandle<()>,
 }
@@ -89,7 +89,7 @@ impl Node {
 
     fn start_on(id: u64, cluster: Option<&str>, listener: TcpListener, limits: Limits) -> Self {
         let address = listener.local_addr().unwrap();
-        let (belonging, belongs) = watch::channel(ClusterIdentity {
+        let (cluster_identity, identity_changes) = watch::channel(ClusterIdentity {
             cluster_id: cluster.map(Into::into),
             incarnation: 1,
         });
@@ -99,18 +99,18 @@ impl Node {
         let (peers, transport) = peer::new(Options {
             node: NodeId(id),
             boot: u64::from(address.port()),
-            belonging: belongs,
+            cluster_identity: identity_changes,
             wal_ok: Arc::new(move || is_ok.load(Ordering::Relaxed)),
-            ping: Duration::from_millis(20),
-            suspect_after: Duration::from_secs(1),
+            heartbeat_interval: Duration::from_millis(20),
+            failure_timeout: Duration::from_secs(1),
             limits,
             metrics: metrics.clone(),
         });
-        let (recorder, heard) = mpsc::channel(100_000);
+        let (recorder, events) = mpsc::channel(100_000);
         let is_stuck = Arc::<AtomicBool>::default();
         let (stop, stopping) = watch::channel(false);
         let inbox = Arc::new(Recorder {
-            heard: recorder,
+            events: recorder,
             is_stuck: is_stuck.clone(),
         });
         let running = tokio::spawn(transport.run(listener, inbox, stopping));
@@ -118,11 +118,11 @@ impl Node {
             id: NodeId(id),
             address,
             peers,
-            heard,
+            events,
             metrics,
             wal_ok,
             is_stuck,
-            belonging,
+            cluster_identity,
             stop,
             running,
         }
@@ -137,12 +137,12 @@ impl Node {
 
     async fn stop(self) -> SocketAddr {
         self.stop.send_replace(true);
-        timeout(BOUND, self.running).await.unwrap().unwrap();
+        timeout(TIMEOUT, self.running).await.unwrap().unwrap();
         self.address
     }
 
-    async fn next(&mut self) -> Heard {
-        timeout(BOUND, self.heard.recv())
+    async fn next(&mut self) -> Received {
+        timeout(TIMEOUT, self.events.recv())
             .await
             .expect("in time")
             .expect("a recorder")
@@ -150,7 +150,7 @@ impl Node {
 
     async fn await_liveness(&mut self, wanted: impl Fn(Liveness) -> bool) {
         loop {
-            if let Heard::Liveness(change) = self.next().await
+            if let Received::Liveness(change) = self.next().await
                 && wanted(change)
             {
                 return;
@@ -172,7 +172,7 @@ impl Node {
     async fn await_messages(&mut self, count: usize) -> Vec<GroupMessage> {
         let mut received = Vec::new();
         while received.len() < count {
-            if let Heard::Messages(_, messages) = self.next().await {
+            if let Received::Messages(_, messages) = self.next().await {
                 received.extend(messages);
             }
         }
@@ -180,7 +180,7 @@ impl Node {
     }
 
     /// Sends one message to a node that was reported alive.
-    fn greet(&mut self, to: NodeId) {
+    fn send_heartbeat(&mut self, to: NodeId) {
         self.peers
             .send(to, Lane::Control, heartbeat(0))
             .expect("a node that is alive is sent to");
@@ -191,20 +191,20 @@ impl Node {
 async fn pair() -> (Node, Node) {
     let mut one = Node::start(1, Some("c")).await;
     let mut two = Node::start(2, Some("c")).await;
-    introduce(&one, &two);
+    connect_nodes(&one, &two);
     one.await_alive().await;
     two.await_alive().await;
     (one, two)
 }
 
-fn introduce(one: &Node, two: &Node) {
+fn connect_nodes(one: &Node, two: &Node) {
     let members = vec![one.member(), two.member()];
     one.peers.set_members(members.clone());
     two.peers.set_members(members);
 }
 
 async fn until(mut is_so: impl FnMut() -> bool) {
-    timeout(BOUND, async {
+    timeout(TIMEOUT, async {
         while !is_so() {
             tokio::task::yield_now().await;
         }
@@ -234,14 +234,14 @@ fn append(group: u64, index: u64, bytes: usize) -> GroupMessage {
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_arrive_whole_and_in_order() {
     let (mut one, mut two) = pair().await;
-    one.greet(two.id);
+    one.send_heartbeat(two.id);
     two.await_messages(1).await;
     const COUNT: u64 = 3_000;
     for index in 0..COUNT {
         let bytes = (index as usize * 37) % 20_000;
         one.peers
             .send(two.id, Lane::Bulk, append(5, index, bytes))
-            .expect("room");
+            .expect("the queue is not full");
         if index % 10 == 0 {
             one.peers.flush();
         }
@@ -272,85 +272,88 @@ async fn a_message_larger_than_a_lane_goes_alone() {
     };
     let mut one = Node::start_on(1, None, listener, limits);
     let mut two = Node::start(2, None).await;
-    introduce(&one, &two);
+    connect_nodes(&one, &two);
     two.await_alive().await;
     one.await_alive().await;
-    one.greet(two.id);
+    one.send_heartbeat(two.id);
     two.await_messages(1).await;
     one.peers
         .send(two.id, Lane::Bulk, append(5, 1, 5 << 20))
         .expect("an empty lane");
-    let refused = one.peers.send(two.id, Lane::Bulk, append(5, 2, 1 << 20));
+    let rejected = one.peers.send(two.id, Lane::Bulk, append(5, 2, 1 << 20));
     one.peers.flush();
     let received = two.await_messages(1).await;
     assert_eq!(received[0].message.entries[0].data.len(), 5 << 20);
     // The first one may have left before the second one came.
-    assert!(matches!(refused, Ok(()) | Err(Refused::Full)));
+    assert!(matches!(rejected, Ok(()) | Err(SendError::QueueFull)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_are_answered_refused_or_given_up() {
+async fn requests_succeed_are_rejected_or_time_out() {
     let (one, two) = pair().await;
     let call = |request: &'static [u8], deadline| one.peers.call(two.id, request.into(), deadline);
-    assert_eq!(call(b"echo", BOUND).await, Ok("echo".into()));
-    let refused = CallError::Rejected("not for node 1".into());
-    assert_eq!(call(b"refuse", BOUND).await, Err(refused));
+    assert_eq!(call(b"echo", TIMEOUT).await, Ok("echo".into()));
+    let rejected = CallError::Rejected("not for node 1".into());
+    assert_eq!(call(b"reject", TIMEOUT).await, Err(rejected));
     let late = call(b"never", Duration::from_millis(20)).await;
     assert_eq!(late, Err(CallError::TimedOut));
     let stranger = one
         .peers
         .call(NodeId(9), "echo".into(), Duration::from_millis(20));
     assert_eq!(stranger.await, Err(CallError::Unreachable));
-    let many = (0..500).map(|_| call(b"echo", BOUND));
-    let answers = futures_util::future::join_all(many).await;
-    assert!(answers.iter().all(Result::is_ok));
+    let many = (0..500).map(|_| call(b"echo", TIMEOUT));
+    let responses = futures_util::future::join_all(many).await;
+    assert!(responses.iter().all(Result::is_ok));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_without_a_cluster_say_who_they_are() {
+async fn nodes_without_a_cluster_report_their_identity() {
     let one = Node::start(1, None).await;
     let two = Node::start(2, None).await;
-    introduce(&one, &two);
-    let hello = one.peers.hello(two.id, BOUND).await.expect("an answer");
+    connect_nodes(&one, &two);
+    let hello = one.peers.hello(two.id, TIMEOUT).await.expect("a response");
     assert_eq!((hello.node, hello.cluster_id), (two.id, None));
-    two.belonging
-        .send_modify(|belonging| belonging.cluster_id = Some("c".into()));
-    let hello = one.peers.hello(two.id, BOUND).await.expect("an answer");
+    two.cluster_identity
+        .send_modify(|cluster_identity| cluster_identity.cluster_id = Some("c".into()));
+    let hello = one.peers.hello(two.id, TIMEOUT).await.expect("a response");
     assert_eq!(hello.cluster_id.as_deref(), Some("c"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_ends_is_suspected_at_once_and_its_breaker_refuses() {
+async fn a_stopped_node_is_suspected_at_once_and_its_breaker_opens() {
     let (mut one, two) = pair().await;
     let waiting = {
         let peers = one.peers.clone();
         let to = two.id;
-        tokio::spawn(async move { peers.call(to, "never".into(), BOUND).await })
+        tokio::spawn(async move { peers.call(to, "never".into(), TIMEOUT).await })
     };
     let (to, address) = (two.id, two.stop().await);
     one.await_suspect().await;
     assert_eq!(waiting.await.unwrap(), Err(CallError::Unreachable));
     let start = Instant::now();
-    let refused = one.peers.send(to, Lane::Control, heartbeat(1));
-    assert_eq!(refused, Err(Refused::Open));
+    let rejected = one.peers.send(to, Lane::Control, heartbeat(1));
+    assert_eq!(rejected, Err(SendError::BreakerOpen));
     assert_eq!(
-        one.peers.call(to, "echo".into(), BOUND).await,
+        one.peers.call(to, "echo".into(), TIMEOUT).await,
         Err(CallError::Open)
     );
-    assert!(start.elapsed() < BOUND / 2, "an open breaker does not wait");
+    assert!(
+        start.elapsed() < TIMEOUT / 2,
+        "an open breaker does not wait"
+    );
     assert!(one.metrics.peer.breaker.at(PeerNode(2)).get() > 0);
     // The node comes back as a new process and is reconnected automatically.
     let listener = TcpListener::bind(address).await.unwrap();
     let mut two = Node::start_on(2, Some("c"), listener, Limits::default());
-    introduce(&one, &two);
+    connect_nodes(&one, &two);
     one.await_alive().await;
-    one.greet(to);
+    one.send_heartbeat(to);
     two.await_messages(1).await;
     assert_eq!(one.metrics.peer.breaker.at(PeerNode(2)).get(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_node_gets_no_more_records_until_it_has_taken_half() {
+async fn a_slow_node_gets_no_records_until_its_queue_is_half_empty() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let limits = Limits {
         lane_bytes: 1 << 20,
@@ -358,9 +361,9 @@ async fn a_slow_node_gets_no_more_records_until_it_has_taken_half() {
     };
     let mut one = Node::start_on(1, Some("c"), listener, limits);
     let mut two = Node::start(2, Some("c")).await;
-    introduce(&one, &two);
+    connect_nodes(&one, &two);
     one.await_alive().await;
-    one.greet(two.id);
+    one.send_heartbeat(two.id);
     two.await_messages(1).await;
 
     two.is_stuck.store(true, Ordering::Relaxed);
@@ -373,12 +376,12 @@ async fn a_slow_node_gets_no_more_records_until_it_has_taken_half() {
         taken += u64::from(outcome.is_ok());
         outcome
     };
-    until(|| offer(&mut one) == Err(Refused::Open)).await;
+    until(|| offer(&mut one) == Err(SendError::BreakerOpen)).await;
     assert!(one.metrics.peer.breaker.at(PeerNode(2)).get() > 0);
     // Votes and heartbeats still get through.
-    one.greet(two.id);
+    one.send_heartbeat(two.id);
     assert_eq!(
-        one.peers.call(two.id, "echo".into(), BOUND).await,
+        one.peers.call(two.id, "echo".into(), TIMEOUT).await,
         Ok("echo".into())
     );
 
@@ -393,7 +396,7 @@ async fn a_slow_node_gets_no_more_records_until_it_has_taken_half() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_takes_connections_and_says_nothing_is_suspected() {
+async fn a_peer_that_accepts_but_never_responds_is_suspected() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut one = Node::start(1, Some("c")).await;
     one.peers.set_members(vec![Member {
@@ -401,12 +404,12 @@ async fn a_peer_that_takes_connections_and_says_nothing_is_suspected() {
         peer_address: silent.local_addr().unwrap().to_string(),
     }]);
     one.await_suspect().await;
-    let refused = one.peers.send(NodeId(2), Lane::Bulk, append(1, 1, 10));
-    assert_eq!(refused, Err(Refused::Open));
+    let rejected = one.peers.send(NodeId(2), Lane::Bulk, append(1, 1, 10));
+    assert_eq!(rejected, Err(SendError::BreakerOpen));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_stalls_is_told_to_the_others() {
+async fn a_stalled_wal_is_reported_to_peers() {
     let (mut one, two) = pair().await;
     two.wal_ok.store(false, Ordering::Relaxed);
     one.await_suspect().await;
@@ -418,25 +421,25 @@ async fn a_log_that_stalls_is_told_to_the_others() {
 async fn clusters_never_mix() {
     let mut one = Node::start(1, Some("ours")).await;
     let mut two = Node::start(2, Some("theirs")).await;
-    introduce(&one, &two);
+    connect_nodes(&one, &two);
     one.await_suspect().await;
     two.await_suspect().await;
-    let refused = one.peers.send(two.id, Lane::Control, heartbeat(1));
-    assert_eq!(refused, Err(Refused::Open));
+    let rejected = one.peers.send(two.id, Lane::Control, heartbeat(1));
+    assert_eq!(rejected, Err(SendError::BreakerOpen));
     assert_eq!(one.metrics.peer.received.at(PeerNode(2)).get(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clusters_that_are_born_apart_part() {
+async fn nodes_that_bootstrap_different_clusters_disconnect() {
     let mut one = Node::start(1, None).await;
     let mut two = Node::start(2, None).await;
-    introduce(&one, &two);
+    connect_nodes(&one, &two);
     one.await_alive().await;
     two.await_alive().await;
-    one.belonging
-        .send_modify(|belonging| belonging.cluster_id = Some("a".into()));
-    two.belonging
-        .send_modify(|belonging| belonging.cluster_id = Some("b".into()));
+    one.cluster_identity
+        .send_modify(|cluster_identity| cluster_identity.cluster_id = Some("a".into()));
+    two.cluster_identity
+        .send_modify(|cluster_identity| cluster_identity.cluster_id = Some("b".into()));
     one.await_suspect().await;
     two.await_suspect().await;
 }
@@ -456,19 +459,20 @@ async fn a_wrong_address_is_noticed() {
 async fn a_removed_member_is_unknown() {
     let (mut one, two) = pair().await;
     one.peers.set_members(Vec::new());
-    until(|| one.peers.send(two.id, Lane::Control, heartbeat(1)) == Err(Refused::Unknown)).await;
+    until(|| one.peers.send(two.id, Lane::Control, heartbeat(1)) == Err(SendError::NotMember))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strange_bytes_are_answered_by_the_end_of_the_connection() {
+async fn garbage_closes_the_connection() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let one = Node::start(1, None).await;
     for bytes in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 64], b""] {
         let mut tcp = tokio::net::TcpStream::connect(one.address).await.unwrap();
         tcp.write_all(bytes).await.unwrap();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // A reset also counts as a close.
-        let _ = timeout(BOUND, tcp.read_to_end(&mut answer))
+        let _ = timeout(TIMEOUT, tcp.read_to_end(&mut response))
             .await
             .expect("in time");
     }
@@ -489,8 +493,8 @@ async fn idle_connections_of_strangers_do_not_lock_a_member_out() {
         strangers.push(tokio::net::TcpStream::connect(two.address).await.unwrap());
     }
     let mut one = Node::start(1, Some("c")).await;
-    introduce(&one, &two);
+    connect_nodes(&one, &two);
     one.await_alive().await;
-    one.greet(two.id);
+    one.send_heartbeat(two.id);
     two.await_messages(1).await;
 }

@@ -7,11 +7,11 @@ use chronik_core::ids::NodeId;
 use crate::peer::backoff::Backoff;
 use crate::peer::breaker::{Breaker, State};
 use crate::peer::limits::FAILED_DIALS;
-use crate::peer::liveness::{Liveness, LivenessSignal, SuspectReason, Watch};
+use crate::peer::liveness::{FailureDetector, Liveness, LivenessSignal, SuspectReason};
 
 const NODE: NodeId = NodeId(2);
-const SUSPECT_AFTER: Duration = Duration::from_secs(1);
-const WELL: LivenessSignal = LivenessSignal::NodeHeartbeat {
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
+const HEALTHY: LivenessSignal = LivenessSignal::NodeHeartbeat {
     boot: 7,
     wal_ok: true,
 };
@@ -25,105 +25,118 @@ fn suspect(why: SuspectReason) -> Liveness {
 }
 
 #[test]
-fn silence_is_suspicion_and_a_pulse_ends_it() {
+fn a_timeout_suspects_a_node_until_its_next_heartbeat() {
     let start = Instant::now();
-    let mut watch = Watch::new(NODE, SUSPECT_AFTER, start);
-    assert_eq!(watch.sign(WELL, start), Some(ALIVE));
-    assert_eq!(watch.sign(WELL, start + SUSPECT_AFTER / 2), None);
-    let deadline = start + SUSPECT_AFTER * 3 / 2;
-    assert_eq!(watch.deadline(), Some(deadline));
-    assert_eq!(watch.passed(start + SUSPECT_AFTER), None);
-    assert_eq!(watch.passed(deadline), Some(suspect(SuspectReason::Silent)));
-    assert_eq!(watch.deadline(), None);
-    assert_eq!(watch.passed(deadline + SUSPECT_AFTER), None);
-    assert_eq!(watch.sign(WELL, deadline), Some(ALIVE));
+    let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, start);
+    assert_eq!(detector.on_signal(HEALTHY, start), Some(ALIVE));
+    assert_eq!(
+        detector.on_signal(HEALTHY, start + FAILURE_TIMEOUT / 2),
+        None
+    );
+    let deadline = start + FAILURE_TIMEOUT * 3 / 2;
+    assert_eq!(detector.deadline(), Some(deadline));
+    assert_eq!(detector.check_timeout(start + FAILURE_TIMEOUT), None);
+    assert_eq!(
+        detector.check_timeout(deadline),
+        Some(suspect(SuspectReason::Silent))
+    );
+    assert_eq!(detector.deadline(), None);
+    assert_eq!(detector.check_timeout(deadline + FAILURE_TIMEOUT), None);
+    assert_eq!(detector.on_signal(HEALTHY, deadline), Some(ALIVE));
 }
 
 #[test]
-fn whoever_was_away_itself_listens_before_it_suspects() {
+fn a_stalled_detector_grants_a_grace_period() {
     let start = Instant::now();
-    let mut watch = Watch::new(NODE, SUSPECT_AFTER, start);
-    watch.sign(WELL, start);
-    let woken = start + SUSPECT_AFTER * 5;
-    assert_eq!(watch.passed(woken), None);
-    let deadline = watch.deadline().expect("it is not suspected yet");
-    assert!(deadline > woken && deadline < woken + SUSPECT_AFTER);
-    assert_eq!(watch.passed(deadline), Some(suspect(SuspectReason::Silent)));
+    let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, start);
+    detector.on_signal(HEALTHY, start);
+    let woken = start + FAILURE_TIMEOUT * 5;
+    assert_eq!(detector.check_timeout(woken), None);
+    let deadline = detector.deadline().expect("it is not suspected yet");
+    assert!(deadline > woken && deadline < woken + FAILURE_TIMEOUT);
+    assert_eq!(
+        detector.check_timeout(deadline),
+        Some(suspect(SuspectReason::Silent))
+    );
 }
 
 #[test]
-fn a_stalled_node_that_falls_silent_or_dies_is_doubted_anew() {
+fn a_new_suspect_reason_is_reported() {
     let start = Instant::now();
-    let mut watch = Watch::new(NODE, SUSPECT_AFTER, start);
-    watch.sign(WELL, start);
-    let later = start + SUSPECT_AFTER / 2;
-    let stalled = watch.sign(LivenessSignal::Stalled, later);
+    let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, start);
+    detector.on_signal(HEALTHY, start);
+    let later = start + FAILURE_TIMEOUT / 2;
+    let stalled = detector.on_signal(LivenessSignal::Stalled, later);
     assert_eq!(stalled, Some(suspect(SuspectReason::Stalled)));
-    assert_eq!(watch.sign(LivenessSignal::Stalled, later), None);
-    let deadline = later + SUSPECT_AFTER;
-    assert_eq!(watch.deadline(), Some(deadline));
-    assert_eq!(watch.passed(deadline), Some(suspect(SuspectReason::Silent)));
-    assert_eq!(watch.deadline(), None);
-    let refused = (0..FAILED_DIALS).find_map(|_| watch.sign(LivenessSignal::DialFailed, deadline));
+    assert_eq!(detector.on_signal(LivenessSignal::Stalled, later), None);
+    let deadline = later + FAILURE_TIMEOUT;
+    assert_eq!(detector.deadline(), Some(deadline));
+    assert_eq!(
+        detector.check_timeout(deadline),
+        Some(suspect(SuspectReason::Silent))
+    );
+    assert_eq!(detector.deadline(), None);
+    let refused =
+        (0..FAILED_DIALS).find_map(|_| detector.on_signal(LivenessSignal::DialFailed, deadline));
     assert_eq!(refused, Some(suspect(SuspectReason::Refused)));
 }
 
 #[test]
-fn a_node_that_was_never_heard_of_is_suspected_too() {
+fn a_node_that_never_responded_is_suspected() {
     let start = Instant::now();
-    let mut watch = Watch::new(NODE, SUSPECT_AFTER, start);
-    let change = watch.passed(start + SUSPECT_AFTER);
+    let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, start);
+    let change = detector.check_timeout(start + FAILURE_TIMEOUT);
     assert_eq!(change, Some(suspect(SuspectReason::Silent)));
 }
 
 #[test]
-fn a_broken_connection_and_two_failed_attempts_are_suspicion_at_once() {
+fn two_failed_reconnects_suspect_a_node_at_once() {
     let now = Instant::now();
-    let mut watch = Watch::new(NODE, SUSPECT_AFTER, now);
-    watch.sign(WELL, now);
-    assert_eq!(watch.sign(LivenessSignal::Broken, now), None);
-    assert_eq!(watch.sign(LivenessSignal::DialFailed, now), None);
-    let change = watch.sign(LivenessSignal::DialFailed, now);
+    let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, now);
+    detector.on_signal(HEALTHY, now);
+    assert_eq!(detector.on_signal(LivenessSignal::Broken, now), None);
+    assert_eq!(detector.on_signal(LivenessSignal::DialFailed, now), None);
+    let change = detector.on_signal(LivenessSignal::DialFailed, now);
     assert_eq!(change, Some(suspect(SuspectReason::Refused)));
 }
 
 #[test]
-fn a_node_that_answers_is_not_suspected_for_a_door_that_is_shut() {
+fn failed_connects_do_not_suspect_a_responding_node() {
     let now = Instant::now();
-    let mut watch = Watch::new(NODE, SUSPECT_AFTER, now);
+    let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, now);
     for _ in 0..10 {
-        watch.sign(WELL, now);
-        assert_eq!(watch.sign(LivenessSignal::DialFailed, now), None);
+        detector.on_signal(HEALTHY, now);
+        assert_eq!(detector.on_signal(LivenessSignal::DialFailed, now), None);
     }
 }
 
 #[test]
-fn a_log_that_stalls_is_suspicion_although_the_node_speaks() {
+fn a_responding_node_with_a_stalled_wal_is_suspected() {
     let now = Instant::now();
-    let mut watch = Watch::new(NODE, SUSPECT_AFTER, now);
-    watch.sign(WELL, now);
+    let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, now);
+    detector.on_signal(HEALTHY, now);
     let stalled = LivenessSignal::NodeHeartbeat {
         boot: 7,
         wal_ok: false,
     };
     assert_eq!(
-        watch.sign(stalled, now),
+        detector.on_signal(stalled, now),
         Some(suspect(SuspectReason::Stalled))
     );
-    assert_eq!(watch.sign(stalled, now), None);
-    assert_eq!(watch.sign(WELL, now), Some(ALIVE));
+    assert_eq!(detector.on_signal(stalled, now), None);
+    assert_eq!(detector.on_signal(HEALTHY, now), Some(ALIVE));
 }
 
 #[test]
-fn a_new_process_is_told() {
+fn a_restart_is_reported() {
     let now = Instant::now();
-    let mut watch = Watch::new(NODE, SUSPECT_AFTER, now);
-    watch.sign(WELL, now);
-    let reborn = LivenessSignal::NodeHeartbeat {
+    let mut detector = FailureDetector::new(NODE, FAILURE_TIMEOUT, now);
+    detector.on_signal(HEALTHY, now);
+    let restarted = LivenessSignal::NodeHeartbeat {
         boot: 8,
         wal_ok: true,
     };
-    let change = watch.sign(reborn, now);
+    let change = detector.on_signal(restarted, now);
     assert_eq!(
         change,
         Some(Liveness::Alive {
@@ -134,7 +147,7 @@ fn a_new_process_is_told() {
 }
 
 #[test]
-fn the_breaker_opens_after_two_failures_and_closes_with_an_answer() {
+fn the_breaker_opens_after_two_failures_and_closes_on_a_response() {
     let mut breaker = Breaker::new();
     breaker.attempt();
     breaker.failed();
@@ -147,21 +160,21 @@ fn the_breaker_opens_after_two_failures_and_closes_with_an_answer() {
     breaker.failed();
     assert_eq!(breaker.state(), State::Open);
     breaker.attempt();
-    breaker.answered();
+    breaker.on_response();
     assert_eq!(breaker.state(), State::Closed);
     breaker.failed();
     assert_eq!(breaker.state(), State::Closed);
 }
 
 #[test]
-fn silence_opens_the_breaker() {
+fn a_timeout_opens_the_breaker() {
     let mut breaker = Breaker::new();
-    breaker.silent();
+    breaker.on_timeout();
     assert_eq!(breaker.state(), State::Open);
 }
 
 #[test]
-fn pauses_grow_to_their_bound_and_begin_again_after_a_success() {
+fn backoff_grows_to_its_cap_and_resets_on_success() {
     let longest = Duration::from_secs(1);
     let mut backoff = Backoff::new(longest);
     let pauses: Vec<Duration> = (0..40).map(|_| backoff.next()).collect();

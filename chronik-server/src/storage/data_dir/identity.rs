@@ -35,7 +35,7 @@ pub struct Identity {
 impl Identity {
     /// The identity of a new node. A single node forms a cluster at once; with peers it still has to bootstrap or join
     /// one.
-    pub(super) fn born(config: &Config) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
         let cluster_id = config.cluster.id.clone();
         match config.cluster.nodes() {
             1 => Self {
@@ -62,7 +62,7 @@ impl Identity {
     }
 
     /// Whether it was restored for a cluster that has not admitted it yet.
-    pub(crate) fn is_expected(&self) -> bool {
+    pub(crate) fn awaits_rejoin(&self) -> bool {
         self.incarnation == 0 && !self.cluster_id.is_empty()
     }
 
@@ -222,7 +222,7 @@ impl<'text> Fields<'text> {
         list.iter()
             .map(|value| match value.get_ref() {
                 DeValue::String(text) => Ok(&**text),
-                _ => Err(format!("`{name}` holds no texts")),
+                _ => Err(format!("`{name}` must hold only strings")),
             })
             .collect()
     }
@@ -236,7 +236,7 @@ impl<'text> Fields<'text> {
             _ => None,
         };
         list.iter()
-            .map(|value| number(value.get_ref()).ok_or(format!("`{name}` holds no numbers")))
+            .map(|value| number(value.get_ref()).ok_or(format!("`{name}` must hold only numbers")))
             .collect()
     }
 

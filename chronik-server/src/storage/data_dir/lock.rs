@@ -44,14 +44,14 @@ impl Lock {
             Err(errno) => return Err(failed("lock")(errno.into())),
         }
         // The pid is only informational: the OS holds the actual lock.
-        match leave_pid(&mut file) {
+        match write_pid(&mut file) {
             // A node must start on a full disk to be able to free it.
             Err(error)
                 if matches!(
                     error.kind(),
                     io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
                 ) => {}
-            left => left.map_err(failed("write the process number to"))?,
+            left => left.map_err(failed("write the process id to"))?,
         }
         Ok(Self { _file: file })
     }
@@ -65,7 +65,7 @@ fn pid_in(file: &mut File) -> Option<u32> {
     text.trim().parse().ok()
 }
 
-fn leave_pid(file: &mut File) -> io::Result<()> {
+fn write_pid(file: &mut File) -> io::Result<()> {
     file.set_len(0)?;
     writeln!(file, "{}", std::process::id())
 }

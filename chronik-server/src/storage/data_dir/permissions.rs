@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tracing::warn;
 
-use super::{LOG_FOLDER, RESTORED_FILE, SNAPSHOTS_FOLDER, identity, lock};
+use super::{LOG_DIR, RESTORED_FILE, SNAPSHOTS_DIR, identity, lock};
 
 const GROUP_AND_OTHERS: u32 = 0o077;
 /// Marks a directory that is shared on purpose, like `/tmp`.
@@ -19,8 +19,8 @@ pub(super) fn restrict(directory: &Path) {
         identity::FILE,
         lock::FILE,
         RESTORED_FILE,
-        LOG_FOLDER,
-        SNAPSHOTS_FOLDER,
+        LOG_DIR,
+        SNAPSHOTS_DIR,
     ];
     let entries = own_entries.map(|name| directory.join(name));
     let mut existing = entries.iter().filter(|path| path.exists());

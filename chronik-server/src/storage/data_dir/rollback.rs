@@ -1,6 +1,6 @@
 //! Moves the contents of a rolled-back data directory aside, so that the node rejoins empty and nothing is deleted.
 //!
-//! The move takes several renames. The pending folder records the decision, and the next start completes it: a node must
+//! The move takes several renames. The pending directory records the decision, and the next start completes it: a node must
 //! never run with its old identity and only part of its old data.
 
 use std::fs;
@@ -9,7 +9,7 @@ use std::path::Path;
 
 use tracing::warn;
 
-use super::{DataDirError, Identity, lock, make, sync_directory};
+use super::{DataDirError, Identity, create_directory, lock, sync_directory};
 use crate::clock;
 use crate::config::Config;
 
@@ -17,7 +17,7 @@ const PREFIX: &str = "rolled-back-";
 const PENDING: &str = "rolled-back-pending";
 
 pub(super) fn begin(data_dir: &Path) -> Result<(), DataDirError> {
-    make(&data_dir.join(PENDING))
+    create_directory(&data_dir.join(PENDING))
 }
 
 pub(super) fn complete(data_dir: &Path, config: &Config) -> Result<(), DataDirError> {

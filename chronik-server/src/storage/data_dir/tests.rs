@@ -5,15 +5,15 @@ use tempfile::TempDir;
 use super::*;
 
 /// Returns an empty directory and a configuration that uses it.
-fn place() -> (TempDir, Config) {
+fn scratch() -> (TempDir, Config) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut config = Config::default();
     config.node.data_dir = directory.path().join("some/data");
     (directory, config)
 }
 
-fn refusal(config: &Config) -> DataDirError {
-    DataDir::open(config).expect_err("the directory should be refused")
+fn rejection(config: &Config) -> DataDirError {
+    DataDir::open(config).expect_err("the directory should be rejected")
 }
 
 fn meta_of(config: &Config) -> PathBuf {
@@ -21,57 +21,61 @@ fn meta_of(config: &Config) -> PathBuf {
 }
 
 #[test]
-fn birth_is_once() {
-    let (_place, config) = place();
-    let (held, born) = DataDir::open(&config).expect("made");
-    drop(held);
-    let (held, found) = DataDir::open(&config).expect("opened again");
-    assert_eq!(born, found);
-    assert_eq!((born.node_id, born.incarnation), (1, 1));
-    assert_eq!(held.path(), config.node.data_dir);
-    let (_other_place, config) = self::place();
-    let (_, other) = DataDir::open(&config).expect("made");
+fn the_identity_is_created_once() {
+    let (_scratch, config) = scratch();
+    let (opened, created) = DataDir::open(&config).expect("created");
+    drop(opened);
+    let (opened, found) = DataDir::open(&config).expect("opened again");
+    assert_eq!(created, found);
+    assert_eq!((created.node_id, created.incarnation), (1, 1));
+    assert_eq!(opened.path(), config.node.data_dir);
+    let (_other_scratch, config) = self::scratch();
+    let (_, other) = DataDir::open(&config).expect("created");
     assert_ne!(
-        (born.cluster_id, born.node_uuid),
+        (created.cluster_id, created.node_uuid),
         (other.cluster_id, other.node_uuid)
     );
 }
 
 #[test]
 fn a_directory_in_use_names_its_user() {
-    let (_place, config) = place();
-    let _held = DataDir::open(&config).expect("made");
-    let refusal = refusal(&config);
+    let (_scratch, config) = scratch();
+    let _opened = DataDir::open(&config).expect("created");
+    let rejection = rejection(&config);
     let this_pid = std::process::id();
-    assert!(matches!(&refusal, DataDirError::InUse { pid: Some(pid), .. } if *pid == this_pid));
-    assert!(refusal.to_string().contains(&format!("(pid {this_pid})")));
+    assert!(matches!(&rejection, DataDirError::InUse { pid: Some(pid), .. } if *pid == this_pid));
+    assert!(rejection.to_string().contains(&format!("(pid {this_pid})")));
 }
 
 #[test]
-fn another_node_or_cluster_is_refused_with_the_way_out() {
-    let (_place, mut config) = place();
+fn another_node_or_cluster_is_rejected_with_the_fix() {
+    let (_scratch, mut config) = scratch();
     config.cluster.id = Some("green".to_owned());
-    drop(DataDir::open(&config).expect("made"));
+    drop(DataDir::open(&config).expect("created"));
     config.cluster.id = Some("blue".to_owned());
     assert!(
-        refusal(&config)
+        rejection(&config)
             .to_string()
             .contains("set `cluster.id` to green")
     );
     config.cluster.id = None;
     config.node.id = 2;
-    assert!(refusal(&config).to_string().contains("set `node.id` to 1"));
+    assert!(
+        rejection(&config)
+            .to_string()
+            .contains("set `node.id` to 1")
+    );
     config.node.id = 1;
     DataDir::open(&config).expect("its owner again");
 }
 
 #[test]
-fn a_newer_format_is_refused_whatever_else_it_says() {
-    let (_place, config) = place();
-    drop(DataDir::open(&config).expect("made"));
+fn a_newer_format_is_rejected_before_parsing() {
+    let (_scratch, config) = scratch();
+    drop(DataDir::open(&config).expect("created"));
     fs::write(meta_of(&config), "format = 3\nowner = []\n").expect("written");
     assert!(matches!(
-        refusal(&config),
+        rejection(&config),
         DataDirError::NewerFormat {
             found: 3,
             known: 2,
@@ -81,23 +85,23 @@ fn a_newer_format_is_refused_whatever_else_it_says() {
 }
 
 #[test]
-fn damage_is_never_taken_for_birth() {
-    let (_place, config) = place();
-    drop(DataDir::open(&config).expect("made"));
+fn a_truncated_identity_is_not_recreated() {
+    let (_scratch, config) = scratch();
+    drop(DataDir::open(&config).expect("created"));
     let whole = fs::read_to_string(meta_of(&config)).expect("text");
     for length in 0..whole.len() {
         fs::write(meta_of(&config), &whole[..length]).expect("written");
         assert!(
-            matches!(refusal(&config), DataDirError::Damaged { .. }),
+            matches!(rejection(&config), DataDirError::Damaged { .. }),
             "{length}"
         );
     }
 }
 
 #[test]
-fn every_flipped_bit_of_the_identity_is_refused() {
-    let (_place, config) = place();
-    drop(DataDir::open(&config).expect("made"));
+fn every_flipped_bit_of_the_identity_is_rejected() {
+    let (_scratch, config) = scratch();
+    drop(DataDir::open(&config).expect("created"));
     let whole = fs::read(meta_of(&config)).expect("text");
     for bit in 0..whole.len() * 8 {
         let mut flipped = whole.clone();
@@ -108,54 +112,54 @@ fn every_flipped_bit_of_the_identity_is_refused() {
 }
 
 #[test]
-fn an_older_format_is_refused() {
-    let (_place, config) = place();
-    drop(DataDir::open(&config).expect("made"));
+fn an_older_format_is_rejected() {
+    let (_scratch, config) = scratch();
+    drop(DataDir::open(&config).expect("created"));
     fs::write(meta_of(&config), "format = 1\n").expect("written");
     assert!(matches!(
-        refusal(&config),
+        rejection(&config),
         DataDirError::OlderFormat { found: 1, .. }
     ));
 }
 
 #[test]
 fn a_log_without_identity_is_not_overwritten() {
-    let (_place, config) = place();
-    drop(DataDir::open(&config).expect("made"));
-    fs::create_dir(config.node.data_dir.join(LOG_FOLDER)).expect("made");
-    fs::write(config.node.data_dir.join(LOG_FOLDER).join("1.seg"), "x").expect("written");
+    let (_scratch, config) = scratch();
+    drop(DataDir::open(&config).expect("created"));
+    fs::create_dir(config.node.data_dir.join(LOG_DIR)).expect("created");
+    fs::write(config.node.data_dir.join(LOG_DIR).join("1.seg"), "x").expect("written");
     fs::remove_file(meta_of(&config)).expect("removed");
     assert!(matches!(
-        refusal(&config),
+        rejection(&config),
         DataDirError::IdentityMissing { .. }
     ));
 }
 
 #[test]
 fn names_with_quotes_survive() {
-    let (_place, mut config) = place();
+    let (_scratch, mut config) = scratch();
     config.cluster.id = Some("a\"b\\c".to_owned());
-    drop(DataDir::open(&config).expect("made"));
+    drop(DataDir::open(&config).expect("created"));
     DataDir::open(&config).expect("the same cluster");
 }
 
 #[test]
 fn an_interrupted_move_of_rolled_back_data_is_completed_at_the_next_start() {
-    let (_place, config) = place();
+    let (_scratch, config) = scratch();
     let path = &config.node.data_dir;
-    let (held, old) = DataDir::open(&config).expect("made");
-    fs::create_dir(path.join(LOG_FOLDER)).expect("a log");
-    held.mark_rolled_back().expect("marked");
-    drop(held);
+    let (opened, old) = DataDir::open(&config).expect("created");
+    fs::create_dir(path.join(LOG_DIR)).expect("a log");
+    opened.mark_rolled_back().expect("marked");
+    drop(opened);
     // A crash after the log was moved, and before the identity was.
     let pending = path.join("rolled-back-pending");
-    fs::rename(path.join(LOG_FOLDER), pending.join(LOG_FOLDER)).expect("moved");
+    fs::rename(path.join(LOG_DIR), pending.join(LOG_DIR)).expect("moved");
 
-    let (_held, new) = DataDir::open(&config).expect("opened again");
+    let (_opened, new) = DataDir::open(&config).expect("opened again");
     assert_eq!((new.incarnation, &new.cluster_id), (0, &old.cluster_id));
     assert!(!pending.exists());
     let mut entries = fs::read_dir(path).expect("listed").flatten();
-    let kept = entries.find(|entry| entry.path().join(LOG_FOLDER).is_dir());
+    let kept = entries.find(|entry| entry.path().join(LOG_DIR).is_dir());
     let kept = Identity::read(&kept.expect("the old data").path());
     assert_eq!(kept.expect("readable"), Some(old));
 }

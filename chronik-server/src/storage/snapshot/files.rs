@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use super::format::{FormatError, Header, SnapshotReader, SnapshotWriter};
 use crate::config::SnapshotCompression;
-use crate::storage::data_dir::SNAPSHOTS_FOLDER;
+use crate::storage::data_dir::SNAPSHOTS_DIR;
 
-/// The snapshots of a node, in a folder of its data directory.
+/// The snapshots of a node, in a directory of its data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotDir {
     path: PathBuf,
@@ -26,7 +26,7 @@ const EXTENSION: &str = "snap";
 impl SnapshotDir {
     pub(crate) fn of(data_dir: &Path) -> SnapshotDir {
         SnapshotDir {
-            path: data_dir.join(SNAPSHOTS_FOLDER),
+            path: data_dir.join(SNAPSHOTS_DIR),
         }
     }
 
@@ -75,12 +75,12 @@ impl SnapshotDir {
         Ok(bytes)
     }
 
-    /// Reads `most` bytes from an offset, or fewer at the end of the file.
-    pub(crate) fn chunk(&self, id: u64, offset: u64, most: usize) -> io::Result<Vec<u8>> {
+    /// Reads `max_bytes` bytes from an offset, or fewer at the end of the file.
+    pub(crate) fn chunk(&self, id: u64, offset: u64, max_bytes: usize) -> io::Result<Vec<u8>> {
         let mut file = File::open(self.file(id))?;
         file.seek(SeekFrom::Start(offset))?;
         let mut bytes = Vec::new();
-        file.take(most as u64).read_to_end(&mut bytes)?;
+        file.take(max_bytes as u64).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 }

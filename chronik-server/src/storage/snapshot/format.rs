@@ -22,8 +22,8 @@ const MAGIC: [u8; 8] = *b"CHRONSNP";
 /// Wraps these bytes as the one section of a file with valid checksums, which a fuzzer could not guess.
 #[doc(hidden)]
 pub fn fuzz_file(header: &Header, codec: u8, plain_len: u32, stored: &[u8]) -> Vec<u8> {
-    let nowhere = SnapshotWriter::begin(Vec::new(), SnapshotCompression::None, header);
-    let Ok(mut writer) = nowhere else {
+    let in_memory = SnapshotWriter::begin(Vec::new(), SnapshotCompression::None, header);
+    let Ok(mut writer) = in_memory else {
         return Vec::new();
     };
     // Writing to memory cannot fail.
@@ -77,15 +77,15 @@ pub struct Summary {
 /// Why the bytes are not a valid snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
-    #[error("it is no snapshot of Chronik")]
+    #[error("it is not a Chronik snapshot")]
     Foreign,
     #[error("it has format {found}, and this version reads formats up to {VERSION}")]
     Newer { found: u32 },
-    #[error("it is cut off at byte {at}")]
-    CutOff { at: u64 },
+    #[error("it is truncated at byte {at}")]
+    Truncated { at: u64 },
     #[error("it is damaged at byte {at}: {what}")]
     Damaged { at: u64, what: String },
-    #[error("something follows its end at byte {at}")]
+    #[error("it has trailing data at byte {at}")]
     Trailing { at: u64 },
     #[error("it cannot be read or written")]
     Io(#[source] io::Error),
@@ -164,12 +164,12 @@ impl<W: Write> SnapshotWriter<W> {
         plain: &[u8],
     ) -> Result<(), FormatError> {
         if plain.len() > BLOCK_BYTES_MAX {
-            let too_large = format!("a group has a state of {} bytes", plain.len());
+            let too_large = format!("a Raft group has a state of {} bytes", plain.len());
             return Err(FormatError::Io(io::Error::other(too_large)));
         }
-        let folded = fold(codec, plain);
-        let (codec, stored) = match &folded {
-            Some(folded) if folded.len() < plain.len() => (codec, folded.as_slice()),
+        let compressed = compress(codec, plain);
+        let (codec, stored) = match &compressed {
+            Some(compressed) if compressed.len() < plain.len() => (codec, compressed.as_slice()),
             _ => (SnapshotCompression::None, plain),
         };
         self.put_block([kind, codec_number(codec)], plain.len() as u32, stored)
@@ -192,7 +192,7 @@ impl<W: Write> SnapshotWriter<W> {
     }
 
     fn put(&mut self, bytes: &[u8]) -> Result<(), FormatError> {
-        self.written.note(bytes);
+        self.written.update(bytes);
         self.out.write_all(bytes).map_err(FormatError::Io)
     }
 }
@@ -207,14 +207,14 @@ impl<R: Read> SnapshotReader<R> {
             return Err(FormatError::Foreign);
         }
         if read < start.len() {
-            return Err(FormatError::CutOff { at: read as u64 });
+            return Err(FormatError::Truncated { at: read as u64 });
         }
         let found = u32_at(version, 0);
         if found > VERSION {
             return Err(FormatError::Newer { found });
         }
         let mut written = Written::default();
-        written.note(&start);
+        written.update(&start);
         let at = written.bytes;
         let (kind, plain) = block(&mut input, &mut written)?;
         let damaged = |what: String| FormatError::Damaged { at, what };
@@ -255,7 +255,7 @@ impl<R: Read> SnapshotReader<R> {
                 let mut end = wire::Writer::new();
                 end.u32(sections).u32(groups).u32(crc);
                 if plain != end.finish() {
-                    let what = "its end does not fit what comes before it".to_owned();
+                    let what = "the trailer does not match the contents".to_owned();
                     return Err(damaged(what));
                 }
                 if read_some(&mut self.input, &mut [0])? > 0 {
@@ -284,7 +284,7 @@ impl<R: Read> SnapshotReader<R> {
 }
 
 impl Written {
-    fn note(&mut self, bytes: &[u8]) {
+    fn update(&mut self, bytes: &[u8]) {
         self.bytes += bytes.len() as u64;
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         self.sha256.update(bytes);
@@ -363,7 +363,7 @@ fn block(input: &mut impl Read, written: &mut Written) -> Result<(u8, Vec<u8>), 
     let mut head = [0; HEAD_BYTES];
     let read = read_some(input, &mut head)?;
     if read < HEAD_BYTES {
-        return Err(FormatError::CutOff {
+        return Err(FormatError::Truncated {
             at: at + read as u64,
         });
     }
@@ -378,33 +378,35 @@ fn block(input: &mut impl Read, written: &mut Written) -> Result<(u8, Vec<u8>), 
     bounded.read_to_end(&mut stored).map_err(FormatError::Io)?;
     if stored.len() < stored_len {
         let at = at + (HEAD_BYTES + stored.len()) as u64;
-        return Err(FormatError::CutOff { at });
+        return Err(FormatError::Truncated { at });
     }
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&head[..10]), &stored);
     if checksum != u32_at(&head, 10) {
         return Err(damaged("a block does not match its checksum".to_owned()));
     }
-    written.note(&head);
-    written.note(&stored);
+    written.update(&head);
+    written.update(&stored);
     let compression = match head[1] {
         0 if stored_len == plain_len => return Ok((head[0], stored)),
         1 => Compression::Gzip,
         2 => Compression::Zstd,
         other => return Err(damaged(format!("a block of the unknown codec {other}"))),
     };
-    let unfolded = records::unfold(compression, &stored, BLOCK_BYTES_MAX);
-    let unfolded = unfolded.map_err(|error| damaged(error.to_string()))?;
+    let decompressed = records::unfold(compression, &stored, BLOCK_BYTES_MAX);
+    let decompressed = decompressed.map_err(|error| damaged(error.to_string()))?;
     let mut plain = Vec::new();
-    let mut bounded = unfolded.take(plain_len as u64 + 1);
+    let mut bounded = decompressed.take(plain_len as u64 + 1);
     let read = bounded.read_to_end(&mut plain);
-    read.map_err(|error| damaged(format!("a block does not unfold: {error}")))?;
+    read.map_err(|error| damaged(format!("cannot decompress a block: {error}")))?;
     match plain.len() == plain_len {
         true => Ok((head[0], plain)),
-        false => Err(damaged("a block unfolds to another length".to_owned())),
+        false => Err(damaged(
+            "a block decompresses to the wrong length".to_owned(),
+        )),
     }
 }
 
-fn fold(codec: SnapshotCompression, plain: &[u8]) -> Option<Vec<u8>> {
+fn compress(codec: SnapshotCompression, plain: &[u8]) -> Option<Vec<u8>> {
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
     match codec {
         SnapshotCompression::None => None,

@@ -28,14 +28,14 @@ pub struct Part {
 }
 
 /// Minimum encoded size of a part.
-const LEAST_BYTES: usize = 8 * 6 + 4 + 4 + 1;
+const MIN_BYTES: usize = 8 * 6 + 4 + 4 + 1;
 const EPOCH_BYTES: usize = 12;
 
 impl Part {
     /// Returns the approximate encoded size before compression.
     pub(crate) fn weight_bytes(&self) -> usize {
         let groups = self.consumer_groups.as_ref().map_or(0, Bytes::len);
-        LEAST_BYTES + self.epochs.len() * EPOCH_BYTES + self.install.state.len() + groups
+        MIN_BYTES + self.epochs.len() * EPOCH_BYTES + self.install.state.len() + groups
     }
 
     fn write(&self, out: &mut Writer) {
@@ -92,7 +92,7 @@ pub(super) fn write_all(parts: &[Part]) -> Bytes {
 
 pub(super) fn read_all(bytes: &[u8]) -> Result<Vec<Part>, WireError> {
     let mut input = Reader::new(bytes);
-    let parts = (0..input.count(LEAST_BYTES)?)
+    let parts = (0..input.count(MIN_BYTES)?)
         .map(|_| Part::read(&mut input))
         .collect::<Result<_, _>>()?;
     input.end()?;

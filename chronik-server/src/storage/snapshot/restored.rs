@@ -16,8 +16,8 @@ pub(crate) struct Restored {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoredError {
     #[error("{}: {source}", path.display())]
-    Unsound { path: PathBuf, source: FormatError },
-    #[error("{} is another file than the one that was restored", path.display())]
+    Invalid { path: PathBuf, source: FormatError },
+    #[error("{} differs from the file that was restored", path.display())]
     Other { path: PathBuf },
 }
 
@@ -32,7 +32,7 @@ impl Restored {
     pub(crate) fn read(&self) -> Result<Vec<Part>, RestoredError> {
         let path = || self.path.clone();
         let read = read_parts(&self.path);
-        let (content, parts) = read.map_err(|source| RestoredError::Unsound {
+        let (content, parts) = read.map_err(|source| RestoredError::Invalid {
             path: path(),
             source,
         })?;

@@ -116,16 +116,16 @@ fn a_flipped_byte_is_found_wherever_it_is() {
 }
 
 #[test]
-fn what_is_cut_off_or_goes_on_says_so() {
+fn truncation_and_trailing_bytes_are_reported() {
     let bytes = valid();
     for len in 0..bytes.len() {
         let error = read(&bytes[..len]).unwrap_err();
-        let is_told = match error {
+        let is_reported = match error {
             FormatError::Foreign => len < 8,
-            FormatError::CutOff { at } => at == len as u64,
+            FormatError::Truncated { at } => at == len as u64,
             _ => false,
         };
-        assert!(is_told, "{len}: {error}");
+        assert!(is_reported, "{len}: {error}");
     }
     let more = [bytes.as_slice(), b"x"].concat();
     let error = read(&more).unwrap_err();
@@ -133,7 +133,7 @@ fn what_is_cut_off_or_goes_on_says_so() {
 }
 
 #[test]
-fn other_files_and_later_formats_are_told_apart() {
+fn foreign_files_and_newer_formats_are_distinguished() {
     let error = read(b"PK\x03\x04 and so on, long enough").unwrap_err();
     assert!(matches!(error, FormatError::Foreign));
     let mut later = valid();
@@ -147,9 +147,9 @@ fn other_files_and_later_formats_are_told_apart() {
 }
 
 #[test]
-fn a_file_gets_its_name_once_it_is_whole() {
-    let place = tempfile::tempdir().unwrap();
-    let dir = SnapshotDir::of(place.path());
+fn a_file_is_renamed_once_it_is_complete() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = SnapshotDir::of(scratch.path());
     let mut partial = dir.begin(7, SnapshotCompression::Gzip, &header()).unwrap();
     partial.writer().section(&[meta()]).unwrap();
     assert!(dir.list().unwrap().is_empty());
@@ -159,7 +159,7 @@ fn a_file_gets_its_name_once_it_is_whole() {
     let (bytes, sha256) = partial.end().unwrap();
     assert_eq!(dir.list().unwrap(), [8]);
     let verified = verify(&dir.file(8));
-    let content = verified.content().expect("it is sound");
+    let content = verified.content().expect("it is valid");
     assert_eq!(
         (content.info.bytes, &content.info.sha256),
         (bytes, &hex(&sha256))
@@ -204,7 +204,7 @@ fn any_part() -> impl Strategy<Value = Part> {
 
 proptest! {
     #[test]
-    fn every_snapshot_is_read_as_it_was_written(
+    fn snapshots_round_trip(
         sections in proptest::collection::vec(proptest::collection::vec(any_part(), 0..4), 0..4),
         codec in 0..3usize,
     ) {
@@ -215,7 +215,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_harm_the_reader(
+    fn arbitrary_bytes_do_not_panic(
         bytes in proptest::collection::vec(any::<u8>(), 0..300),
         codec in any::<u8>(),
         plain_len in any::<u32>(),

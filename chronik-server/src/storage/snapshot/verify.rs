@@ -71,8 +71,8 @@ enum InvalidContent {
     Wire(#[from] WireError),
     #[error("{0}")]
     ConsumerGroups(#[from] RestoreError),
-    #[error("its end says {said} groups, and it has none")]
-    Empty { said: u32 },
+    #[error("the trailer declares {declared} Raft groups, but there are none")]
+    Empty { declared: u32 },
 }
 
 /// Reads the whole snapshot; the error is the first problem found.
@@ -104,7 +104,7 @@ pub(crate) fn read_parts(path: &Path) -> Result<(Content, Vec<Part>), FormatErro
 impl Verified {
     fn of<R: Read>(opened: Result<SnapshotReader<R>, FormatError>) -> Verified {
         let mut checks = Vec::new();
-        let outcome = look(opened, &mut checks);
+        let outcome = run_checks(opened, &mut checks);
         Verified { checks, outcome }
     }
 
@@ -126,14 +126,14 @@ impl Verified {
     }
 }
 
-fn look<R: Read>(
+fn run_checks<R: Read>(
     opened: Result<SnapshotReader<R>, FormatError>,
     checks: &mut Vec<Check>,
 ) -> Result<Content, FormatError> {
-    let mut reader = note(checks, "FORMAT", opened, |reader| {
+    let mut reader = record_check(checks, "FORMAT", opened, |reader| {
         let header = reader.header();
         format!(
-            "format {VERSION}, made by node {} of cluster {}",
+            "format {VERSION}, created by node {} of cluster {}",
             header.node, header.cluster_id
         )
     })?;
@@ -143,44 +143,45 @@ fn look<R: Read>(
         catalog: None,
         groups: Vec::new(),
     };
-    let mut sense = Ok(());
+    let mut validity = Ok(());
     let read = loop {
         match reader.section() {
             Ok(Some(parts)) => {
                 // Corruption is reported in preference to invalid content.
-                sense = sense.and_then(|()| parts.iter().try_for_each(|part| content.add(part)));
+                validity =
+                    validity.and_then(|()| parts.iter().try_for_each(|part| content.add(part)));
             }
             Ok(None) => break Ok(reader.summary()),
             Err(error) => break Err(error),
         }
     };
-    let summary = note(checks, "CHECKSUMS", read, |summary| {
-        format!("{} sections and the whole", summary.sections)
+    let summary = record_check(checks, "CHECKSUMS", read, |summary| {
+        format!("{} sections and the trailer", summary.sections)
     })?;
     let (bytes, sha256) = reader.digest();
     content.info.bytes = bytes;
     content.info.sha256 = hex(&sha256);
     content.info.groups = content.groups.len();
-    let sense = sense.and_then(|()| content.is_of_something(summary));
-    let sense = sense.map_err(|error| FormatError::Damaged {
+    let validity = validity.and_then(|()| content.check_not_empty(summary));
+    let validity = validity.map_err(|error| FormatError::Damaged {
         at: bytes,
         what: error.to_string(),
     });
-    note(checks, "CONTENT", sense, |()| {
-        format!("{} groups can be read", content.groups.len())
+    record_check(checks, "CONTENT", validity, |()| {
+        format!("{} Raft groups are readable", content.groups.len())
     })?;
     Ok(content)
 }
 
 /// Records the result of one check.
-fn note<T>(
+fn record_check<T>(
     checks: &mut Vec<Check>,
     name: &'static str,
     outcome: Result<T, FormatError>,
-    told: impl FnOnce(&T) -> String,
+    describe: impl FnOnce(&T) -> String,
 ) -> Result<T, FormatError> {
     let (passed, message) = match &outcome {
-        Ok(value) => (true, told(value)),
+        Ok(value) => (true, describe(value)),
         Err(FormatError::Io(error)) => (false, error.to_string()),
         Err(error) => (false, error.to_string()),
     };
@@ -219,10 +220,10 @@ impl Content {
         Ok(())
     }
 
-    fn is_of_something(&self, summary: Summary) -> Result<(), InvalidContent> {
+    fn check_not_empty(&self, summary: Summary) -> Result<(), InvalidContent> {
         match self.groups.is_empty() {
             true => Err(InvalidContent::Empty {
-                said: summary.groups,
+                declared: summary.groups,
             }),
             false => Ok(()),
         }

@@ -16,7 +16,7 @@ use crate::clock;
 /// Warnings and errors since the process began.
 #[derive(Debug, Default)]
 pub struct Digest {
-    places: Mutex<HashMap<callsite::Identifier, LogSummary>>,
+    call_sites: Mutex<HashMap<callsite::Identifier, LogSummary>>,
 }
 
 /// Summary of the log lines from one call site.
@@ -34,7 +34,7 @@ pub struct LogSummary {
 }
 
 /// Feeds a digest with every line.
-pub(super) struct Remember(pub(super) Arc<Digest>);
+pub(super) struct DigestLayer(pub(super) Arc<Digest>);
 
 /// Maximum length of a stored text.
 const MAX_TEXT_BYTES: usize = 512;
@@ -42,9 +42,11 @@ const MAX_TEXT_BYTES: usize = 512;
 impl Digest {
     /// Returns the entries logged since `at_ms` (milliseconds since the Unix epoch), most recent first.
     pub fn since(&self, at_ms: u64) -> Vec<LogSummary> {
-        let places = self.places();
-        let young = places.values().filter(|known| known.last_at_ms >= at_ms);
-        let mut summaries: Vec<LogSummary> = young.cloned().collect();
+        let call_sites = self.call_sites();
+        let recent = call_sites
+            .values()
+            .filter(|known| known.last_at_ms >= at_ms);
+        let mut summaries: Vec<LogSummary> = recent.cloned().collect();
         summaries.sort_by(|one, other| {
             let age = other.last_at_ms.cmp(&one.last_at_ms);
             age.then_with(|| one.message.cmp(&other.message))
@@ -52,12 +54,12 @@ impl Digest {
         summaries
     }
 
-    fn note(&self, event: &Event<'_>, now_ms: u64) {
-        let mut words = Words::default();
-        event.record(&mut words);
+    fn record(&self, event: &Event<'_>, now_ms: u64) {
+        let mut text = EventText::default();
+        event.record(&mut text);
         let metadata = event.metadata();
-        let mut places = self.places();
-        let known = places.entry(metadata.callsite());
+        let mut call_sites = self.call_sites();
+        let known = call_sites.entry(metadata.callsite());
         let known = known.or_insert_with(|| LogSummary {
             level: *metadata.level(),
             target: metadata.target(),
@@ -67,31 +69,33 @@ impl Digest {
             first_at_ms: now_ms,
             last_at_ms: now_ms,
         });
-        known.message = cut(words.message);
-        known.fields = cut(words.fields);
+        known.message = truncate(text.message);
+        known.fields = truncate(text.fields);
         known.count += 1;
         known.last_at_ms = now_ms;
     }
 
-    fn places(&self) -> MutexGuard<'_, HashMap<callsite::Identifier, LogSummary>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    fn call_sites(&self) -> MutexGuard<'_, HashMap<callsite::Identifier, LogSummary>> {
+        self.call_sites
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<S: Subscriber> Layer<S> for Remember {
+impl<S: Subscriber> Layer<S> for DigestLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        self.0.note(event, clock::wall_ms().unsigned_abs());
+        self.0.record(event, clock::wall_ms().unsigned_abs());
     }
 }
 
 /// The message and fields of an event, as text.
 #[derive(Default)]
-struct Words {
+struct EventText {
     message: String,
     fields: String,
 }
 
-impl Visit for Words {
+impl Visit for EventText {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         // Writing to a string cannot fail.
         _ = match field.name() {
@@ -102,7 +106,7 @@ impl Visit for Words {
     }
 }
 
-fn cut(mut text: String) -> String {
+fn truncate(mut text: String) -> String {
     if text.len() > MAX_TEXT_BYTES {
         text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
         text.push('…');
@@ -119,9 +123,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_place_complains_once_with_its_last_words() {
+    fn each_call_site_keeps_its_count_and_last_message() {
         let digest = Arc::new(Digest::default());
-        let layer = Remember(digest.clone()).with_filter(LevelFilter::WARN);
+        let layer = DigestLayer(digest.clone()).with_filter(LevelFilter::WARN);
         let subscriber = tracing_subscriber::registry().with(layer);
         tracing::subscriber::with_default(subscriber, || {
             for node in 1..=3 {

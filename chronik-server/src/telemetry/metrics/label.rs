@@ -22,15 +22,15 @@ pub trait Label: Copy {
 
 macro_rules! labels {
     ($(
-        $(#[doc = $sentence:literal])+
+        $(#[doc = $help:literal])+
         $Label:ident = $name:literal {
-            $($(#[doc = $value_sentence:literal])+ $Value:ident = $text:literal,)+
+            $($(#[doc = $value_help:literal])+ $Value:ident = $text:literal,)+
         }
     )+) => {$(
-        $(#[doc = $sentence])+
+        $(#[doc = $help])+
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum $Label {
-            $($(#[doc = $value_sentence])+ $Value,)+
+            $($(#[doc = $value_help])+ $Value,)+
         }
 
         impl Label for $Label {

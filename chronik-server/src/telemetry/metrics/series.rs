@@ -39,7 +39,7 @@ pub struct State(AtomicI64);
 
 /// A guard that keeps a gauge incremented until it is dropped, however its owner ends.
 #[derive(Debug)]
-pub struct Raised<'gauge>(&'gauge Gauge);
+pub struct GaugeGuard<'gauge>(&'gauge Gauge);
 
 /// The largest number ever seen.
 #[derive(Debug, Default)]
@@ -119,9 +119,9 @@ impl Gauge {
     }
 
     /// Increments the gauge until the returned guard is dropped.
-    pub fn raise(&self) -> Raised<'_> {
+    pub fn raise(&self) -> GaugeGuard<'_> {
         self.add(1);
-        Raised(self)
+        GaugeGuard(self)
     }
 
     /// The number.
@@ -148,7 +148,7 @@ impl Default for State {
     }
 }
 
-impl Drop for Raised<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.add(-1);
     }

@@ -6,17 +6,17 @@ pub(super) struct Definition {
     /// The name that is scraped.
     pub(super) name: &'static str,
     /// The help text.
-    pub(super) sentence: &'static str,
+    pub(super) help: &'static str,
     /// The title of its part of the table.
     pub(super) section: &'static str,
 }
 
 macro_rules! metrics_table {
     ($(
-        $(#[doc = $section_sentence:literal])+
+        $(#[doc = $section_help:literal])+
         $section:ident: $Section:ident {
             $(
-                $(#[doc = $sentence:literal])+
+                $(#[doc = $help:literal])+
                 $field:ident: $type:ty = $name:literal;
             )+
         }
@@ -24,14 +24,14 @@ macro_rules! metrics_table {
         /// All metrics of a node.
         #[derive(Debug, Default)]
         pub struct Metrics {
-            $($(#[doc = $section_sentence])+ pub $section: $Section,)+
+            $($(#[doc = $section_help])+ pub $section: $Section,)+
         }
 
         $(
-            $(#[doc = $section_sentence])+
+            $(#[doc = $section_help])+
             #[derive(Debug, Default)]
             pub struct $Section {
-                $($(#[doc = $sentence])+ pub $field: $type,)+
+                $($(#[doc = $help])+ pub $field: $type,)+
             }
         )+
 
@@ -39,11 +39,11 @@ macro_rules! metrics_table {
             /// Visits every metric with its definition, in the order of the table.
             fn visit(&self, visitor: &mut dyn FnMut(&table::Definition, &dyn series::Series)) {
                 $(
-                    let section = concat!($($section_sentence),+).trim_ascii();
+                    let section = concat!($($section_help),+).trim_ascii();
                     $(
                         let definition = table::Definition {
                             name: $name,
-                            sentence: concat!($($sentence),+).trim_ascii(),
+                            help: concat!($($help),+).trim_ascii(),
                             section,
                         };
                         visitor(&definition, &self.$section.$field);

@@ -1,4 +1,4 @@
-//! What the text looks like, and that the table is sound.
+//! What the text looks like, and that the table is consistent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn names_are_unique_and_well_formed() {
             name.starts_with("chronik_") || name.starts_with("process_"),
             "{name}"
         );
-        assert!(definition.sentence.ends_with('.'), "{name}");
+        assert!(definition.help.ends_with('.'), "{name}");
         assert_eq!(
             name.ends_with("_total"),
             series.kind() == "counter" && !name.ends_with("_count"),
@@ -46,7 +46,7 @@ fn a_histogram_counts_cumulatively() {
 }
 
 #[test]
-fn milliseconds_are_told_in_milliseconds() {
+fn millisecond_histograms_are_rendered_in_milliseconds() {
     let metrics = Metrics::default();
     metrics
         .raft

@@ -146,7 +146,7 @@ fn node_config(request: NodeConfigRequest) -> NodeConfig {
         node_id: request.node_id.unwrap_or(1),
         settings: vec![
             setting("log.level", "info", "info", "default", "nothing"),
-            setting("node.id", "1", "1", "flag", "birth"),
+            setting("node.id", "1", "1", "flag", "immutable"),
             setting("raft.tick", "100ms", "250ms", "file", "restart"),
         ],
     }
