@@ -1,9 +1,13 @@
-//! The five rules of this repository that a machine can check, each with a small test of the check itself.
+//! The rules of this repository that a machine can check, each with a small test of the check itself.
+
+mod source;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use chronik_local::workspace_dir;
+
+use source::{Source, impl_files, is_identifier_char};
 
 /// What `chronik-core` may depend on: nothing that does I/O, reads the clock or generates randomness.
 const CORE_DEPENDENCIES: [&str; 9] = [
@@ -36,6 +40,47 @@ const UNBOUNDED_CHANNELS: [&str; 6] = [
     "flume::unbounded",
     "crossbeam_channel::unbounded",
     "async_channel::unbounded",
+];
+
+/// The top-level modules of `chronik-server`, from the lowest layer up.
+const SERVER_LAYERS: [&[&str]; 8] = [
+    &["chaos", "clock", "config", "limits", "telemetry"],
+    &["accept", "storage"],
+    &["metadata", "peer", "rpc"],
+    &["shard"],
+    &["broker"],
+    &["backup", "cluster", "coordinator"],
+    &["admin", "kafka"],
+    &["node"],
+];
+/// The imports that are allowed within a layer.
+const SAME_LAYER_IMPORTS: [(&str, &str); 6] = [
+    // Fault injection can shift the wall clock.
+    ("clock", "chaos"),
+    // Only `config` reads the environment, which also selects the injected faults.
+    ("config", "chaos"),
+    // The digest of warnings records when they were logged.
+    ("telemetry", "clock"),
+    // Logging is set up from the `log` section.
+    ("telemetry", "config"),
+    // Requests are sent over the transport, which treats them as bytes.
+    ("rpc", "peer"),
+    // A snapshot includes the offsets of consumer groups.
+    ("backup", "coordinator"),
+];
+const MAX_IMPL_FILES: usize = 2;
+const PROGRAMS: [&str; 5] = [
+    "chronik-bench",
+    "chronik-chaos",
+    "chronik-server",
+    "chronikctl",
+    "xtask",
+];
+/// Words that stand in for an actor (the leader, a client) or for a standard term (listener, timeout).
+const BANNED_WORDS: &str =
+    "somebody nobody whoever everybody anybody door doors heir heirs patience";
+const TEXT_FILES: [&str; 9] = [
+    ".rs", ".md", ".toml", ".proto", ".py", ".java", ".sh", ".txt", ".json",
 ];
 
 #[test]
@@ -104,6 +149,115 @@ fn rule_5_every_file_says_what_it_is_for() {
 }
 
 #[test]
+fn rule_6_server_modules_import_only_from_lower_layers() {
+    let violations = layer_violations(&server_sources());
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+#[test]
+fn rule_7_no_program_depends_on_another() {
+    for program in PROGRAMS {
+        let manifest = read(&workspace_dir().join(program).join("Cargo.toml"));
+        for dependency in dependencies(&manifest) {
+            assert!(
+                !PROGRAMS.contains(&dependency.as_str()),
+                "{program} depends on {dependency}"
+            );
+        }
+    }
+}
+
+#[test]
+fn rule_8_a_server_type_is_implemented_in_at_most_two_files() {
+    let sources = server_sources();
+    let mut scattered = impl_files(&sources);
+    assert!(!scattered.is_empty(), "no `impl` block was found");
+    scattered.retain(|_, files| files.len() > MAX_IMPL_FILES);
+    assert!(scattered.is_empty(), "{scattered:#?}");
+}
+
+#[test]
+fn rule_9_banned_words_are_not_used() {
+    let files = TEXT_FILES
+        .iter()
+        .flat_map(|ending| files_below(&workspace_dir(), ending));
+    let mut found = Vec::new();
+    for file in files.filter(|path| !path.ends_with("tests/regression/tidy.rs")) {
+        let lines = lines_with_banned_words(&read(&file));
+        found.extend(
+            lines
+                .iter()
+                .map(|line| format!("{}:{line}", file.display())),
+        );
+    }
+    assert!(found.is_empty(), "one of `{BANNED_WORDS}` is in {found:#?}");
+}
+
+#[test]
+fn imports_are_found_in_groups_inline_paths_and_super_chains() {
+    let imports = |name, code| Vec::from_iter(Source::new(name, code).imported_modules());
+    assert_eq!(
+        imports("a.rs", "use crate::{a::X, b::{self, Y}, c as d,};"),
+        ["b", "c"]
+    );
+    assert_eq!(
+        imports("a.rs", "pub(crate) fn f() { crate::b::g::<crate::c::X>() }"),
+        ["b", "c"]
+    );
+    assert_eq!(imports("a/mod.rs", "use super::b;"), ["b"]);
+    assert_eq!(
+        imports("a/x.rs", "use super::y; use super::{super::b};"),
+        ["b"]
+    );
+    assert_eq!(
+        imports("a.rs", "mod tests { use super::*; } use super::b;"),
+        ["b"]
+    );
+    let quoted = r##"f('"', "crate::b \" crate::c", r#"" crate::d"#); // crate::e
+        fn g<'a>(_: &'a crate::f::X) {}"##;
+    assert_eq!(imports("a.rs", quoted), ["f"]);
+}
+
+#[test]
+fn upward_sideways_and_unlisted_modules_are_violations() {
+    let violations = layer_violations(&[
+        Source::new("shard/mod.rs", "use crate::{broker, peer};"),
+        Source::new("backup/mod.rs", "use crate::{cluster, coordinator};"),
+        Source::new("novel.rs", ""),
+    ]);
+    let expected = [
+        "shard/mod.rs imports broker",
+        "backup/mod.rs imports cluster",
+        "novel.rs is in no layer",
+    ];
+    assert_eq!(violations, expected);
+}
+
+#[test]
+fn impl_blocks_are_attributed_to_the_right_type() {
+    let sources = [
+        Source::new("a/x.rs", "struct T<A>(A); impl<A: Fn() -> u8> T<A> {}"),
+        Source::new("a/y.rs", "use super::T as U; impl From<u8> for U<u8> {}"),
+        Source::new("b.rs", "enum T {} impl T {}"),
+        Source::new("b/tests.rs", "use super::*; impl T {}"),
+        Source::new("c.rs", "impl crate::a::x::T<u8> {} fn f(_: impl T) {}"),
+        Source::new("d.rs", "use other::T; impl Local for T {}"),
+    ];
+    let files = impl_files(&sources);
+    let files_of = |file| Vec::from_iter(files[&(file, "T".to_owned())].clone());
+    assert_eq!(files_of("a/x.rs"), ["a/x.rs", "a/y.rs", "c.rs"]);
+    assert_eq!(files_of("b.rs"), ["b.rs", "b/tests.rs"]);
+}
+
+#[test]
+fn banned_words_match_whole_words_in_any_case() {
+    assert_eq!(
+        lines_with_banned_words("theirs, indoors\nNobody's\nthe door."),
+        [2, 3]
+    );
+}
+
+#[test]
 fn dependencies_are_those_of_the_build_and_not_of_the_tests() {
     let manifest = "[dependencies]\nbytes.workspace = true\nraft = { version = \"1\" }\n\n\
                     [dev-dependencies]\nproptest = \"1\"\n\n[dependencies.slog]\nversion = \"2\"\n";
@@ -136,6 +290,61 @@ fn a_sentence_has_words_and_an_end() {
     ));
     assert!(!opens_with_a_sentence("use x;\n"));
     assert!(!opens_with_a_sentence("//! frame\n"));
+}
+
+/// The modules of the server's library.
+fn server_sources() -> Vec<Source> {
+    let root = workspace_dir().join("chronik-server/src");
+    let source = |path: &PathBuf| {
+        let name = path.strip_prefix(&root).expect("a file below the root");
+        Source::new(&name.to_string_lossy(), &read(path))
+    };
+    let mut sources: Vec<Source> = sources_below(&root).iter().map(source).collect();
+    sources.retain(|source| !matches!(source.name(), "lib.rs" | "main.rs"));
+    sources
+}
+
+fn layer_violations(sources: &[Source]) -> Vec<String> {
+    let layer_of = |module: &str| {
+        SERVER_LAYERS
+            .iter()
+            .position(|layer| layer.contains(&module))
+    };
+    let mut violations = Vec::new();
+    for source in sources {
+        let (name, module) = (source.name(), source.top_module());
+        let Some(layer) = layer_of(module) else {
+            violations.push(format!("{name} is in no layer"));
+            continue;
+        };
+        for imported in source.imported_modules() {
+            let is_listed = SAME_LAYER_IMPORTS.contains(&(module, imported.as_str()));
+            if !layer_of(&imported)
+                .is_some_and(|other| other < layer || (other == layer && is_listed))
+            {
+                violations.push(format!("{name} imports {imported}"));
+            }
+        }
+    }
+    violations
+}
+
+/// Returns line numbers, from 1.
+fn lines_with_banned_words(text: &str) -> Vec<usize> {
+    let banned: Vec<&str> = BANNED_WORDS.split(' ').collect();
+    let is_banned = |word: &str| {
+        banned
+            .iter()
+            .any(|banned| banned.eq_ignore_ascii_case(word))
+    };
+    let lines = (1..).zip(text.lines());
+    lines
+        .filter(|(_, line)| {
+            line.split(|character| !is_identifier_char(character))
+                .any(is_banned)
+        })
+        .map(|(number, _)| number)
+        .collect()
 }
 
 fn assert_clean(what: &str, sources: &[PathBuf], forbidden: &[&str]) {
