@@ -180,7 +180,7 @@ fn exit_code(error: &ServerError) -> u8 {
         | ServerError::IdInUse(_) => USAGE_ERROR,
         ServerError::DataDir(DataDirError::InUse { .. }) => FAILED,
         ServerError::DataDir(_) | ServerError::Start(_) => STORAGE_FAILED,
-        ServerError::Listen { .. } | ServerError::System(_) | ServerError::Ended => FAILED,
+        ServerError::Listen { .. } | ServerError::System(_) | ServerError::TaskExited => FAILED,
     }
 }
 

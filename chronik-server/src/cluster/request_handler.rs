@@ -13,7 +13,6 @@ use crate::broker::Broker;
 use crate::peer::{GroupMessage, Inbox, Liveness};
 use crate::rpc::{BootstrapState, Reply, Request};
 use crate::shard::{NodeUpdate, ShardRouter};
-use crate::telemetry::metrics::Metrics;
 
 /// Handles an encoded admin request that another node forwarded. The admin API is in a higher layer, so `node`
 /// supplies this.
@@ -28,7 +27,6 @@ pub(crate) struct PeerRequestHandler {
     services: OnceLock<Services>,
     /// Liveness changes not yet delivered to the shard, because it did not exist yet or its queue was full.
     undelivered: Mutex<BTreeMap<NodeId, Liveness>>,
-    metrics: Arc<Metrics>,
 }
 
 struct Services {
@@ -41,14 +39,12 @@ impl PeerRequestHandler {
     pub(crate) fn new(
         bootstrap_state: watch::Receiver<BootstrapState>,
         peers_hash: u64,
-        metrics: Arc<Metrics>,
     ) -> PeerRequestHandler {
         PeerRequestHandler {
             bootstrap_state,
             peers_hash,
             services: OnceLock::new(),
             undelivered: Mutex::default(),
-            metrics,
         }
     }
 

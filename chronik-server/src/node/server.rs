@@ -318,8 +318,7 @@ impl PeerContext {
         let (peers, transport) = peer::new(options);
         peers.set_members(configured_members(config));
         let hash = bootstrap::peers_hash(config);
-        let request_handler =
-            PeerRequestHandler::new(bootstrap_state.subscribe(), hash, metrics.clone());
+        let request_handler = PeerRequestHandler::new(bootstrap_state.subscribe(), hash);
         let peer_context = PeerContext {
             boot,
             peers,

@@ -17,9 +17,9 @@ use crate::rpc::{CleanLog, LeaderAndIsr};
 pub(crate) enum NodeUpdate {
     LeaderAndIsr(Vec<LeaderAndIsr>),
     /// The clean offsets of the sender's compacted logs.
-    Clean(Vec<CleanLog>),
+    CleanOffsets(Vec<CleanLog>),
     /// Whether the sender is ineligible to lead: its disk is full, or it is shutting down.
-    Full(bool),
+    LeaderIneligible(bool),
     /// All groups whose replica on the sender is damaged.
     Damaged(Vec<GroupUid>),
 }
