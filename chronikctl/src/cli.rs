@@ -1,16 +1,15 @@
-//! The command line definition: subcommands, flags and their help, and nothing else.
+//! The top-level subcommands with their help, and the dispatch to their implementations.
 
-use std::fmt;
-use std::time::Duration;
+use clap::{CommandFactory, Parser, Subcommand};
 
-use clap::{Args, Parser, Subcommand};
-
+use crate::args::Global;
 use crate::commands::{
-    api, bundle, check, cluster, completions, config, consume, context, doctor, events, explain,
-    group, health, help_json, journal, leaders, man, node, partition, produce, raft, rebalance,
-    schema, snapshot, status, topic, version, wait,
+    Said, api, bundle, check, cluster, completions, config, consume, context, doctor, events,
+    explain, group, health, help_json, journal, leaders, man, node, partition, produce, raft,
+    rebalance, schema, snapshot, status, topic, version, wait,
 };
-use crate::output::{Colour, Format};
+use crate::exit::Failure;
+use crate::session::Session;
 use crate::tui;
 
 /// Inspects and manages a Chronik cluster from the command line.
@@ -40,97 +39,6 @@ Start here:
   chronikctl cluster up          three nodes on this machine
   chronikctl status              what is there, and how it does
   chronikctl raft status         groups that have a problem";
-
-/// Flags that every command takes.
-#[derive(Debug, Args)]
-#[command(next_help_heading = "Everywhere")]
-pub(crate) struct Global {
-    /// Named cluster to connect to
-    #[arg(short = 'c', long, global = true, value_name = "NAME")]
-    pub(crate) context: Option<String>,
-    /// Admin addresses, instead of the context's
-    #[arg(long, global = true, value_name = "HOST:PORT,..")]
-    pub(crate) admin: Option<String>,
-    /// Kafka addresses, instead of the context's
-    #[arg(short = 's', long, global = true, value_name = "HOST:PORT,..")]
-    pub(crate) server: Option<String>,
-    /// Output format
-    #[arg(
-        short,
-        long,
-        global = true,
-        value_name = "FORM",
-        hide_possible_values = true,
-        help = "Form of the answer: table, wide, json, jsonl, yaml or tsv"
-    )]
-    pub(crate) output: Option<Format>,
-    /// Table columns to show, in this order
-    #[arg(long, global = true, value_name = "NAME,..", value_delimiter = ',')]
-    pub(crate) columns: Vec<String>,
-    /// Omit the header line of tables
-    #[arg(long, global = true)]
-    pub(crate) no_headers: bool,
-    /// When to use colours
-    #[arg(
-        long,
-        global = true,
-        value_name = "WHEN",
-        default_value = "auto",
-        hide_default_value = true,
-        hide_possible_values = true,
-        help = "When to use colours: auto, always or never"
-    )]
-    pub(crate) color: Colour,
-    /// Timeout for each request
-    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration)]
-    pub(crate) timeout: Duration,
-    /// Timeout for establishing each connection
-    #[arg(long, global = true, value_name = "TIME", default_value = "2s", value_parser = duration)]
-    pub(crate) connect_timeout: Duration,
-    /// Repeat the command periodically
-    #[arg(short, long, global = true, value_name = "TIME", num_args = 0..=1, require_equals = true,
-          default_missing_value = "1s", value_parser = pause,
-          help = "Ask again and again; -w=5s for another pause than a second")]
-    pub(crate) watch: Option<Duration>,
-    /// With -w: append lines instead of redrawing the screen
-    #[arg(long, global = true)]
-    pub(crate) plain: bool,
-}
-
-/// Confirmation flags of commands that change something.
-#[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Consent")]
-pub(crate) struct Consent {
-    /// Show what would be done without doing it
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    pub(crate) yes: bool,
-    /// The context's name, to confirm a change to a protected context in scripts
-    #[arg(long, value_name = "CONTEXT")]
-    pub(crate) confirm: Option<String>,
-    /// How to treat a failed check
-    #[arg(
-        long,
-        value_name = "HOW",
-        default_value = "strict",
-        hide_possible_values = true,
-        help = "What a check that fails means: strict refuses, warn goes on"
-    )]
-    pub(crate) checks: Checks,
-    /// Proceed even if a Raft group would lose its quorum or its last replica
-    #[arg(long)]
-    pub(crate) force_unsafe: bool,
-}
-
-/// How to treat a failed check.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Checks {
-    #[default]
-    Strict,
-    Warn,
-}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -245,95 +153,74 @@ pub(crate) enum Command {
     Version(version::Args),
 }
 
-/// Bytes per second; `None` means unlimited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rate(pub(crate) Option<u64>);
-
-impl fmt::Display for Rate {
-    /// Formats the rate in command line syntax.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            None => f.write_str("none"),
-            Some(bytes) if bytes % (1 << 20) == 0 => write!(f, "{}MiB/s", bytes >> 20),
-            Some(bytes) if bytes % (1 << 10) == 0 => write!(f, "{}KiB/s", bytes >> 10),
-            Some(bytes) => write!(f, "{bytes}B/s"),
+/// Runs the parsed command.
+pub(crate) async fn run(session: &Session, command: &Command) -> Result<Said, Failure> {
+    match command {
+        Command::Status(args) => status::run(session, args).await.map(Said::from),
+        Command::Health(args) => health::run(session, args).await.map(Said::from),
+        Command::Check(args) => check::run(session, args).await,
+        Command::Wait(wait) => wait::run(session, wait).await.map(Said::from),
+        Command::Explain(explain) => explain::run(session, explain).await.map(Said::from),
+        Command::Config(config) => config::run(session, config).await.map(Said::from),
+        Command::Raft(raft) => raft::run(session, raft).await.map(Said::from),
+        Command::Node(node) => node::run(session, node).await.map(Said::from),
+        Command::Leaders(leaders) => leaders::run(session, leaders).await.map(Said::from),
+        Command::Partition(partition) => {
+            let listed = partition::run(session, partition).await;
+            listed.map(Said::from)
         }
+        Command::Rebalance(rebalance) => {
+            let moved = rebalance::run(session, rebalance).await;
+            moved.map(Said::from)
+        }
+        Command::Events(args) => events::run(session, args).await.map(Said::Printed),
+        Command::Tui(args) => tui::run(session, args).await.map(Said::Printed),
+        Command::Snapshot(snapshot) => snapshot::run(session, snapshot).await.map(Said::from),
+        Command::Topic(topic) => topic::run(session, topic).await.map(Said::from),
+        Command::Group(group) => group::run(session, group).await.map(Said::from),
+        Command::Produce(args) => produce::run(session, args).await,
+        Command::Consume(args) => consume::run(session, args).await.map(Said::Printed),
+        Command::Cluster(cluster) => cluster::run(session, cluster).await,
+        Command::Context(context) => context::run(session, context).await.map(Said::from),
+        Command::Api(args) => api::run(session, args).await.map(Said::Printed),
+        Command::Schema(args) => schema::run(args).map(Said::Printed),
+        Command::HelpJson(_) => Ok(help_json::run(&Cli::command())),
+        Command::Completions(args) => Ok(completions::run(args)),
+        Command::Doctor(args) => doctor::run(session, args).await.map(Said::from),
+        Command::Bundle(bundle) => bundle::run(session, bundle).await.map(Said::from),
+        Command::Journal(args) => Ok(journal::run(session, args).into()),
+        Command::Man(args) => man::run(args, Cli::command()).map(Said::Printed),
+        Command::Version(args) => version::run(session, args).await.map(Said::from),
     }
 }
 
-/// `50MiB/s`, `800KiB/s`, `1GB/s`, `none`.
-pub(crate) fn rate(text: &str) -> Result<Rate, String> {
-    if text == "none" {
-        return Ok(Rate(None));
-    }
-    let expected = || format!("{text:?} is no rate; try 50MiB/s, 800KiB/s or none");
-    let amount = text.strip_suffix("/s").unwrap_or(text);
-    let unit = amount.find(|character: char| !character.is_ascii_digit());
-    let (number, unit) = amount.split_at(unit.unwrap_or(amount.len()));
-    let number: u64 = number.parse().map_err(|_| expected())?;
-    let unit = match unit {
-        "B" => 1,
-        "KB" | "kB" => 1000,
-        "MB" => 1_000_000,
-        "GB" => 1_000_000_000,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        "GiB" => 1 << 30,
-        _ => return Err(expected()),
-    };
-    let bytes = number.checked_mul(unit).ok_or_else(expected)?;
-    Ok(Rate(Some(bytes)))
-}
-
-/// Parses a non-zero interval: zero would send requests without a pause.
-fn pause(text: &str) -> Result<Duration, String> {
-    match duration(text)? {
-        Duration::ZERO => Err("a pause takes some time; try 1s".to_owned()),
-        pause => Ok(pause),
-    }
-}
-
-/// `200ms`, `5s`, `2m`, `1h`, `1d`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let unit = text.find(|character: char| !character.is_ascii_digit());
-    let (number, unit) = text.split_at(unit.unwrap_or(text.len()));
-    let expected = || format!("{text:?} is no time; try 200ms, 5s, 2m, 1h or 1d");
-    let number: u64 = number.parse().map_err(|_| expected())?;
-    let ms = match unit {
-        "ms" => 1,
-        "s" => 1000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(expected()),
-    };
-    let ms = number.checked_mul(ms).ok_or_else(expected)?;
-    Ok(Duration::from_millis(ms))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rates_have_a_number_and_a_unit() {
-        assert_eq!(rate("50MiB/s"), Ok(Rate(Some(50 << 20))));
-        assert_eq!(rate("800kB"), Ok(Rate(Some(800_000))));
-        assert_eq!(rate("none"), Ok(Rate(None)));
-        for text in ["50MiB/s", "800KiB/s", "1001B/s", "none"] {
-            assert_eq!(rate(text).unwrap().to_string(), text);
-        }
-        for wrong in [
-            "",
-            "50",
-            "MiB/s",
-            "5.5MiB/s",
-            "1TiB/s",
-            "99999999999GiB/s",
-            "-1MiB/s",
-        ] {
-            let refused = rate(wrong).unwrap_err();
-            assert!(refused.contains("is no rate; try"), "{refused}");
-        }
+/// Whether a command is read-only and can therefore be repeated.
+pub(crate) fn is_read(command: &Command) -> bool {
+    match command {
+        Command::Status(_) | Command::Health(_) | Command::Check(_) => true,
+        Command::Explain(_) | Command::Doctor(_) => true,
+        Command::Config(config) => !matches!(config, config::Config::Set(_)),
+        Command::Raft(raft) => matches!(raft, raft::Raft::Status(_) | raft::Raft::History(_)),
+        Command::Node(node) => matches!(
+            node,
+            node::Node::List(_) | node::Node::Describe(_) | node::Node::RestartCheck(_)
+        ),
+        Command::Snapshot(snapshot) => snapshot::is_read(snapshot),
+        Command::Topic(topic) => matches!(topic, topic::Topic::List(_) | topic::Topic::Describe(_)),
+        Command::Group(group) => matches!(
+            group,
+            group::Group::List(_) | group::Group::Describe(_) | group::Group::Lag(_)
+        ),
+        Command::Leaders(leaders) => matches!(leaders, leaders::Leaders::Show),
+        Command::Rebalance(rebalance) => matches!(
+            rebalance,
+            rebalance::Rebalance::Plan(_)
+                | rebalance::Rebalance::Status(_)
+                | rebalance::Rebalance::Verify(_)
+                | rebalance::Rebalance::Diff(_)
+        ),
+        Command::Partition(partition) => !matches!(partition, partition::Partition::Move(_)),
+        Command::Cluster(cluster) => matches!(cluster, cluster::Cluster::Status(_)),
+        _ => false,
     }
 }

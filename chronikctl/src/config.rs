@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use chronik_admin::client::Bounds;
 
-use crate::cli::Global;
+use crate::args::Global;
 use crate::context::{Context, ContextFile, Kind, Sources};
 use crate::exit::Failure;
 use crate::output::{Colour, Format, Paint, Printer, note};

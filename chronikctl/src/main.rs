@@ -1,5 +1,6 @@
 //! Parses the command line, runs the command, prints the result and maps it to an exit code.
 
+mod args;
 mod cli;
 mod clock;
 mod commands;
@@ -61,7 +62,7 @@ fn run(cli: &Cli, environment: &Environment) -> Result<Verdict, Failure> {
         if let Some(every) = session.settings.watch {
             return watch::run(&session, &cli.command, every).await;
         }
-        match commands::run(&session, &cli.command).await? {
+        match cli::run(&session, &cli.command).await? {
             Said::Answer(answer) => {
                 // The process is about to exit, so dropping a large result would only waste time.
                 let answer = Box::leak(answer);

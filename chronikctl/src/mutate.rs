@@ -6,7 +6,7 @@ use chronik_admin::Code;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cli::{Checks, Consent};
+use crate::args::{Checks, Consent};
 use crate::exit::Failure;
 use crate::journal;
 use crate::output::{self, Answer, Tone, note};

@@ -18,7 +18,7 @@ fn the_command_line_is_sound() {
 
 #[test]
 fn every_command_has_a_row_an_example_and_a_sentence() {
-    let document = help_json::document();
+    let document = help_json::document(&Cli::command());
     let commands = document["commands"].as_array().unwrap();
     let listed: BTreeSet<&str> = commands
         .iter()
@@ -47,7 +47,7 @@ fn every_command_has_a_row_an_example_and_a_sentence() {
 #[test]
 fn every_example_is_understood() {
     use clap::Parser;
-    let document = help_json::document();
+    let document = help_json::document(&Cli::command());
     for command in document["commands"].as_array().unwrap() {
         for example in command["examples"].as_array().unwrap() {
             let example = example.as_str().unwrap();
@@ -61,7 +61,7 @@ fn every_example_is_understood() {
 
 #[test]
 fn what_changes_something_can_be_tried_without_changing_it() {
-    let document = help_json::document();
+    let document = help_json::document(&Cli::command());
     for command in document["commands"].as_array().unwrap() {
         // Changes that affect only this machine run immediately, unless a node depends on them or data is lost.
         let is_local = command["needs"] == "nothing"

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::cli::Command;
-use crate::commands::{self, Said};
+use crate::cli::{self, Command};
+use crate::commands::Said;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Format, Printer, Tone, note, print};
 use crate::session::Session;
@@ -20,7 +20,7 @@ pub(crate) async fn run(
     command: &Command,
     every: Duration,
 ) -> Result<Verdict, Failure> {
-    if !commands::is_read(command) {
+    if !cli::is_read(command) {
         return Err(Failure::usage(
             "--watch repeats questions, and this is none",
         ));
@@ -36,7 +36,7 @@ pub(crate) async fn run(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let text = match commands::run(session, command).await {
+        let text = match cli::run(session, command).await {
             Ok(Said::Answer(answer)) => printer.render(&answer)?,
             Ok(Said::Printed(verdict)) => return Ok(verdict),
             Err(failure) if failure.error.retryable => told(printer, &failure, is_screen),

@@ -6,7 +6,7 @@ use chronik_admin::{Impact, Method};
 use serde_json::{Map, Value};
 
 use super::node;
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
 use crate::output::{Answer, print_bytes};

@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cli::duration;
+use crate::args::duration;
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Format, Printer, ReaderGone, Tone, note, print};

@@ -6,7 +6,7 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{Health, HealthRequest};
 
 use super::wait;
-use crate::cli::duration;
+use crate::args::duration;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Answer, Cell, Column, Table, Tone, plural};
 use crate::session::Session;

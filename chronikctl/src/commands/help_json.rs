@@ -1,11 +1,9 @@
 //! `chronikctl help-json`: lists every command with its flags, impact and output kind, for programs and tests.
 
-use clap::CommandFactory;
 use serde_json::{Value, json};
 
 use super::Said;
 use super::catalog::COMMANDS;
-use crate::cli::Cli;
 use crate::config::VARIABLES;
 use crate::exit::{EXITS, Verdict};
 use crate::output::print;
@@ -13,17 +11,16 @@ use crate::output::print;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {}
 
-pub(crate) fn run() -> Said {
+pub(crate) fn run(root: &clap::Command) -> Said {
     // A reader that closes the pipe early is not an error.
-    _ = print(&format!("{:#}\n", document()));
+    _ = print(&format!("{:#}\n", document(root)));
     Said::Printed(Verdict::Yes)
 }
 
 /// The whole command line as one object.
-pub(crate) fn document() -> Value {
-    let root = Cli::command();
+pub(crate) fn document(root: &clap::Command) -> Value {
     let mut commands = Vec::new();
-    collect(&root, "", &mut commands);
+    collect(root, "", &mut commands);
     let exits = EXITS
         .iter()
         .map(|(code, meaning)| json!({ "code": code, "meaning": meaning }));
@@ -33,7 +30,7 @@ pub(crate) fn document() -> Value {
     json!({
         "program": "chronikctl",
         "version": env!("CARGO_PKG_VERSION"),
-        "flags": flags(&root),
+        "flags": flags(root),
         "commands": commands,
         "exit_codes": exits.collect::<Vec<_>>(),
         "environment": variables.collect::<Vec<_>>(),

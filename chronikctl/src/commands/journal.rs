@@ -6,7 +6,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cli::duration;
+use crate::args::duration;
 use crate::clock;
 use crate::output::{Answer, Cell, Column, Rows, Table, Tone, note};
 use crate::session::Session;

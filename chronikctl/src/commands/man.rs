@@ -3,10 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use clap::CommandFactory;
 use clap_mangen::Man;
 
-use crate::cli::Cli;
 use crate::exit::{Failure, Verdict};
 use crate::output::note;
 
@@ -16,7 +14,7 @@ pub(crate) struct Args {
     directory: PathBuf,
 }
 
-pub(crate) fn run(args: &Args) -> Result<Verdict, Failure> {
+pub(crate) fn run(args: &Args, mut root: clap::Command) -> Result<Verdict, Failure> {
     let failed = |error: std::io::Error| {
         Failure::usage(format!(
             "cannot write to {}: {error}",
@@ -24,7 +22,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Failure> {
         ))
     };
     fs::create_dir_all(&args.directory).map_err(failed)?;
-    let mut root = Cli::command();
+
     // This propagates global flags to subcommands.
     root.build();
     let pages = write(&root, "chronikctl", &args.directory).map_err(failed)?;

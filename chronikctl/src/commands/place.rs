@@ -42,7 +42,7 @@ impl Place {
             ("end", _) => Ok(Place::End),
             (_, Ok(offset)) if offset >= 0 => Ok(Place::Offset(offset)),
             _ => {
-                let ms = clock::ms_of(text).and_then(|ms| i64::try_from(ms).ok());
+                let ms = clock::parse_rfc3339(text).and_then(|ms| i64::try_from(ms).ok());
                 ms.map(Place::Time).ok_or_else(expected)
             }
         }

@@ -18,7 +18,7 @@ use super::topic::{find, leaders};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{self, Kafka, check, is_retriable, topic_name};
-use crate::output::{Answer, Cell, Column, Progress, QUIET, Rows, Table, Tone, plural};
+use crate::output::{Answer, Cell, Column, PROGRESS_DELAY, Progress, Rows, Table, Tone, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -93,7 +93,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Said, Failure>
     // Do not interleave a progress count with lines that the user is typing.
     let is_typed = args.file.is_none() && io::stdin().is_terminal();
     let begun = Instant::now();
-    let mut progress = Progress::new(io::stderr().is_terminal());
+    let mut progress = Progress::new();
     let mut kafka = session.own_kafka().await?;
     let mut produced = Produced {
         topic: args.topic.clone(),
@@ -109,7 +109,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Said, Failure>
                     base_offset,
                     records,
                 });
-                if !is_typed && begun.elapsed() >= QUIET {
+                if !is_typed && begun.elapsed() >= PROGRESS_DELAY {
                     progress.show(&acknowledged(&produced));
                 }
             }

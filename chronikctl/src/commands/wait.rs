@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::raft::status;
 use super::{health, rebalance};
-use crate::cli::duration;
+use crate::args::duration;
 use crate::exit::{Failure, Verdict};
 use crate::output::Answer;
 use crate::session::Session;

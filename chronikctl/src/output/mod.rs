@@ -5,7 +5,6 @@ mod confirm;
 mod progress;
 mod style;
 mod table;
-mod tally;
 mod words;
 mod yaml;
 
@@ -19,10 +18,9 @@ use crate::clock;
 use crate::exit::{Failure, Verdict};
 
 pub(crate) use confirm::ask;
-pub(crate) use progress::{Progress, QUIET, Steps};
+pub(crate) use progress::{PROGRESS_DELAY, Progress, STALLED_AFTER, Steps, stalled};
 pub(crate) use style::{Paint, Tone};
 pub(crate) use table::{Cell, Column, Table};
-pub(crate) use tally::{STALLED_AFTER, Tally, stalled};
 pub(crate) use words::{bytes, duration_ms, plural};
 
 /// The output format.

@@ -1,114 +1,146 @@
 //! Shows progress on standard error: one updating line on a terminal, and an occasional line otherwise.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::interval;
 
-use super::{Tally, note};
+use super::{duration_ms, note, plural};
 
+/// A progress line, which is cleared when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Progress {
-    is_terminal: bool,
-    shown: Option<(Instant, String)>,
+    bar: ProgressBar,
+    /// When the count last changed.
+    advanced_at: Instant,
+    /// The last line printed without a terminal, where `indicatif` draws nothing.
+    logged: Option<(Instant, String)>,
 }
 
 /// Tracks a multi-step task: how many steps are done, and which are pending.
 #[derive(Debug, Default)]
 pub(crate) struct Steps {
-    done: RefCell<u64>,
-    awaited: RefCell<BTreeSet<String>>,
+    done: Cell<u64>,
+    pending: RefCell<BTreeSet<String>>,
 }
 
 /// Progress is shown only for work that takes longer than this.
-pub(crate) const QUIET: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+pub(crate) const PROGRESS_DELAY: Duration = Duration::from_secs(2);
+/// Time without progress after which work counts as stalled.
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum interval between lines when not on a terminal.
-const LINE_EVERY: Duration = Duration::from_secs(5);
-/// Moves the cursor to the start of the line and erases the line.
-const AGAIN: &str = "\r\x1b[K";
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Progress {
-    pub(crate) fn new(is_terminal: bool) -> Progress {
+    pub(crate) fn new() -> Progress {
+        let style = ProgressStyle::with_template("{msg}").expect("the template is valid");
         Progress {
-            is_terminal,
-            shown: None,
+            bar: ProgressBar::no_length().with_style(style),
+            advanced_at: Instant::now(),
+            logged: None,
         }
     }
 
     pub(crate) fn show(&mut self, line: &str) {
-        let is_same = self.shown.as_ref().is_some_and(|(_, shown)| shown == line);
-        if is_same {
-            return;
-        }
-        if self.is_terminal {
-            // A closed standard error cannot be reported anywhere.
-            _ = write!(io::stderr(), "{AGAIN}{line}");
-        } else if let Some((at, _)) = &self.shown
-            && at.elapsed() < LINE_EVERY
-        {
-            return;
-        } else {
+        let is_due = |(at, last): &(Instant, String)| at.elapsed() >= LOG_INTERVAL && last != line;
+        if !self.bar.is_hidden() {
+            if self.bar.is_finished() {
+                self.bar.reset();
+            }
+            self.bar.set_message(line.to_owned());
+        } else if self.logged.as_ref().is_none_or(is_due) {
             note(line);
+            self.logged = Some((Instant::now(), line.to_owned()));
         }
-        self.shown = Some((Instant::now(), line.to_owned()));
+    }
+
+    /// Shows counted work with its rate and remaining time, or with the cause of a stall.
+    pub(crate) fn show_count(&mut self, done: u64, total: u64, noun: &str, cause: Option<&str>) {
+        if done != self.bar.position() {
+            self.advanced_at = Instant::now();
+        }
+        self.bar.set_length(total);
+        self.bar.set_position(done);
+        if self.bar.elapsed() >= PROGRESS_DELAY {
+            let count = format!("{done} of {}", plural(total, noun));
+            self.show(&(count + &self.outlook(self.advanced_at.elapsed(), cause)));
+        }
+    }
+
+    fn outlook(&self, idle: Duration, cause: Option<&str>) -> String {
+        let (rate, left) = (self.bar.per_sec(), self.bar.eta().as_secs());
+        match (idle >= STALLED_AFTER, self.bar.position()) {
+            (true, _) => stalled(idle, cause),
+            (false, 0) => String::new(),
+            (false, _) => format!(", {rate:.1}/s, about {left}s left"),
+        }
     }
 
     /// Clears the progress line so that further output starts on its own line.
     pub(crate) fn end(&mut self) {
-        if self.is_terminal && self.shown.take().is_some() {
-            _ = write!(io::stderr(), "{AGAIN}");
-        }
+        self.bar.finish_and_clear();
     }
 }
 
 impl Steps {
     /// Runs one step.
     pub(crate) async fn step<T>(&self, name: &str, work: impl Future<Output = T>) -> T {
-        self.awaited.borrow_mut().insert(name.to_owned());
+        self.pending.borrow_mut().insert(name.to_owned());
         let outcome = work.await;
-        self.awaited.borrow_mut().remove(name);
-        *self.done.borrow_mut() += 1;
+        self.pending.borrow_mut().remove(name);
+        self.done.set(self.done.get() + 1);
         outcome
     }
 
     /// Runs all steps, and shows progress if they take a while.
-    pub(crate) async fn watched<T>(
-        &self,
-        noun: &'static str,
-        total: usize,
-        work: impl Future<Output = T>,
-    ) -> T {
-        let begun = Instant::now();
-        let mut progress = Progress::new(io::stderr().is_terminal());
-        let mut tally = Tally::new(noun);
-        let mut looks = interval(LOOK_EVERY);
+    pub(crate) async fn with_progress<T>(&self, total: usize, work: impl Future<Output = T>) -> T {
+        let mut progress = Progress::new();
+        let mut ticks = interval(REFRESH_INTERVAL);
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
                 biased;
                 outcome = &mut work => return outcome,
-                _ = looks.tick() => {
-                    tally.note(begun.elapsed(), *self.done.borrow(), total as u64);
-                    if begun.elapsed() >= QUIET {
-                        progress.show(&tally.line(|| self.cause()));
-                    }
+                _ = ticks.tick() => {
+                    let cause = self.pending.borrow().first().map(|name| format!("waiting for {name}"));
+                    progress.show_count(self.done.get(), total as u64, "request", cause.as_deref());
                 }
             }
         }
     }
-
-    fn cause(&self) -> Option<String> {
-        let awaited = self.awaited.borrow();
-        awaited.first().map(|name| format!("{name} is awaited"))
-    }
 }
 
-/// Also clears the line on an interruption.
-impl Drop for Progress {
-    fn drop(&mut self) {
-        self.end();
+/// Returns the suffix for the progress line of stalled work.
+pub(crate) fn stalled(idle: Duration, cause: Option<&str>) -> String {
+    let ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
+    format!(
+        ", STALLED for {}: {}",
+        duration_ms(ms),
+        cause.unwrap_or("cause unknown")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counted_work_shows_its_rate_or_the_cause_of_a_stall() {
+        let cause = Some("node 2 is unreachable");
+        let mut progress = Progress::new();
+        progress.show_count(0, 10, "request", cause);
+        assert_eq!(progress.outlook(Duration::ZERO, cause), "");
+        progress.show_count(2, 10, "request", cause);
+        assert!(progress.outlook(Duration::ZERO, cause).ends_with("s left"));
+        let expected = ", STALLED for 10.0s: node 2 is unreachable";
+        assert_eq!(progress.outlook(STALLED_AFTER, cause), expected);
+        assert!(
+            progress
+                .outlook(STALLED_AFTER, None)
+                .ends_with("cause unknown")
+        );
     }
 }

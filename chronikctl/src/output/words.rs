@@ -1,16 +1,16 @@
 //! Human-readable formatting of numbers. Machine-readable output keeps the plain numbers.
 
-/// `1.4 GiB`, `12 KiB`, `7 B`.
+use bytesize::ByteSize;
+
+/// `1.4 GiB`, `120 KiB`, `7 B`.
 pub(crate) fn bytes(bytes: u64) -> String {
-    let mut value = bytes as f64;
-    for unit in ["B", "KiB", "MiB", "GiB", "TiB"] {
-        if value < 1024.0 || unit == "TiB" {
-            let digits = usize::from(unit != "B" && value < 100.0);
-            return format!("{value:.digits$} {unit}");
-        }
-        value /= 1024.0;
+    let size = ByteSize(bytes).display().iec();
+    let text = size.to_string();
+    // Three significant digits are enough, and keep table columns narrow.
+    match text.find('.') {
+        Some(3..) => format!("{size:.0}"),
+        _ => text,
     }
-    unreachable!("the last unit takes everything")
 }
 
 /// `12ms`, `3.4s`, `5m10s`, `2h03m`, `4d01h`.

@@ -8,7 +8,7 @@ use super::keys::{Wish, wish};
 use super::overlay::Overlay;
 use super::screens::Screen;
 use super::state::{Effect, Scope, State};
-use crate::cli::{Rate, rate};
+use crate::args::{Rate, rate};
 use crate::commands::raft;
 use crate::output::Tone;
 

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::action::Action;
 use super::data::{Data, GroupRow, News, PositionRow};
 use super::state::Event;
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::clock;
 use crate::commands::group::{describe, list};
 use crate::commands::snapshot::{self, WaitOptions};

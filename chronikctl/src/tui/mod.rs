@@ -31,7 +31,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::LocalSet;
 use tokio::time::{interval, sleep_until};
 
-use crate::cli::duration;
+use crate::args::duration;
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::session::Session;

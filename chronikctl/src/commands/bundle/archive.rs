@@ -1,111 +1,64 @@
-//! Gzipped tar archives in POSIX ustar format, written atomically and read with a size limit.
+//! Gzipped tar archives, written atomically and read with a size limit.
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::Path;
 
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use tar::{Archive, Builder, Header};
 
 use crate::clock;
 
-const BLOCK: usize = 512;
-const NAME: std::ops::Range<usize> = 0..100;
-const SIZE: std::ops::Range<usize> = 124..136;
-const SUM: std::ops::Range<usize> = 148..156;
-const MAGIC: std::ops::Range<usize> = 257..262;
+const BLOCK_BYTES: usize = 512;
 /// An archive that decompresses to more than this is not a bundle.
-const MAX_UNFOLDED_BYTES: u64 = 512 << 20;
+const MAX_DECOMPRESSED_BYTES: u64 = 512 << 20;
 
 /// Writes under a temporary name, and renames the file once everything is on disk.
 pub(super) fn write(path: &Path, contents: &[(String, Vec<u8>)]) -> io::Result<u64> {
     let part = path.with_extension("part");
-    let mut out = GzEncoder::new(File::create(&part)?, Compression::default());
+    let mut builder = Builder::new(GzEncoder::new(File::create(&part)?, Compression::default()));
     for (name, content) in contents {
-        out.write_all(&header(name, content.len()))?;
-        out.write_all(content)?;
-        out.write_all(&vec![0; padding(content.len())])?;
+        let mut header = Header::new_ustar();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o644);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(clock::wall_ms() / 1000);
+        builder.append_data(&mut header, name, content.as_slice())?;
     }
-    // Two empty blocks mark the end of the archive.
-    out.write_all(&[0; 2 * BLOCK])?;
-    let file = out.finish()?;
+    let file = builder.into_inner()?.finish()?;
     file.sync_all()?;
     std::fs::rename(&part, path)?;
     Ok(file.metadata()?.len())
 }
 
-/// Returns every file of an archive, by name.
+/// Returns the regular files of an archive, by name. Nothing is extracted to disk.
 pub(super) fn read(path: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
-    let mut unfolded = Vec::new();
-    let folded = GzDecoder::new(File::open(path)?);
-    folded.take(MAX_UNFOLDED_BYTES).read_to_end(&mut unfolded)?;
-    files(&unfolded)
+    read_tar(GzDecoder::new(File::open(path)?), MAX_DECOMPRESSED_BYTES)
 }
 
-fn files(mut archive: &[u8]) -> io::Result<BTreeMap<String, Vec<u8>>> {
-    let broken = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why.to_owned());
+fn read_tar(tar: impl Read, max_bytes: u64) -> io::Result<BTreeMap<String, Vec<u8>>> {
+    let mut archive = Archive::new(tar.take(max_bytes));
     let mut files = BTreeMap::new();
-    loop {
-        let (header, rest) = archive
-            .split_at_checked(BLOCK)
-            .ok_or_else(|| broken("it ends in the middle"))?;
-        if header.iter().all(|byte| *byte == 0) {
-            return Ok(files);
+    // Raw entries are not expanded, so a sparse file cannot grow beyond the limit.
+    for entry in archive.entries()?.raw(true) {
+        let mut entry = entry?;
+        if entry.header().entry_type().is_file() {
+            let mut content = Vec::new();
+            entry.read_to_end(&mut content)?;
+            files.insert(
+                String::from_utf8_lossy(&entry.path_bytes()).into_owned(),
+                content,
+            );
         }
-        let is_sound = &header[MAGIC] == b"ustar" && number(&header[SUM]) == Some(sum(header));
-        if !is_sound {
-            return Err(broken("it is no tape archive"));
-        }
-        let len = number(&header[SIZE]).ok_or_else(|| broken("a file has no length"))?;
-        let (content, rest) = rest
-            .split_at_checked(len)
-            .ok_or_else(|| broken("it ends in the middle"))?;
-        let name = String::from_utf8_lossy(&header[NAME]);
-        files.insert(name.trim_end_matches('\0').to_owned(), content.to_vec());
-        archive = rest
-            .get(padding(len)..)
-            .ok_or_else(|| broken("it ends in the middle"))?;
     }
-}
-
-/// Builds the header block that precedes a file.
-fn header(name: &str, len: usize) -> [u8; BLOCK] {
-    let mut block = [0; BLOCK];
-    let mut field = |at: usize, text: &[u8]| block[at..at + text.len()].copy_from_slice(text);
-    field(NAME.start, name.as_bytes());
-    field(100, b"0000644\0");
-    field(108, b"0000000\0");
-    field(116, b"0000000\0");
-    field(SIZE.start, format!("{len:011o}\0").as_bytes());
-    let seconds = clock::wall_ms() / 1000;
-    field(136, format!("{seconds:011o}\0").as_bytes());
-    field(156, b"0");
-    field(MAGIC.start, b"ustar\x0000");
-    let sum = format!("{:06o}\0 ", sum(&block));
-    block[SUM].copy_from_slice(sum.as_bytes());
-    block
-}
-
-/// Computes the header checksum, counting the checksum field itself as spaces.
-fn sum(header: &[u8]) -> usize {
-    let bytes = header.iter().enumerate();
-    let counted = bytes.map(|(place, byte)| match SUM.contains(&place) {
-        true => usize::from(b' '),
-        false => usize::from(*byte),
-    });
-    counted.sum()
-}
-
-fn number(field: &[u8]) -> Option<usize> {
-    let text = std::str::from_utf8(field).ok()?;
-    let digits = text.trim_matches(['\0', ' ']);
-    usize::from_str_radix(digits, 8).ok()
-}
-
-fn padding(len: usize) -> usize {
-    len.next_multiple_of(BLOCK) - len
+    // `tar` stops at the first of the two empty end blocks, but also at the end of the input.
+    let end = archive.into_inner().read_exact(&mut [0; BLOCK_BYTES]);
+    end.map_err(|_| io::Error::other("the archive is truncated or too large"))?;
+    Ok(files)
 }
 
 #[cfg(test)]
@@ -113,25 +66,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_what_is_broken_is_refused() {
+    fn round_trips_and_rejects_truncated_corrupt_and_oversized_archives() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("bundle.tar.gz");
         let contents = [
             ("manifest.json".to_owned(), b"{}".to_vec()),
-            ("node-1/metrics.txt".to_owned(), vec![b'x'; 3 * BLOCK]),
+            ("node-1/metrics.txt".to_owned(), vec![b'x'; 3 * BLOCK_BYTES]),
             ("empty".to_owned(), Vec::new()),
         ];
         write(&path, &contents).unwrap();
-        assert_eq!(read(&path).unwrap(), contents.clone().into_iter().collect());
-        let mut unfolded = Vec::new();
-        let folded = GzDecoder::new(File::open(&path).unwrap());
-        folded.take(u64::MAX).read_to_end(&mut unfolded).unwrap();
-        for cut in [0, BLOCK, BLOCK + 1, 2 * BLOCK + 7] {
-            assert!(files(&unfolded[..cut]).is_err(), "{cut}");
+        assert_eq!(read(&path).unwrap(), contents.into_iter().collect());
+
+        let mut tar = Vec::new();
+        GzDecoder::new(File::open(&path).unwrap())
+            .read_to_end(&mut tar)
+            .unwrap();
+        for cut in 0..tar.len() {
+            assert!(read_tar(&tar[..cut], u64::MAX).is_err(), "{cut}");
+            assert!(read_tar(&tar[..], cut as u64).is_err(), "{cut}");
         }
-        unfolded[3] ^= 1;
-        assert!(files(&unfolded).is_err());
+        tar[3] ^= 1;
+        assert!(read_tar(&tar[..], u64::MAX).is_err());
         std::fs::write(&path, "no archive").unwrap();
         assert!(read(&path).is_err());
+    }
+
+    #[test]
+    fn sizes_declared_in_headers_allocate_nothing() {
+        let read_entry = |kind, size| {
+            let mut header = Header::new_gnu();
+            header.set_entry_type(kind);
+            header.set_size(size);
+            let gnu = header.as_gnu_mut().unwrap();
+            gnu.set_real_size(1 << 50);
+            gnu.sparse[0].set_offset(1 << 50);
+            gnu.sparse[0].set_length(0);
+            let mut builder = Builder::new(Vec::new());
+            builder
+                .append_data(&mut header, "huge", io::empty())
+                .unwrap();
+            read_tar(&builder.into_inner().unwrap()[..], u64::MAX)
+        };
+        assert!(read_entry(tar::EntryType::GNUSparse, 0).unwrap().is_empty());
+        assert!(read_entry(tar::EntryType::Regular, 1 << 50).is_err());
+        assert!(read_entry(tar::EntryType::GNULongName, 1 << 50).is_err());
     }
 }

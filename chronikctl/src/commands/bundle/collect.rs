@@ -103,7 +103,7 @@ pub(crate) async fn collect(
         let look = status::look_directly(session, &client, &view);
         (files, steps.step("a look from here", look).await)
     };
-    let (files, warnings) = steps.watched("answer", count, ask).await;
+    let (files, warnings) = steps.with_progress(count, ask).await;
     Ok(Collected {
         view,
         files,

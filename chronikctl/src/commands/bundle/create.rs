@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::collect::{self, WITHHELD};
 use super::{Collected, archive};
-use crate::cli::duration;
+use crate::args::duration;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Answer, Cell, Column, Rows, Table, Tone, bytes};
 use crate::session::Session;

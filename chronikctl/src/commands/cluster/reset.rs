@@ -5,7 +5,7 @@ use std::fs;
 use chronik_admin::Code;
 
 use super::local::{self, Place};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::config;
 use crate::context::Context;
 use crate::exit::Failure;

@@ -12,7 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::local::{self, LocalCluster, LocalNode, Place};
-use crate::cli::duration;
+use crate::args::duration;
 use crate::config;
 use crate::context::Context;
 use crate::exit::Failure;

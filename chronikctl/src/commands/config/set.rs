@@ -3,7 +3,7 @@
 use chronik_admin::Code;
 
 use super::{Of, Whose};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::commands::node::log_level;
 use crate::commands::topic::alter::{self, Wanted};
 use crate::commands::topic::setting;

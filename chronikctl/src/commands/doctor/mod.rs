@@ -12,7 +12,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cli::duration;
+use crate::args::duration;
 use crate::commands::bundle;
 use crate::commands::explain::Cause;
 use crate::exit::{Failure, Verdict};

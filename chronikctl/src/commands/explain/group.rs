@@ -16,7 +16,7 @@ pub(crate) struct Args {
     /// The consumer group
     group: String,
     /// Time between the two samples
-    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = crate::cli::duration)]
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = crate::args::duration)]
     between: Duration,
 }
 

@@ -4,7 +4,7 @@ use kafka_protocol::messages::{DeleteGroupsRequest, GroupId};
 
 use super::describe::{committed, coordinator, describe};
 use super::list;
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::commands::topic::{Item, items};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, refusal, text};

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::describe::Position;
 use super::{GroupDescription, describe, list};
-use crate::cli::duration;
+use crate::args::duration;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Answer, Cell, Column, Rows, Table, Tone, duration_ms, note};
 use crate::session::Session;

@@ -8,7 +8,7 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
 
 use super::describe::{committed, coordinator, describe};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::commands::place::Place;
 use crate::commands::topic::{Item, Offsets, items};
 use crate::exit::Failure;

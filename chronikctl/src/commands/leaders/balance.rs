@@ -6,7 +6,7 @@ use std::time::Duration;
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::{ElectLeadersRequest, MetadataResponse};
 
-use crate::cli::{Consent, duration};
+use crate::args::{Consent, duration};
 use crate::commands::topic::{Item, items};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};

@@ -4,7 +4,7 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{ClusterView, Expect, NodeRemoved, RaftStatus, RemoveNodeRequest};
 
 use super::list;
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::commands::raft::status;
 use crate::commands::rebalance::{fetch, known};
 use crate::exit::{Failure, Verdict};

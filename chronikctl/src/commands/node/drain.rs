@@ -3,7 +3,7 @@
 
 use chronik_admin::v1::{DrainMark, ReassignmentProgress};
 
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::commands::rebalance::carry::{self, Order};
 use crate::commands::rebalance::{Speed, WaitOptions, fetch, status};
 use crate::exit::{Failure, Verdict};

@@ -5,7 +5,7 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, LogLevel, SetLogLevelRequest};
 
 use super::list;
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
 use crate::output::{Answer, Tone};

@@ -9,7 +9,7 @@ mod restart_check;
 
 use clap::Subcommand;
 
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::exit::Failure;
 use crate::output::Answer;
 use crate::session::Session;

@@ -1,6 +1,5 @@
 //! `chronikctl partition move`: reassigns one partition and waits for completion.
 
-use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use chronik_admin::v1::Operation;
@@ -12,7 +11,7 @@ use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, BrokerId};
 use tokio::time::sleep;
 
 use super::moves;
-use crate::cli::{Consent, duration};
+use crate::args::{Consent, duration};
 use crate::commands::rebalance::{self, WaitOptions, carry};
 use crate::commands::topic::{Item, find, items};
 use crate::exit::Failure;
@@ -90,7 +89,7 @@ async fn act(
     let name = format!("{topic}/{number}");
     order(kafka, topic, *number, &args.to).await?;
     let deadline = Instant::now() + args.within;
-    let mut progress = Progress::new(io::stderr().is_terminal());
+    let mut progress = Progress::new();
     let mut has_operations = true;
     let error = loop {
         let left = deadline.saturating_duration_since(Instant::now());

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::status;
-use crate::cli::{Consent, duration};
+use crate::args::{Consent, duration};
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
 use crate::output::{Answer, Cell, Column, Table, Tone, duration_ms};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chronik_admin::client::Client;
 use chronik_admin::v1::{LeaderChanged, RaftHistory, RaftHistoryRequest};
 
-use crate::cli::duration;
+use crate::args::duration;
 use crate::clock;
 use crate::exit::Failure;
 use crate::output::{Answer, Cell, Column, Rows, Table, Tone, Warning, duration_ms, note};

@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::{leader, status};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::commands::rebalance::{WaitOptions, carry, listed};
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};

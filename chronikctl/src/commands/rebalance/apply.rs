@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::carry::{self, Order};
 use super::{Speed, WaitOptions, file};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::exit::Failure;
 use crate::output::Answer;
 use crate::session::Session;

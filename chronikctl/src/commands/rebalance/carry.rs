@@ -1,6 +1,5 @@
 //! Executes a placement plan: the reassignments are submitted once and then only monitored.
 
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
@@ -14,7 +13,7 @@ use super::pace::Pace;
 use super::plan::{listed, summary};
 use super::throttle::in_words;
 use super::{WaitOptions, fetch, known, status, told};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::commands::node;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
@@ -178,7 +177,7 @@ pub(crate) async fn watch(
 ) -> Result<Answer, Failure> {
     let begun = Instant::now();
     let id = first.operation_id;
-    let mut progress = Progress::new(std::io::stderr().is_terminal());
+    let mut progress = Progress::new();
     let mut pace = Pace::default();
     let mut newest = first;
     loop {

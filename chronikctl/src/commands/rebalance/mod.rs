@@ -20,7 +20,7 @@ use std::time::Duration;
 use chronik_admin::v1::{Expect, Limit, OperationRequest};
 use clap::Subcommand;
 
-use crate::cli::{Consent, Rate, duration, rate};
+use crate::args::{Consent, Rate, duration, rate};
 use crate::exit::Failure;
 use crate::mutate::Plan;
 use crate::output::Answer;

@@ -128,7 +128,7 @@ impl Pace {
             let cause = causes
                 .map(|one| format!("{}: {}", one.group, one.waiting_for))
                 .next();
-            line.push_str(&stalled(silence, cause));
+            line.push_str(&stalled(silence, cause.as_deref()));
         }
         line
     }

@@ -4,7 +4,7 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{Operation, OperationRequest};
 
 use super::{carry, known, order_about, status};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::commands::node;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};

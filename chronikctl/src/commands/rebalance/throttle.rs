@@ -4,7 +4,7 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, Limit, Throttle, ThrottleRequest};
 
 use super::{known, status};
-use crate::cli::{Consent, Rate, rate};
+use crate::args::{Consent, Rate, rate};
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
 use crate::output::{Answer, Tone, bytes};

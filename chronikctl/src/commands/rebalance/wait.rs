@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{WaitOptions, carry};
-use crate::cli::duration;
+use crate::args::duration;
 use crate::exit::Failure;
 use crate::output::Answer;
 use crate::session::Session;

@@ -1,7 +1,6 @@
 //! `chronikctl snapshot create`, and `raft snapshot` for one Raft group: start snapshots and wait until all are
 //! complete.
 
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use chronik_admin::client::Client;
@@ -9,11 +8,11 @@ use chronik_admin::v1::{Expect, SnapshotCreateRequest, SnapshotFile, SnapshotLis
 use tokio::time::sleep;
 
 use super::list;
-use crate::cli::{Consent, duration};
+use crate::args::{Consent, duration};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Progress, QUIET, Tally, Tone, bytes, plural};
+use crate::output::{Answer, Progress, Tone, bytes, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -141,15 +140,12 @@ async fn watch(
     within: Duration,
 ) -> Result<SnapshotList, Failure> {
     let begun = Instant::now();
-    let mut progress = Progress::new(std::io::stderr().is_terminal());
-    let mut tally = Tally::new("group");
+    let mut progress = Progress::new();
+
     let mut cause = None;
     while is_under_way(&newest) && begun.elapsed() < within {
         let (done, total) = groups(&newest);
-        tally.note(begun.elapsed(), done, total);
-        if begun.elapsed() >= QUIET {
-            progress.show(&tally.line(|| cause.clone()));
-        }
+        progress.show_count(done, total, "Raft group", cause.as_deref());
         sleep(LOOK_EVERY).await;
         cause = match list::ask(session, None).await {
             Ok((_, now)) => {

@@ -5,7 +5,7 @@ use chronik_admin::v1::{Expect, SnapshotDeleteRequest, SnapshotDeleted};
 
 use super::list;
 use super::name::{self, Kept, Name};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
 use crate::output::{Answer, Tone, bytes};

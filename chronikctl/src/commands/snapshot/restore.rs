@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use chronik_admin::v1::Restoration;
 
 use super::server;
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
 use crate::output::{Answer, Tone, bytes};

@@ -4,7 +4,7 @@ use kafka_protocol::messages::CreatePartitionsRequest;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 
 use super::{describe, items, verified};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, topic_name};
 use crate::mutate::{self, Plan};

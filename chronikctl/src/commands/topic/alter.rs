@@ -7,7 +7,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 
 use super::setting;
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::commands::config::{Of, of_topic, of_topic_at, told};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, outcome, text};

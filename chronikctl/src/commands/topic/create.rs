@@ -4,7 +4,7 @@ use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 
 use super::{Outcomes, begin, items, setting, verified};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, text, topic_name};
 use crate::mutate;

@@ -7,7 +7,7 @@ use regex_lite::Regex;
 
 use super::describe::{self, EARLIEST, LATEST};
 use super::{Outcomes, begin, items, name_of, verified};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, topic_name};
 use crate::mutate::{self, Plan};

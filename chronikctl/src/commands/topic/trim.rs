@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{Offsets, begin, edges, find, leaders, outcome, worst};
-use crate::cli::Consent;
+use crate::args::Consent;
 use crate::commands::place::{Found, Place};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, check, topic_name};

@@ -18,7 +18,7 @@ use super::replay::Steer;
 use super::screens::Screen;
 use super::snapshot;
 use super::state::{Effect, Event, State};
-use crate::cli::Rate;
+use crate::args::Rate;
 use crate::output::Tone;
 use fixture::{NOW_MS, copied, data, frame, press, text, with};
 
@@ -244,7 +244,7 @@ fn moves_are_throttled_paused_and_brought_back_on_the_way_of_the_command() {
     assert!(text(&state).contains("5MiB_"), "{}", text(&state));
     // The input is invalid at first.
     assert_eq!(press(&mut state, "/h\n"), []);
-    assert!(text(&state).contains("is no rate; try 50MiB/s"));
+    assert!(text(&state).contains("is not a rate; try 50MiB/s"));
     let backspace = KeyEvent::new(KeyCode::Backspace, KeyModifiers::NONE);
     state.update(Event::Key(backspace));
     let rate = Rate(Some(5 << 20));

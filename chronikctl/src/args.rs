@@ -1,0 +1,181 @@
+//! Flags and value parsers that several commands share.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use clap::Args;
+
+use crate::output::{Colour, Format};
+
+/// Flags that every command takes.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Everywhere")]
+pub(crate) struct Global {
+    /// Named cluster to connect to
+    #[arg(short = 'c', long, global = true, value_name = "NAME")]
+    pub(crate) context: Option<String>,
+    /// Admin addresses, instead of the context's
+    #[arg(long, global = true, value_name = "HOST:PORT,..")]
+    pub(crate) admin: Option<String>,
+    /// Kafka addresses, instead of the context's
+    #[arg(short = 's', long, global = true, value_name = "HOST:PORT,..")]
+    pub(crate) server: Option<String>,
+    /// Output format
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_name = "FORM",
+        hide_possible_values = true,
+        help = "Form of the answer: table, wide, json, jsonl, yaml or tsv"
+    )]
+    pub(crate) output: Option<Format>,
+    /// Table columns to show, in this order
+    #[arg(long, global = true, value_name = "NAME,..", value_delimiter = ',')]
+    pub(crate) columns: Vec<String>,
+    /// Omit the header line of tables
+    #[arg(long, global = true)]
+    pub(crate) no_headers: bool,
+    /// When to use colours
+    #[arg(
+        long,
+        global = true,
+        value_name = "WHEN",
+        default_value = "auto",
+        hide_default_value = true,
+        hide_possible_values = true,
+        help = "When to use colours: auto, always or never"
+    )]
+    pub(crate) color: Colour,
+    /// Timeout for each request
+    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration)]
+    pub(crate) timeout: Duration,
+    /// Timeout for establishing each connection
+    #[arg(long, global = true, value_name = "TIME", default_value = "2s", value_parser = duration)]
+    pub(crate) connect_timeout: Duration,
+    /// Repeat the command periodically
+    #[arg(short, long, global = true, value_name = "TIME", num_args = 0..=1, require_equals = true,
+          default_missing_value = "1s", value_parser = interval,
+          help = "Ask again and again; -w=5s for another pause than a second")]
+    pub(crate) watch: Option<Duration>,
+    /// With -w: append lines instead of redrawing the screen
+    #[arg(long, global = true)]
+    pub(crate) plain: bool,
+}
+
+/// Confirmation flags of commands that change something.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Consent")]
+pub(crate) struct Consent {
+    /// Show what would be done without doing it
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// The context's name, to confirm a change to a protected context in scripts
+    #[arg(long, value_name = "CONTEXT")]
+    pub(crate) confirm: Option<String>,
+    /// How to treat a failed check
+    #[arg(
+        long,
+        value_name = "HOW",
+        default_value = "strict",
+        hide_possible_values = true,
+        help = "What a check that fails means: strict refuses, warn goes on"
+    )]
+    pub(crate) checks: Checks,
+    /// Proceed even if a Raft group would lose its quorum or its last replica
+    #[arg(long)]
+    pub(crate) force_unsafe: bool,
+}
+
+/// How to treat a failed check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Checks {
+    #[default]
+    Strict,
+    Warn,
+}
+
+/// Bytes per second; `None` means unlimited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Rate(pub(crate) Option<u64>);
+
+impl fmt::Display for Rate {
+    /// Formats the rate in command line syntax.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            None => f.write_str("none"),
+            Some(bytes) if bytes % (1 << 20) == 0 => write!(f, "{}MiB/s", bytes >> 20),
+            Some(bytes) if bytes % (1 << 10) == 0 => write!(f, "{}KiB/s", bytes >> 10),
+            Some(bytes) => write!(f, "{bytes}B/s"),
+        }
+    }
+}
+
+/// `50MiB/s`, `800KiB/s`, `1GB/s`, `none`.
+pub(crate) fn rate(text: &str) -> Result<Rate, String> {
+    if text == "none" {
+        return Ok(Rate(None));
+    }
+    let size = text.strip_suffix("/s").unwrap_or(text);
+    match size.parse() {
+        // `bytesize` also reads `50` and `50Mb` (megabits) as bytes, and saturates on overflow.
+        Ok(ByteSize(bytes)) if size.ends_with('B') && bytes < u64::MAX => Ok(Rate(Some(bytes))),
+        _ => Err(format!(
+            "{text:?} is not a rate; try 50MiB/s, 800KiB/s or none"
+        )),
+    }
+}
+
+/// Parses a non-zero interval: zero would send requests without a pause.
+fn interval(text: &str) -> Result<Duration, String> {
+    match duration(text)? {
+        Duration::ZERO => Err("the interval must be greater than zero; try 1s".to_owned()),
+        interval => Ok(interval),
+    }
+}
+
+/// `200ms`, `5s`, `2m`, `1h30m`, `1d`.
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    match humantime::parse_duration(text) {
+        // A longer one could overflow a deadline.
+        Ok(duration) if u64::try_from(duration.as_millis()).is_ok() => Ok(duration),
+        _ => Err(format!(
+            "{text:?} is not a duration; try 200ms, 5s, 2m, 1h or 1d"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_have_a_number_and_a_unit() {
+        assert_eq!(rate("50MiB/s"), Ok(Rate(Some(50 << 20))));
+        assert_eq!(rate("1.5MiB/s"), Ok(Rate(Some(3 << 19))));
+        assert_eq!(rate("800kB"), Ok(Rate(Some(800_000))));
+        assert_eq!(rate("none"), Ok(Rate(None)));
+        for text in ["50MiB/s", "800KiB/s", "1001B/s", "none"] {
+            assert_eq!(rate(text).unwrap().to_string(), text);
+        }
+        for invalid in ["", "50", "MiB/s", "50Mb/s", "99999999999GiB/s", "-1MiB/s"] {
+            let error = rate(invalid).unwrap_err();
+            assert!(error.contains("is not a rate; try"), "{error}");
+        }
+    }
+
+    #[test]
+    fn durations_have_a_unit_and_fit_in_a_deadline() {
+        assert_eq!(duration("200ms"), Ok(Duration::from_millis(200)));
+        assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(duration("1d"), Ok(Duration::from_secs(86_400)));
+        for invalid in ["", "5", "soon", "-1s", "18446744073709551615s"] {
+            assert!(duration(invalid).is_err(), "{invalid}");
+        }
+        assert!(interval("0s").is_err());
+    }
+}
