@@ -10,7 +10,7 @@ use crate::output::{Colour, Format};
 
 /// Flags that every command takes.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Everywhere")]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
     /// Named cluster to connect to
     #[arg(short = 'c', long, global = true, value_name = "NAME")]
@@ -26,9 +26,9 @@ pub(crate) struct Global {
         short,
         long,
         global = true,
-        value_name = "FORM",
+        value_name = "FORMAT",
         hide_possible_values = true,
-        help = "Form of the answer: table, wide, json, jsonl, yaml or tsv"
+        help = "Output format: table, wide, json, jsonl, yaml or tsv"
     )]
     pub(crate) output: Option<Format>,
     /// Table columns to show, in this order
@@ -57,7 +57,7 @@ pub(crate) struct Global {
     /// Repeat the command periodically
     #[arg(short, long, global = true, value_name = "TIME", num_args = 0..=1, require_equals = true,
           default_missing_value = "1s", value_parser = interval,
-          help = "Ask again and again; -w=5s for another pause than a second")]
+          help = "Repeat the command every second, or at another interval with -w=5s")]
     pub(crate) watch: Option<Duration>,
     /// With -w: append lines instead of redrawing the screen
     #[arg(long, global = true)]
@@ -66,7 +66,7 @@ pub(crate) struct Global {
 
 /// Confirmation flags of commands that change something.
 #[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Consent")]
+#[command(next_help_heading = "Confirmation")]
 pub(crate) struct Consent {
     /// Show what would be done without doing it
     #[arg(long)]
@@ -80,10 +80,10 @@ pub(crate) struct Consent {
     /// How to treat a failed check
     #[arg(
         long,
-        value_name = "HOW",
+        value_name = "MODE",
         default_value = "strict",
         hide_possible_values = true,
-        help = "What a check that fails means: strict refuses, warn goes on"
+        help = "On a failed safety check: strict aborts, warn continues"
     )]
     pub(crate) checks: Checks,
     /// Proceed even if a Raft group would lose its quorum or its last replica

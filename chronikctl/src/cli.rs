@@ -25,20 +25,20 @@ pub(crate) struct Cli {
 }
 
 const EXITS: &str = "Exit codes:
-  0    done and, for a change, verified
-  1    failed, wholly or for any item
-  2    usage: flag, value, configuration, or not available in this context
-  3    could not ask: no connection, timeout, no leader
-  4    declined, or no terminal to ask on
-  10   the answer is no: unhealthy, not verified, waited in vain
-  11   refused by a check or by the context's protection
-  12   the state is not the one that was expected any more
+  0    success; changes are verified
+  1    failed, for all items or for some
+  2    invalid flag, value or configuration, or not available in this context
+  3    cluster unavailable: no connection, timeout, no leader
+  4    not confirmed: declined, or no terminal for the prompt
+  10   negative result: unhealthy, not verified, wait timed out
+  11   blocked by a safety check or by the context's protection
+  12   stale: the cluster no longer has the expected state
   130  interrupted
 
 Start here:
-  chronikctl cluster up          three nodes on this machine
-  chronikctl status              what is there, and how it does
-  chronikctl raft status         groups that have a problem";
+  chronikctl cluster up          start three nodes on this machine
+  chronikctl status              show nodes, leaders and health
+  chronikctl raft status         list Raft groups that have a problem";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -63,16 +63,16 @@ pub(crate) enum Command {
     /// Explains the state of a resource, with evidence from the nodes
     #[command(subcommand)]
     Explain(explain::Explain),
-    /// Raft groups: the metadata group and one for each partition
+    /// Inspects and manages Raft groups: one per partition, plus `meta` for the metadata log
     #[command(subcommand)]
     Raft(raft::Raft),
-    /// Partition leadership per node
+    /// Shows and balances partition leadership
     #[command(subcommand)]
     Leaders(leaders::Leaders),
-    /// Partitions of all topics
+    /// Lists, describes and reassigns partitions
     #[command(subcommand, alias = "partitions")]
     Partition(partition::Partition),
-    /// Replica reassignments: plans, and the operations that execute them
+    /// Plans and runs replica reassignments; a running plan is called an operation
     #[command(subcommand)]
     Rebalance(rebalance::Rebalance),
     /// Streams cluster events as they happen
@@ -80,40 +80,40 @@ pub(crate) enum Command {
         after_help = "Examples:\n  chronikctl events\n  chronikctl events --since 10m --kind LEADER_CHANGED,LEADER_LOST\n  chronikctl events -o jsonl --for 1m"
     )]
     Events(events::Args),
-    /// Members of the cluster
+    /// Lists, drains and decommissions nodes
     #[command(subcommand, alias = "nodes")]
     Node(node::Node),
-    /// Snapshots of node state, and restoring nodes from them
+    /// Manages snapshots of node state, and restores nodes from them
     #[command(subcommand, alias = "snapshots")]
     Snapshot(snapshot::Snapshot),
-    /// Topics
+    /// Manages topics
     #[command(subcommand, alias = "topics")]
     Topic(topic::Topic),
-    /// Node settings
+    /// Shows and changes the configuration of topics and nodes
     #[command(subcommand, alias = "configs")]
     Config(config::Config),
-    /// Consumer groups
+    /// Manages consumer groups
     #[command(subcommand, alias = "groups")]
     Group(group::Group),
-    /// Writes records, one for each line of the input
+    /// Produces one record per input line
     #[command(
         after_help = "Examples:\n  echo hello | chronikctl produce greetings\n  chronikctl produce orders -k customer-7 --file order.json -v"
     )]
     Produce(produce::Args),
-    /// Reads records
+    /// Consumes records and prints them
     #[command(
         after_help = "Examples:\n  chronikctl consume greetings\n  chronikctl consume orders -p 0 --from end -f\n  chronikctl consume orders -o jsonl | jq .value"
     )]
     Consume(consume::Args),
-    /// A live view of the cluster
+    /// Opens a live dashboard of the cluster
     #[command(
         after_help = "Examples:\n  chronikctl tui\n  chronikctl tui --view partitions --read-only\n  chronikctl tui --snapshot --size 120x40\n  chronikctl tui --replay night.jsonl --speed 10"
     )]
     Tui(tui::Args),
-    /// The cluster as a whole, and clusters on this machine
+    /// Starts and stops local clusters, and shows cluster status
     #[command(subcommand)]
     Cluster(cluster::Cluster),
-    /// Named clusters to connect to
+    /// Manages contexts: named clusters to connect to
     #[command(subcommand, alias = "contexts")]
     Context(context::Context),
     /// Calls a method of the admin API and prints the raw JSON response

@@ -18,7 +18,7 @@ pub(crate) const VARIABLES: &[(&str, &str)] = &[
     ("CHRONIKCTL_CONTEXT", "the context, as -c"),
     ("CHRONIKCTL_ADMIN", "admin addresses, as --admin"),
     ("CHRONIKCTL_SERVER", "Kafka addresses, as --server"),
-    ("CHRONIKCTL_OUTPUT", "the form of answers, as -o"),
+    ("CHRONIKCTL_OUTPUT", "the output format, as -o"),
     ("NO_COLOR", "set to anything: no colours"),
     (
         "CLICOLOR_FORCE",
@@ -163,7 +163,7 @@ pub(crate) fn format(typed: Option<Format>, environment: &Environment) -> Result
         return Ok(typed.unwrap_or_default());
     };
     clap::ValueEnum::from_str(name, true).map_err(|_| {
-        let message = format!("CHRONIKCTL_OUTPUT is {name:?}, which is no form of answers");
+        let message = format!("CHRONIKCTL_OUTPUT is {name:?}, which is not an output format");
         Failure::usage(message).hint("table, wide, json, jsonl, yaml or tsv")
     })
 }
@@ -180,10 +180,10 @@ fn context(
     let forgotten = exported.iter().find(|(_, value)| value.is_some());
     if let (Some(name), Some((variable, _))) = (&global.context, forgotten) {
         // Otherwise a forgotten export would send the command to a different cluster than the one on the command line.
-        return Err(Failure::usage(format!(
-            "both -c {name} and {variable} say which cluster is meant"
-        ))
-        .hint(format!("unset {variable}")));
+        return Err(
+            Failure::usage(format!("both -c {name} and {variable} select a cluster"))
+                .hint(format!("unset {variable}")),
+        );
     }
     let known = read_contexts(file)?;
     warn_of_unknown(&known, file);
@@ -289,18 +289,15 @@ pub(crate) fn read_contexts(file: &Path) -> Result<ContextFile, Failure> {
             )));
         }
     };
-    toml::from_str(&text).map_err(|error| {
-        Failure::usage(format!("{} cannot be understood: {error}", file.display()))
-    })
+    toml::from_str(&text)
+        .map_err(|error| Failure::usage(format!("cannot parse {}: {error}", file.display())))
 }
 
 /// Warns about keys that this version does not know.
 fn warn_of_unknown(known: &ContextFile, file: &Path) {
     for key in known.unknown_keys() {
         let file = file.display();
-        note(&format!(
-            "warning: {file} has a key {key} that is unknown here"
-        ));
+        note(&format!("warning: {file} has the unknown key {key}"));
     }
 }
 
@@ -314,7 +311,7 @@ fn project_context() -> Result<Option<String>, Failure> {
         if let Ok(text) = fs::read_to_string(&file) {
             // Ignoring the file would silently select another cluster.
             let unclear = |why: String| {
-                Failure::usage(format!("{} cannot be understood: {why}", file.display()))
+                Failure::usage(format!("cannot parse {}: {why}", file.display()))
                     .hint("context = \"NAME\"")
             };
             let table: toml::Table = text
@@ -323,7 +320,7 @@ fn project_context() -> Result<Option<String>, Failure> {
             return match table.get("context").map(toml::Value::as_str) {
                 None => Ok(None),
                 Some(Some(name)) => Ok(Some(name.to_owned())),
-                Some(None) => Err(unclear("`context` is no text".to_owned())),
+                Some(None) => Err(unclear("`context` is not a string".to_owned())),
             };
         }
         if directory.join(".git").exists() {

@@ -40,20 +40,23 @@ pub(crate) struct ErrorBody<'a> {
 
 /// Every exit code with its meaning, for help and for programs.
 pub(crate) const EXITS: &[(u8, &str)] = &[
-    (0, "done and, for a change, verified"),
-    (1, "failed, wholly or for any item"),
+    (0, "success; changes are verified"),
+    (1, "failed, for all items or for some"),
     (
         2,
-        "usage: flag, value, configuration, or not available in this context",
+        "invalid flag, value or configuration, or not available in this context",
     ),
-    (3, "could not ask: no connection, timeout, no leader"),
-    (4, "declined, or no terminal to ask on"),
+    (3, "cluster unavailable: no connection, timeout, no leader"),
+    (4, "not confirmed: declined, or no terminal for the prompt"),
     (
         10,
-        "the answer is no: unhealthy, not verified, waited in vain",
+        "negative result: unhealthy, not verified, wait timed out",
     ),
-    (11, "refused by a check or by the context's protection"),
-    (12, "the state is not the one that was expected any more"),
+    (
+        11,
+        "blocked by a safety check or by the context's protection",
+    ),
+    (12, "stale: the cluster no longer has the expected state"),
     (130, "interrupted"),
 ];
 

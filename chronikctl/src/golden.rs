@@ -63,8 +63,8 @@ fn a_status_with_a_dead_node() {
             reasons: vec![Reason {
                 code: "NODE_UNREACHABLE".to_owned(),
                 count: 1,
-                message: "node 3 does not answer".to_owned(),
-                hint: "look at the process and the log of node 3".to_owned(),
+                message: "node 3 is unreachable".to_owned(),
+                hint: "check the process and the log of node 3".to_owned(),
                 items: vec!["3".to_owned()],
             }],
             ..Health::default()
@@ -73,7 +73,7 @@ fn a_status_with_a_dead_node() {
     };
     let expected = "\
 cluster c-1
-UNHEALTHY   nodes 2/3   1 topic, 3 partitions   metadata led by node 2 in term 5   (asked node 1)
+UNHEALTHY   nodes 2/3   1 topic, 3 partitions   metadata led by node 2 in term 5   (via node 1)
 leaders 4/12/- (skew 8)   no replica lags
 
 NODE  STATE                  LEADERS  FOLLOWERS  LEADERLESS  DISK                    MEMORY    UPTIME  KAFKA
@@ -81,7 +81,7 @@ NODE  STATE                  LEADERS  FOLLOWERS  LEADERLESS  DISK               
    2  ready                       12          2           0  40 % used, 7.0 GiB free  20.0 MiB  1m05s   127.0.0.1:9093
    3  UNREACHABLE for 12.3s        -          -           -  -                       -         -       127.0.0.1:9094
 
-! NODE_UNREACHABLE  node 3 does not answer  ->  look at the process and the log of node 3
+! NODE_UNREACHABLE  node 3 is unreachable  ->  check the process and the log of node 3
 ";
     assert_eq!(squeezed(&printed(&status::told(&view))), squeezed(expected));
 }
@@ -156,9 +156,9 @@ fn groups_with_problems() {
         ..RaftStatus::default()
     };
     let expected = "\
-7/9 groups healthy   nodes 1/2   (asked node 1)
+7/9 Raft groups healthy   nodes 1/2   (via node 1)
 
-GROUP     NODE  ROLE         TERM  LEADER  COMMIT  LAST  LAG  BEHIND  SINCE  PROBLEMS
+RAFT GROUP  NODE  ROLE         TERM  LEADER  COMMIT  LAST  LAG  LAG TIME  SINCE  PROBLEMS
 orders/0     1  leader          4       1      90   100    0  -       1.5s   UNDER_REPLICATED LAGGING
 orders/0     2  follower        4       1      90   100   10  7.0s    1.5s   UNDER_REPLICATED LAGGING
 orders/0     3  UNREACHABLE     -       -       -     -    -  -       -      UNDER_REPLICATED LAGGING
@@ -222,10 +222,10 @@ fn operations_that_go_slowly_or_not_at_all() {
     };
     let expected = "\
 throttle: 1.0 MiB/s from each node   node 2 sends 1.0 MiB/s   node 3 sends 0 B/s
-operation 77: under way, 3/5 partitions, 50.0 MiB of 200 MiB copied at 1.0 MiB/s, 2m30s left
+operation 77: in progress, 3/5 partitions, 50.0 MiB of 200 MiB copied at 1.0 MiB/s, 2m30s left
 operation 81: PAUSED, 0/1 partition, 0 B of 100 MiB copied
 
-OPERATION  PARTITION  FROM   TO     COMING  COPIED            WAITS FOR
+OPERATION  PARTITION  FROM   TO     ADDING  COPIED            WAITING FOR
        77  orders/2   1,2,3  4,2,3  4       50.0 MiB/100 MiB  the throttle of node 2
        77  orders/5   1,2,3  4,2,3  4       0 B/100 MiB       -
        81  pay/0      1,2,3  4,2,3  4       0 B/100 MiB       operation 81 is paused
@@ -273,7 +273,7 @@ fn a_plan_held_against_the_cluster() {
     let expected = "\
 1/2 moves done, 1 pending, 0 differ
 
-PARTITION  STATE    FROM   TO     PRESENT  WHAT
+PARTITION  STATE    FROM   TO     CURRENT  DETAIL
 a/0        done     1,2,3  4,2,3  4,2,3    it is where the plan wants it
 a/1        pending  1,2,3  1,4,3  1,2,3    not begun
 ";
@@ -282,9 +282,9 @@ a/1        pending  1,2,3  1,4,3  1,2,3    not begun
     let diff = rebalance::diff::told(&plan, &found, Some(&plan));
     assert_eq!(diff.verdict, Verdict::No);
     let expected = "\
-the plan does not fit any more: 1 difference
+the plan is stale: 1 difference
 
-PARTITION  KIND   FROM   TO     PRESENT  WHAT
+PARTITION  KIND   FROM   TO     CURRENT  DETAIL
 a/0        moved  1,2,3  4,2,3  4,2,3    it is where the plan wants it
 ";
     assert_eq!(printed(&diff), expected);
@@ -298,19 +298,19 @@ a/0        moved  1,2,3  4,2,3  4,2,3    it is where the plan wants it
     };
     let same = rebalance::diff::told(&plan, &untouched, Some(&plan));
     assert_eq!(same.verdict, Verdict::Yes);
-    assert_eq!(printed(&same), "the plan fits, and would be made again\n");
+    assert_eq!(printed(&same), "the plan is applicable and up to date\n");
     let fresh = PlacementPlan {
         reassignments: vec![wanted("a/0", &[5, 2, 3]), wanted("a/2", &[1, 2, 4])],
         ..plan.clone()
     };
     let other = rebalance::diff::told(&plan, &untouched, Some(&fresh));
     let expected = "\
-the plan fits, but another one would be made now: 3 differences
+the plan is applicable, but a fresh plan would differ: 3 differences
 
-PARTITION  KIND       FROM   TO     PRESENT  WHAT
-a/0        elsewhere  1,2,3  4,2,3  1,2,3    a plan made now would move it to 5,2,3
-a/1        needless   1,2,3  1,4,3  1,2,3    a plan made now would leave it where it is
-a/2        missing                  1,2,3    a plan made now would move it to 1,2,4
+PARTITION  KIND         FROM   TO     CURRENT  DETAIL
+a/0        different    1,2,3  4,2,3  1,2,3    a fresh plan would reassign it to 5,2,3
+a/1        unnecessary  1,2,3  1,4,3  1,2,3    a fresh plan would not reassign it
+a/2        missing                    1,2,3    a fresh plan would reassign it to 1,2,4
 ";
     assert_eq!(printed(&other), expected);
 }
@@ -358,7 +358,7 @@ fn snapshots_of_a_node_that_is_silent_are_a_row() {
     };
     let told = snapshot::listed(&list, 62_000);
     let expected = "\
-SNAPSHOT STATE OF CAUSE AGE GROUPS INDEX TERM SIZE
+SNAPSHOT STATE SCOPE TRIGGER AGE RAFT GROUPS INDEX TERM SIZE
 1/1000 complete node operator 1m01s 10 77 4 2.0 KiB
 1/2000 creating 3/10 node operator 1m00s - - - -
 2/1500 complete orders/0 operator 1m00s 1 77 4 2.0 KiB

@@ -81,13 +81,10 @@ impl Plan {
     /// Returns the lines shown before the confirmation prompt.
     fn lines(&self) -> Vec<(Tone, String)> {
         let checks = self.checks.iter().map(|check| match check.passed {
-            true => (
-                Tone::Good,
-                format!("  ok       {}: {}", check.name, check.message),
-            ),
+            true => (Tone::Good, format!("  ok       {}", check.message)),
             false => (
                 Tone::Bad,
-                format!("  refused  {}: {}", check.name, check.message),
+                format!("  failed   {}: {}", check.name, check.message),
             ),
         });
         let changes = self.changes.iter();
@@ -141,15 +138,17 @@ fn weigh(failed: &Check, consent: &Consent) -> Result<(), Failure> {
         return Ok(());
     }
     let hint = match is_unsafe {
-        true => "wait until it is safe; --force-unsafe goes on regardless",
-        false => "mend it first; --checks warn leaves it to the cluster to refuse",
+        true => "wait until it is safe; --force-unsafe overrides this check",
+        false => {
+            "fix this first; --checks warn sends the request anyway, and the cluster may reject it"
+        }
     };
     Err(Failure::new(Code::Blocked, message).hint(hint))
 }
 
 fn interrupted(plan: &Plan) -> Failure {
     let message = format!(
-        "interrupted: what was ordered may still be done (request {})",
+        "interrupted: the change may still be applied (request {})",
         plan.request_id
     );
     Failure::interrupted(message).hint(plan.look_with.as_str())
@@ -189,10 +188,10 @@ fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Fail
     plan.lines().iter().for_each(|(_, line)| note(line));
     let (question, is_yes): (String, fn(&str, &str) -> bool) = match context.protect {
         true => (
-            format!("{name} is protected. Type its name to go on:"),
+            format!("{name} is protected. Type its name to continue:"),
             |answer, name| answer == name,
         ),
-        false => ("Go on? [y/N]".to_owned(), |answer, _| {
+        false => ("Continue? [y/N]".to_owned(), |answer, _| {
             matches!(answer, "y" | "Y" | "yes")
         }),
     };
@@ -202,7 +201,7 @@ fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Fail
                 true => format!("--confirm {name}"),
                 false => "--yes".to_owned(),
             };
-            let message = "nothing was changed: there is no terminal to ask on";
+            let message = "nothing was changed: there is no terminal for the confirmation prompt";
             let hint = format!("add {consent}, or --dry-run to see what would be done");
             Err(Failure::declined(message).hint(hint))
         }

@@ -54,7 +54,7 @@ impl Session {
             Some(pinned) if pinned != cluster_id && !cluster_id.is_empty() => {
                 let name = &context.name;
                 let message = format!(
-                    "context {name} is for cluster {pinned}, but cluster {cluster_id} answers"
+                    "context {name} is for cluster {pinned}, but its address belongs to cluster {cluster_id}"
                 );
                 Err(Failure::new(Code::WrongCluster, message)
                     .hint(format!("chronikctl context show {name}")))
@@ -105,7 +105,7 @@ impl Session {
 
 /// Combines the errors of all nodes into one failure.
 fn combine(mut refusals: Vec<AdminError>, addresses: &[String]) -> Failure {
-    let hint = "is it running? chronikctl cluster up starts one here; chronikctl context show says where this looks";
+    let hint = "check that the cluster is running and the addresses in chronikctl context show; chronikctl cluster up starts a local cluster";
     match refusals.len() {
         0 => Failure::usage("the context has no admin address").hint("chronikctl context show"),
         1 => {
@@ -127,7 +127,10 @@ fn combine(mut refusals: Vec<AdminError>, addresses: &[String]) -> Failure {
                 .map(|error| error.message.as_str())
                 .collect();
             let count = addresses.len();
-            let message = format!("none of {count} nodes answered: {}", said.join("; "));
+            let message = format!(
+                "the request failed on all {count} nodes: {}",
+                said.join("; ")
+            );
             Failure::new(code, message).hint(hint)
         }
     }

@@ -176,7 +176,7 @@ mod tests {
             (expected, "chronikctl --help")
         );
         let (message, hint) = told("chronikctl raft step-down");
-        let expected = "the following required arguments were not provided: --group <G>";
+        let expected = "the following required arguments were not provided: --group <RAFT_GROUP>";
         let help = "chronikctl raft step-down --help";
         assert_eq!((message.as_str(), hint.as_str()), (expected, help));
         assert_eq!(told("chronikctl raft").0, "a command is missing");

@@ -87,7 +87,7 @@ pub(crate) fn what_is_missing(
     let mut known = topic.partitions.iter();
     let leaderless = known.find(|partition| partition.leader_id.0 < 0);
     if topic.error_code != 0 {
-        return Some("it is not there yet".to_owned());
+        return Some("the topic does not exist yet".to_owned());
     }
     if !is_all {
         return Some(format!("it has {}", plural(present as u64, "partition")));
@@ -122,7 +122,7 @@ mod tests {
         let unknown = topic(&[]).with_error_code(3);
         assert_eq!(
             what_is_missing(&unknown, None).unwrap(),
-            "it is not there yet"
+            "the topic does not exist yet"
         );
     }
 }

@@ -22,12 +22,12 @@ pub(crate) async fn run(
 ) -> Result<Verdict, Failure> {
     if !cli::is_read(command) {
         return Err(Failure::usage(
-            "--watch repeats questions, and this is none",
+            "--watch works only with read-only commands that print one result",
         ));
     }
     let printer = &session.settings.printer;
     if matches!(printer.format, Format::Json | Format::Yaml) {
-        let message = "--watch has no end, and -o json and yaml are one object";
+        let message = "--watch prints a stream, which -o json and -o yaml cannot represent";
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
     let is_plain = session.settings.plain;
@@ -59,9 +59,9 @@ fn frame(text: &str) -> String {
 
 fn told(printer: &Printer, failure: &Failure, is_screen: bool) -> String {
     if is_screen {
-        let line = format!("no answer: {}", failure.error.message);
+        let line = format!("no response: {}", failure.error.message);
         return format!("{}\n", printer.paint.paint(Tone::Bad, &line));
     }
-    note(&format!("no answer: {}", failure.error.message));
+    note(&format!("no response: {}", failure.error.message));
     String::new()
 }

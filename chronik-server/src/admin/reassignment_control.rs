@@ -233,7 +233,7 @@ fn ways_back(catalog: &Catalog, id: u64) -> Result<Vec<ReassignmentProgress>, Ad
             let message =
                 format!("PREVIOUS_REPLICAS_UNKNOWN: it is not known where {group} was before");
             return Err(AdminError::new(Code::Blocked, message)
-                .hint(format!("chronikctl partition move {group} --to NODES")));
+                .hint(format!("chronikctl partition reassign {group} --to NODES")));
         }
         let mut gone = to.iter().filter(|node| !catalog.nodes.contains_key(*node));
         if let Some(node) = gone.next().filter(|_| !partition.is_moving()) {

@@ -39,7 +39,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     };
     let fields = args.fields.iter().map(|field| {
         let pair = field.split_once('=');
-        pair.ok_or_else(|| Failure::usage(format!("{field:?} is no NAME=VALUE")))
+        pair.ok_or_else(|| Failure::usage(format!("{field:?} is not in the form NAME=VALUE")))
     });
     let fields: Vec<(&str, &str)> = fields.collect::<Result<_, _>>()?;
     if args.verb == Verb::Get {
@@ -67,7 +67,7 @@ async fn change(
     let mut plan = Plan::new(session, &view.cluster_id, format!("post {path}"));
     plan.change(match method {
         Some(method) => method.summary.to_owned(),
-        None => "this tool does not know what it changes".to_owned(),
+        None => "unknown route: its effect cannot be shown".to_owned(),
     });
     plan.changes.extend(args.fields.iter().cloned());
     let takes = |field: &str| {

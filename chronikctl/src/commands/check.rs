@@ -19,13 +19,13 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// What to check
+    /// The metric to check
     what: What,
     /// Warning threshold, inclusive; by default any non-zero value, for disk 80, groups 1000, clock 500
-    #[arg(long, value_name = "FIGURE")]
+    #[arg(long, value_name = "VALUE")]
     warn: Option<u64>,
     /// Critical threshold, inclusive; by default any non-zero value, for disk 90, lag and groups 10000, clock 1000
-    #[arg(long, value_name = "FIGURE")]
+    #[arg(long, value_name = "VALUE")]
     crit: Option<u64>,
     /// Monitoring system to format the output for
     #[arg(
@@ -34,7 +34,7 @@ pub(crate) struct Args {
         value_name = "SYSTEM",
         default_value = "nagios",
         hide_possible_values = true,
-        help = "For which system: nagios (a line), prometheus (for its text collector) or json"
+        help = "Output format: nagios, prometheus (for the textfile collector) or json"
     )]
     format: Monitor,
 }
@@ -170,7 +170,7 @@ async fn look(session: &Session, args: &Args) -> (String, Check) {
     };
     let message = match &heard.silent[..] {
         [] => heard.message,
-        silent => format!("{}; node {} says nothing", heard.message, listed(silent)),
+        silent => format!("{}; no data from node {}", heard.message, listed(silent)),
     };
     let check = Check {
         what: args.what,
@@ -259,9 +259,12 @@ async fn about_consumers(session: &Session) -> Result<Heard, Failure> {
     let (figure, message) = match lags.groups.iter().max_by_key(|group| group.lag) {
         Some(worst) if worst.lag > 0 => (
             worst.lag,
-            format!("group {} lacks {} records", worst.group, worst.lag),
+            format!(
+                "consumer group {} lags by {} records",
+                worst.group, worst.lag
+            ),
         ),
-        _ => (0, "no consumer group lacks anything".to_owned()),
+        _ => (0, "no consumer group has lag".to_owned()),
     };
     Ok(Heard {
         cluster_id: lags.cluster_id,
@@ -287,16 +290,16 @@ pub(crate) fn apart(clocks: &Clocks) -> (u64, String) {
     match pairs.max() {
         Some((distance, behind, ahead)) if distance > 0 => (
             distance.unsigned_abs(),
-            format!("the clock of node {ahead} is {distance} ms ahead of that of node {behind}"),
+            format!("the clock of node {ahead} is {distance} ms ahead of node {behind}"),
         ),
-        _ => (0, "the clocks agree".to_owned()),
+        _ => (0, "no measurable clock skew".to_owned()),
     }
 }
 
 fn silent(view: &ClusterView) -> (u64, String) {
     let silent = view.nodes.iter().filter(|row| !row.reachable).count();
     let total = view.nodes.len();
-    let message = format!("{silent} of {total} nodes do not answer");
+    let message = format!("{silent} of {total} nodes are unreachable");
     (silent as u64, message)
 }
 
@@ -313,7 +316,7 @@ fn fullest(view: &ClusterView) -> (u64, String) {
     });
     match disks.max() {
         Some((used, node)) => (used, format!("{used} % used on node {node}")),
-        None => (0, "no node told of a disk".to_owned()),
+        None => (0, "no node reported disk usage".to_owned()),
     }
 }
 
@@ -326,7 +329,10 @@ fn about_groups(what: What, status: &RaftStatus) -> (u64, String) {
     match what {
         What::Raft => {
             let count = count(&|group| !group.problems.is_empty());
-            (count, format!("{count} of {total} groups have a problem"))
+            (
+                count,
+                format!("{count} of {total} Raft groups have a problem"),
+            )
         }
         What::Partitions => {
             let is_it = |group: &RaftGroup| {
@@ -341,11 +347,17 @@ fn about_groups(what: What, status: &RaftStatus) -> (u64, String) {
         What::Lag => worst_lag(status),
         What::Leaderless => {
             let count = count(&|group| has(group, "LEADERLESS"));
-            (count, format!("{count} of {total} groups leaderless"))
+            (
+                count,
+                format!("{count} of {total} Raft groups are leaderless"),
+            )
         }
         _ => {
             let count = count(&|group| has(group, "UNDER_REPLICATED"));
-            (count, format!("{count} of {total} groups under-replicated"))
+            (
+                count,
+                format!("{count} of {total} Raft groups are under-replicated"),
+            )
         }
     }
 }
@@ -360,10 +372,11 @@ fn worst_lag(status: &RaftStatus) -> (u64, String) {
         peers.map(move |peer| (peer.lag_entries, peer.node_id, name))
     });
     match lags.max_by_key(|(lag, ..)| *lag) {
-        Some((lag, node, name)) if lag > 0 => {
-            (lag, format!("node {node} lacks {lag} entries of {name}"))
-        }
-        _ => (0, "no replica lacks anything".to_owned()),
+        Some((lag, node, name)) if lag > 0 => (
+            lag,
+            format!("node {node} is {lag} entries behind on {name}"),
+        ),
+        _ => (0, "no replica lags".to_owned()),
     }
 }
 
@@ -419,7 +432,7 @@ fn answer(cluster_id: &str, check: &Check) -> Answer {
 impl What {
     /// Returns the name as typed on the command line.
     fn word(self) -> String {
-        let value = self.to_possible_value().expect("none is hidden");
+        let value = self.to_possible_value().expect("no variant is hidden");
         value.get_name().to_owned()
     }
 }
@@ -469,7 +482,7 @@ mod tests {
             ..NodeClock::default()
         };
         let apart = apart(&clocks(vec![clock(1, 0, 0), clock(2, -700, 20), silent]));
-        let told = "the clock of node 1 is 680 ms ahead of that of node 2";
+        let told = "the clock of node 1 is 680 ms ahead of node 2";
         assert_eq!(apart, (680, told.to_owned()));
         let near = super::apart(&clocks(vec![clock(1, 0, 0), clock(2, 15, 20)]));
         assert_eq!(near.0, 0);

@@ -25,8 +25,8 @@ pub(crate) struct Args {
     /// Only these partitions
     #[arg(short, long, value_name = "NUMBER,..", value_delimiter = ',')]
     partitions: Vec<i32>,
-    /// Where to start: start, end, an offset, or a time as 2026-11-21T18:55:40Z or @MS
-    #[arg(long, value_name = "PLACE", default_value = "start", value_parser = Place::parse)]
+    /// Where to start: start, end, an offset, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
+    #[arg(long, value_name = "POSITION", default_value = "start", value_parser = Place::parse)]
     from: Place,
     /// Stop after this many records
     #[arg(short = 'n', long, value_name = "COUNT")]
@@ -74,7 +74,7 @@ struct Reading<'a> {
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
     let format = session.settings.printer.format;
     if matches!(format, Format::Json | Format::Yaml) {
-        let message = "records are a stream, and -o json and yaml are one object";
+        let message = "records are a stream, which -o json and -o yaml cannot represent";
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
     let mut kafka = session.own_kafka().await?;
@@ -95,7 +95,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
                 for partition in reading.open() {
                     let (topic, from) = (&args.topic, reading.next[&partition]);
                     note(&format!(
-                        "warning: {topic}/{partition} has no leader: its records from {from} on are left out"
+                        "warning: {topic}/{partition} has no leader: skipping its records from offset {from}"
                     ));
                 }
                 return Ok(Verdict::SomeFailed);
@@ -149,7 +149,7 @@ async fn begin<'a>(
     for partition in &silent {
         let name = format!("{}/{partition}", args.topic);
         note(&format!(
-            "warning: the leader of {name} does not answer: its records are left out"
+            "warning: the leader of {name} is unreachable: skipping its records"
         ));
     }
     let end = every_offset(kafka, &args.topic, &wanted, LATEST).await?;
@@ -268,7 +268,7 @@ impl Reading<'_> {
                         .map(|(name, value)| (name.as_str(), shown(value)))
                         .collect(),
                 };
-                let row = serde_json::to_string(&row).expect("a record has a JSON form");
+                let row = serde_json::to_string(&row).expect("a record serializes to JSON");
                 format!("{row}\n")
             }
             Format::Tsv => {

@@ -27,7 +27,7 @@ pub(crate) struct Args {
     #[arg(value_parser = PossibleValuesParser::new(EVENT_KINDS), ignore_case = true)]
     kind: Vec<String>,
     /// Only this Raft group: meta, or TOPIC/PARTITION
-    #[arg(short, long, value_name = "G")]
+    #[arg(short, long, value_name = "RAFT_GROUP")]
     group: Option<String>,
     /// Stop after this many events
     #[arg(short = 'n', long, value_name = "COUNT")]
@@ -45,7 +45,7 @@ const FOR_EVER: Duration = Duration::from_secs(60 * 60 * 24 * 365);
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
     let printer = &session.settings.printer;
     if matches!(printer.format, Format::Json | Format::Yaml) {
-        let message = "events have no end, and -o json and yaml are one object";
+        let message = "events are a stream, which -o json and -o yaml cannot represent";
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
     let span = args.span.unwrap_or(FOR_EVER);
@@ -62,7 +62,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             Ok(stream) => stream,
             Err(failure) if is_first || !failure.error.retryable => return Err(failure),
             Err(failure) => {
-                note(&format!("no answer: {}", failure.error.message));
+                note(&format!("no response: {}", failure.error.message));
                 sleep(TRY_AGAIN).await;
                 continue;
             }
@@ -121,7 +121,10 @@ pub(crate) async fn open(session: &Session, request: EventsRequest) -> Result<St
         if status.uptime_ms >= wanted_ms(&status, request) {
             return Ok(status);
         }
-        let message = format!("node {} began too late to know it", status.node_id);
+        let message = format!(
+            "node {} started after the beginning of the requested period",
+            status.node_id
+        );
         partial.borrow_mut().push((client, status));
         Err(AdminError::new(Code::NotReady, message))
     };

@@ -23,13 +23,13 @@ pub(crate) struct Args {
     /// Report unhealthy if a replica lags by more entries than this
     #[arg(long, value_name = "ENTRIES")]
     max_lag: Option<u64>,
-    /// Reason codes to ignore
+    /// Problem codes to ignore
     #[arg(long, value_name = "CODE,..", value_delimiter = ',')]
     ignore: Vec<String>,
 }
 
 const COLUMNS: [Column; 5] = [
-    Column::text("reason"),
+    Column::text("problem"),
     Column::number("count"),
     Column::text("message"),
     Column::text("examples"),
@@ -78,14 +78,14 @@ async fn look(session: &Session, args: &Args) -> Result<Answer, Failure> {
 
 fn headline(health: &Health) -> (Tone, String) {
     let (reachable, expected) = (health.nodes_reachable, health.nodes_expected);
-    let groups = plural(health.groups, "group");
+    let groups = plural(health.groups, "Raft group");
     match health.healthy {
         true => (
             Tone::Good,
             format!("healthy: {reachable}/{expected} nodes, {groups}"),
         ),
         false => {
-            let reasons = plural(health.reasons.len() as u64, "reason");
+            let reasons = plural(health.reasons.len() as u64, "problem");
             (
                 Tone::Bad,
                 format!("UNHEALTHY: {reasons}, {reachable}/{expected} nodes, {groups}"),

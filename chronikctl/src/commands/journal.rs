@@ -41,7 +41,7 @@ struct Entry {
 
 const COLUMNS: [Column; 6] = [
     Column::text("time"),
-    Column::text("who"),
+    Column::text("user"),
     Column::text("context"),
     Column::text("outcome"),
     Column::text("command"),
@@ -64,7 +64,7 @@ pub(crate) fn run(session: &Session, args: &Args) -> Answer {
     entries.drain(..entries.len().saturating_sub(args.count));
     if entries.is_empty() {
         note(&format!(
-            "nothing was changed from here yet ({})",
+            "no changes recorded on this machine ({})",
             file.display()
         ));
     }

@@ -31,7 +31,7 @@ impl Place {
     pub(crate) fn parse(text: &str) -> Result<Place, String> {
         let expected = || {
             format!(
-                "{text:?} is neither start, nor end, nor an offset, nor a time as 2026-11-21T18:55:40Z or @MS"
+                "{text:?} is not a position; use start, end, an offset, a time such as 2026-11-21T18:55:40Z, or @EPOCH_MS"
             )
         };
         if let Some(ms) = text.strip_prefix('@') {
@@ -62,7 +62,8 @@ impl Place {
             .collect();
         if let (Some(partition), true) = (partition, wanted.is_empty()) {
             let count = found.partitions.len();
-            let message = format!("{topic} has {count} partitions, not {partition}");
+            let message =
+                format!("{topic} has no partition {partition}: its partition count is {count}");
             return Err(Failure::new(Code::NotFound, message)
                 .hint(format!("chronikctl topic describe {topic}")));
         }

@@ -201,7 +201,10 @@ async fn attempt(
         .map(|key| kafka::for_key(key.as_bytes(), count));
     let partition = args.partition.or(by_key).unwrap_or_else(by_turn);
     if partition >= count {
-        let message = format!("{} has {count} partitions, not {partition}", args.topic);
+        let message = format!(
+            "{} has no partition {partition}: its partition count is {count}",
+            args.topic
+        );
         return Err((Failure::usage(message), false));
     }
     let leader = leaders(&topic).get(&partition).copied().ok_or_else(|| {
@@ -228,7 +231,7 @@ async fn attempt(
         .flat_map(|topic| topic.partition_responses);
     let Some(answer) = answers.into_iter().next() else {
         return Err((
-            Failure::new(Code::Internal, "the broker answers nothing"),
+            Failure::new(Code::Internal, "the produce response contains no partition"),
             false,
         ));
     };
@@ -248,7 +251,7 @@ async fn attempt(
 
 fn acknowledged(produced: &Produced) -> String {
     let records = plural(produced.records, "record");
-    format!("{records} acknowledged by {}", produced.topic)
+    format!("{records} produced to {}", produced.topic)
 }
 
 fn answer(cluster_id: &str, produced: &Produced, verbose: bool) -> Answer {

@@ -40,7 +40,7 @@ struct Extra {
 
 const EXTRA_COLUMNS: [Column; 8] = [
     Column::number("node"),
-    Column::text("clock"),
+    Column::text("clock offset"),
     Column::text("cpu time"),
     Column::number("threads"),
     Column::text("open files"),
@@ -65,7 +65,7 @@ const COLUMNS: [Column; 13] = [
     Column::text("admin").wide(),
     Column::text("peer").wide(),
     Column::text("version").wide(),
-    Column::number("life").wide(),
+    Column::number("incarnation").wide(),
 ];
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
@@ -83,7 +83,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
             view: &view,
             extra: Some(extra),
         };
-        answer.data = serde_json::to_value(status).expect("a status has a JSON form");
+        answer.data = serde_json::to_value(status).expect("a status serializes to JSON");
     }
     answer.warnings = look_directly(session, &client, &view).await;
     Ok(answer)
@@ -163,7 +163,7 @@ pub(crate) async fn look_directly(
         .map(|row| Warning {
             code: "NODE_UNREACHABLE".to_owned(),
             message: format!(
-                "node {} does not answer node {}: {}",
+                "node {} is unreachable from node {}: {}",
                 row.node_id,
                 view.queried_node,
                 row.error.as_deref().unwrap_or_default()
@@ -192,9 +192,9 @@ pub(crate) async fn look_directly(
     for status in answers.into_iter().flatten() {
         if silent.iter().any(|row| row.node_id == status.node_id) {
             warnings.push(Warning {
-                code: "REACHED_DIRECTLY".to_owned(),
+                code: "NETWORK_PARTITION".to_owned(),
                 message: format!(
-                    "node {} does not answer node {}, but it answers here: the network between them is cut",
+                    "node {} is unreachable from node {} but reachable from this machine: check the network between them",
                     status.node_id, view.queried_node
                 ),
             });
@@ -205,7 +205,7 @@ pub(crate) async fn look_directly(
 
 fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
     let id = match view.cluster_id.as_str() {
-        "" => "(not born yet)",
+        "" => "(not bootstrapped yet)",
         id => id,
     };
     let (tone, verdict) = match view.health.as_ref().is_some_and(|health| health.healthy) {
@@ -221,7 +221,7 @@ fn headlines(view: &ClusterView) -> Vec<(Tone, String)> {
     };
     let reachable = view.nodes.iter().filter(|row| row.reachable).count();
     let line = format!(
-        "{verdict}   nodes {reachable}/{}   {}, {}   {metadata}   (asked node {})",
+        "{verdict}   nodes {reachable}/{}   {}, {}   {metadata}   (via node {})",
         view.nodes.len(),
         plural(view.topics, "topic"),
         plural(view.partitions, "partition"),
@@ -248,7 +248,7 @@ fn balance(view: &ClusterView) -> String {
     let skew = skew.map_or(0, |(most, least)| most - least);
     let lag = match &view.worst_lag {
         Some(lag) => format!(
-            "worst lag: node {} lacks {} of {}, the oldest for {}",
+            "max lag: node {} is {} behind on {} ({})",
             lag.node_id,
             match lag.entries {
                 1 => "1 entry".to_owned(),

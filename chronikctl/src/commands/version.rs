@@ -33,7 +33,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         nodes: None,
     };
     let mut cluster_id = String::new();
-    let mut table = Table::new(&[Column::text("what"), Column::text("version")]);
+    let mut table = Table::new(&[Column::text("component"), Column::text("version")]);
     table.row(vec!["chronikctl".into(), own.into()]);
     if args.nodes {
         let view = |client: Client| async move {

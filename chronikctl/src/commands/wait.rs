@@ -16,18 +16,18 @@ use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Wait {
-    /// Until a partition, or `meta`, has a leader
+    /// Waits until a partition, or `meta`, has a leader
     #[command(after_help = "Examples:\n  chronikctl wait leader orders/3 --within 30s")]
     Leader(OfGroup),
-    /// Until all replicas are in sync, for one partition or for all
+    /// Waits until all replicas are in sync, for one partition or for all
     #[command(
         after_help = "Examples:\n  chronikctl wait caught-up --within 10m\n  chronikctl wait caught-up orders/3"
     )]
     CaughtUp(OfGroups),
-    /// Until the cluster is healthy
+    /// Waits until the cluster is healthy
     #[command(after_help = "Examples:\n  chronikctl wait healthy --within 1m")]
     Healthy(Within),
-    /// Until all reassignments of an operation are complete
+    /// Waits until all reassignments of an operation are complete
     #[command(after_help = "Examples:\n  chronikctl wait operation 4711 --within 1h")]
     Operation(rebalance::wait::Args),
 }
@@ -35,7 +35,7 @@ pub(crate) enum Wait {
 #[derive(Debug, clap::Args)]
 pub(crate) struct OfGroup {
     /// meta, TOPIC/PARTITION, or a Raft group ID
-    #[arg(value_name = "G")]
+    #[arg(value_name = "RAFT_GROUP")]
     group: String,
     #[command(flatten)]
     within: Within,
@@ -44,7 +44,7 @@ pub(crate) struct OfGroup {
 #[derive(Debug, clap::Args)]
 pub(crate) struct OfGroups {
     /// meta, TOPIC/PARTITION, or a Raft group ID; all Raft groups if none is given
-    #[arg(value_name = "G")]
+    #[arg(value_name = "RAFT_GROUP")]
     group: Option<String>,
     #[command(flatten)]
     within: Within,

@@ -118,7 +118,7 @@ impl Answer {
         Answer {
             kind,
             cluster_id: cluster_id.to_owned(),
-            data: serde_json::to_value(data).expect("answers have a JSON form"),
+            data: serde_json::to_value(data).expect("reports serialize to JSON"),
             ..Answer::default()
         }
     }
@@ -137,7 +137,7 @@ impl Answer {
     /// Returns one pretty-printed JSON object.
     pub(crate) fn json(&self) -> String {
         let text = serde_json::to_string_pretty(&self.envelope());
-        text.expect("an answer has a JSON form") + "\n"
+        text.expect("a report serializes to JSON") + "\n"
     }
 
     fn lines(&self) -> String {
@@ -147,7 +147,7 @@ impl Answer {
             Rows::Made(rows) => of_each(rows),
             Rows::Whole => {
                 let text = serde_json::to_string(&self.envelope());
-                text.expect("an answer has a JSON form") + "\n"
+                text.expect("a report serializes to JSON") + "\n"
             }
         }
     }
@@ -303,7 +303,7 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), ReaderGone> {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(ReaderGone),
         Err(error) => {
             // Truncated output must not pass for complete output, whatever the command's outcome.
-            note(&format!("the answer cannot be written: {error}"));
+            note(&format!("cannot write to standard output: {error}"));
             std::process::exit(1);
         }
     }

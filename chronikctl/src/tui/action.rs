@@ -93,21 +93,21 @@ impl Action {
 
     pub(crate) fn title(&self) -> String {
         match self {
-            Action::StepDown { group } => format!("{group}: the leader steps down"),
-            Action::Transfer { group, to } => format!("{group}: node {to} leads"),
-            Action::Drain { node } => format!("drain node {node}: move everything away from it"),
-            Action::Undrain { node } => format!("undrain node {node}: give it its share"),
-            Action::SnapshotGroup { group } => format!("{group}: its leader makes a snapshot"),
-            Action::SnapshotNode { node } => format!("node {node} makes a snapshot of its state"),
-            Action::Rebalance => "rebalance: even out replicas and leaders".to_owned(),
-            Action::Throttle { rate } => format!("throttle moves: {rate}"),
-            Action::Pause { operation } => format!("operation {operation}: stand still"),
-            Action::Resume { operation } => format!("operation {operation}: go on"),
+            Action::StepDown { group } => format!("{group}: make the leader step down"),
+            Action::Transfer { group, to } => format!("{group}: transfer leadership to node {to}"),
+            Action::Drain { node } => format!("drain node {node}: reassign all its replicas"),
+            Action::Undrain { node } => format!("undrain node {node}: rebalance replicas onto it"),
+            Action::SnapshotGroup { group } => format!("{group}: create a snapshot on its leader"),
+            Action::SnapshotNode { node } => format!("create a snapshot of node {node}"),
+            Action::Rebalance => "rebalance replicas and leaders".to_owned(),
+            Action::Throttle { rate } => format!("throttle reassignments: {rate}"),
+            Action::Pause { operation } => format!("operation {operation}: pause"),
+            Action::Resume { operation } => format!("operation {operation}: resume"),
             Action::Cancel { operation } => {
-                format!("operation {operation}: bring back what has not arrived")
+                format!("operation {operation}: cancel unfinished reassignments")
             }
             Action::RollBack { operation } => {
-                format!("operation {operation}: bring everything back")
+                format!("operation {operation}: roll back all reassignments")
             }
         }
     }
@@ -126,8 +126,8 @@ impl State {
     /// Returns the reason why changes are disabled, if they are.
     pub(super) fn refusal(&self) -> Option<&'static str> {
         match (self.about.is_replay, self.about.is_read_only) {
-            (true, _) => Some("a recording cannot be changed"),
-            (_, true) => Some("nothing can be changed: this view is read-only"),
+            (true, _) => Some("actions are disabled during a replay"),
+            (_, true) => Some("actions are disabled: this dashboard is read-only"),
             _ => None,
         }
     }
@@ -199,7 +199,7 @@ impl State {
         operations.find(|known| self.page().screen == Screen::Moves && has_it(known))
     }
 
-    /// Handles a key of the Moves screen, or reports why it does not apply.
+    /// Handles a key of the Reassign screen, or reports why it does not apply.
     pub(super) fn steer_moves(&mut self, wish: Wish) -> Vec<Effect> {
         let action = match (self.refusal(), self.page().screen, wish) {
             (Some(why), ..) => Err(why),
@@ -215,15 +215,15 @@ impl State {
                     .map(|known| Action::Cancel {
                         operation: known.operation_id,
                     })
-                    .ok_or("nothing is under way that could be cancelled")
+                    .ok_or("no operation in progress to cancel")
             }
             (None, Screen::Moves, _) => {
                 let chosen = self.operation_in_question();
                 chosen
                     .map(pause_or_resume)
-                    .ok_or("nothing is under way that could be paused")
+                    .ok_or("no operation in progress to pause")
             }
-            _ => Err("this key is for the screen of moves"),
+            _ => Err("this key works only on the Reassign screen"),
         };
         match action {
             Ok(action) => self.ask_for(action),

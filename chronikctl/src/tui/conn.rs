@@ -227,7 +227,7 @@ async fn check(
         true => Ok(()),
         false => Err(Failure::new(
             Code::Stale,
-            "nothing was changed: the plan is another one now; A shows it",
+            "nothing was changed: the plan is stale; press A to see the new one",
         )),
     }
 }

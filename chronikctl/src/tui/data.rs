@@ -48,6 +48,7 @@ pub(crate) enum News {
     /// No node responded to a poll; the previous data is kept.
     Failed(String),
     Groups(Vec<GroupRow>),
+    #[serde(rename = "happened")]
     Happened(Vec<ClusterEvent>),
 }
 

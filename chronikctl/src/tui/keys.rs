@@ -43,36 +43,30 @@ pub(crate) enum Wish {
 
 /// Keys and their descriptions.
 pub(crate) const KEYS: &[(&str, &str)] = &[
-    ("1 .. 8", "the screens of the line at the top"),
+    ("1 .. 8", "switch screens"),
     (
         "j k, arrows",
-        "down, up; PgDn and PgUp a screen, g and G to the ends",
+        "down, up; PgDn and PgUp by page, g and G first and last",
     ),
-    ("enter, esc", "into the row, and back"),
+    ("enter, esc", "open the selected row, go back"),
     (":", "palette: screens, problems, rows and actions by name"),
     ("/", "filter: text  !text  field>n  field<n  field=text"),
-    ("S, I", "sort by the next column, the other way around"),
+    ("S, I", "sort by the next column, reverse the order"),
     ("z", "only rows with a problem"),
-    (
-        "n, N",
-        "to the next problem of the second line, to the last one",
-    ),
-    ("f", "freeze what is shown; collecting goes on"),
+    ("n, N", "go to the next problem, the previous problem"),
+    ("f", "freeze the display; polling continues"),
     ("X, y", "explain why the row is red; the row as JSON"),
-    ("A", "actions: what can be done with the row"),
+    ("A", "actions for the selected row"),
     (
         "T, p, C",
-        "on Moves: throttle them; pause or resume, cancel an operation",
+        "on Reassign: throttle, pause or resume, cancel an operation",
     ),
-    ("+ -", "ask more often, less often"),
-    (
-        "p",
-        "in a recording: stand still, go on; + - change how fast",
-    ),
-    (", .", "in a recording: one look back, one look on"),
+    ("+ -", "poll more often, less often"),
+    ("p", "in a replay: pause or resume; + - change the speed"),
+    (", .", "in a replay: step back, step forward"),
     (
         "< > { }",
-        "in a recording: a minute, ten minutes; E the end",
+        "in a replay: seek by a minute, by ten minutes; E to the end",
     ),
     ("? ctrl-z q", "this help, suspend, quit"),
 ];

@@ -7,7 +7,7 @@ use crate::output::{Tone, bytes, duration_ms};
 
 /// Builds a sparkline for each metric, cluster-wide ones first.
 pub(super) fn grid(state: &State) -> Grid {
-    let mut grid = Grid::new(&["figure", "of", "now#", "most#", "newest at the right"]);
+    let mut grid = Grid::new(&["metric", "scope", "now#", "max#", "history"]);
     let is_known = |value: &f64| !value.is_nan();
     for (figure, node, values) in state.history().iter() {
         let now = values.back().copied().filter(is_known);

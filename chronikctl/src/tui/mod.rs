@@ -70,7 +70,12 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
     /// Replay speed factor
-    #[arg(long, value_name = "TIMES", default_value_t = 1.0, requires = "replay")]
+    #[arg(
+        long,
+        value_name = "FACTOR",
+        default_value_t = 1.0,
+        requires = "replay"
+    )]
     speed: f64,
 }
 
@@ -195,7 +200,7 @@ impl Shell {
             && let Err(error) = recorder.write(clock::wall_ms(), news)
         {
             self.recorder = None;
-            state.update(Event::Done(Err(format!("the recording ends: {error}"))));
+            state.update(Event::Done(Err(format!("recording stopped: {error}"))));
         }
         for effect in state.update(event) {
             let (session, sender) = (self.session.clone(), self.sender.clone());
@@ -226,5 +231,5 @@ fn size(text: &str) -> Result<(u16, u16), String> {
         let (columns, rows) = text.split_once('x')?;
         Some((columns.parse().ok()?, rows.parse().ok()?))
     };
-    parse().ok_or_else(|| format!("{text:?} is no size; try 120x40"))
+    parse().ok_or_else(|| format!("{text:?} is not a size; try 120x40"))
 }

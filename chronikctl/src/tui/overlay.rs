@@ -64,7 +64,7 @@ impl Overlay {
                 typed: String::new(),
             },
             Err(why) => Overlay::Text {
-                title: format!("Refused: {}", action.title()),
+                title: format!("Rejected: {}", action.title()),
                 lines: vec![(Tone::Bad, why)],
                 from: 0,
             },
@@ -298,11 +298,11 @@ impl State {
                     let next = format!("    {}", reason.hint);
                     [(Tone::Bad, first), (Tone::Dim, next)]
                 });
-                ("The verdict".to_owned(), lines.collect())
+                ("Cluster health".to_owned(), lines.collect())
             }
         };
         let lines = match lines.is_empty() {
-            true => vec![(Tone::Good, "everything is as it should be".to_owned())],
+            true => vec![(Tone::Good, "no problems found".to_owned())],
             false => lines,
         };
         Some(Overlay::Text {

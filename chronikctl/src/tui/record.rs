@@ -19,6 +19,7 @@ pub(super) struct Line {
     /// Whether this is a delta, in which omitted Raft groups are unchanged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_difference: bool,
+    #[serde(rename = "news")]
     pub(super) news: News,
 }
 

@@ -291,7 +291,7 @@ fn hand_on(out: &Sender<Event>, at_ms: u64, news: News) {
 }
 
 fn ended(out: &Sender<Event>) {
-    let end = "the recording ends here".to_owned();
+    let end = "end of the recording".to_owned();
     _ = out.blocking_send(Event::Done(Ok(end)));
 }
 

@@ -24,7 +24,7 @@ impl Terminal {
     /// Takes over the terminal; a panic restores it first.
     pub(super) fn open() -> Result<Terminal, Failure> {
         if !stdout().is_terminal() || !stdin().is_terminal() {
-            return Err(Failure::declined("there is no terminal to draw on")
+            return Err(Failure::declined("the dashboard needs a terminal")
                 .hint("chronikctl tui --snapshot prints one frame"));
         }
         let inner = ratatui::try_init().map_err(|error| broken(&error))?;
@@ -79,6 +79,6 @@ pub(super) fn read_keys(out: Sender<Event>) {
 fn broken(error: &std::io::Error) -> Failure {
     Failure::new(
         chronik_admin::Code::Internal,
-        format!("the terminal: {error}"),
+        format!("terminal error: {error}"),
     )
 }

@@ -58,7 +58,7 @@ impl Screen {
             Screen::Partitions => "Partitions",
             Screen::Topics => "Topics",
             Screen::Groups => "Groups",
-            Screen::Moves => "Moves",
+            Screen::Moves => "Reassign",
             Screen::Events => "Events",
             Screen::Metrics => "Metrics",
             Screen::Node => "Node",
@@ -92,8 +92,8 @@ fn nodes(state: &State, data: &Data) -> Grid {
     let mut grid = Grid::new(&[
         "node#",
         "state",
-        "leads#",
-        "follows#",
+        "leaders#",
+        "followers#",
         "leaderless#",
         "disk#",
         "memory#",
@@ -108,7 +108,7 @@ fn nodes(state: &State, data: &Data) -> Grid {
         let since = duration_ms(state.shown_ms().saturating_sub(*seen_ms));
         let mut cells = vec![
             Cell::number(*id),
-            Cell::text(format!("gone, last seen {since} ago")).toned(Tone::Dim),
+            Cell::text(format!("removed, last seen {since} ago")).toned(Tone::Dim),
         ];
         cells.resize_with(grid.columns.len(), Cell::none);
         grid.rows.push(Row {
@@ -165,7 +165,7 @@ fn node_row(state: &State, row: &NodeRow) -> Row {
 
 /// A matrix of Raft groups by nodes: a letter for each node's role, and its lag.
 fn raft(data: &Data) -> Grid {
-    let mut columns = vec!["group".to_owned(), "term#".to_owned()];
+    let mut columns = vec!["raft group".to_owned(), "term#".to_owned()];
     let ids: Vec<u64> = data.raft.nodes.iter().map(|node| node.node_id).collect();
     columns.extend(ids.iter().map(|id| format!("n{id}")));
     columns.extend([
@@ -216,7 +216,7 @@ fn partitions(data: &Data, scope: Option<&Scope>) -> Grid {
         "partition",
         "leader#",
         "replicas",
-        "in sync",
+        "isr",
         "lag#",
         "since#",
         "problems",
@@ -287,8 +287,8 @@ fn topics(data: &Data) -> Grid {
         "partitions#",
         "replicas#",
         "leaderless#",
-        "under replicated#",
-        "kept by",
+        "under-replicated#",
+        "type",
     ]);
     let row = |topic: &TopicSummary| {
         let (leaderless, thin) = wrong.get(topic.name.as_str()).copied().unwrap_or_default();
@@ -299,8 +299,8 @@ fn topics(data: &Data) -> Grid {
             alarming(leaderless),
             alarming(thin),
             match topic.internal {
-                true => Cell::text("the cluster").toned(Tone::Dim),
-                false => Cell::text("users"),
+                true => Cell::text("internal").toned(Tone::Dim),
+                false => Cell::text("user"),
             },
         ];
         Row {
@@ -320,7 +320,7 @@ fn groups(state: &State) -> Grid {
         "lag#",
         "consumed/s#",
         "trend",
-        "left#",
+        "eta#",
         "coordinator#",
     ]);
     for group in state.groups() {
@@ -374,7 +374,7 @@ fn positions(state: &State, scope: &Scope) -> Grid {
             figure(position.end),
             figure(position.lag),
             match position.below_start {
-                true => Cell::text("records are gone that were not consumed").toned(Tone::Bad),
+                true => Cell::text("records were deleted before being consumed").toned(Tone::Bad),
                 false => Cell::none(),
             },
         ];
@@ -394,7 +394,7 @@ fn reassignments(data: &Data) -> Grid {
         "to",
         "copied#",
         "entries#",
-        "waits for",
+        "waiting for",
     ]);
     for operation in &data.operations.operations {
         for one in &operation.reassignments {
@@ -428,7 +428,7 @@ fn move_row(operation: u64, one: &ReassignmentProgress) -> Row {
 }
 
 fn happened(state: &State, scope: Option<&Scope>) -> Grid {
-    let mut grid = Grid::new(&["time", "kind", "what"]);
+    let mut grid = Grid::new(&["time", "kind", "message"]);
     let is_wanted = |event: &&ClusterEvent| match scope {
         Some(Scope::Group(name)) => event.group.as_deref() == Some(name),
         Some(Scope::Node(node)) => event.node_id == Some(*node),
@@ -454,21 +454,21 @@ fn happened(state: &State, scope: Option<&Scope>) -> Grid {
 }
 
 fn node(data: &Data, scope: &Scope) -> Grid {
-    let mut grid = Grid::new(&["what", "value"]);
+    let mut grid = Grid::new(&["property", "value"]);
     let Scope::Node(id) = scope else { return grid };
     let mut tell = |name: &str, value: String| {
         let cells = vec![Cell::text(name).toned(Tone::Dim), Cell::text(value)];
         grid.rows.push(Row::new(name, cells));
     };
     let Some(row) = data.node(*id) else {
-        tell("state", "gone: it is no member any more".to_owned());
+        tell("state", "removed from the cluster".to_owned());
         return grid;
     };
     let Some(status) = &row.status else {
         tell("state", "UNREACHABLE".to_owned());
-        tell("why", row.error.clone().unwrap_or_default());
+        tell("error", row.error.clone().unwrap_or_default());
         tell(
-            "silent for",
+            "unreachable for",
             row.unreachable_ms
                 .map_or_else(|| "-".to_owned(), duration_ms),
         );
@@ -484,17 +484,17 @@ fn node(data: &Data, scope: &Scope) -> Grid {
             .join("; "),
     );
     if row.drained {
-        tell("replicas", "it gets none: it is drained".to_owned());
+        tell("replicas", "not assigned: the node is drained".to_owned());
     }
     if let Some(ms) = row.response_time_ms {
-        tell("answered in", duration_ms(ms));
+        tell("response time", duration_ms(ms));
     }
-    tell("life", status.incarnation.to_string());
+    tell("incarnation", status.incarnation.to_string());
     tell("version", status.version.clone());
     tell("uptime", duration_ms(status.uptime_ms));
-    tell("catalog version", status.catalog_version.to_string());
-    tell("leads", status.leaders.to_string());
-    tell("follows", status.followers.to_string());
+    tell("metadata version", status.catalog_version.to_string());
+    tell("leaders", status.leaders.to_string());
+    tell("followers", status.followers.to_string());
     tell("leaderless", status.leaderless.to_string());
     tell("memory", bytes(status.resident_bytes));
     if let Some(disk) = &status.disk {
@@ -509,12 +509,16 @@ fn node(data: &Data, scope: &Scope) -> Grid {
     tell("kafka", status.kafka_address.clone());
     tell("peer", status.peer_address.clone());
     tell("admin", status.admin_address.clone());
-    tell("logs", status.log_level.clone());
+    tell("log level", status.log_level.clone());
     for sight in &status.peers {
-        let alive = if sight.alive { "alive" } else { "SILENT" };
+        let alive = if sight.alive {
+            "reachable"
+        } else {
+            "UNREACHABLE"
+        };
         let since = sight.since_ms.map(duration_ms).unwrap_or_default();
         tell(
-            &format!("sees node {}", sight.node_id),
+            &format!("peer {}", sight.node_id),
             format!("{alive} for {since}"),
         );
     }
@@ -532,7 +536,7 @@ fn replicas(data: &Data, scope: &Scope) -> Grid {
         "last#",
         "committed#",
         "lag#",
-        "behind#",
+        "lag time#",
         "in sync",
         "since#",
     ]);

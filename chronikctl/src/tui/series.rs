@@ -39,12 +39,12 @@ impl Figure {
             Figure::ProducedBytes => "produced bytes/s",
             Figure::FetchedBytes => "fetched bytes/s",
             Figure::Committed => "committed entries/s",
-            Figure::Lag => "largest lag, entries",
-            Figure::LeaderlessGroups => "groups without leader",
-            Figure::Led => "groups led",
+            Figure::Lag => "max lag, entries",
+            Figure::LeaderlessGroups => "leaderless Raft groups",
+            Figure::Led => "leader count",
             Figure::Disk => "disk used",
             Figure::Memory => "memory",
-            Figure::Answer => "time to answer",
+            Figure::Answer => "response time",
         }
     }
 }

@@ -317,11 +317,13 @@ impl State {
     }
 
     pub(crate) fn page(&self) -> &Page {
-        self.pages.last().expect("the first page is never left")
+        self.pages.last().expect("the first page is never popped")
     }
 
     pub(super) fn page_mut(&mut self) -> &mut Page {
-        self.pages.last_mut().expect("the first page is never left")
+        self.pages
+            .last_mut()
+            .expect("the first page is never popped")
     }
 
     pub(crate) fn depth(&self) -> usize {
@@ -427,7 +429,7 @@ impl State {
             return vec![Effect::Quit];
         }
         self.is_acting = false;
-        let line = "an action is under way: q again leaves it alone, and out of the journal";
+        let line = "an action is running: press q again to quit without journaling it";
         self.told = Some((Tone::Warn, line.to_owned()));
         Vec::new()
     }
@@ -467,7 +469,7 @@ impl State {
     pub(super) fn visit_next(&mut self, is_forwards: bool) {
         let count = self.problems().len();
         if count == 0 {
-            self.told = Some((Tone::Good, "no problem is known".to_owned()));
+            self.told = Some((Tone::Good, "no problems found".to_owned()));
             return;
         }
         let at = match (self.problem, is_forwards) {
@@ -500,7 +502,7 @@ impl State {
     /// Handles a replay control key.
     pub(super) fn steer(&mut self, wish: Wish) -> Vec<Effect> {
         if !self.about.is_replay {
-            let line = "this is no recording: nothing but now can be shown";
+            let line = "this key works only in a replay";
             self.told = Some((Tone::Plain, line.to_owned()));
             return Vec::new();
         }
@@ -543,7 +545,7 @@ impl Page {
         match &self.scope {
             None => self.screen.title().to_owned(),
             Some(Scope::Topic(name)) => format!("{} of topic {name}", self.screen.title()),
-            Some(Scope::Group(name)) if name == "meta" => "Metadata group".to_owned(),
+            Some(Scope::Group(name)) if name == "meta" => "Metadata Raft group".to_owned(),
             Some(Scope::Group(name) | Scope::Consumer(name)) => {
                 format!("{} {name}", self.screen.title())
             }

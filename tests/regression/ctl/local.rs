@@ -48,7 +48,7 @@ fn a_cluster_of_this_machine_is_looked_at_and_emptied() {
     assert_eq!(unasked.code, 4, "{unasked:?}");
     assert!(id.is_string() && still == id && fresh.is_string() && fresh != id);
     assert!(up.stdout.contains("chronikctl -c local status"), "{up:?}");
-    assert!(down.stdout.contains("the data stays in"), "{down:?}");
+    assert!(down.stdout.contains("data is kept in"), "{down:?}");
     for name in ["down", "reset", "logs"] {
         let missing = ctl(&["cluster", name, "--name", "nothing", "-o", "jsonl"]);
         assert_eq!(missing.refusal(), (1, "NOT_FOUND".to_owned()));

@@ -212,7 +212,10 @@ fn a_drained_node_gets_nothing_until_it_is_undrained() {
         assert_eq!(three.run(&line).code, 0);
     }
     let dry = three.run(&["node", "drain", "3", "--dry-run"]);
-    assert!(dry.stdout.contains("gets no replicas any more"), "{dry:?}");
+    assert!(
+        dry.stdout.contains("will be assigned no more replicas"),
+        "{dry:?}"
+    );
     assert!(!is_drained(&three, 1));
     let drained = three.run(&["node", "drain", "3", "--yes"]);
     assert_eq!(drained.code, 0, "{drained:?}");
@@ -242,7 +245,7 @@ fn a_drained_node_gets_nothing_until_it_is_undrained() {
     let refused = three.run(&three_of_two);
     assert_ne!(refused.code, 0, "{refused:?}");
     assert!(refused.stderr.contains("the cluster has 2"), "{refused:?}");
-    let by_hand = three.run(&["partition", "move", "still/0", "--to", "1,3", "--yes"]);
+    let by_hand = three.run(&["partition", "reassign", "still/0", "--to", "1,3", "--yes"]);
     assert!(by_hand.stderr.contains("node 3 is drained"), "{by_hand:?}");
     let why = three.run(&["explain", "node", "3"]);
     assert!(why.stdout.contains("DRAINED"), "{why:?}");
@@ -370,7 +373,7 @@ fn half_of_it_is_rolled_back(four: &Three, before: &[u64], wanted: &[u64]) {
     let dry = four.run(&["rebalance", "rollback", &id, "--dry-run"]);
     assert!(
         dry.stdout
-            .contains("2 partitions to where they were before"),
+            .contains("restore the previous replicas of 2 partitions"),
         "{dry:?}"
     );
     let back = four.run(&["rebalance", "rollback", &id, "--yes"]);
@@ -388,7 +391,7 @@ fn refuses_what_is_stale(four: &Three, plan: &Value, file: &str) {
     let group = plan["reassignments"][0]["group"].as_str().unwrap();
     let from = &plan["reassignments"][0]["from"];
     let turned = format!("{},{},{}", from[1], from[0], from[2]);
-    let moved = four.run(&["partition", "move", group, "--to", &turned, "--yes"]);
+    let moved = four.run(&["partition", "reassign", group, "--to", &turned, "--yes"]);
     assert_eq!(moved.code, 0, "{moved:?}");
     let stale = four.run(&["rebalance", "apply", file, "--yes", "-o", "json"]);
     assert_eq!(stale.refusal(), (STALE, "STALE".to_owned()));
@@ -500,7 +503,7 @@ fn stands_still(four: &mut Three, id: &str) {
     assert!(dry.stdout.contains("until it is resumed"), "{dry:?}");
     let paused = four.run(&["rebalance", "pause", id, "--yes"]);
     assert_eq!(paused.code, 0, "{paused:?}");
-    assert!(paused.stdout.contains("known to node "), "{paused:?}");
+    assert!(paused.stdout.contains("confirmed on node "), "{paused:?}");
     let figures = |operation: &Value| {
         let figure = |name: &str| operation[name].as_u64().unwrap();
         (
@@ -548,7 +551,7 @@ fn goes_back_and_comes_again(four: &Three, file: &str, id: &str, reorders: &Valu
     assert_eq!(four.run(&verify).code, 0);
     let diff = four.run(&["rebalance", "diff", file, "-o", "json"]);
     assert_eq!(
-        (diff.code, &diff.json()["data"]["fits"]),
+        (diff.code, &diff.json()["data"]["applicable"]),
         (NO, &Value::Bool(false))
     );
     let back = four.run(&["rebalance", "rollback", id, "--yes", "-o", "json"]);

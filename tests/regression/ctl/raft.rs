@@ -248,7 +248,7 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
     wait::until("a check that misses one node", CHANGE_BOUND, || {
         let check = three.run(&["check", "nodes"]);
         assert_eq!(check.code, 2, "{check:?}");
-        let one = "CHRONIK CRITICAL - 1 of 3 nodes do not answer | nodes=1;1;1";
+        let one = "CHRONIK CRITICAL - 1 of 3 nodes are unreachable | nodes=1;1;1";
         check.stdout.starts_with(one).then_some(())
     })
     .unwrap();

@@ -42,7 +42,7 @@ fn what_is_awaited_comes_or_is_explained() {
     three.cluster.node_mut(2).kill().unwrap();
     await_codes(&three, &partition, "LEADERLESS");
     let why = three.run(&partition);
-    let arithmetic = "2 of 3 voters are needed, 1 answer";
+    let arithmetic = "2 of 3 voters are needed, 1 reachable";
     assert!(why.stdout.contains(arithmetic), "{why:?}");
     for id in [2, 3] {
         three.cluster.node_mut(id).start().unwrap();
@@ -72,7 +72,7 @@ fn a_consumer_group_that_nobody_reads_for_says_so() {
     let sought = three.run(&seek);
     assert_eq!(sought.code, 0, "{sought:?}");
     let line = ["explain", "group", "billing", "--between", "100ms"];
-    assert_eq!(codes(&three, &line), ["NO_MEMBER"]);
+    assert_eq!(codes(&three, &line), ["NO_ACTIVE_MEMBERS"]);
     three.finish();
 }
 

@@ -79,7 +79,12 @@ fn topics_are_made_changed_described_and_deleted() {
     assert_eq!(described["partitions"].as_array().map(Vec::len), Some(2));
     assert_eq!(described["configs"], json!({"retention.ms": "1000000"}));
     let planned = three.data(&["topic", "delete", "a", "--dry-run", "-o", "json"]);
-    assert!(planned["changes"][0].as_str().unwrap().contains("for ever"));
+    assert!(
+        planned["changes"][0]
+            .as_str()
+            .unwrap()
+            .contains("permanently")
+    );
     let names = three.run(&[
         "topic",
         "list",
@@ -210,7 +215,7 @@ fn groups_show_how_far_they_are_behind() {
         three.data(&["group", "list", "-o", "json"])["groups"],
         json!([])
     );
-    let missing = three.run(&["group", "describe", "nobody", "-o", "json"]);
+    let missing = three.run(&["group", "describe", "no-such-group", "-o", "json"]);
     assert_eq!(missing.refusal(), (1, "NOT_FOUND".to_owned()));
     three.finish();
 }
@@ -234,7 +239,7 @@ fn leaders_and_replicas_go_where_they_are_told() {
     let to = format!("{third},{}", nodes[0]);
     let unknown = three.run(&[
         "partition",
-        "move",
+        "reassign",
         "orders/0",
         "--to",
         "8,9",
@@ -245,7 +250,7 @@ fn leaders_and_replicas_go_where_they_are_told() {
     assert_eq!(unknown.refusal(), (11, "BLOCKED".to_owned()));
     let moved = three.data(&[
         "partition",
-        "move",
+        "reassign",
         "orders/0",
         "--to",
         &to,
@@ -352,7 +357,7 @@ fn contexts_of_type_kafka_work_with_apache_kafka() {
     done(&["topic", "add-partitions", "orders", "--total", "3", "--yes"]);
     assert!(done(&["topic", "describe", "orders"]).contains("retention.ms=1000000"));
     done(&["partition", "list"]);
-    done(&["partition", "moves"]);
+    done(&["partition", "reassignments"]);
     done(&["leaders", "show"]);
     done(&["leaders", "balance", "--yes"]);
     done(&["topic", "delete", "orders", "--yes"]);

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{ALL, CHANGE_BOUND, Ended, Three, run};
 
 impl Three {
-    /// Returns the files that a list or create command reports, as `NODE/NUMBER` with their details.
+    /// Returns the files that a list or create command reports, as `NODE/ID` with their details.
     pub(super) fn snapshots(&self, arguments: &[&str]) -> Vec<(String, Value)> {
         let list = self.data(&[arguments, &["-o", "json"]].concat());
         let nodes = list["nodes"].as_array().expect("nodes").iter();
@@ -272,7 +272,7 @@ fn a_lost_cluster_comes_back(three: &mut Three, copy: &str) {
 
 /// Changes one byte in the middle of a snapshot on a node's disk.
 fn damage(three: &Three, id: usize, name: &str) {
-    let number = name.split_once('/').expect("NODE/NUMBER").1;
+    let number = name.split_once('/').expect("NODE/ID").1;
     let folder: &Path = three.cluster.node(id).data_dir();
     let file = folder.join("snapshots").join(format!("{number}.snap"));
     let mut bytes = fs::read(&file).expect("a snapshot");

@@ -212,7 +212,7 @@ fn records(three: &Three) {
     assert!(
         planned["changes"][0]
             .to_string()
-            .contains("2 records go for ever"),
+            .contains("permanently delete 2 records"),
         "{planned}"
     );
     let trimmed = three.data(&[
@@ -223,7 +223,7 @@ fn records(three: &Three) {
     let regex = [
         "topic", "delete", "--regex", "^orders$", "--yes", "-o", "json",
     ];
-    assert_eq!(told(&three.run(&regex)), "HASH_WANTED");
+    assert_eq!(told(&three.run(&regex)), "HASH_REQUIRED");
 }
 
 fn replicas(three: &Three) -> Vec<u64> {

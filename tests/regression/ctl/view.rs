@@ -119,12 +119,12 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
         });
         screen.keys(&["Enter"]);
         let plan = screen.await_text("a plan", |text| {
-            text.contains("y does it") || text.contains("Refused")
+            text.contains("y confirms") || text.contains("Rejected")
         });
-        if plan.contains("Refused") {
+        if plan.contains("Rejected") {
             screen.keys(&["Escape"]);
             // A terminal would read a key that follows immediately as part of an escape sequence.
-            screen.await_text("a closed plan", |text| !text.contains("Refused"));
+            screen.await_text("a closed plan", |text| !text.contains("Rejected"));
             return None;
         }
         screen.keys(&["y"]);
@@ -147,12 +147,12 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
     // With three nodes for three replicas, no node can be drained; the command would report the same.
     screen.keys(&[":", "drain 1", "Enter"]);
     screen.await_text("a refusal", |text| {
-        text.contains("Refused: drain node 1") && text.contains("NOT_ENOUGH_NODES")
+        text.contains("Rejected: drain node 1") && text.contains("NOT_ENOUGH_NODES")
     });
     screen.keys(&["Escape"]);
-    screen.await_text("a closed plan", |text| !text.contains("Refused"));
+    screen.await_text("a closed plan", |text| !text.contains("Rejected"));
     screen.keys(&["8"]);
-    screen.await_text("figures over time", |text| text.contains("groups led"));
+    screen.await_text("figures over time", |text| text.contains("leader count"));
     screen.keys(&["q"]);
     screen.await_exit();
     replays(&three, &recording);
@@ -182,7 +182,7 @@ fn replays(three: &Three, recording: &str) {
     screen.await_text("the beginning", |text| text.contains("[REPLAY"));
     screen.keys(&["p", "E"]);
     let end = screen.await_text("the end", |text| {
-        text.contains("PAUSED") && text.contains("the recording ends here")
+        text.contains("PAUSED") && text.contains("end of the recording")
     });
     let time = |text: &str| {
         let rest = text.split_once("[REPLAY ")?.1;
@@ -194,11 +194,11 @@ fn replays(three: &Three, recording: &str) {
     });
     screen.keys(&["A"]);
     screen.await_text("a refusal", |text| {
-        text.contains("a recording cannot be changed")
+        text.contains("actions are disabled during a replay")
     });
     screen.keys(&["Escape"]);
     screen.await_text("closed actions", |text| {
-        !text.contains("a recording cannot be changed")
+        !text.contains("actions are disabled during a replay")
     });
     screen.keys(&["q"]);
     screen.await_exit();
@@ -221,7 +221,7 @@ fn frames_are_printed_without_a_terminal() {
         "partitions",
         "topics",
         "groups",
-        "moves",
+        "reassign",
         "events",
         "metrics",
     ] {

@@ -27,7 +27,7 @@ fn answers_have_the_form_that_their_schema_says() {
         &["raft", "history"],
         &["leaders", "show"],
         &["partition", "list"],
-        &["partition", "moves"],
+        &["partition", "reassignments"],
         &["rebalance", "status"],
         &["rebalance", "throttle", "50MiB/s", "--dry-run"],
         &["rebalance", "throttle", "50MiB/s", "--yes"],

@@ -16,11 +16,11 @@ pub(crate) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<Answer, Failure> {
     let path = args.file.display();
-    let hint = "chronikctl bundle create writes one";
+    let hint = "chronikctl bundle create";
     let files = archive::read(&args.file)
         .map_err(|error| Failure::usage(format!("cannot read {path}: {error}")).hint(hint))?;
     if !files.contains_key("manifest.json") {
-        let message = format!("{path} is no bundle: it has no manifest");
+        let message = format!("{path} is not a support bundle: it has no manifest");
         return Err(Failure::usage(message).hint(hint));
     }
     Ok(doctor::told(&path.to_string(), &Evidence::read(&files)))

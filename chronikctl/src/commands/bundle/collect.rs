@@ -29,7 +29,7 @@ pub(super) const WITHHELD: [&str; 4] = [
     "records",
     "metadata and assignments of consumer groups",
     "the configuration files and the environment of the nodes",
-    "log files (each place that warned is told once, with its last words)",
+    "log files (only a summary: the latest message of each kind of warning and error)",
 ];
 
 /// Retained events arrive immediately; waiting longer would only wait for new ones.
@@ -101,7 +101,7 @@ pub(crate) async fn collect(
         let nodes = nodes.map(|row| of_node(session, &steps, row, since_ms));
         files.extend(join_all(nodes).await.into_iter().flatten());
         let look = status::look_directly(session, &client, &view);
-        (files, steps.step("a look from here", look).await)
+        (files, steps.step("direct node probes", look).await)
     };
     let (files, warnings) = steps.with_progress(count, ask).await;
     Ok(Collected {
@@ -120,7 +120,7 @@ async fn of_node(
     since_ms: u64,
 ) -> Vec<(String, Result<Vec<u8>, String>)> {
     let client = match &node.status {
-        None => Err("the node does not answer".to_owned()),
+        None => Err("the node is unreachable".to_owned()),
         Some(status) => {
             let client = Client::connect(&status.admin_address, session.settings.bounds).await;
             client.map_err(|error| error.message)

@@ -73,7 +73,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         "chronikctl": env!("CARGO_PKG_VERSION"),
         "queried_node": view.queried_node,
         "files": written.files,
-        "withheld": written.withheld,
+        "excluded": written.withheld,
     });
     let manifest = format!("{manifest:#}\n").into_bytes();
     let there = files
@@ -113,7 +113,7 @@ fn told(cluster_id: &str, written: &Written) -> Answer {
     answer
         .headlines
         .push((Tone::Good, format!("wrote {path} ({size})")));
-    let withheld = format!("withheld: {}", written.withheld.join("; "));
+    let withheld = format!("never included: {}", written.withheld.join("; "));
     let next = format!("chronikctl bundle analyze {path}");
     answer.footers = vec![(Tone::Plain, withheld), (Tone::Dim, next)];
     answer.tables.push(table);

@@ -22,7 +22,7 @@ pub(super) fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
     answer.headlines.push((
         Tone::Good,
         format!(
-            "stopped {stopped} of cluster {}; the data stays in {}",
+            "stopped {stopped} of cluster {}; data is kept in {}",
             cluster.name,
             cluster.directory.display()
         ),

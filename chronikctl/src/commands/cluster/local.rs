@@ -67,7 +67,7 @@ pub(super) fn stop(pids: &[u32]) -> Result<(), Failure> {
         let ends: Vec<_> = pids.iter().map(end).collect();
         let joined = ends.into_iter().map(|end| end.join());
         joined
-            .map(|end| end.expect("waiting does not panic"))
+            .map(|end| end.expect("the waiting thread does not panic"))
             .collect()
     });
     for outcome in outcomes {
@@ -93,8 +93,8 @@ pub(crate) fn server_program(session: &Session, named: Option<&Path>) -> Result<
         .map(|place| place.join("chronik-server"))
         .filter(|file| file.is_file());
     found.next().ok_or_else(|| {
-        Failure::usage("chronik-server is neither beside this program nor on the PATH")
-            .hint("name it with --program FILE")
+        Failure::usage("chronik-server was not found next to chronikctl or on the PATH")
+            .hint("pass its path with --program FILE")
     })
 }
 
@@ -153,7 +153,7 @@ impl LocalCluster {
     }
 
     pub(super) fn write(&self) -> Result<(), Failure> {
-        let text = serde_json::to_string_pretty(self).expect("a cluster has a JSON form");
+        let text = serde_json::to_string_pretty(self).expect("a cluster serializes to JSON");
         fs::write(file(&self.directory), text).map_err(|error| {
             let file = file(&self.directory);
             Failure::new(
@@ -175,7 +175,7 @@ impl LocalCluster {
         let mut table = Table::new(&columns);
         for node in &self.nodes {
             let state = match node.pid {
-                Some(pid) => Cell::toned(Tone::Good, format!("runs as {pid}")),
+                Some(pid) => Cell::toned(Tone::Good, format!("running, pid {pid}")),
                 None => Cell::toned(Tone::Dim, "stopped"),
             };
             table.row(vec![

@@ -44,7 +44,7 @@ const MAX_TAIL_BYTES: u64 = 4 << 20;
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
     let format = session.settings.printer.format;
     if matches!(format, Format::Json | Format::Yaml) {
-        let message = "logs have no end, and -o json and yaml are one object";
+        let message = "logs are a stream, which -o json and -o yaml cannot represent";
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
     let cluster = args.place.cluster(session)?;

@@ -38,7 +38,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     plan.change(format!("stop {}", plural(running.len() as u64, "node")));
     for node in &cluster.nodes {
         let data = node.data();
-        plan.change(format!("everything in {} goes for ever", data.display()));
+        plan.change(format!(
+            "permanently delete everything in {}",
+            data.display()
+        ));
     }
     let act = async {
         local::stop(&running)?;
@@ -53,7 +56,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         cluster.write()?;
         unpin(session, &cluster.name)?;
         let mut answer = cluster.answer();
-        let line = format!("cluster {} is empty: {up} begins a new one", cluster.name);
+        let line = format!(
+            "cluster {} was reset; start a new one with: {up}",
+            cluster.name
+        );
         answer.headlines.push((Tone::Good, line));
         Ok(answer)
     };

@@ -54,7 +54,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         )));
     }
     fs::create_dir_all(&directory)
-        .map_err(|error| failed(format!("cannot make {}: {error}", directory.display())))?;
+        .map_err(|error| failed(format!("cannot create {}: {error}", directory.display())))?;
     // The processes use it as their working directory, where a relative path would resolve differently.
     let directory = fs::canonicalize(&directory)
         .map_err(|error| failed(format!("cannot find {}: {error}", directory.display())))?;
@@ -77,7 +77,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     );
     // From here on SIGINT is handled, so it cannot fall between starting a node and recording its pid.
     let mut interrupts = signal(SignalKind::interrupt())
-        .map_err(|error| failed(format!("interruptions cannot be awaited: {error}")))?;
+        .map_err(|error| failed(format!("cannot install the SIGINT handler: {error}")))?;
     let mut started = Vec::new();
     for (node, launch) in launches.iter().enumerate() {
         if cluster.nodes[node].pid.is_none() {
@@ -101,14 +101,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
 
 /// Rolls back an interrupted start: stops the nodes that it started, and leaves those that were already running.
 fn give_up(cluster: &mut LocalCluster, started: &[u32]) -> Result<Failure, Failure> {
-    note("interrupted: the nodes that were started are stopped again");
+    note("interrupted: stopping the nodes that this command started");
     local::stop(started)?;
     for node in &mut cluster.nodes {
         node.pid = node.pid.filter(|pid| !started.contains(pid));
     }
     cluster.write()?;
     let message = format!(
-        "interrupted: {} stopped again; the data stays in {}",
+        "interrupted: stopped {}; data is kept in {}",
         plural(started.len() as u64, "node"),
         cluster.directory.display()
     );
@@ -177,7 +177,7 @@ fn free_doors(nodes: u16) -> Result<Vec<Listeners>, Failure> {
         None => Ok(usual),
         Some(address) => {
             note(&format!(
-                "{address} is already in use: this cluster gets other ports, which stay its own"
+                "{address} is already in use: this cluster will use other ports from now on"
             ));
             (0..nodes)
                 .map(|_| Listeners::free().map_err(unstarted))
@@ -191,17 +191,20 @@ async fn await_ready(node: &LocalNode, launch: &Launch, until: Instant) -> Resul
     let name = &launch.name;
     let why = loop {
         if !process_exists(pid) {
-            break format!("{name} ended at once");
+            break format!("{name} exited during startup");
         }
         if probe::serves_kafka(node.kafka) && probe::http_ok(node.admin, "/readyz").is_some() {
             return Ok(());
         }
         if Instant::now() >= until {
-            break format!("{name} was not ready in time");
+            break format!("{name} did not become ready in time");
         }
         sleep(LOOK_EVERY).await;
     };
-    Err(failed(format!("{why}; it said:\n{}", launch.log_tail())))
+    Err(failed(format!(
+        "{why}; last log lines:\n{}",
+        launch.log_tail()
+    )))
 }
 
 /// Creates a context for the cluster; one that the user wrote is left alone.
@@ -213,7 +216,8 @@ fn remember(session: &Session, cluster: &LocalCluster) -> Result<(), Failure> {
     // The ports of local clusters change occasionally.
     let is_here = |address: &String| address.starts_with("127.0.0.1:");
     if !present.admin.iter().all(is_here) {
-        let message = format!("warning: context {name} is of another cluster and stays as it is");
+        let message =
+            format!("warning: context {name} points to another cluster and was not changed");
         note(&message);
         return Ok(());
     }
@@ -233,7 +237,7 @@ fn remember(session: &Session, cluster: &LocalCluster) -> Result<(), Failure> {
 fn told(cluster: &LocalCluster, place: &Place, started: usize) -> Answer {
     let name = &cluster.name;
     let headline = match started {
-        0 => format!("cluster {name} is up already"),
+        0 => format!("cluster {name} is already up"),
         _ => format!(
             "cluster {name} is up: {started} of {} nodes were started",
             cluster.nodes.len()

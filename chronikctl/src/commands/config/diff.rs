@@ -37,7 +37,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let silent = diff.unreachable_nodes.iter();
     let warnings = silent.map(|node| Warning {
         code: "NODE_UNREACHABLE".to_owned(),
-        message: format!("node {node} does not answer: its settings are missing"),
+        message: format!("node {node} is unreachable: its settings are missing"),
     });
     let warnings: Vec<Warning> = warnings.collect();
     let differs = diff.settings.iter().filter(|setting| setting.differs);
@@ -114,7 +114,7 @@ fn told(diff: &ConfigDiff, differs: usize) -> Answer {
         Column::text("setting"),
         Column::number("node"),
         Column::text("value"),
-        Column::text("verdict"),
+        Column::text("result"),
     ];
     let mut table = Table::new(&columns);
     for setting in &diff.settings {

@@ -33,7 +33,7 @@ pub(crate) struct Args {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Settings {
     /// `topic orders`, or `node 2`.
-    of: String,
+    resource: String,
     settings: Vec<Setting>,
 }
 
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     };
     let chosen = chosen(settings, args)?;
     if chosen.is_empty() {
-        note("every setting has its default");
+        note("all settings have their default values");
     }
     Ok(told(&cluster_id, &of, chosen))
 }
@@ -70,7 +70,7 @@ fn chosen(settings: Vec<Setting>, args: &Args) -> Result<Vec<Setting>, Failure> 
     if let Some(unknown) = args.names.iter().find(|name| !is_known(name)) {
         let message = format!("there is no setting {unknown:?}");
         return Err(Failure::new(chronik_admin::Code::NotFound, message)
-            .hint("leave the name out to see all"));
+            .hint("omit the name to list all settings"));
     }
     let is_wanted = |setting: &Setting| {
         let is_named = args.names.is_empty() || args.names.contains(&setting.name);
@@ -187,9 +187,9 @@ pub(crate) fn told(cluster_id: &str, of: &Of<'_>, settings: Vec<Setting>) -> Ans
         Column::text("setting"),
         Column::text("value"),
         Column::text("default"),
-        Column::text("from"),
-        Column::text("change needs").wide(),
-        Column::text("about").wide(),
+        Column::text("source"),
+        Column::text("change requires").wide(),
+        Column::text("description").wide(),
     ];
     let mut table = Table::new(&columns);
     for setting in &settings {
@@ -208,7 +208,7 @@ pub(crate) fn told(cluster_id: &str, of: &Of<'_>, settings: Vec<Setting>) -> Ans
         ]);
     }
     let settings = Settings {
-        of: of.to_string(),
+        resource: of.to_string(),
         settings,
     };
     let mut answer = Answer::of("Settings", cluster_id, &settings);

@@ -47,8 +47,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         several => {
             let others = several.iter().find(|(name, _)| name != LOG_LEVEL);
             let name = others.map_or(LOG_LEVEL, |(name, _)| name);
-            let message = format!("NEEDS_RESTART: {name} is read when a node starts");
-            let hint = "write it into the node's file, environment or flags, then: chronikctl node restart-check";
+            let message =
+                format!("NEEDS_RESTART: {name} cannot be changed while the node is running");
+            let hint = "set it in the node's config file, environment or flags; before the restart, run chronikctl node restart-check";
             Err(Failure::new(Code::Blocked, message).hint(format!("{hint} {node}")))
         }
     }

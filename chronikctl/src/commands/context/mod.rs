@@ -92,7 +92,7 @@ const COLUMNS: [Column; 6] = [
     Column::text("admin"),
     Column::text("kafka"),
     Column::text("cluster"),
-    Column::text("care"),
+    Column::text("protection"),
 ];
 
 pub(crate) async fn run(session: &Session, command: &Context) -> Result<Answer, Failure> {
@@ -146,11 +146,11 @@ fn explained(session: &Session) -> Result<Answer, Failure> {
     let known = config::read_contexts(&session.settings.paths.contexts)?;
     let (context, sources) = (&session.settings.context, &session.settings.sources);
     let mut answer = described(context.clone(), &known);
-    answer.data["sources"] = serde_json::to_value(sources).expect("text has a JSON form");
+    answer.data["sources"] = serde_json::to_value(sources).expect("text serializes to JSON");
     let mut table = Table::new(&[
-        Column::text("what"),
+        Column::text("property"),
         Column::text("value"),
-        Column::text("from"),
+        Column::text("source"),
     ]);
     for (what, value, from) in [
         ("context", context.name.clone(), &sources.context),

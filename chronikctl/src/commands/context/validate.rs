@@ -49,7 +49,7 @@ pub(super) async fn run(session: &Session) -> Answer {
         if let (Some(expected), Some(present)) = (&cluster_id, &one.cluster_id)
             && expected != present
         {
-            one.error = Some(format!("another cluster answers: {present}"));
+            one.error = Some(format!("belongs to another cluster: {present}"));
         }
     }
     let checked = ContextCheck {
@@ -68,9 +68,10 @@ async fn admin(session: &Session, address: &str) -> Address {
             .await
     };
     let (cluster_id, error) = match ask.await {
-        Ok(status) if status.cluster_id.is_empty() => {
-            (None, Some("it belongs to no cluster yet".to_owned()))
-        }
+        Ok(status) if status.cluster_id.is_empty() => (
+            None,
+            Some("the node has not joined a cluster yet".to_owned()),
+        ),
         Ok(status) => (Some(status.cluster_id), None),
         Err(error) => (None, Some(error.message)),
     };
@@ -100,14 +101,14 @@ fn told(checked: &ContextCheck, kind: Kind) -> Answer {
     let columns = [
         Column::text("listener"),
         Column::text("address"),
-        Column::text("verdict"),
+        Column::text("result"),
         Column::text("cluster").wide(),
     ];
     let mut table = Table::new(&columns);
     for one in &checked.addresses {
         let verdict = match &one.error {
             None => Cell::toned(Tone::Good, "ok"),
-            Some(error) => Cell::toned(Tone::Bad, format!("WRONG: {error}")),
+            Some(error) => Cell::toned(Tone::Bad, format!("FAILED: {error}")),
         };
         table.row(vec![
             one.listener.into(),
@@ -123,13 +124,13 @@ fn told(checked: &ContextCheck, kind: Kind) -> Answer {
         (0, count) => (
             Tone::Good,
             match count {
-                1 => format!("context {name}: its one address is as it should be"),
-                _ => format!("context {name}: {count} addresses as they should be"),
+                1 => format!("context {name}: 1 address ok"),
+                _ => format!("context {name}: {count} addresses ok"),
             },
         ),
         (wrong, count) => (
             Tone::Bad,
-            format!("context {name}: {wrong} of {count} addresses are WRONG"),
+            format!("context {name}: {wrong} of {count} addresses FAILED"),
         ),
     };
     let cluster_id = checked.cluster_id.as_deref().unwrap_or_default();
@@ -140,7 +141,8 @@ fn told(checked: &ContextCheck, kind: Kind) -> Answer {
     }
     answer.headlines.push((tone, line));
     if kind == Kind::Kafka {
-        let line = "its type is kafka: only topic, group, produce and consume work".to_owned();
+        let line =
+            "this context has no admin API: only topic, group, produce and consume work".to_owned();
         answer.footers.push((Tone::Dim, line));
     }
     answer.tables.push(table);

@@ -100,7 +100,7 @@ impl Reader<'_> {
             Ok(read) => *into = read,
             Err(error) => self.gaps.push(Gap {
                 file: name.to_owned(),
-                why: format!("it cannot be understood: {error}"),
+                reason: format!("cannot parse it: {error}"),
             }),
         }
     }
@@ -113,7 +113,7 @@ fn gaps_of(files: &BTreeMap<String, Vec<u8>>) -> Vec<Gap> {
     let gap = |entry: &Value| {
         Some(Gap {
             file: entry["name"].as_str()?.to_owned(),
-            why: entry["error"].as_str()?.to_owned(),
+            reason: entry["error"].as_str()?.to_owned(),
         })
     };
     entries.iter().filter_map(gap).collect()

@@ -56,10 +56,7 @@ fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
         causes.push(Cause::new("ONLY_COPY", reason.message.clone()).next(reason.hint.clone()));
     }
     if view.cluster_id.is_empty() {
-        let cause = Cause::new(
-            "NO_CLUSTER",
-            "the node that was asked belongs to no cluster",
-        );
+        let cause = Cause::new("NO_CLUSTER", "the queried node has not joined a cluster");
         causes.push(cause.next("chronikctl status"));
     }
     for row in &view.nodes {
@@ -80,13 +77,10 @@ fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
         });
         causes.extend(fills.map(|disk| {
             let free = bytes(disk.available_bytes);
-            let message = format!(
-                "node {}: {} % of its disk are used",
-                row.node_id, disk.used_percent
-            );
-            Cause::new("DISK_FILLS", message)
-                .with([format!("{free} are free in {}", disk.path)])
-                .next("shorten retention.ms of large topics, or add room")
+            let message = format!("node {}: disk is {} % full", row.node_id, disk.used_percent);
+            Cause::new("DISK_USAGE_HIGH", message)
+                .with([format!("{free} free in {}", disk.path)])
+                .next("reduce the retention of large topics, or add disk space")
         }));
     }
     let ids = view.nodes.iter().filter_map(|row| row.status.as_ref());
@@ -94,13 +88,13 @@ fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
     let ids = ids.filter(|status| !status.cluster_id.is_empty() && !view.cluster_id.is_empty());
     let strangers = ids.filter(|status| status.cluster_id != view.cluster_id);
     causes.extend(strangers.map(|status| {
-        let message = format!(
-            "node {} says that it belongs to another cluster",
-            status.node_id
-        );
+        let message = format!("node {} belongs to another cluster", status.node_id);
         Cause::new("OTHER_CLUSTER", message)
-            .with([format!("{}, not {}", status.cluster_id, view.cluster_id)])
-            .next("look at its node.data_dir")
+            .with([format!(
+                "its cluster id is {}, expected {}",
+                status.cluster_id, view.cluster_id
+            )])
+            .next("check its node.data_dir")
     }));
     causes
 }
@@ -115,14 +109,14 @@ fn about_groups(of: &Evidence) -> Vec<Cause> {
     }
     let cause = |(problem, groups): (&str, Vec<&RaftGroup>)| {
         let what = match problem {
-            "LEADERLESS" => "led by no node that answers",
-            "UNDER_REPLICATED" => "with a replica that does not keep up",
-            "DAMAGED" => "with a replica whose data on disk is damaged",
-            "LAGGING" => "with a replica that lacks something for long",
-            "TWO_LEADERS" => "with two leaders in one term, which must never be",
+            "LEADERLESS" => "without a leader",
+            "UNDER_REPLICATED" => "under-replicated",
+            "DAMAGED" => "with damaged data on a replica's disk",
+            "LAGGING" => "with a lagging replica",
+            "TWO_LEADERS" => "with two leaders in one term, which is a bug in Chronik",
             _ => "with a problem",
         };
-        let count = plural(groups.len() as u64, "group");
+        let count = count_raft_groups(groups.iter().map(|group| group.name.as_str()));
         let shown = groups.iter().take(MOST_EXAMPLES).flat_map(|group| {
             let lines = evidence(problem, group).into_iter();
             lines.map(move |line| format!("{}: {line}", group.name))
@@ -196,14 +190,14 @@ fn terms_apart(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
     let behind = group.views.iter().find(is_behind)?;
     let term = behind.term?;
     let (name, node) = (&group.name, behind.node_id);
-    let message = format!("{name}: node {node} has not heard of the newest term");
+    let message = format!("{name}: node {node} is in a stale term");
     let known = format!("node {node} is in term {term}");
     let newest = format!(
-        "node {} leads in term {newest_term} for {}",
+        "node {} has been leader in term {newest_term} for {}",
         leader.node_id,
         duration_ms(since_ms)
     );
-    let cause = Cause::new("TERMS_APART", message).with([newest, known]);
+    let cause = Cause::new("STALE_TERM", message).with([newest, known]);
     Some(cause.next(format!("chronikctl raft status --group {name}")))
 }
 
@@ -218,14 +212,15 @@ fn beyond(before: &RaftGroup, now: &RaftGroup) -> Option<Cause> {
     let committed = views.filter_map(|view| Some((view.commit?, view.node_id)));
     let (commit, node) = committed.max().filter(|(commit, _)| *commit > last)?;
     let name = &before.name;
-    let message = format!("{name}: a follower has committed what its leader does not have");
+    let message =
+        format!("{name}: a follower has committed entries that are not in the leader's log");
     let said = format!("node {node} has committed up to {commit}");
     let has = format!(
-        "node {} leads in term {term} and ends at {last}",
+        "node {} is leader in term {term} and its log ends at {last}",
         new.node_id
     );
     let cause = Cause::new("COMMIT_BEYOND_LEADER", message).with([said, has]);
-    Some(cause.next("chronikctl bundle create, and tell the developers"))
+    Some(cause.next("chronikctl bundle create, and attach the bundle to a bug report"))
 }
 
 /// Finds a leader that still counts a stale incarnation of a node as a member.
@@ -238,9 +233,9 @@ fn unknown_lives(of: &Evidence, group: &RaftGroup, leader: &RaftView) -> Option<
     let mut peers = leader.progress.iter();
     let ended = peers.find(|peer| is_ended(peer.node_id, peer.incarnation))?;
     let (name, node) = (&group.name, ended.node_id);
-    let message = format!("{name} still has a member that node {node} is not any more");
+    let message = format!("{name} still has a replica from a previous incarnation of node {node}");
     let said = format!(
-        "its life {}, and node {node} lives its {}.",
+        "the replica belongs to incarnation {} of node {node}, which is now at incarnation {}",
         ended.incarnation, lives[&node]
     );
     let cause = Cause::new("STALE_INCARNATION", message).with([said]);
@@ -264,8 +259,8 @@ fn about_elections(of: &Evidence) -> Vec<Cause> {
     let Some((first, times)) = by_group.iter().max_by_key(|(_, times)| times.len()) else {
         return Vec::new();
     };
-    let count = plural(by_group.len() as u64, "group");
-    let message = format!("{count} changed leaders again and again within ten minutes");
+    let count = count_raft_groups(by_group.keys().copied());
+    let message = format!("{count} changed leader repeatedly within ten minutes");
     let shown = by_group.iter().take(MOST_EXAMPLES).map(|(group, times)| {
         let last = times.iter().max().copied().unwrap_or_default();
         format!(
@@ -284,8 +279,8 @@ fn about_clocks(of: &Evidence) -> Vec<Cause> {
     if apart_ms < CLOCKS_APART_MS {
         return Vec::new();
     }
-    let cause = Cause::new("CLOCKS_APART", message);
-    vec![cause.next("look at the time service of both machines; chronikctl check clock")]
+    let cause = Cause::new("CLOCK_SKEW", message);
+    vec![cause.next("check NTP on both machines; chronikctl check clock")]
 }
 
 fn about_configs(of: &Evidence) -> Vec<Cause> {
@@ -324,7 +319,7 @@ fn about_versions(of: &Evidence) -> Vec<Cause> {
     vec![
         cause
             .with(shown)
-            .next("end the upgrade: chronikctl version --nodes"),
+            .next("finish the rolling upgrade: chronikctl version --nodes"),
     ]
 }
 
@@ -339,18 +334,18 @@ fn about_moves(of: &Evidence) -> Vec<Cause> {
         let stuck: Vec<_> = stuck.collect();
         let (done, all) = (operation.done, operation.partitions);
         if stuck.is_empty() {
-            let message = format!("operation {id} is under way: {done}/{all} partitions");
-            let cause = Cause::new("MOVES", message);
+            let message = format!("operation {id} is in progress: {done}/{all} partitions");
+            let cause = Cause::new("REASSIGNING", message);
             causes.push(cause.next(format!("chronikctl rebalance wait {id}")));
             continue;
         }
         let shown = stuck.iter().take(MOST_EXAMPLES);
         let shown = shown.map(|one| format!("{}: {}", one.group, one.waiting_for));
         let message = format!(
-            "{} of operation {id} held up",
-            plural(stuck.len() as u64, "move")
+            "{} of operation {id} stalled",
+            plural(stuck.len() as u64, "reassignment")
         );
-        let cause = Cause::new("MOVES_STALLED", message).with(shown);
+        let cause = Cause::new("REASSIGNMENT_STALLED", message).with(shown);
         causes.push(cause.next(format!("chronikctl explain operation {id}")));
     }
     causes
@@ -363,16 +358,17 @@ fn about_consumers(of: &Evidence) -> Vec<Cause> {
         let next = format!("chronikctl explain group {name}");
         if group.below_start > 0 {
             let partitions = plural(group.below_start, "partition");
-            let message =
-                format!("group {name} did not read in time: records of {partitions} are gone");
-            causes.push(Cause::new("RECORDS_LOST_TO_GROUP", message).next(next.clone()));
+            let message = format!(
+                "consumer group {name} missed records: they were deleted from {partitions} before it consumed them"
+            );
+            causes.push(Cause::new("OFFSET_OUT_OF_RANGE", message).next(next.clone()));
         }
         if group.members == 0 && group.lag > 0 {
             let message = format!(
-                "group {name} has no member to read its {} records",
+                "consumer group {name} has no active members and lags by {} records",
                 group.lag
             );
-            causes.push(Cause::new("NO_MEMBER", message).next(next));
+            causes.push(Cause::new("NO_ACTIVE_MEMBERS", message).next(next));
         }
     }
     causes
@@ -390,7 +386,7 @@ fn about_process(node: u64, own: &OfNode) -> Vec<Cause> {
     let mut causes = Vec::new();
     let system = &own.system;
     if own.metric("chronik_wal_disk_full") > 0.0 {
-        let message = format!("node {node} can have no further segment: its disk is full");
+        let message = format!("node {node} cannot allocate a WAL segment: its disk is full");
         let cause = Cause::new("DISK_FULL", message);
         causes.push(cause.next(format!("chronikctl node describe {node}")));
     }
@@ -400,7 +396,7 @@ fn about_process(node: u64, own: &OfNode) -> Vec<Cause> {
             system.open_files, system.open_files_limit
         );
         let cause = Cause::new("FILES_NEAR_LIMIT", message);
-        causes.push(cause.next("raise the limit (LimitNOFILE=), and start the node again"));
+        causes.push(cause.next("raise the limit (LimitNOFILE=), and restart the node"));
     }
     let free = percent(system.memory_available_bytes, system.memory_total_bytes);
     if system.memory_total_bytes > 0 && free < MEMORY_LOW_PERCENT {
@@ -414,15 +410,13 @@ fn about_process(node: u64, own: &OfNode) -> Vec<Cause> {
     let writes = own.metric("chronik_wal_sync_latency_seconds_count");
     if slow_s >= WRITES_SLOW_S && writes >= WRITES_MIN {
         let slow = duration_ms((slow_s * 1e3) as u64);
-        let message = format!(
-            "node {node} has waited {slow} or longer for a hundredth of its writes to disk since it started"
-        );
+        let message = format!("node {node} has a p99 fsync latency of {slow} since it started");
         let cause = Cause::new("DISK_SLOW", message);
-        causes.push(cause.next("chronikctl status; look at what else uses that disk"));
+        causes.push(cause.next("chronikctl status; check what else uses that disk"));
     }
     let timeouts = own.metric("chronik_io_timeouts_total");
     if timeouts > 0.0 {
-        let message = format!("node {node} gave up {timeouts} waits for the disk or the network");
+        let message = format!("node {node} had {timeouts} disk or network timeouts");
         let cause = Cause::new("IO_TIMEOUTS", message);
         causes.push(cause.next(format!("chronikctl api get node/log-digest node_id={node}")));
     }
@@ -434,7 +428,7 @@ fn about_process(node: u64, own: &OfNode) -> Vec<Cause> {
         }
         let lines: u64 = summaries.iter().map(|one| one.count).sum();
         let places = plural(summaries.len() as u64, "kind");
-        let message = format!("node {node} logged {lines} lines of {places}");
+        let message = format!("node {node} logged {lines} {level} lines of {places}");
         let shown = summaries.iter().take(MOST_EXAMPLES).map(|one| {
             let last = clock::rfc3339(one.last_at_ms);
             format!(
@@ -444,9 +438,20 @@ fn about_process(node: u64, own: &OfNode) -> Vec<Cause> {
         });
         let shown = shown.map(|line| line.trim_end().to_owned());
         let cause = Cause::new(code, message).with(shown);
-        causes.push(cause.next(format!("look at the log of node {node}")));
+        causes.push(cause.next(format!("check the log of node {node}")));
     }
     causes
+}
+
+/// `27 partitions and the metadata log`.
+fn count_raft_groups<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let (meta, partitions): (Vec<_>, Vec<_>) = names.partition(|name| *name == "meta");
+    let count = plural(partitions.len() as u64, "partition");
+    match (partitions.is_empty(), meta.is_empty()) {
+        (_, true) => count,
+        (true, false) => "the metadata log".to_owned(),
+        (false, false) => format!("{count} and the metadata log"),
+    }
 }
 
 fn percent(part: u64, whole: u64) -> u64 {
@@ -547,14 +552,14 @@ mod tests {
         evidence.view.nodes[1].status.as_mut().unwrap().cluster_id = "c-2".to_owned();
         assert_eq!(
             codes(&evidence),
-            ["OTHER_CLUSTER", "TERMS_APART", "STALE_INCARNATION"]
+            ["OTHER_CLUSTER", "STALE_TERM", "STALE_INCARNATION"]
         );
     }
 
     #[test]
     fn elections_clocks_settings_and_logs_are_looked_at() {
         let mut evidence = healthy();
-        let change = |at_ms, why: &str| LeaderChanged {
+        let change = |at_ms, reason: &str| LeaderChanged {
             at_ms,
             group: "orders/0".to_owned(),
             leader: Some(1),
@@ -604,7 +609,7 @@ mod tests {
         evidence.nodes.insert(2, own);
         let expected = [
             "ELECTION_STORM",
-            "CLOCKS_APART",
+            "CLOCK_SKEW",
             "CONFIGS_DIFFER",
             "VERSIONS_DIFFER",
             "FILES_NEAR_LIMIT",
@@ -614,8 +619,11 @@ mod tests {
         ];
         assert_eq!(codes(&evidence), expected);
         let causes = examine(&evidence);
-        assert!(causes[5].message.contains("has waited 1.2s"), "{causes:?}");
-        assert!(causes[6].message.contains("gave up 3 waits"), "{causes:?}");
+        assert!(causes[5].message.contains("latency of 1.2s"), "{causes:?}");
+        assert!(
+            causes[6].message.contains("had 3 disk or network timeouts"),
+            "{causes:?}"
+        );
         assert!(causes.iter().all(|cause| !cause.next.is_empty()));
         evidence.history.changes = (1..=5).map(|at| change(at, "operator")).collect();
         assert!(!codes(&evidence).contains(&"ELECTION_STORM".to_owned()));

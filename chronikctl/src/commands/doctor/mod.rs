@@ -52,7 +52,7 @@ struct Finding {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct Gap {
     file: String,
-    why: String,
+    reason: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
@@ -73,7 +73,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     for (name, content) in collected.files {
         match content {
             Ok(content) => _ = files.insert(name, content),
-            Err(why) => gaps.push(Gap { file: name, why }),
+            Err(reason) => gaps.push(Gap { file: name, reason }),
         }
     }
     let mut evidence = Evidence::read(&files);
@@ -109,7 +109,7 @@ pub(crate) fn told(source: &str, evidence: &Evidence) -> Answer {
         _ => (Tone::Bad, Verdict::No),
     };
     let found = match diagnosis.findings.len() as u64 {
-        0 => "nothing is wrong".to_owned(),
+        0 => "no problems found".to_owned(),
         count => plural(count, "finding"),
     };
     let headline = format!("{found} ({source}, {})", diagnosis.taken_at);
@@ -118,7 +118,7 @@ pub(crate) fn told(source: &str, evidence: &Evidence) -> Answer {
         answer.footers.extend(lines(finding));
     }
     for gap in &diagnosis.gaps {
-        let line = format!("not looked at: {} ({})", gap.file, gap.why);
+        let line = format!("not checked: {} ({})", gap.file, gap.reason);
         answer.footers.push((Tone::Dim, line));
     }
     answer.verdict = verdict;
@@ -156,8 +156,10 @@ fn severity(code: &str) -> Severity {
         | "DISK_FULL"
         | "DAMAGED"
         | "LOG_ERRORS"
-        | "RECORDS_LOST_TO_GROUP" => Severity::Critical,
-        "DRAINED" | "VERSIONS_DIFFER" | "MOVES" | "NO_MEMBER" | "FRAGILE" => Severity::Note,
+        | "OFFSET_OUT_OF_RANGE" => Severity::Critical,
+        "DRAINED" | "VERSIONS_DIFFER" | "REASSIGNING" | "NO_ACTIVE_MEMBERS" | "FRAGILE" => {
+            Severity::Note
+        }
         _ => Severity::Warning,
     }
 }

@@ -29,9 +29,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     sleep(args.between).await;
     let after = describe::read(&mut kafka, &args.group).await?;
     let explanation = Explanation {
-        subject: format!("group {}", args.group),
+        subject: format!("consumer group {}", args.group),
         state: format!(
-            "{}, {}, {} to read",
+            "{}, {}, lag {}",
             after.state,
             plural(after.members.len() as u64, "member"),
             plural(after.total_lag.unsigned_abs(), "record"),
@@ -49,8 +49,11 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
     if after.members.is_empty() && !lacking.is_empty() {
         let records = plural(after.total_lag.unsigned_abs(), "record");
         causes.push(
-            Cause::new("NO_MEMBER", format!("no active consumer: {records} wait"))
-                .next("start its consumers"),
+            Cause::new(
+                "NO_ACTIVE_MEMBERS",
+                format!("the group has no active members and lags by {records}"),
+            )
+            .next("start its consumers"),
         );
     }
     let leaderless = after.partitions.iter().filter(|it| it.end.is_none());
@@ -61,9 +64,15 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
     }));
     let gone = after.partitions.iter().filter(|it| it.below_start);
     causes.extend(gone.map(|position| {
-        let message = format!("records of {} are gone that were not read", name(position));
-        Cause::new("BELOW_START", message)
-            .with([format!("its position is {}", position.committed)])
+        let message = format!(
+            "records of {} were deleted before they were consumed",
+            name(position)
+        );
+        Cause::new("OFFSET_OUT_OF_RANGE", message)
+            .with([format!(
+                "committed offset {} is below the log start offset",
+                position.committed
+            )])
             .next(format!("chronikctl topic describe {}", position.topic))
     }));
     if after.members.is_empty() {
@@ -82,11 +91,12 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
     if !stands.is_empty() {
         let evidence = stands.iter().take(MOST_EXAMPLES).map(|position| {
             let (at, lag) = (position.committed, position.lag.unwrap_or_default());
-            format!("{} stays at {at}, and lacks {lag}", name(position))
+            format!("{}: committed offset {at}, lag {lag}", name(position))
         });
         let partitions = plural(stands.len() as u64, "partition");
-        let message = format!("positions in {partitions} did not move between two looks");
-        let cause = Cause::new("STANDS_STILL", message).with(evidence);
+        let message =
+            format!("committed offsets in {partitions} did not advance between two samples");
+        let cause = Cause::new("CONSUMER_STALLED", message).with(evidence);
         causes.push(cause.next(format!("chronikctl group describe {}", after.group)));
     }
     causes

@@ -91,8 +91,8 @@ fn told(cluster_id: &str, explanation: &Explanation) -> Answer {
     } = explanation;
     let mut answer = Answer::of("Explanation", cluster_id, explanation);
     let (tone, verdict) = match causes.len() as u64 {
-        0 => (Tone::Good, "as it should be".to_owned()),
-        count => (Tone::Strong, plural(count, "cause")),
+        0 => (Tone::Good, "no problems found".to_owned()),
+        count => (Tone::Strong, plural(count, "finding")),
     };
     let headline = format!("{subject}: {state}: {verdict}");
     answer.headlines.push((tone, headline));

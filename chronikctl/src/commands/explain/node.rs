@@ -25,8 +25,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let row = node::find(&view, args.node)?;
     let (_, groups) = status::ask(session, "", false).await?;
     let state = match &row.status {
-        Some(status) => format!("it answers, and leads {}", plural(status.leaders, "group")),
-        None => "it does not answer".to_owned(),
+        Some(status) => format!(
+            "reachable, leader of {}",
+            plural(status.leaders, "Raft group")
+        ),
+        None => "unreachable".to_owned(),
     };
     let explanation = Explanation {
         subject: format!("node {}", args.node),
@@ -49,7 +52,7 @@ pub(crate) fn of_itself(row: &NodeRow, view: &ClusterView) -> Vec<Cause> {
         Some(status) => own_words(status, view),
     };
     if row.drained {
-        let cause = Cause::new("DRAINED", "it gets no replicas: it was drained");
+        let cause = Cause::new("DRAINED", "it is drained and is assigned no replicas");
         causes.push(cause.next(format!("chronikctl node undrain {}", row.node_id)));
     }
     causes
@@ -59,23 +62,28 @@ fn silent(row: &NodeRow, view: &ClusterView) -> Cause {
     let node = row.node_id;
     let why = row.error.clone().into_iter();
     let since = row.unreachable_ms.map(duration_ms);
-    let since = since.map(|since| format!("node {} heard nothing for {since}", view.queried_node));
+    let since = since.map(|since| {
+        format!(
+            "node {} has received no heartbeat for {since}",
+            view.queried_node
+        )
+    });
     let statuses = view.nodes.iter().filter_map(|row| row.status.as_ref());
     let others = statuses.flat_map(|status| {
         let peers = status.peers.iter().filter(|sight| sight.node_id == node);
         peers.map(|sight| match sight.alive {
             true => format!(
-                "node {} hears it: the network between nodes is cut",
+                "node {} can reach it, which suggests a network partition",
                 status.node_id
             ),
-            false => format!("node {} does not hear it either", status.node_id),
+            false => format!("node {} cannot reach it either", status.node_id),
         })
     });
     let others =
-        others.filter(|line| !line.starts_with(&format!("node {} does", view.queried_node)));
-    let cause = Cause::new("NODE_UNREACHABLE", format!("node {node} does not answer"));
+        others.filter(|line| !line.starts_with(&format!("node {} cannot", view.queried_node)));
+    let cause = Cause::new("NODE_UNREACHABLE", format!("node {node} is unreachable"));
     let cause = cause.with(why.chain(since).chain(others));
-    cause.next(format!("look at the process and the log of node {node}"))
+    cause.next(format!("check the process and the log of node {node}"))
 }
 
 fn own_words(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
@@ -87,20 +95,23 @@ fn own_words(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
         causes.push(cause.next("chronikctl wait healthy"));
     }
     if status.leaderless > 0 {
-        let groups = plural(status.leaderless, "group");
-        let cause = Cause::new("LEADERLESS", format!("it knows of no leader of {groups}"));
+        let groups = plural(status.leaderless, "Raft group");
+        let cause = Cause::new(
+            "LEADERLESS",
+            format!("it has replicas of {groups} without a leader"),
+        );
         causes.push(cause.next("chronikctl raft status"));
     }
     let full = status.disk.iter();
     let full = full.filter(|disk| disk.used_percent > DISK_FULL_PERCENT);
     causes.extend(full.map(|disk| {
         let (free, total) = (bytes(disk.available_bytes), bytes(disk.total_bytes));
-        let message = format!("{} % of its disk are used", disk.used_percent);
+        let message = format!("disk is {} % full", disk.used_percent);
         Cause::new("DISK_FULL", message)
-            .with([format!("{free} of {total} are free in {}", disk.path)])
+            .with([format!("{free} of {total} free in {}", disk.path)])
             .next(format!("chronikctl node drain {node} --dry-run"))
     }));
-    // For a node that is unreachable anyway, it adds nothing that this node does not hear it.
+    // For a node that is unreachable anyway, it adds nothing that this node cannot reach it.
     let is_silent = |node: u64| {
         let mut silent = view.nodes.iter().filter(|row| !row.reachable);
         silent.any(|row| row.node_id == node)
@@ -109,7 +120,7 @@ fn own_words(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
     let deaf = deaf.filter(|sight| !sight.alive && !is_silent(sight.node_id));
     causes.extend(deaf.map(|sight| {
         let other = sight.node_id;
-        Cause::new("SILENT_TO_IT", format!("it does not hear node {other}"))
+        Cause::new("PEER_UNREACHABLE", format!("it cannot reach node {other}"))
             .with(sight.since_ms.map(|ms| format!("for {}", duration_ms(ms))))
             .next(format!("chronikctl explain node {other}"))
     }));
@@ -128,10 +139,10 @@ fn behind(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
     let examples = lacks.iter().take(MOST_EXAMPLES);
     let evidence = examples.map(|(group, entries)| {
         let name = &group.name;
-        format!("its replica of {name} lacks {entries} entries")
+        format!("its replica of {name} is {entries} entries behind")
     });
     let count = plural(lacks.len() as u64, "replica");
-    let cause = Cause::new("BEHIND", format!("{count} of it do not keep up")).with(evidence);
+    let cause = Cause::new("OUT_OF_SYNC", format!("it has {count} out of sync")).with(evidence);
     Some(cause.next(format!("chronikctl explain partition {}", first.0.name)))
 }
 
@@ -189,17 +200,20 @@ mod tests {
         };
         let found = causes(&gone, &view, &groups);
         let codes: Vec<&str> = found.iter().map(|cause| cause.code.as_str()).collect();
-        assert_eq!(codes, ["NODE_UNREACHABLE", "DRAINED", "BEHIND"]);
+        assert_eq!(codes, ["NODE_UNREACHABLE", "DRAINED", "OUT_OF_SYNC"]);
         let told = [
             "it is not connected",
-            "node 1 heard nothing for 900ms",
-            "node 2 hears it: the network between nodes is cut",
+            "node 1 has received no heartbeat for 900ms",
+            "node 2 can reach it, which suggests a network partition",
         ];
         assert_eq!(found[0].evidence, told);
         let deaf = |view: &ClusterView| causes(&view.nodes[0], view, &RaftStatus::default());
-        assert!(deaf(&view).is_empty(), "its silence is told of node 3");
+        assert!(
+            deaf(&view).is_empty(),
+            "the outage is reported for node 3 only"
+        );
         let mut heard_by_others = view;
         heard_by_others.nodes[2].reachable = true;
-        assert_eq!(deaf(&heard_by_others)[0].code, "SILENT_TO_IT");
+        assert_eq!(deaf(&heard_by_others)[0].code, "PEER_UNREACHABLE");
     }
 }

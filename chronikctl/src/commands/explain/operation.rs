@@ -21,7 +21,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let explanation = Explanation {
         subject: format!("operation {id}"),
         state: format!(
-            "{} of {} arrived",
+            "{} of {} reassigned",
             operation.done,
             plural(operation.partitions, "partition")
         ),
@@ -44,9 +44,9 @@ pub(super) fn moving(operation: u64, one: &ReassignmentProgress) -> Cause {
         evidence.push(format!("node {nodes} has copied {done} of {total} entries"));
     }
     if !one.waiting_for.is_empty() {
-        evidence.push(format!("it waits: {}", one.waiting_for));
+        evidence.push(format!("waiting for: {}", one.waiting_for));
     }
-    let message = format!("{} moves from {from} to {to}", one.group);
-    let cause = Cause::new("MOVES", message).with(evidence);
+    let message = format!("{} is being reassigned from {from} to {to}", one.group);
+    let cause = Cause::new("REASSIGNING", message).with(evidence);
     cause.next(format!("chronikctl wait operation {operation}"))
 }

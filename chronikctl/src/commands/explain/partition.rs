@@ -30,7 +30,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let (_, view) = node::view(session).await?;
     let list = rebalance::status::operations(session, None).await?;
     let leader = match group.leader {
-        Some(node) => format!("node {node} leads"),
+        Some(node) => format!("led by node {node}"),
         None => "no leader".to_owned(),
     };
     let explanation = Explanation {
@@ -59,11 +59,15 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
     let silent = silent.filter_map(|silent| {
         let mut rows = view.nodes.iter();
         let row = rows.find(|row| row.node_id == silent.node_id)?;
-        let (node, why) = (row.node_id, row.error.as_deref().unwrap_or("it is silent"));
+        let (node, why) = (row.node_id, row.error.as_deref().unwrap_or("no response"));
         let since = row.unreachable_ms.map(duration_ms);
-        let since =
-            since.map(|since| format!("node {} heard nothing for {since}", view.queried_node));
-        let cause = Cause::new("NODE_UNREACHABLE", format!("node {node} does not answer"));
+        let since = since.map(|since| {
+            format!(
+                "node {} has received no heartbeat for {since}",
+                view.queried_node
+            )
+        });
+        let cause = Cause::new("NODE_UNREACHABLE", format!("node {node} is unreachable"));
         let cause = cause.with([why.to_owned()].into_iter().chain(since));
         Some(cause.next(format!("chronikctl explain node {node}")))
     });
@@ -77,7 +81,7 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
     problems.chain(silent).chain(reassignments).collect()
 }
 
-/// A damaged replica is replaced only while a sound one leads: otherwise it may be the best copy there is.
+/// A damaged replica is replaced only while an undamaged one leads: otherwise it may be the best copy there is.
 fn remedy_for_damage(group: &RaftGroup) -> String {
     let is_leader_sound = raft::leader(group).is_some_and(|view| view.damage.is_none());
     let damaged = group.views.iter().find(|view| view.damage.is_some());
@@ -87,7 +91,8 @@ fn remedy_for_damage(group: &RaftGroup) -> String {
             view.node_id
         ),
         None => {
-            "no sound replica leads: keep every data directory; see docs/damaged-data.md".to_owned()
+            "no undamaged replica is leader: keep every data directory; see docs/damaged-data.md"
+                .to_owned()
         }
     }
 }
@@ -105,16 +110,18 @@ fn sentence(problem: &str, group: &RaftGroup) -> String {
     let (answer, all) = (answers.count(), voters.len());
     match problem {
         "LEADERLESS" if answer > all / 2 => {
-            format!("no leader, although {answer} of {all} voters answer: an election is due")
+            format!(
+                "no leader, although {answer} of {all} voters are reachable: an election should follow"
+            )
         }
         "LEADERLESS" => format!(
-            "no quorum: {} of {all} voters are needed, {answer} answer",
+            "no quorum: {} of {all} voters are needed, {answer} reachable",
             all / 2 + 1
         ),
-        "UNDER_REPLICATED" => "a replica does not keep up".to_owned(),
+        "UNDER_REPLICATED" => "a replica is out of sync or unreachable".to_owned(),
         "DAMAGED" => "a replica has damaged data on disk, which it does not serve".to_owned(),
-        "LAGGING" => "a replica lacks something for long".to_owned(),
-        "TWO_LEADERS" => "two nodes lead in one term: this is a bug of Chronik".to_owned(),
+        "LAGGING" => "a replica has been behind the leader for several seconds".to_owned(),
+        "TWO_LEADERS" => "two leaders in one term: this is a bug in Chronik".to_owned(),
         other => format!("{other} was reported"),
     }
 }
@@ -164,11 +171,14 @@ mod tests {
         };
         let found = causes(&group, &cluster, &[operation]);
         let codes: Vec<&str> = found.iter().map(|cause| cause.code.as_str()).collect();
-        assert_eq!(codes, ["LEADERLESS", "NODE_UNREACHABLE", "MOVES"]);
-        let message = "no quorum: 2 of 3 voters are needed, 1 answer";
+        assert_eq!(codes, ["LEADERLESS", "NODE_UNREACHABLE", "REASSIGNING"]);
+        let message = "no quorum: 2 of 3 voters are needed, 1 reachable";
         assert_eq!(found[0].message, message);
         assert_eq!(found[0].evidence.len(), 3);
-        assert_eq!(found[1].evidence[1], "node 1 heard nothing for 12.3s");
+        assert_eq!(
+            found[1].evidence[1],
+            "node 1 has received no heartbeat for 12.3s"
+        );
         assert_eq!(found[2].next, "chronikctl wait operation 9");
     }
 }

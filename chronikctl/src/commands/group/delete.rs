@@ -39,11 +39,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     plan.check(
         "GROUP_NOT_EMPTY",
         members == 0,
-        format!("group {group} has {members} members"),
+        super::describe_members(group, members),
     );
     plan.change(format!(
-        "group {group} goes with {}",
-        plural(count as u64, "position")
+        "delete group {group} and its {}",
+        plural(count as u64, "committed offset")
     ));
     let act = async {
         let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text(group))]);
@@ -58,7 +58,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
                 let known = list::of_broker(kafka, broker).await?;
                 let left = known.into_iter().filter(|known| known.group == *group);
                 Ok(left
-                    .map(|left| (left.group, "it is there still".to_owned()))
+                    .map(|left| (left.group, "still exists".to_owned()))
                     .collect())
             },
         );

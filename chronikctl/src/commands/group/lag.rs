@@ -75,11 +75,11 @@ const COLUMNS: [Column; 12] = [
     Column::number("members"),
     Column::number("partitions"),
     Column::number("lag"),
-    Column::text("worst"),
-    Column::number("worst lag"),
-    Column::number("below start"),
-    Column::text("in/s"),
-    Column::text("out/s"),
+    Column::text("max lag partition"),
+    Column::number("max lag"),
+    Column::number("out of range"),
+    Column::text("produced/s"),
+    Column::text("consumed/s"),
     Column::text("trend"),
     Column::text("eta"),
 ];
@@ -118,7 +118,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         }
     };
     if groups.is_empty() {
-        note("no groups");
+        note("no consumer groups");
     }
     // Omit the rate columns unless rates were requested.
     let columns = match args.rates {

@@ -48,7 +48,7 @@ pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
         ]);
     }
     if groups.is_empty() {
-        note("no groups");
+        note("no consumer groups");
     }
     let mut answer = Answer::of("GroupList", &kafka.cluster_id, &GroupList { groups });
     answer.rows = Rows::Of("groups");
@@ -70,7 +70,7 @@ pub(crate) async fn read(kafka: &mut Kafka) -> (Vec<GroupSummary>, Vec<Warning>)
             Err(failure) => warnings.push(Warning {
                 code: "GROUPS_MISSING".to_owned(),
                 message: format!(
-                    "the groups of broker {node} are missing: {}",
+                    "cannot list the consumer groups of broker {node}: {}",
                     failure.error.message
                 ),
             }),

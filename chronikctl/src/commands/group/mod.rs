@@ -41,6 +41,17 @@ pub(crate) enum Group {
     Delete(delete::Args),
 }
 
+/// The message of the check that a group has no members.
+fn describe_members(group: &str, members: usize) -> String {
+    match members as u64 {
+        0 => format!("group {group} has no active members"),
+        count => format!(
+            "group {group} is active: stop its {} first",
+            crate::output::plural(count, "consumer")
+        ),
+    }
+}
+
 pub(crate) async fn run(session: &Session, group: &Group) -> Result<Answer, Failure> {
     match group {
         Group::List(_) => list::run(session).await,

@@ -27,8 +27,8 @@ pub(crate) struct Args {
     /// Only this partition of the topic
     #[arg(long, value_name = "NUMBER", requires = "topic")]
     partition: Option<i32>,
-    /// Target: start, end, an offset, or a time as 2026-11-21T18:55:40Z or @MS
-    #[arg(long, value_name = "PLACE", value_parser = Place::parse)]
+    /// Target: start, end, an offset, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
+    #[arg(long, value_name = "POSITION", value_parser = Place::parse)]
     to: Place,
     #[command(flatten)]
     consent: Consent,
@@ -51,16 +51,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let mut plan = Plan::new(
         session,
         &cluster_id,
-        format!("move the positions of group {}", args.group),
+        format!("reset the offsets of group {}", args.group),
     );
     let members = described.members.len();
     plan.check(
         "GROUP_NOT_EMPTY",
         members == 0,
-        format!(
-            "group {} has {members} members, and only one without any can be moved",
-            args.group
-        ),
+        super::describe_members(&args.group, members),
     );
     for (topic, offsets) in &wanted {
         for (partition, to) in offsets {
@@ -88,7 +85,7 @@ async fn wanted(
         None => before.keys().cloned().collect(),
     };
     if topics.is_empty() {
-        let message = format!("group {} has no positions yet", args.group);
+        let message = format!("group {} has no committed offsets", args.group);
         return Err(Failure::usage(message).hint("name a topic with --topic"));
     }
     let mut positions = Positions::new();
@@ -141,10 +138,11 @@ fn verified(
     for (topic, offsets) in wanted {
         for (partition, to) in offsets {
             let now = after.get(topic).and_then(|offsets| offsets.get(partition));
-            let place = now.map_or("nowhere".to_owned(), |now| format!("at {now}"));
-            let otherwise = (now != Some(to)).then(|| format!("it is {place}, not at {to}"));
+            let place = now.map_or("none".to_owned(), i64::to_string);
+            let otherwise =
+                (now != Some(to)).then(|| format!("committed offset is {place}, expected {to}"));
             outcomes.push(Item::seen(&format!("{topic}/{partition}"), otherwise));
         }
     }
-    items(cluster_id, "partition", "moved", outcomes)
+    items(cluster_id, "partition", "reset", outcomes)
 }

@@ -54,16 +54,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         .partition(|moved| is_in_sync(&metadata, moved));
     for moved in &unable {
         note(&format!(
-            "{}/{} stays: node {} does not keep up",
+            "skipping {}/{}: its preferred leader, node {}, is not in the ISR",
             moved.topic, moved.partition, moved.preferred
         ));
     }
     if able.is_empty() {
-        note("no leader has to move");
-        return Ok(items(&cluster_id, "partition", "moved", Vec::new()));
+        note("no preferred leader election is needed");
+        return Ok(items(&cluster_id, "partition", "elected", Vec::new()));
     }
     let action = format!(
-        "move the leaders of {}",
+        "elect the preferred leader of {}",
         plural(able.len() as u64, "partition")
     );
     let mut plan = Plan::new(session, &cluster_id, action);
@@ -82,7 +82,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let act = async {
         let refused = elect(&mut kafka, &able).await?;
         let outcomes = verified(&mut kafka, args, &able, &refused).await?;
-        Ok(items(&cluster_id, "partition", "moved", outcomes))
+        Ok(items(&cluster_id, "partition", "elected", outcomes))
     };
     mutate::carry_out(session, &args.consent, plan, act).await
 }
@@ -152,7 +152,7 @@ async fn elect(kafka: &mut Kafka, wanted: &[Displaced]) -> Result<Refused, Failu
         .with_topic_partitions(Some(topics.collect()))
         .with_timeout_ms(kafka.timeout_ms());
     let answer = kafka.steer(ELECT_LEADERS, &request).await?;
-    check(answer.error_code, "the election", None)?;
+    check(answer.error_code, "preferred leader election", None)?;
     let mut refused = Refused::new();
     for topic in answer.replica_election_results {
         let name = topic.topic.to_string();
@@ -187,7 +187,12 @@ async fn verified(
             let mut taken = wanted.iter().filter(taken);
             taken.any(|moved| moved.name() == late.name())
         });
-        let late = of_ours.map(|late| (late.name(), format!("node {} leads it", late.leader)));
+        let late = of_ours.map(|late| {
+            (
+                late.name(),
+                format!("the leader is still node {}", late.leader),
+            )
+        });
         Ok(late.collect())
     };
     let late = verify::by_brokers(kafka, args.within, ask).await?;

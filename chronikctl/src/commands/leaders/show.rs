@@ -31,7 +31,7 @@ const COLUMNS: [Column; 5] = [
     Column::number("node"),
     Column::number("leaders"),
     Column::number("preferred"),
-    Column::number("off by"),
+    Column::number("imbalance"),
     Column::number("replicas"),
 ];
 
@@ -84,7 +84,7 @@ fn answer(cluster_id: &str, shares: &LeaderShares) -> Answer {
     }
     let (displaced, leaderless) = (shares.displaced, shares.leaderless);
     let line = format!(
-        "{} led by another node than the first replica, {leaderless} by none",
+        "{} not on the preferred leader, {leaderless} leaderless",
         plural(displaced as u64, "partition")
     );
     let tone = match (displaced, leaderless) {
@@ -92,7 +92,7 @@ fn answer(cluster_id: &str, shares: &LeaderShares) -> Answer {
         (_, 0) => Tone::Warn,
         _ => Tone::Bad,
     };
-    let mut answer = Answer::of("LeaderShares", cluster_id, shares);
+    let mut answer = Answer::of("LeaderDistribution", cluster_id, shares);
     answer.rows = Rows::Of("nodes");
     answer.headlines.push((tone, line));
     answer.tables.push(table);

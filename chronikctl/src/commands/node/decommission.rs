@@ -29,19 +29,15 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let mut held = shares.nodes.iter().filter(|share| share.node_id == node);
     let holds = held.next().map_or(0, |share| share.replicas_before);
     let cluster_id = &view.cluster_id;
-    let mut plan = Plan::new(
-        session,
-        cluster_id,
-        format!("let node {node} leave for good"),
-    );
+    let mut plan = Plan::new(session, cluster_id, format!("decommission node {node}"));
     plan.look_with = "chronikctl node list".to_owned();
     plan.check(
         "NODE_HAS_REPLICAS",
         holds == 0,
         match holds {
-            0 => "the node holds no replica".to_owned(),
+            0 => "the node has no replicas".to_owned(),
             count => {
-                format!("the node holds {count} replicas: chronikctl node drain {node} comes first")
+                format!("the node has {count} replicas; run chronikctl node drain {node} first")
             }
         },
     );
@@ -53,10 +49,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     plan.check(
         "WOULD_LOSE_QUORUM",
         stay > (before - 1) / 2,
-        format!("{stay} of the {} nodes that stay answer", before - 1),
+        format!("{stay} of the {} remaining nodes are reachable", before - 1),
     );
     plan.change(format!("members {before} -> {}", before - 1));
-    plan.change("it comes back only with an empty data directory, as a new member");
+    plan.change("the node can rejoin only as a new member, with an empty data directory");
     let request = RemoveNodeRequest {
         node_id: node,
         expect: Some(Expect {
@@ -133,13 +129,13 @@ async fn act(
     let status = look_until(WITHIN, |status| !votes(status), look).await?;
     if votes(&status) {
         let told = format!(
-            "node {node} left the catalog, but the metadata group still needs its vote: let it run, and look with chronikctl raft status --group meta"
+            "node {node} is deregistered but is still a voter in the metadata quorum: keep it running, and check chronikctl raft status --group meta"
         );
         answer.headlines.push((Tone::Bad, told));
         answer.verdict = Verdict::No;
         return Ok(answer);
     }
-    let told = format!("node {node} is no member any more: stop its process");
+    let told = format!("node {node} is decommissioned: stop its process");
     answer.headlines.push((Tone::Good, told));
     known::everywhere(session, view.catalog_version, answer).await
 }

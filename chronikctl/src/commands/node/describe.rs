@@ -18,15 +18,17 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let (_, view) = list::view(session).await?;
     let row = list::find(&view, args.node)?;
     let Some(status) = &row.status else {
-        let why = row.error.as_deref().unwrap_or("it does not answer");
+        let why = row.error.as_deref().unwrap_or("no response");
         let silent = row.unreachable_ms.map(duration_ms);
-        let silent = silent.map_or(String::new(), |silent| format!("; silent for {silent}"));
+        let silent = silent.map_or(String::new(), |silent| {
+            format!("; unreachable for {silent}")
+        });
         return Err(Failure::new(
             Code::Unreachable,
             format!("node {}: {why}{silent}", args.node),
         )
         .hint(format!(
-            "look at the process and the log of node {}",
+            "check the process and the log of node {}",
             args.node
         )));
     };
@@ -51,10 +53,10 @@ fn drained(row: &NodeRow) -> &'static str {
 }
 
 fn facts(row: &NodeRow, status: &NodeStatus) -> Table {
-    let mut table = Table::new(&[Column::text("what"), Column::text("value")]);
+    let mut table = Table::new(&[Column::text("property"), Column::text("value")]);
     let mut fact = |what: &str, value: String| table.row(vec![what.into(), value.into()]);
     fact("version", status.version.clone());
-    fact("life", status.incarnation.to_string());
+    fact("incarnation", status.incarnation.to_string());
     fact("uptime", duration_ms(status.uptime_ms));
     fact("kafka", status.kafka_address.clone());
     fact("admin", status.admin_address.clone());
@@ -67,14 +69,14 @@ fn facts(row: &NodeRow, status: &NodeStatus) -> Table {
     fact(
         "replicas",
         match row.drained {
-            true => "it gets none: it is drained".to_owned(),
-            false => "it gets its share".to_owned(),
+            true => "not assigned: the node is drained".to_owned(),
+            false => "assigned normally".to_owned(),
         },
     );
     fact(
-        "groups",
+        "raft groups",
         format!(
-            "leads {leaders}, follows {followers}, {} without a leader",
+            "{leaders} as leader, {followers} as follower, {} leaderless",
             status.leaderless
         ),
     );
@@ -87,25 +89,25 @@ fn facts(row: &NodeRow, status: &NodeStatus) -> Table {
         );
         fact("data", disk.path.clone());
     }
-    fact("catalog", format!("version {}", status.catalog_version));
+    fact("metadata", format!("version {}", status.catalog_version));
     fact("log level", status.log_level.clone());
     if let Some(ms) = row.response_time_ms {
-        fact("answered in", duration_ms(ms));
+        fact("response time", duration_ms(ms));
     }
     table
 }
 
 fn sights(status: &NodeStatus) -> Table {
     let columns = [
-        Column::number("sees"),
+        Column::number("peer"),
         Column::text("state"),
         Column::text("since"),
     ];
     let mut table = Table::new(&columns);
     for sight in &status.peers {
         let state = match sight.alive {
-            true => Cell::toned(Tone::Good, "alive"),
-            false => Cell::toned(Tone::Bad, "SILENT"),
+            true => Cell::toned(Tone::Good, "reachable"),
+            false => Cell::toned(Tone::Bad, "UNREACHABLE"),
         };
         let since = Cell::maybe(sight.since_ms.map(duration_ms));
         table.row(vec![sight.node_id.into(), state, since]);

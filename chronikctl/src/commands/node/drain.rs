@@ -23,7 +23,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Arguments for another front end of this program: submit the request without waiting.
+    /// Arguments for the dashboard: submit the request without waiting.
     pub(super) fn at_once(node: u64, consent: Consent) -> Args {
         Args {
             node,
@@ -35,12 +35,12 @@ impl Args {
 }
 
 pub(super) async fn drain(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let action = format!("move everything away from node {}", args.node);
+    let action = format!("drain node {}", args.node);
     carry_out(session, args, "drain", &action).await
 }
 
 pub(super) async fn fill(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let action = format!("give node {} its share", args.node);
+    let action = format!("undrain node {} and rebalance replicas onto it", args.node);
     carry_out(session, args, "fill", &action).await
 }
 

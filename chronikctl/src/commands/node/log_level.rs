@@ -35,13 +35,13 @@ pub(crate) async fn change(
     let (client, view) = list::view(session).await?;
     let row = list::find(&view, node)?;
     let status = row.status.as_ref().ok_or_else(|| {
-        let message = format!("node {node} does not answer");
+        let message = format!("node {node} is unreachable");
         Failure::new(Code::Unreachable, message).hint(format!("chronikctl explain node {node}"))
     })?;
     let mut plan = Plan::new(
         session,
         &view.cluster_id,
-        format!("change what node {node} logs"),
+        format!("change the log level of node {node}"),
     );
     plan.change(format!("log level {} -> {}", status.log_level, level));
     let request = SetLogLevelRequest {

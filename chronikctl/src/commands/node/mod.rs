@@ -19,12 +19,12 @@ pub(crate) use restart_check::RestartCheck;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Node {
-    /// All members, including unreachable ones
+    /// Lists all nodes, including unreachable ones
     #[command(
         after_help = "Examples:\n  chronikctl node list\n  chronikctl node list -o wide\n  chronikctl node list -o tsv --columns node,state --no-headers"
     )]
     List(list::Args),
-    /// Details of one node; exits 3 if it is unreachable
+    /// Shows the details of one node; exits 3 if it is unreachable
     #[command(after_help = "Examples:\n  chronikctl node describe 3")]
     Describe(describe::Args),
     /// Changes a node's log level until its next restart
@@ -37,13 +37,13 @@ pub(crate) enum Node {
         after_help = "Examples:\n  chronikctl node drain 3 --dry-run\n  chronikctl node drain 3 --yes --within 1h"
     )]
     Drain(drain::Args),
-    /// Gives a new or drained node its share of replicas
+    /// Rebalances replicas onto a new or drained node
     #[command(
         visible_alias = "add",
         after_help = "Examples:\n  chronikctl node undrain 4 --yes"
     )]
     Undrain(drain::Args),
-    /// Whether a node can be stopped now; exits 11 if something would become unavailable
+    /// Checks whether a node is safe to stop; exits 11 if a partition would become unavailable
     #[command(
         after_help = "Examples:\n  chronikctl node restart-check 3\n  chronikctl node restart-check 3 && ssh node3 systemctl restart chronik"
     )]
@@ -53,7 +53,7 @@ pub(crate) enum Node {
     Decommission(decommission::Args),
 }
 
-/// `node drain` for another front end of this program, which shows reassignment progress itself.
+/// `node drain` for the dashboard, which shows reassignment progress itself.
 pub(crate) async fn drain_now(
     session: &Session,
     node: u64,

@@ -89,14 +89,17 @@ fn against(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
     let Some(leader) = leader(group) else {
         let mut voters = group.views.iter().flat_map(|view| &view.voters);
         let takes_part = voters.any(|voter| *voter == node);
-        let message = format!("{name} has no leader, and may need this node to get one");
+        let message = format!("{name} has no leader, and may need this node to elect one");
         return takes_part.then_some(("LEADERLESS", message));
     };
     if !leader.voters.contains(&node) {
         return None;
     }
     if leader.voters.len() == 1 {
-        return Some(("LAST_REPLICA", format!("{name} is on this node alone")));
+        return Some((
+            "LAST_REPLICA",
+            format!("{name} has its only replica on this node"),
+        ));
     }
     let keeps_up = |voter: &u64| {
         let mut views = group.views.iter();
@@ -109,7 +112,8 @@ fn against(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
     let alive = others.filter(|voter| keeps_up(voter)).count();
     let needed = leader.voters.len() / 2 + 1;
     (alive < needed).then(|| {
-        let message = format!("of {name}, {alive} would keep up where {needed} have to");
+        let message =
+            format!("{name} would have {alive} of the {needed} in-sync voters that a quorum needs");
         ("WOULD_LOSE_QUORUM", message)
     })
 }
@@ -118,19 +122,19 @@ fn told(cluster_id: &str, checked: &RestartCheck) -> Answer {
     let node = checked.node_id;
     let (tone, line) = match checked.safe {
         true => {
-            let leads = plural(checked.leads, "group");
+            let leads = plural(checked.leads, "Raft group");
             (
                 Tone::Good,
                 format!(
-                    "node {node} may be stopped now; {leads} that it leads will be led by others"
+                    "node {node} is safe to stop; leadership of {leads} will move to other nodes"
                 ),
             )
         }
-        false => (Tone::Bad, format!("node {node} must NOT be stopped now")),
+        false => (Tone::Bad, format!("node {node} is NOT safe to stop")),
     };
     let columns = [
         Column::text("check"),
-        Column::number("groups"),
+        Column::number("raft groups"),
         Column::text("message"),
         Column::text("examples"),
         Column::text("next").wide(),

@@ -73,7 +73,7 @@ fn headline(described: &PartitionDescription) -> (Tone, String) {
         None => (Tone::Bad, "LEADERLESS".to_owned()),
     };
     let line = format!(
-        "{}: {leader}{}, in sync {}, offsets {} to {}",
+        "{}: {leader}{}, ISR {}, offsets {} to {}",
         described.name,
         in_term(described.group.term),
         in_sync.join(","),

@@ -53,7 +53,7 @@ const COLUMNS: [Column; 6] = [
     Column::number("leader"),
     Column::number("epoch"),
     Column::text("replicas"),
-    Column::text("in-sync"),
+    Column::text("isr"),
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
@@ -67,7 +67,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let mut table = Table::new(&COLUMNS);
     partitions.iter().for_each(|row| table.row(cells(row)));
     if partitions.is_empty() {
-        note("no such partitions");
+        note("no matching partitions");
     }
     let mut answer = Answer::of(
         "PartitionList",

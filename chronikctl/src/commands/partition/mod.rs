@@ -17,20 +17,20 @@ pub(crate) use moves::MoveList;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Partition {
-    /// Partitions with their leaders and replicas
+    /// Lists partitions with their leader, replicas and ISR
     #[command(
         after_help = "Examples:\n  chronikctl partition list --leaderless\n  chronikctl partition list --under-replicated --on 3\n  chronikctl partition list --topic orders -o jsonl"
     )]
     List(list::Args),
-    /// Each replica's view of one partition, with its offsets
+    /// Shows one partition's offsets and the Raft state of each replica
     #[command(after_help = "Examples:\n  chronikctl partition describe orders/3")]
     Describe(describe::Args),
-    /// Reassignments in progress
-    #[command(after_help = "Examples:\n  chronikctl partition moves -w")]
+    /// Lists reassignments in progress
+    #[command(after_help = "Examples:\n  chronikctl partition reassignments -w")]
     Moves,
     /// Reassigns a partition to these nodes; the first is the preferred leader
     #[command(
-        after_help = "Examples:\n  chronikctl partition move orders/3 --to 2,3,4 --dry-run\n  chronikctl partition move orders/3 --to 2,3,4 --yes"
+        after_help = "Examples:\n  chronikctl partition reassign orders/3 --to 2,3,4 --dry-run\n  chronikctl partition reassign orders/3 --to 2,3,4 --yes"
     )]
     Move(relocate::Args),
 }

@@ -1,4 +1,4 @@
-//! `chronikctl partition moves`: lists the replicas that reassignments are adding and removing.
+//! `chronikctl partition reassignments`: lists the replicas that reassignments are adding and removing.
 
 use kafka_protocol::messages::{BrokerId, ListPartitionReassignmentsRequest};
 use schemars::JsonSchema;
@@ -30,8 +30,8 @@ const COLUMNS: [Column; 5] = [
     Column::text("topic"),
     Column::number("partition"),
     Column::text("replicas"),
-    Column::text("coming"),
-    Column::text("going"),
+    Column::text("adding"),
+    Column::text("removing"),
 ];
 
 pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
@@ -55,10 +55,10 @@ pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
         ]);
     }
     if moves.is_empty() {
-        note("nothing moves");
+        note("no reassignments in progress");
     }
-    let mut answer = Answer::of("MoveList", &kafka.cluster_id, &MoveList { moves });
-    answer.rows = Rows::Of("moves");
+    let mut answer = Answer::of("ReassignmentList", &kafka.cluster_id, &MoveList { moves });
+    answer.rows = Rows::Of("reassignments");
     answer.tables.push(table);
     Ok(answer)
 }
@@ -73,7 +73,11 @@ pub(super) async fn read(kafka: &mut Kafka) -> Result<Vec<Move>, Failure> {
         .error_message
         .as_ref()
         .map(|message| message.to_string());
-    check(answer.error_code, "moves of replicas", message.as_deref())?;
+    check(
+        answer.error_code,
+        "listing reassignments",
+        message.as_deref(),
+    )?;
     let nodes = |nodes: &[BrokerId]| nodes.iter().map(|node| node.0).collect();
     let mut moves = Vec::new();
     for topic in &answer.topics {

@@ -1,4 +1,4 @@
-//! `chronikctl partition move`: reassigns one partition and waits for completion.
+//! `chronikctl partition reassign`: reassigns one partition and waits for completion.
 
 use std::time::{Duration, Instant};
 
@@ -47,21 +47,19 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let cluster_id = kafka.cluster_id.clone();
     let (topic, number) = &args.partition;
     let present = replicas(&mut kafka, topic, *number).await?;
-    let mut plan = Plan::new(session, &cluster_id, format!("move {topic}/{number}"));
-    plan.look_with = "chronikctl partition moves".to_owned();
+    let mut plan = Plan::new(session, &cluster_id, format!("reassign {topic}/{number}"));
+    plan.look_with = "chronikctl partition reassignments".to_owned();
     let strangers: Vec<&i32> = args
         .to
         .iter()
         .filter(|node| !kafka.nodes().contains(node))
         .collect();
     plan.check(
-        "NODES_THERE",
+        "TARGET_UNAVAILABLE",
         strangers.is_empty(),
         match strangers.is_empty() {
-            true => "all nodes are there".to_owned(),
-            false => format!(
-                "of the nodes {strangers:?} the cluster knows nothing, or they do not answer"
-            ),
+            true => "all target nodes are available".to_owned(),
+            false => format!("nodes {strangers:?} are unknown or unreachable"),
         },
     );
     let majority = |count: usize| (count.saturating_sub(1)) / 2;
@@ -100,7 +98,7 @@ async fn act(
             break misplaced(kafka, args).await?;
         }
         if args.no_wait || left.is_zero() {
-            break Some(format!("under way: replicas are on {now:?}"));
+            break Some(format!("in progress: replicas are on {now:?}"));
         }
         let operation = match has_operations {
             true => operation_of(session, cluster_id, &name, &args.to).await,
@@ -118,13 +116,17 @@ async fn act(
             other => {
                 // Any Kafka cluster can reassign partitions; only some track them as operations.
                 has_operations = other.is_ok();
-                progress.show(&format!("{name} moves: replicas are on {now:?}"));
+                progress.show(&format!("reassigning {name}: replicas are on {now:?}"));
                 sleep(LOOK_EVERY).await;
             }
         }
     };
     progress.end();
-    let done = if error.is_none() { "moved" } else { "moves" };
+    let done = if error.is_none() {
+        "reassigned"
+    } else {
+        "in progress"
+    };
     let item = Item::seen(&name, error.filter(|_| !args.no_wait));
     Ok(items(cluster_id, "partition", done, vec![item]))
 }
@@ -177,7 +179,7 @@ async fn order(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Resul
         .error_message
         .as_ref()
         .map(|message| message.to_string());
-    check(answer.error_code, "the move", message.as_deref())?;
+    check(answer.error_code, "reassignment", message.as_deref())?;
     for result in answer
         .responses
         .into_iter()
@@ -201,7 +203,9 @@ async fn replicas(kafka: &mut Kafka, topic: &str, number: i32) -> Result<Vec<i32
     let found = find(kafka, topic).await?;
     on(&found, number).ok_or_else(|| {
         let count = found.partitions.len();
-        Failure::usage(format!("{topic} has {count} partitions, not {number}"))
+        Failure::usage(format!(
+            "{topic} has no partition {number}: its partition count is {count}"
+        ))
     })
 }
 
@@ -214,9 +218,10 @@ fn on(topic: &MetadataResponseTopic, number: i32) -> Option<Vec<i32>> {
 
 pub(super) fn partition(text: &str) -> Result<(String, i32), String> {
     let parts = text.rsplit_once('/');
-    let (topic, number) = parts.ok_or_else(|| format!("{text:?} is no TOPIC/PARTITION"))?;
+    let (topic, number) =
+        parts.ok_or_else(|| format!("{text:?} is not in the form TOPIC/PARTITION"))?;
     let number = number
         .parse()
-        .map_err(|_| format!("{number:?} is no number"))?;
+        .map_err(|_| format!("{number:?} is not a partition number"))?;
     Ok((topic.to_owned(), number))
 }

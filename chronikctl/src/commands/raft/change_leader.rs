@@ -21,7 +21,7 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct StepDown {
     /// The Raft group: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "G")]
+    #[arg(short, long, value_name = "RAFT_GROUP")]
     group: String,
     #[command(flatten)]
     watched: Watched,
@@ -30,7 +30,7 @@ pub(crate) struct StepDown {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Transfer {
     /// The Raft group: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "G")]
+    #[arg(short, long, value_name = "RAFT_GROUP")]
     group: String,
     /// The node to transfer leadership to
     #[arg(long, value_name = "NODE")]
@@ -113,7 +113,7 @@ pub(super) async fn transfer(session: &Session, args: &Transfer) -> Result<Answe
     change(session, &args.group, Some(args.to), &args.watched).await
 }
 
-/// Transfers leadership with default settings, for another front end of this program.
+/// Transfers leadership with default settings, for the dashboard.
 pub(crate) async fn hand_over(
     session: &Session,
     group: &str,
@@ -150,26 +150,33 @@ async fn change(
     };
     let planned = send(&client, &order, true).await?;
     let action = format!(
-        "move the leader of {} from node {} to node {}",
+        "transfer leadership of {} from node {} to node {}",
         planned.group, planned.from, planned.to
     );
     let mut plan = Plan::new(session, &status.cluster_id, action);
     plan.look_with = format!("chronikctl raft status --group {group}");
     order.request_id.clone_from(&plan.request_id);
     let term = planned.term;
-    plan.check("TERM", true, format!("the group is in term {term}"));
     plan.check(
-        "QUORUM",
+        "STALE_TERM",
+        true,
+        format!("the Raft group is in term {term}"),
+    );
+    plan.check(
+        "NO_QUORUM",
         true,
         format!(
-            "{} of {} voters are there",
+            "{} of {} voters are reachable",
             planned.voters_alive, planned.voters
         ),
     );
     plan.check(
-        "TARGET_CAUGHT_UP",
+        "TARGET_LAGGING",
         true,
-        format!("node {} lacks {} entries", planned.to, planned.lag_entries),
+        format!(
+            "node {} is {} entries behind the leader",
+            planned.to, planned.lag_entries
+        ),
     );
     plan.change(format!(
         "{}: leader node {} -> node {}, term {term} -> higher",
@@ -299,7 +306,12 @@ async fn send(client: &Client, order: &Order, dry_run: bool) -> Result<v1::Trans
 }
 
 fn only<'a>(groups: &'a [RaftGroup], name: &str) -> Result<&'a RaftGroup, Failure> {
-    let missing = || Failure::new(Code::NotFound, format!("no node knows {name}"));
+    let missing = || {
+        Failure::new(
+            Code::NotFound,
+            format!("no reachable node has Raft group {name}"),
+        )
+    };
     groups.first().ok_or_else(missing)
 }
 

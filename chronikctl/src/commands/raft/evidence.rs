@@ -13,12 +13,12 @@ pub(crate) fn leader(group: &RaftGroup) -> Option<&RaftView> {
 /// Describes one problem of a Raft group, one sentence per line.
 pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
     let silent = group.views.iter().filter(|view| !view.reachable);
-    let silent = silent.map(|view| format!("node {} does not answer", view.node_id));
+    let silent = silent.map(|view| format!("node {} is unreachable", view.node_id));
     let progress = leader(group).into_iter().flat_map(|view| &view.progress);
     match problem {
         "LEADERLESS" => {
             let says = |view: &RaftView| match view.leader {
-                Some(leader) => format!("node {} believes in node {leader}", view.node_id),
+                Some(leader) => format!("node {} considers node {leader} the leader", view.node_id),
                 None => format!(
                     "node {} is {}{}",
                     view.node_id,
@@ -37,7 +37,7 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
         "TWO_LEADERS" => {
             let leads = group.views.iter().filter(|view| view.role == "leader");
             let leads =
-                leads.map(|view| format!("node {} leads{}", view.node_id, in_term(view.term)));
+                leads.map(|view| format!("node {} is leader{}", view.node_id, in_term(view.term)));
             leads.collect()
         }
         _ => {
@@ -47,10 +47,10 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
                 let active = if peer.active {
                     ""
                 } else {
-                    ", and was not heard of lately"
+                    ", and has not responded recently"
                 };
                 let age = duration_ms(peer.lag_ms);
-                format!("node {node} lacks {entries} entries, the oldest for {age}{active}")
+                format!("node {node} is {entries} entries ({age}) behind{active}")
             });
             silent.chain(behind).collect()
         }

@@ -14,7 +14,7 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// One Raft group: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "G")]
+    #[arg(short, long, value_name = "RAFT_GROUP")]
     group: Option<String>,
     /// Only changes newer than this duration
     #[arg(long, value_name = "TIME", value_parser = duration)]
@@ -26,12 +26,12 @@ pub(crate) struct Args {
 
 const COLUMNS: [Column; 7] = [
     Column::text("time"),
-    Column::text("group"),
+    Column::text("raft group"),
     Column::number("term"),
     Column::text("leader"),
     Column::text("leaderless"),
-    Column::text("why"),
-    Column::number("noticed by").wide(),
+    Column::text("reason"),
+    Column::number("reported by").wide(),
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
@@ -58,7 +58,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         .iter()
         .for_each(|change| table.row(row(change)));
     if history.changes.is_empty() {
-        note("no changes of leaders");
+        note("no leader changes");
     }
     answer.tables.push(table);
     let silent = history.unreachable_nodes.iter();
@@ -69,7 +69,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
 fn warning(node: u64) -> Warning {
     Warning {
         code: "NODE_UNREACHABLE".to_owned(),
-        message: format!("node {node} does not answer: what only it remembers is missing"),
+        message: format!(
+            "node {node} is unreachable: leader changes that only it recorded are missing"
+        ),
     }
 }
 
@@ -77,13 +79,13 @@ fn warning(node: u64) -> Warning {
 pub(super) fn why(change: &LeaderChanged) -> Cell {
     match (change.cause.as_str(), change.cause_node) {
         ("", _) => Cell::none(),
-        ("operator", _) => "an operator asked for it".into(),
-        ("preferred", _) => "the preferred node was back".into(),
+        ("operator", _) => "requested by an operator".into(),
+        ("preferred", _) => "preferred leader election".into(),
         ("leaderless", _) => "no leader".into(),
-        ("suspected", Some(node)) => format!("node {node} did not answer").into(),
-        ("reassigned", Some(node)) => format!("its replica leaves node {node}").into(),
-        ("stopping", Some(node)) => format!("node {node} stopped").into(),
-        ("storage", Some(node)) => format!("node {node} could not write").into(),
+        ("suspected", Some(node)) => format!("node {node} was unreachable").into(),
+        ("reassigned", Some(node)) => format!("replica reassigned away from node {node}").into(),
+        ("stopping", Some(node)) => format!("node {node} shut down").into(),
+        ("storage", Some(node)) => format!("node {node} could not write to disk").into(),
         (other, _) => other.into(),
     }
 }

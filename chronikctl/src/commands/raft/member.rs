@@ -38,7 +38,7 @@ pub(crate) struct Args {
     /// Node ID
     node: u64,
     /// The Raft group: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "G")]
+    #[arg(short, long, value_name = "RAFT_GROUP")]
     group: String,
     #[command(flatten)]
     max_wait: WaitOptions,
@@ -91,12 +91,12 @@ async fn change(session: &Session, word: &str, args: &Args) -> Result<Answer, Fa
     let mut plan = Plan::new(session, &status.cluster_id, action);
     plan.look_with = format!("chronikctl raft status --group {}", planned.group);
     let quorum = format!(
-        "{} of {} voters answer, {} are needed",
+        "{} of {} voters are reachable, a quorum needs {}",
         after.alive,
         after.voters.len(),
         after.needed
     );
-    plan.check("QUORUM", after.alive >= after.needed, quorum);
+    plan.check("NO_QUORUM", after.alive >= after.needed, quorum);
     plan.change(arithmetic(&before, &after));
     plan.change(format!(
         "voters of {}: nodes {} -> {}",
@@ -169,7 +169,12 @@ async fn is_over(
 
 async fn look_at(session: &Session, group: &str) -> Result<RaftGroup, Failure> {
     let (_, mut status) = status::ask(session, group, true).await?;
-    let missing = || Failure::new(Code::NotFound, format!("no node knows {group}"));
+    let missing = || {
+        Failure::new(
+            Code::NotFound,
+            format!("no reachable node has Raft group {group}"),
+        )
+    };
     status.groups.pop().ok_or_else(missing)
 }
 
@@ -194,7 +199,7 @@ fn arithmetic(before: &Quorum, after: &Quorum) -> String {
         count => format!("{count} failures"),
     };
     format!(
-        "voters {} -> {}, needed {} -> {}, tolerates {} -> {}",
+        "voters {} -> {}, quorum {} -> {}, tolerates {} -> {}",
         before.voters.len(),
         after.voters.len(),
         before.needed,
@@ -212,15 +217,15 @@ fn told(cluster_id: &str, change: v1::MemberChange, outcome: Outcome) -> Answer 
     let (tone, line) = match outcome {
         Outcome::Verified => (
             Tone::Good,
-            format!("{group}: nodes {voters} vote, and no others"),
+            format!("{group}: the voters are now nodes {voters}"),
         ),
         Outcome::Late => (
             Tone::Bad,
-            format!("NOT VERIFIED: {group} is on its way to nodes {voters} still"),
+            format!("NOT VERIFIED: {group} is still changing its voters to nodes {voters}"),
         ),
         Outcome::NotAwaited => (
             Tone::Plain,
-            format!("{group} is on its way to nodes {voters}"),
+            format!("{group} is changing its voters to nodes {voters}"),
         ),
     };
     let changed = MemberChange {

@@ -19,17 +19,17 @@ pub(crate) use member::MemberChange;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Raft {
-    /// Each node's view of the Raft groups; by default only those with a problem
+    /// Shows each node's view of the Raft groups; by default only those with a problem
     #[command(
         after_help = "Examples:\n  chronikctl raft status\n  chronikctl raft status --group orders/3 -w\n  chronikctl raft status --all -o jsonl"
     )]
     Status(status::Args),
-    /// When leaders changed, why, and how long there was none
+    /// Lists leader changes with their reason and the time without a leader
     #[command(
         after_help = "Examples:\n  chronikctl raft history\n  chronikctl raft history --group orders/3 --since 1h"
     )]
     History(history::Args),
-    /// The leader of a Raft group steps down, and the member with the most complete log takes over
+    /// Makes the leader of a Raft group step down in favour of the most up-to-date voter
     #[command(
         after_help = "Examples:\n  chronikctl raft step-down --group orders/3 --dry-run\n  chronikctl raft step-down --group meta --yes"
     )]

@@ -12,7 +12,7 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// One Raft group: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "G", conflicts_with = "all")]
+    #[arg(short, long, value_name = "RAFT_GROUP", conflicts_with = "all")]
     group: Option<String>,
     /// Include healthy Raft groups
     #[arg(long)]
@@ -20,7 +20,7 @@ pub(crate) struct Args {
 }
 
 const GROUPS: [Column; 17] = [
-    Column::text("group"),
+    Column::text("raft group"),
     Column::number("id").wide(),
     Column::number("node"),
     Column::text("role"),
@@ -32,10 +32,10 @@ const GROUPS: [Column; 17] = [
     Column::number("first").wide(),
     Column::number("last"),
     Column::number("lag"),
-    Column::text("behind"),
+    Column::text("lag time"),
     Column::text("since"),
     Column::text("elected").wide(),
-    Column::text("why").wide(),
+    Column::text("reason").wide(),
     Column::text("problems"),
 ];
 
@@ -96,7 +96,7 @@ fn headline(status: &RaftStatus) -> (Tone, String) {
         false => Tone::Bad,
     };
     let line = format!(
-        "{healthy}/{total} groups healthy   nodes {reachable}/{nodes}   (asked node {})",
+        "{healthy}/{total} Raft groups healthy   nodes {reachable}/{nodes}   (via node {})",
         status.queried_node
     );
     (tone, line)
@@ -108,7 +108,7 @@ fn silent(status: &RaftStatus) -> Vec<Warning> {
         .map(|node| Warning {
             code: "NODE_UNREACHABLE".to_owned(),
             message: format!(
-                "node {} does not answer node {}: {}",
+                "node {} is unreachable from node {}: {}",
                 node.node_id,
                 status.queried_node,
                 node.error.as_deref().unwrap_or_default()
@@ -121,7 +121,7 @@ fn nodes(rows: &[RaftNode]) -> Table {
     let mut table = Table::new(&NODES);
     for row in rows {
         let state = match row.reachable {
-            true => Cell::toned(Tone::Good, "answers"),
+            true => Cell::toned(Tone::Good, "reachable"),
             false => Cell::toned(Tone::Bad, "UNREACHABLE"),
         };
         table.row(vec![

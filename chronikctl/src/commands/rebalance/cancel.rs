@@ -18,7 +18,7 @@ pub(super) async fn run(session: &Session, args: &GoBack) -> Result<Answer, Fail
     plan.look_with = "chronikctl rebalance status".to_owned();
     carry::check_under_way(&mut plan, &present);
     plan.change(format!(
-        "{} partitions that have arrived stay where they are",
+        "{} partitions that are already reassigned keep their new replicas",
         present.done
     ));
     for one in &present.reassignments {

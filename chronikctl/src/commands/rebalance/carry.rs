@@ -56,7 +56,7 @@ pub(crate) async fn out(
         .extend(ordered.mark.map(|mark| marked(mark, &view)));
     let throttle = ordered.throttle.map(|limit| limit.bytes_per_second);
     plan.changes
-        .extend(throttle.map(|limit| format!("moves are throttled: {}", in_words(limit))));
+        .extend(throttle.map(|limit| format!("reassignment throttle: {}", in_words(limit))));
     // A stale plan is rejected before the confirmation prompt.
     order(&client, &ordered, &plan, true).await?;
     let request = plan.clone();
@@ -91,10 +91,10 @@ pub(super) fn marked(mark: DrainMark, view: &ClusterView) -> String {
         .filter(|row| row.node_id != node && !row.drained);
     match mark.drained {
         true => format!(
-            "node {node} gets no replicas any more; new topics have at most {}",
+            "node {node} will be assigned no more replicas; new topics can have at most {}",
             plural(others.count() as u64, "replica")
         ),
-        false => format!("node {node} may get replicas again"),
+        false => format!("node {node} can be assigned replicas again"),
     }
 }
 
@@ -117,16 +117,16 @@ async fn verify_mark(
     let (tone, line) = match (mark.drained, is_marked) {
         (true, true) if holds == 0 => (
             Tone::Good,
-            format!("node {node} is drained: it holds nothing, and gets nothing"),
+            format!("node {node} is drained: it has no replicas and will be assigned none"),
         ),
         // A topic was created after the plan was made and before the mark was set.
         (true, true) => (
             Tone::Bad,
-            format!("node {node} got {holds} replicas meanwhile: drain it again"),
+            format!("node {node} was assigned {holds} replicas in the meantime: drain it again"),
         ),
         (false, false) => (
             Tone::Good,
-            format!("node {node} is not drained, and holds {holds} replicas"),
+            format!("node {node} is not drained and has {holds} replicas"),
         ),
         _ => (
             Tone::Bad,
@@ -153,7 +153,7 @@ pub(crate) async fn finish(
     }
     if !operation.reassignments.is_empty() {
         note(&format!(
-            "operation {id} is under way, with or without this command"
+            "operation {id} is running; it continues if this command is interrupted"
         ));
     }
     let watched = watch(session, operation, max_wait.within);
@@ -162,7 +162,7 @@ pub(crate) async fn finish(
         // not possible.
         biased;
         Ok(()) = tokio::signal::ctrl_c() => Err(Failure::interrupted(format!(
-            "interrupted: operation {id} goes on by itself"
+            "interrupted: operation {id} continues in the background"
         ))
         .hint(format!("chronikctl rebalance wait {id}"))),
         watched = watched => watched,
@@ -201,8 +201,9 @@ pub(crate) async fn watch(
             // All its partitions have since been reassigned elsewhere.
             Err(failure) if failure.error.code == Code::NotFound => {
                 progress.end();
-                let message =
-                    format!("operation {id} was cancelled, or its partitions moved again");
+                let message = format!(
+                    "operation {id} was cancelled, or its partitions were reassigned again"
+                );
                 return Err(Failure::new(Code::Stale, message).hint("chronikctl rebalance status"));
             }
             Err(failure) => return Err(failure),
@@ -250,7 +251,7 @@ fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
     check_targets(plan, &gets, view);
     plan.change(summary(wanted));
     if !wanted.reassignments.is_empty() {
-        plan.change("every partition keeps as many voters as it has, all the time");
+        plan.change("no partition drops below its current number of voters");
     }
     let reassignments = wanted.reassignments.iter();
     list(
@@ -269,7 +270,7 @@ pub(super) fn list<'a>(
         plan.change(format!("{group}: {} -> {}", listed(from), listed(to)));
     }
     if more > 0 {
-        plan.change(format!("and {}", plural(more as u64, "more move")));
+        plan.change(format!("and {}", plural(more as u64, "more reassignment")));
     }
 }
 
@@ -279,8 +280,8 @@ pub(super) fn check_under_way(plan: &mut Plan, present: &Operation) {
         "OPERATION_COMPLETE",
         !present.reassignments.is_empty(),
         match present.reassignments.len() {
-            0 => "everything has arrived already".to_owned(),
-            count => format!("{} under way", plural(count as u64, "partition")),
+            0 => "all its reassignments are already complete".to_owned(),
+            count => format!("{} being reassigned", plural(count as u64, "partition")),
         },
     );
 }
@@ -304,19 +305,11 @@ pub(super) fn check_targets(plan: &mut Plan, gets: &[u64], view: &ClusterView) {
     plan.check(
         "TARGET_UNREACHABLE",
         silent.is_empty(),
-        told(
-            "every node that gets something answers",
-            &silent,
-            "does not answer",
-        ),
+        told("all target nodes are reachable", &silent, "is unreachable"),
     );
     plan.check(
         "DISK_TOO_FULL",
         full.is_empty(),
-        told(
-            "every node that gets something has room",
-            &full,
-            "has a full disk",
-        ),
+        told("all target nodes have disk space", &full, "has a full disk"),
     );
 }

@@ -62,8 +62,8 @@ const COLUMNS: [Column; 6] = [
     Column::text("kind"),
     Column::text("from"),
     Column::text("to"),
-    Column::text("present"),
-    Column::text("what"),
+    Column::text("current"),
+    Column::text("detail"),
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
@@ -79,7 +79,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let mut answer = told(&plan, &found, fresh.as_ref());
     answer.warnings.extend(warning.map(|why| Warning {
         code: "NO_FRESH_PLAN".to_owned(),
-        message: format!("this plan could not be made now: {why}"),
+        message: format!("cannot compute a fresh plan for comparison: {why}"),
     }));
     Ok(answer)
 }
@@ -107,16 +107,13 @@ pub(crate) fn told(
     let (tone, line) = match (fits, diff.differences.is_empty()) {
         (true, true) => (
             Tone::Good,
-            "the plan fits, and would be made again".to_owned(),
+            "the plan is applicable and up to date".to_owned(),
         ),
         (true, false) => (
             Tone::Warn,
-            format!("the plan fits, but another one would be made now: {count}"),
+            format!("the plan is applicable, but a fresh plan would differ: {count}"),
         ),
-        (false, _) => (
-            Tone::Bad,
-            format!("the plan does not fit any more: {count}"),
-        ),
+        (false, _) => (Tone::Bad, format!("the plan is stale: {count}")),
     };
     answer.headlines.push((tone, line));
     if !diff.differences.is_empty() {
@@ -160,11 +157,11 @@ fn against(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference> {
     };
     let kept = old.values().filter_map(|one| match new.get(&one.group) {
         None => {
-            let message = "a plan made now would leave it where it is".to_owned();
+            let message = "a fresh plan would not reassign it".to_owned();
             Some(differs(Kind::Needless, one, message))
         }
         Some(other) if other.to != one.to => {
-            let message = format!("a plan made now would move it to {}", listed(&other.to));
+            let message = format!("a fresh plan would reassign it to {}", listed(&other.to));
             Some(differs(Kind::Elsewhere, one, message))
         }
         Some(_) => None,
@@ -176,7 +173,7 @@ fn against(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference> {
         ..differs(
             Kind::Missing,
             one,
-            format!("a plan made now would move it to {}", listed(&one.to)),
+            format!("a fresh plan would reassign it to {}", listed(&one.to)),
         )
     });
     kept.chain(more).collect()
@@ -185,8 +182,8 @@ fn against(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference> {
 fn row(one: &Difference) -> Vec<Cell> {
     let kind = match one.kind {
         Kind::Moved => Cell::toned(Tone::Bad, "moved"),
-        Kind::Needless => Cell::toned(Tone::Warn, "needless"),
-        Kind::Elsewhere => Cell::toned(Tone::Warn, "elsewhere"),
+        Kind::Needless => Cell::toned(Tone::Warn, "unnecessary"),
+        Kind::Elsewhere => Cell::toned(Tone::Warn, "different"),
         Kind::Missing => Cell::toned(Tone::Warn, "missing"),
     };
     vec![

@@ -19,7 +19,7 @@ pub(super) fn read(session: &Session, file: &Path) -> Result<PlacementPlan, Fail
     let mut envelope: Value =
         serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
     if envelope["kind"] != "PlacementPlan" || envelope["v"] != 1 {
-        return Err(wrong("this is no plan of version 1".to_owned()));
+        return Err(wrong("not a version 1 plan file".to_owned()));
     }
     let plan: PlacementPlan = serde_json::from_value(envelope["data"].take())
         .map_err(|error| wrong(error.to_string()))?;

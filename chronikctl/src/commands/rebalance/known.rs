@@ -32,16 +32,17 @@ pub(crate) async fn everywhere(
         let numbers: Vec<u64> = rows.iter().map(|row| row.node_id).collect();
         listed(&numbers)
     };
-    let told = format!("known to node {}", numbers(&known));
+    let told = format!("confirmed on node {}", numbers(&known));
     answer.footers.push((Tone::Good, told));
     if !late.is_empty() {
-        let told = format!("node {} does not know it yet", numbers(&late));
+        let told = format!("node {} has not applied the change yet", numbers(&late));
         answer.footers.push((Tone::Bad, told));
         answer.verdict = Verdict::No;
     }
     if !silent.is_empty() {
         let silent = numbers(&silent);
-        let told = format!("node {silent} does not answer, and will know it when it is back");
+        let told =
+            format!("node {silent} is unreachable and will apply the change when it returns");
         answer.footers.push((Tone::Warn, told));
     }
     Ok(answer)

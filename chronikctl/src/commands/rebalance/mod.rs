@@ -40,7 +40,7 @@ pub(crate) enum Rebalance {
         after_help = "Examples:\n  chronikctl rebalance apply plan.json --dry-run\n  chronikctl rebalance apply plan.json --throttle 50MiB/s\n  chronikctl rebalance apply plan.json --yes --no-wait"
     )]
     Apply(apply::Args),
-    /// Operations in progress, or a single operation
+    /// Shows the operations in progress, or a single operation
     #[command(
         after_help = "Examples:\n  chronikctl rebalance status -w\n  chronikctl rebalance status 4711"
     )]
@@ -133,7 +133,7 @@ impl Speed {
     }
 }
 
-/// Plans and applies in one step, for a front end of this program that shows the plan before asking for confirmation.
+/// Plans and applies in one step, for the dashboard, which shows the plan before asking for confirmation.
 pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<Answer, Failure> {
     let (_, wanted) = fetch(session, "balance", None).await?;
     let ordered = carry::Order {
@@ -141,11 +141,11 @@ pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<A
         mark: None,
         throttle: None,
     };
-    let action = "even out replicas and leaders";
+    let action = "rebalance replicas and leaders";
     carry::out(session, ordered, action, &WaitOptions::none(), &consent).await
 }
 
-/// The operation commands for another front end of this program, which shows reassignment progress itself.
+/// The operation commands for the dashboard, which shows reassignment progress itself.
 pub(crate) async fn throttle_now(
     session: &Session,
     rate: Rate,

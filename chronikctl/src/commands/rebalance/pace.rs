@@ -180,13 +180,13 @@ mod tests {
     #[test]
     fn what_stands_still_says_why() {
         let mut pace = Pace::default();
-        let silent = operation(1, 500, "node 4 does not answer");
+        let silent = operation(1, 500, "node 4 is unreachable");
         for second in 0..=12 {
             pace.note(Duration::from_secs(second), &silent);
         }
         let line = pace.line(&silent);
         assert!(
-            line.ends_with("STALLED for 12.0s: orders/0: node 4 does not answer"),
+            line.ends_with("STALLED for 12.0s: orders/0: node 4 is unreachable"),
             "{line}"
         );
         pace.note(Duration::from_secs(13), &operation(1, 501, ""));

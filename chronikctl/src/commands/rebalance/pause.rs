@@ -20,7 +20,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Arguments for another front end of this program.
+    /// Arguments for the dashboard.
     pub(super) fn new(operation: u64, consent: Consent) -> Args {
         Args { operation, consent }
     }
@@ -28,13 +28,13 @@ impl Args {
 
 pub(super) async fn pause(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let action = format!("pause operation {}", args.operation);
-    let changes = ["nothing more is copied, begun or finished, until it is resumed"];
+    let changes = ["no data is copied and no reassignment starts or completes until it is resumed"];
     set(session, args, action, &changes, Wanted::Paused).await
 }
 
 pub(super) async fn resume(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let action = format!("resume operation {}", args.operation);
-    let changes = ["its moves go on where they were"];
+    let changes = ["its reassignments continue where they stopped"];
     set(session, args, action, &changes, Wanted::GoingOn).await
 }
 
@@ -58,7 +58,7 @@ async fn set(
     carry::check_under_way(&mut plan, &present);
     changes.iter().for_each(|change| plan.change(*change));
     if present.paused == (wanted == Wanted::Paused) {
-        plan.change("it is so already");
+        plan.change("the operation is already in this state");
     }
     let request = order_about(args.operation, &plan);
     let act = async {

@@ -19,7 +19,7 @@ pub(crate) struct Args {
     /// Drain this node instead
     #[arg(long, value_name = "NODE", conflicts_with_all = ["goal", "fill"])]
     drain: Option<u64>,
-    /// Give this node its share instead, and copy nothing else
+    /// Only rebalance replicas onto this node
     #[arg(long, value_name = "NODE", conflicts_with = "goal")]
     fill: Option<u64>,
     /// Save the plan to this file, for `rebalance apply`
@@ -109,7 +109,10 @@ pub(crate) fn told(plan: &PlacementPlan, is_for_people: bool) -> Answer {
     answer.tables.push(shares);
     if plan.reassignments.len() > shown {
         let more = plan.reassignments.len() - shown;
-        let line = format!("and {} more: -o tsv lists all", plural(more as u64, "move"));
+        let line = format!(
+            "and {} more: -o tsv lists all",
+            plural(more as u64, "reassignment")
+        );
         answer.footers.push((Tone::Dim, line));
     }
     answer
@@ -119,12 +122,12 @@ pub(crate) fn told(plan: &PlacementPlan, is_for_people: bool) -> Answer {
 pub(crate) fn summary(plan: &PlacementPlan) -> String {
     let moving = match plan.in_progress {
         0 => String::new(),
-        count => format!(" ({} under way already)", plural(count, "move")),
+        count => format!(" ({} already in progress)", plural(count, "reassignment")),
     };
     match plan.reassignments.len() as u64 {
-        0 => format!("nothing has to move{moving}"),
+        0 => format!("no reassignment is needed{moving}"),
         partitions => format!(
-            "{} change: {} to copy, {} only led by another node{moving}",
+            "{} to reassign: {} to copy, {} with only a new preferred leader{moving}",
             plural(partitions, "partition"),
             plural(plan.copies, "replica"),
             plan.reorders,
@@ -157,9 +160,9 @@ fn share_row(share: &NodeAssignment) -> Vec<Cell> {
         share.node_id.into(),
         Cell::maybe(share.rack.as_deref()),
         match (share.reachable, share.drained) {
-            (false, _) => Cell::toned(Tone::Bad, "SILENT: gets nothing"),
-            (true, true) => Cell::toned(Tone::Warn, "DRAINED: gets nothing"),
-            (true, false) => Cell::toned(Tone::Good, "there"),
+            (false, _) => Cell::toned(Tone::Bad, "UNREACHABLE"),
+            (true, true) => Cell::toned(Tone::Warn, "DRAINED"),
+            (true, false) => Cell::toned(Tone::Good, "available"),
         },
         change(share.replicas_before, share.replicas_after).into(),
         change(share.preferred_before, share.preferred_after).into(),

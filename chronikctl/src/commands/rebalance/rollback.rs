@@ -30,7 +30,7 @@ pub(super) async fn run(session: &Session, args: &GoBack) -> Result<Answer, Fail
     gets.dedup();
     carry::check_targets(&mut plan, &gets, &view);
     let count = plural(wanted.partitions, "partition");
-    plan.change(format!("{count} to where they were before"));
+    plan.change(format!("restore the previous replicas of {count}"));
     let pairs = wanted.reassignments.iter();
     carry::list(&mut plan, pairs.map(|one| (&one.group, &one.from, &one.to)));
     if let Some(mark) = wanted.mark {

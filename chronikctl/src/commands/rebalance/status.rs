@@ -21,15 +21,15 @@ const COLUMNS: [Column; 7] = [
     Column::text("partition"),
     Column::text("from"),
     Column::text("to"),
-    Column::text("coming"),
+    Column::text("adding"),
     Column::text("copied"),
-    Column::text("waits for"),
+    Column::text("waiting for"),
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let list = operations(session, args.operation).await?;
     if list.operations.is_empty() {
-        note("nothing moves");
+        note("no reassignments in progress");
     }
     Ok(told(&list))
 }
@@ -77,7 +77,7 @@ pub(crate) fn told(list: &OperationList) -> Answer {
         let (tone, state) = match (operation.reassignments.is_empty(), operation.paused) {
             (true, _) => (Tone::Good, "done"),
             (false, true) => (Tone::Warn, "PAUSED"),
-            (false, false) => (Tone::Warn, "under way"),
+            (false, false) => (Tone::Warn, "in progress"),
         };
         let count = plural(operation.partitions, "partition");
         let mut line = format!("operation {id}: {state}, {}/{count}", operation.done);

@@ -20,7 +20,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Arguments for another front end of this program.
+    /// Arguments for the dashboard.
     pub(super) fn new(rate: Rate, consent: Consent) -> Args {
         Args { rate, consent }
     }
@@ -29,11 +29,11 @@ impl Args {
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let (client, list) = status::fetch(session, None).await?;
     let (present, wanted) = (list.throttle_bytes_per_second, args.rate.0);
-    let action = format!("throttle moves: {}", in_words(wanted));
+    let action = format!("set the reassignment throttle to {}", in_words(wanted));
     let mut plan = Plan::new(session, &list.cluster_id, action);
     plan.look_with = "chronikctl rebalance status".to_owned();
     plan.change(format!("{} -> {}", in_words(present), in_words(wanted)));
-    plan.change("it holds for all moves, until it is changed again");
+    plan.change("it applies to all reassignments until it is changed again");
     let request = |dry_run: bool| ThrottleRequest {
         bytes_per_second: wanted,
         expect: Some(Expect {
@@ -51,7 +51,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let act = async {
         let set = set(&client, request(false)).await?;
         let mut answer = Answer::of("Throttle", &list.cluster_id, &set);
-        let line = format!("moves are throttled: {}", in_words(set.bytes_per_second));
+        let line = format!("reassignment throttle: {}", in_words(set.bytes_per_second));
         answer.headlines.push((Tone::Strong, line));
         known::everywhere(session, set.catalog_version, answer).await
     };

@@ -22,8 +22,8 @@ const COLUMNS: [Column; 6] = [
     Column::text("state"),
     Column::text("from"),
     Column::text("to"),
-    Column::text("present"),
-    Column::text("what"),
+    Column::text("current"),
+    Column::text("detail"),
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
@@ -57,7 +57,7 @@ pub(crate) fn told(found: &Verification) -> Answer {
         reassignments.filter(|one| one.state == state).count()
     };
     let (done, pending, differs) = (count("done"), count("pending"), count("differs"));
-    let total = plural(found.reassignments.len() as u64, "move");
+    let total = plural(found.reassignments.len() as u64, "reassignment");
     let is_done = done == found.reassignments.len();
     let tone = if is_done { Tone::Good } else { Tone::Warn };
     let line = format!("{done}/{total} done, {pending} pending, {differs} differ");

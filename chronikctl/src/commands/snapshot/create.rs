@@ -18,10 +18,10 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Create a snapshot on this node only
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "NODE")]
     node: Option<u64>,
     /// Snapshot only this Raft group, on its leader: meta, TOPIC/PARTITION, or its ID
-    #[arg(short, long, value_name = "G")]
+    #[arg(short, long, value_name = "RAFT_GROUP")]
     group: Option<String>,
     #[command(flatten)]
     max_wait: WaitOptions,
@@ -47,7 +47,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
 }
 
 impl WaitOptions {
-    /// For another front end of this program, which shows the progress itself.
+    /// For the dashboard, which shows the progress itself.
     pub(crate) fn none(consent: Consent) -> WaitOptions {
         WaitOptions {
             no_wait: true,
@@ -79,12 +79,12 @@ pub(crate) async fn create(
     session.check_cluster(&cluster_id)?;
     let of = group.map_or_else(
         || "the state of each node".to_owned(),
-        |group| format!("group {group}"),
+        |group| format!("Raft group {group}"),
     );
-    let mut plan = Plan::new(session, &cluster_id, format!("make a snapshot of {of}"));
+    let mut plan = Plan::new(session, &cluster_id, format!("create a snapshot of {of}"));
     plan.look_with = "chronikctl snapshot list".to_owned();
     plan.changes.extend(makers.nodes.iter().map(will_make));
-    plan.change("records are not in it: a node that is restored gets them from the others");
+    plan.change("records are not included: a restored node replicates them from the other nodes");
     request.dry_run = false;
     request.request_id.clone_from(&plan.request_id);
     request.expect = Some(Expect {
@@ -98,8 +98,10 @@ pub(crate) async fn create(
 fn will_make(node: &SnapshotNode) -> String {
     let id = node.node_id;
     match node.reachable {
-        true => format!("node {id} writes a file, and removes its oldest one if they are too many"),
-        false => format!("node {id} does not answer: it will make none"),
+        true => format!(
+            "node {id} writes a snapshot, and deletes its oldest one if over the retention limit"
+        ),
+        false => format!("node {id} is unreachable and is skipped"),
     }
 }
 
@@ -174,7 +176,7 @@ fn update(newest: &mut SnapshotList, now: &SnapshotList) {
                 Some(found) => file.clone_from(found),
                 None => {
                     "failed".clone_into(&mut file.state);
-                    file.error = Some("it is not there any more".to_owned());
+                    file.error = Some("the snapshot no longer exists".to_owned());
                 }
             }
         }
@@ -213,8 +215,8 @@ fn in_the_way(newest: &SnapshotList, now: &SnapshotList) -> Option<String> {
     let row = now.nodes.iter().find(|row| row.node_id == late);
     let look = format!("chronikctl explain node {late}");
     Some(match row.filter(|row| row.reachable) {
-        Some(_) => format!("node {late} answers, and writes nothing: {look}"),
-        None => format!("node {late} does not answer: {look}"),
+        Some(_) => format!("node {late} is reachable but makes no progress: {look}"),
+        None => format!("node {late} is unreachable: {look}"),
     })
 }
 
@@ -228,16 +230,20 @@ fn headline(list: &SnapshotList) -> (Tone, String) {
     match (is_under_way(list), is_whole(list)) {
         (true, _) => (
             Tone::Warn,
-            "under way, with or without this command: chronikctl snapshot list".to_owned(),
+            "in progress in the background; see chronikctl snapshot list".to_owned(),
         ),
         (false, true) => (
             Tone::Good,
-            format!("{} made, {} in all", plural(count, "snapshot"), bytes(size)),
+            format!(
+                "{} created, {} in total",
+                plural(count, "snapshot"),
+                bytes(size)
+            ),
         ),
         (false, false) => (
             Tone::Bad,
             format!(
-                "NOT COMPLETE: {count} of {} made",
+                "NOT COMPLETE: {count} of {} created",
                 plural(wanted, "snapshot")
             ),
         ),

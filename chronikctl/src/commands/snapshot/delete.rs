@@ -14,7 +14,7 @@ use crate::verify::{WITHIN, look_until};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// NODE/NUMBER as in `snapshot list`
+    /// NODE/ID as in `snapshot list`
     #[arg(value_parser = name::parse_kept)]
     snapshot: Name,
     #[command(flatten)]
@@ -23,7 +23,7 @@ pub(crate) struct Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let Name::Kept { node, id } = args.snapshot else {
-        unreachable!("a file is refused when the line is read")
+        unreachable!("the argument parser rejects files")
     };
     let kept = name::find(session, node, id).await?;
     let name = kept.name();
@@ -31,7 +31,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let mut plan = Plan::new(session, &kept.cluster_id, action);
     plan.look_with = "chronikctl snapshot list".to_owned();
     plan.change(format!(
-        "node {} has {} more",
+        "node {} frees {}",
         kept.node,
         bytes(kept.file.bytes)
     ));
@@ -54,8 +54,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         let mut answer = Answer::of("SnapshotDeleted", &kept.cluster_id, &deleted);
         let free = bytes(deleted.freed_bytes);
         let told = match is_gone(session, &kept).await? {
-            true => (Tone::Good, format!("{name} is gone, {free} are free")),
-            false => (Tone::Bad, format!("NOT VERIFIED: {name} is listed still")),
+            true => (Tone::Good, format!("deleted {name}, freed {free}")),
+            false => (Tone::Bad, format!("NOT VERIFIED: {name} is still listed")),
         };
         if told.0 == Tone::Bad {
             answer.verdict = Verdict::No;

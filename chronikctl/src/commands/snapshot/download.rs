@@ -19,7 +19,7 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// NODE/NUMBER as in `snapshot list`
+    /// NODE/ID as in `snapshot list`
     #[arg(value_parser = name::parse_kept)]
     snapshot: Name,
     /// Output file; by default one named after the snapshot in the current directory
@@ -39,13 +39,13 @@ pub(crate) struct Downloaded {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let Name::Kept { node, id } = args.snapshot else {
-        unreachable!("a file is refused when the line is read")
+        unreachable!("the argument parser rejects files")
     };
     let kept = name::find(session, node, id).await?;
     let own_name = || PathBuf::from(format!("chronik-{}-{id}.snap", kept.node));
     let path = args.to.clone().unwrap_or_else(own_name);
     if path.exists() {
-        let message = format!("{} is there already", path.display());
+        let message = format!("{} already exists", path.display());
         return Err(
             Failure::new(Code::AlreadyExists, message).hint("choose another file with --to")
         );
@@ -93,7 +93,7 @@ async fn copy(session: &Session, kept: &Kept, to: &Path) -> Result<(u64, String)
     let (mut length, mut hash) = (0, Sha256::new());
     loop {
         let chunk = timeout(bound, chunks.message()).await.map_err(|_| {
-            let message = format!("nothing more came within {bound:?}");
+            let message = format!("download stalled: no data received for {bound:?}");
             Failure::new(Code::Deadline, message)
         })?;
         let Some(chunk) = chunk.map_err(chronik_admin::AdminError::from)? else {
@@ -108,7 +108,7 @@ async fn copy(session: &Session, kept: &Kept, to: &Path) -> Result<(u64, String)
     let sha256 = hex(&hash.finalize());
     if !kept.file.sha256.is_empty() && sha256 != kept.file.sha256 {
         let message = format!(
-            "the copy of {} differs from what its node says",
+            "checksum mismatch: the download of {} differs from the node's file",
             kept.name()
         );
         return Err(Failure::new(Code::Internal, message)

@@ -10,13 +10,13 @@ use crate::output::{Answer, Column, Table, Tone, bytes, plural};
 use crate::session::Session;
 
 const COLUMNS: [Column; 9] = [
-    Column::text("group"),
+    Column::text("raft group"),
     Column::number("index"),
     Column::number("term"),
     Column::number("start"),
     Column::number("end"),
     Column::number("producers"),
-    Column::number("consumers"),
+    Column::number("consumer groups"),
     Column::number("size"),
     Column::number("id").wide(),
 ];
@@ -41,9 +41,9 @@ fn told(content: &SnapshotContent) -> Answer {
     let mut answer = Answer::of("SnapshotContent", &content.cluster_id, content);
     let file = content.file.clone().unwrap_or_default();
     let of = match &file.group {
-        Some(group) => format!("group {group}"),
+        Some(group) => format!("Raft group {group}"),
         None => format!(
-            "{} with {}, {}, catalog version {}",
+            "{} with {}, {}, metadata version {}",
             plural(content.topics, "topic"),
             plural(content.partitions, "partition"),
             plural(content.consumer_groups, "consumer group"),
@@ -51,12 +51,15 @@ fn told(content: &SnapshotContent) -> Answer {
         ),
     };
     answer.headlines.extend([
-        (Tone::Strong, "state only: records are not in it".to_owned()),
+        (
+            Tone::Strong,
+            "state only: records are not included".to_owned(),
+        ),
         (Tone::Plain, of),
         (
             Tone::Plain,
             format!(
-                "made {} by node {} (incarnation {}, version {}), {}",
+                "created {} by node {} (incarnation {}, version {}), {}",
                 clock::rfc3339(file.snapshot_id),
                 content.node_id,
                 content.incarnation,

@@ -11,17 +11,17 @@ use crate::session::Session;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Only snapshots of this node
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "NODE")]
     node: Option<u64>,
 }
 
 const COLUMNS: [Column; 11] = [
     Column::text("snapshot"),
     Column::text("state"),
-    Column::text("of"),
-    Column::text("cause"),
+    Column::text("scope"),
+    Column::text("trigger"),
     Column::text("age"),
-    Column::number("groups"),
+    Column::number("raft groups"),
     Column::number("index"),
     Column::number("term"),
     Column::number("size"),
@@ -58,7 +58,7 @@ pub(crate) fn told(list: &SnapshotList, now_ms: u64) -> Answer {
             table.row(silent(node));
             answer.warnings.push(Warning {
                 code: "NODE_UNREACHABLE".to_owned(),
-                message: format!("node {} does not answer", node.node_id),
+                message: format!("node {} is unreachable", node.node_id),
             });
         }
         for file in &node.snapshots {
@@ -73,7 +73,7 @@ pub(crate) fn told(list: &SnapshotList, now_ms: u64) -> Answer {
 
 /// Returns a JSON row that includes the node ID.
 fn json(node: u64, file: &SnapshotFile) -> serde_json::Value {
-    let mut value = serde_json::to_value(file).expect("a snapshot has a JSON form");
+    let mut value = serde_json::to_value(file).expect("a snapshot serializes to JSON");
     value["node_id"] = node.into();
     value
 }

@@ -28,17 +28,17 @@ pub(crate) enum Snapshot {
         after_help = "Examples:\n  chronikctl snapshot create --yes\n  chronikctl snapshot create --node 2 --dry-run\n  chronikctl snapshot create --group meta --yes"
     )]
     Create(create::Args),
-    /// Snapshots of all nodes; unreachable nodes are listed too
+    /// Lists the snapshots of all nodes
     #[command(
         after_help = "Examples:\n  chronikctl snapshot list\n  chronikctl snapshot list --node 2 -o wide"
     )]
     List(list::Args),
-    /// Contents of a snapshot, by Raft group
+    /// Shows the contents of a snapshot, by Raft group
     #[command(
         after_help = "Examples:\n  chronikctl snapshot inspect 2/1795287340123\n  chronikctl snapshot inspect ./chronik-2-1795287340123.snap"
     )]
     Inspect(server::Anywhere),
-    /// Reads a whole snapshot; exits 10 if it fails verification
+    /// Verifies the checksums and contents of a snapshot; exits 10 if it is damaged
     #[command(
         after_help = "Examples:\n  chronikctl snapshot verify 2/1795287340123\n  chronikctl snapshot verify ./chronik-2-1795287340123.snap"
     )]

@@ -1,4 +1,4 @@
-//! Snapshot names: `NODE/NUMBER`, a number that only one node has, or a file on this machine.
+//! Snapshot names: `NODE/ID`, a number that only one node has, or a file on this machine.
 
 use std::path::PathBuf;
 
@@ -41,7 +41,7 @@ pub(super) fn parse(text: &str) -> Result<Name, String> {
 pub(super) fn parse_kept(text: &str) -> Result<Name, String> {
     match parse(text)? {
         Name::File(_) => Err(format!(
-            "{text:?} is no snapshot of a node; they are called NODE/NUMBER, as in `snapshot list`"
+            "{text:?} is not a snapshot on a node; use NODE/ID as in `snapshot list`"
         )),
         kept => Ok(kept),
     }
@@ -65,13 +65,13 @@ pub(super) async fn find(session: &Session, node: Option<u64>, id: u64) -> Resul
         }),
         [(one, _), ..] => {
             let message =
-                format!("several nodes have a snapshot {id}: say which, as in {one}/{id}");
+                format!("several nodes have a snapshot {id}: specify the node, as in {one}/{id}");
             Err(Failure::usage(message).hint(look))
         }
         [] => match list.nodes.iter().find(|row| !row.reachable) {
             Some(silent) if node.is_none_or(|node| node == silent.node_id) => {
                 let message = format!(
-                    "node {} does not answer, and no other node has a snapshot {id}",
+                    "node {} is unreachable, and no other node has a snapshot {id}",
                     silent.node_id
                 );
                 Err(Failure::new(Code::Unreachable, message).hint(look))
@@ -99,10 +99,6 @@ mod tests {
         for file in ["backup.snap", "./2/17", "2/x", "a/7", "/7"] {
             assert_eq!(parse(file), Ok(Name::File(file.into())));
         }
-        assert!(
-            parse_kept("backup.snap")
-                .unwrap_err()
-                .contains("NODE/NUMBER")
-        );
+        assert!(parse_kept("backup.snap").unwrap_err().contains("NODE/ID"));
     }
 }

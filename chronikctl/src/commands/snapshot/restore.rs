@@ -24,7 +24,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Node ID, if no configuration sets it
-    #[arg(long, value_name = "N", required_unless_present = "config")]
+    #[arg(long, value_name = "NODE", required_unless_present = "config")]
     node: Option<u64>,
     /// The cluster's nodes, including this one, if no configuration sets them
     #[arg(long, value_name = "ID@HOST:PORT,..")]
@@ -44,7 +44,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let action = match args.new_cluster {
         false => format!("restore node {} in {directory}", planned.node_id),
         true => format!(
-            "begin a new cluster with node {} in {directory}",
+            "bootstrap a new cluster with node {} in {directory}",
             planned.node_id
         ),
     };
@@ -52,14 +52,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     plan.look_with = format!("ls {directory}");
     for file in &planned.files {
         let message = format!(
-            "{} is sound ({}, made by node {})",
+            "{} is valid ({}, created by node {})",
             file.path,
             bytes(file.bytes),
             file.node_id
         );
-        plan.check("SOUND", true, message);
+        plan.check("SNAPSHOT_DAMAGED", true, message);
     }
-    plan.check("EMPTY", true, format!("nothing is in {directory}"));
+    plan.check("DIRECTORY_NOT_EMPTY", true, format!("{directory} is empty"));
     plan.changes.extend(planned.changes.iter().cloned());
     let act = async { Ok(told(&args.restore(session, None).await?)) };
     mutate::carry_out(session, &args.consent, plan, act).await
@@ -117,7 +117,7 @@ fn told(done: &Restoration) -> Answer {
     let mut answer = Answer::of("Restoration", &done.cluster_id, done);
     let line = match done.new_cluster {
         false => format!(
-            "{} is ready: start node {}, and cluster {} lets it in",
+            "{} is ready: start node {} to rejoin cluster {}",
             done.data_dir, done.node_id, done.cluster_id
         ),
         true => format!(

@@ -24,7 +24,7 @@ pub(crate) struct Program {
 /// A snapshot on a node, or in a file on this machine.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Anywhere {
-    /// NODE/NUMBER as in `snapshot list`, or a file
+    /// NODE/ID as in `snapshot list`, or a file
     #[arg(value_parser = name::parse)]
     pub(super) snapshot: Name,
     #[command(flatten)]
@@ -69,10 +69,12 @@ impl Program {
         let mut command = Command::new(&program);
         command.args(arguments).stdin(Stdio::null());
         let ran = tokio::task::spawn_blocking(move || command.output()).await;
-        let said = ran.expect("waiting does not panic").map_err(|error| {
-            let message = format!("cannot run {}: {error}", program.display());
-            Failure::new(Code::Internal, message)
-        })?;
+        let said = ran
+            .expect("the waiting thread does not panic")
+            .map_err(|error| {
+                let message = format!("cannot run {}: {error}", program.display());
+                Failure::new(Code::Internal, message)
+            })?;
         if let Ok(refusal) = serde_json::from_slice::<AdminError>(&said.stdout) {
             return Err(refusal.into());
         }

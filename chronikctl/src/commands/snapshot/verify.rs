@@ -11,7 +11,7 @@ use crate::session::Session;
 const COLUMNS: [Column; 3] = [
     Column::text("check"),
     Column::text("result"),
-    Column::text("what"),
+    Column::text("detail"),
 ];
 
 pub(super) async fn run(session: &Session, args: &Anywhere) -> Result<Answer, Failure> {
@@ -52,12 +52,12 @@ fn told(cluster_id: &str, name: &str, verification: &SnapshotVerification) -> An
         true => (
             Tone::Good,
             format!(
-                "{name} is sound: {}, sha256 {}",
+                "{name} is valid: {}, sha256 {}",
                 bytes(verification.bytes),
                 verification.sha256
             ),
         ),
-        false => (Tone::Bad, format!("{name} cannot be trusted")),
+        false => (Tone::Bad, format!("{name} FAILED verification")),
     };
     answer.headlines.push((tone, line));
     if !verification.valid {

@@ -31,7 +31,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let topic = describe::find(&mut kafka, &args.topic).await?;
     add(&mut kafka, args, true).await?;
     let (name, total) = (&args.topic, args.total);
-    let action = format!("give topic {name} {total} partitions");
+    let action = format!("increase topic {name} to {total} partitions");
     let mut plan = Plan::new(session, &cluster_id, action);
     plan.change(format!(
         "topic {name}: {} partitions -> {total}",

@@ -88,7 +88,7 @@ async fn verified(kafka: &mut Kafka, wanted: &Wanted<'_>) -> Result<Answer, Fail
     let ask = async |kafka: &mut Kafka, broker: i32| {
         let present = of_topic_at(kafka, broker, wanted.topic).await?;
         let late = present.iter().filter(|setting| !wanted.is_so(setting));
-        let late = late.map(|setting| (setting.name.clone(), format!("{} still", setting.value)));
+        let late = late.map(|setting| (setting.name.clone(), format!("still {}", setting.value)));
         Ok(late.collect())
     };
     let late = verify::by_brokers(kafka, WITHIN, ask).await?;
@@ -102,7 +102,7 @@ async fn verified(kafka: &mut Kafka, wanted: &Wanted<'_>) -> Result<Answer, Fail
         .warnings
         .extend(late.iter().map(|(name, why)| Warning {
             code: "NOT_VERIFIED".to_owned(),
-            message: format!("{name} is not changed everywhere: {why}"),
+            message: format!("{name} has not reached all nodes: {why}"),
         }));
     Ok(answer)
 }

@@ -43,7 +43,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     for (name, outcome) in &planned {
         plan.change(match outcome {
             Ok(()) => format!("topic {name}: {}", layout(args)),
-            Err(refused) => format!("nothing: {}", refused.error.message),
+            Err(refused) => format!("skipped: {}", refused.error.message),
         });
     }
     notices.into_iter().for_each(|notice| plan.change(notice));

@@ -49,7 +49,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let act = async {
         let ordered = delete(&mut kafka, &topics).await?;
         let is_there = |topic: &MetadataResponseTopic| {
-            (topic.error_code != UNKNOWN_TOPIC).then(|| "it is there still".to_owned())
+            (topic.error_code != UNKNOWN_TOPIC).then(|| "still exists".to_owned())
         };
         let deleted = verified(&mut kafka, ordered, is_there).await?;
         Ok(items(&cluster_id, "topic", "deleted", deleted))
@@ -59,8 +59,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
 
 /// Returns all matching topics, except internal ones.
 async fn matching(session: &Session, regex: &str) -> Result<Vec<String>, Failure> {
-    let matcher = Regex::new(regex)
-        .map_err(|error| Failure::usage(format!("{regex:?} cannot be understood: {error}")))?;
+    let matcher = Regex::new(regex).map_err(|error| {
+        Failure::usage(format!("invalid regular expression {regex:?}: {error}"))
+    })?;
     let mut kafka = session.own_kafka().await?;
     let metadata = kafka.metadata(None).await?;
     let own = metadata.topics.iter().filter(|topic| !topic.is_internal);
@@ -85,11 +86,13 @@ fn check_hash(args: &Args, topics: &[String], plan: &mut Plan) -> Result<(), Fai
         _ if args.consent.dry_run => Ok(()),
         Some(given) if *given == hash => Ok(()),
         Some(given) => {
-            let message = format!("other topics match now: {given} was given, and they are {hash}");
-            Err(Failure::new(Code::Stale, message).hint("look again with --dry-run"))
+            let message = format!(
+                "the matching topics have changed: --hash is {given}, but their hash is {hash}"
+            );
+            Err(Failure::new(Code::Stale, message).hint("repeat with --dry-run to list them"))
         }
         None => {
-            let message = format!("HASH_WANTED: {count} would go");
+            let message = format!("HASH_REQUIRED: the pattern would delete {count}");
             Err(Failure::new(Code::Blocked, message).hint("--dry-run lists them and prints --hash"))
         }
     }
@@ -119,12 +122,12 @@ async fn loss(kafka: &mut Kafka, name: &str) -> Result<String, Failure> {
     let unknown = match silent {
         0 => String::new(),
         silent => format!(
-            ", and what {} without an answer holds",
+            ", plus the records of {} whose leader is unreachable",
             plural(silent, "partition")
         ),
     };
     Ok(format!(
-        "topic {name} goes for ever: {partitions} with {records}{unknown}"
+        "permanently delete topic {name}: {partitions} with {records}{unknown}"
     ))
 }
 

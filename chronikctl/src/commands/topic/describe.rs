@@ -65,7 +65,7 @@ const COLUMNS: [Column; 10] = [
     Column::number("leader"),
     Column::number("epoch"),
     Column::text("replicas"),
-    Column::text("in-sync"),
+    Column::text("isr"),
     Column::number("start"),
     Column::number("end"),
     Column::number("records"),
@@ -74,7 +74,7 @@ const COLUMNS: [Column; 10] = [
 ];
 /// The columns that only the admin API fills.
 const LAG: &str = "lag";
-const BEHIND: &str = "behind";
+const BEHIND: &str = "lag time";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
     let mut kafka = session.own_kafka().await?;
@@ -186,7 +186,7 @@ pub(crate) async fn every_offset(
     match partitions.iter().find(|one| !found.contains_key(one)) {
         None => Ok(found),
         Some(missing) => {
-            let message = format!("the leader of {topic}/{missing} does not answer");
+            let message = format!("the leader of {topic}/{missing} is unreachable");
             let hint = format!("chronikctl raft status --group {topic}/{missing}");
             Err(Failure::new(Code::NoLeader, message).hint(hint))
         }
@@ -224,7 +224,7 @@ fn headlines(topic: &TopicDescription) -> Vec<(Tone, String)> {
             .map(|(name, value)| format!("{name}={value}"));
         lines.push((
             Tone::Plain,
-            format!("set: {}", set.collect::<Vec<_>>().join(" ")),
+            format!("config overrides: {}", set.collect::<Vec<_>>().join(" ")),
         ));
     }
     lines

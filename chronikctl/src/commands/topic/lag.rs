@@ -22,7 +22,7 @@ pub(super) async fn groups(
         Err(failure) => Err(Warning {
             code: "COLUMNS_EMPTY".to_owned(),
             message: format!(
-                "columns without figures: {} ({})",
+                "no data for columns: {} ({})",
                 columns.join(", "),
                 failure.error.message
             ),

@@ -30,12 +30,12 @@ pub(crate) use trim::Trimmed;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Topic {
-    /// All topics
+    /// Lists all topics
     #[command(
         after_help = "Examples:\n  chronikctl topic list\n  chronikctl topic list -o tsv --columns topic --no-headers"
     )]
     List(list::Args),
-    /// One topic: its partitions, offsets and settings
+    /// Shows a topic's partitions, offsets and settings
     #[command(after_help = "Examples:\n  chronikctl topic describe orders")]
     Describe(describe::Args),
     /// Creates topics
@@ -221,7 +221,7 @@ async fn verified(
 /// `NAME=VALUE`.
 pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=');
-    let (name, value) = pair.ok_or_else(|| format!("{text:?} is no NAME=VALUE"))?;
+    let (name, value) = pair.ok_or_else(|| format!("{text:?} is not in the form NAME=VALUE"))?;
     Ok((name.to_owned(), value.to_owned()))
 }
 

@@ -24,8 +24,8 @@ use crate::verify::{WITHIN, look_until};
 pub(crate) struct Args {
     /// The topic
     topic: String,
-    /// Delete records before this position: end for all, an offset, or a time as 2026-11-21T18:55:40Z or @MS
-    #[arg(long, value_name = "PLACE", value_parser = Place::parse)]
+    /// Delete records before this position: end for all, an offset, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
+    #[arg(long, value_name = "POSITION", value_parser = Place::parse)]
     before: Place,
     /// Only this partition
     #[arg(short, long, value_name = "NUMBER")]
@@ -71,7 +71,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         let much = about(found, sizes.get(partition)).map(bytes);
         let much = much.map_or_else(String::new, |much| format!(", about {much}"));
         plan.change(format!(
-            "{name}/{partition}: {} go for ever{much}; it then begins at {}",
+            "{name}/{partition}: permanently delete {}{much}; the log start offset becomes {}",
             plural(records.unsigned_abs(), "record"),
             found.at
         ));
@@ -162,7 +162,7 @@ fn became(
     size: Option<&u64>,
 ) -> Partition {
     let start_after = start.unwrap_or(found.start);
-    let late = || format!("it begins at {start_after} still");
+    let late = || format!("the log start offset is still {start_after}");
     let (verdict, error) = match refused {
         Some(refused) => (Verdict::SomeFailed, Some(refused)),
         None if start_after < found.at => (Verdict::No, Some(late())),

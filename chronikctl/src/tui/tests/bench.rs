@@ -1,4 +1,4 @@
-//! Measures key press latency: `cargo test --release -p chronikctl a_key_of_a_filter -- --ignored --nocapture` prints
+//! Measures key press latency: `cargo test --release -p chronikctl filter_keystroke -- --ignored --nocapture` prints
 //! it.
 
 use std::time::{Duration, Instant};
@@ -39,11 +39,11 @@ fn a_key_of_a_filter_until_its_frame_with_10000_partitions() {
         after.push(begun.elapsed());
         press(&mut state, "\x1b");
     }
-    println!("{PARTITIONS} partitions, 200x60, from a key of the filter to its frame");
+    println!("{PARTITIONS} partitions, 200x60, from a filter keystroke to its frame");
     print("between two polls", between);
     print("the first after a poll", after);
-    println!("{PARTITIONS} partitions, the work that a poll is");
-    print("from the answer to the rows", polls);
+    println!("{PARTITIONS} partitions, the cost of a poll");
+    print("from the response to the rows", polls);
 }
 
 fn print(what: &str, mut times: Vec<Duration>) {

@@ -110,14 +110,14 @@ pub(super) fn data(groups: u64, is_whole: bool) -> Data {
         false => vec![
             Reason {
                 code: "NODE_UNREACHABLE".to_owned(),
-                message: "node 3 does not answer".to_owned(),
+                message: "node 3 is unreachable".to_owned(),
                 items: vec!["3".to_owned()],
                 count: 1,
                 ..Reason::default()
             },
             Reason {
                 code: "LEADERLESS".to_owned(),
-                message: "1 of 4 groups are led by no node that answers".to_owned(),
+                message: "1 partition has no leader".to_owned(),
                 items: vec!["orders/1".to_owned()],
                 count: 1,
                 ..Reason::default()
@@ -174,7 +174,7 @@ pub(super) fn data(groups: u64, is_whole: bool) -> Data {
                     group: "orders/2".to_owned(),
                     from: vec![1, 2, 3],
                     to: vec![4, 2, 3],
-                    waiting_for: "node 4 does not answer".to_owned(),
+                    waiting_for: "node 4 is unreachable".to_owned(),
                     ..copied(420)
                 }],
                 ..Operation::default()
@@ -215,7 +215,7 @@ pub(super) fn with(data: Data, screen: Screen) -> State {
             NOW_MS - 5_000,
             "NODE_UNREACHABLE",
             None,
-            "node 3 does not answer",
+            "node 3 is unreachable",
         ),
         happened(
             NOW_MS - 4_000,

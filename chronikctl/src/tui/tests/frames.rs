@@ -13,7 +13,7 @@ use crate::tui::screens::Screen;
 
 const SIZES: [(u16, u16); 3] = [(80, 24), (120, 40), (200, 60)];
 const RENEW: &str = "RENEW_FRAMES";
-const LEGEND: &str = "Lines that begin with | are the screen. Below them, lines that begin with : have a letter for each sign's style:
+const LEGEND: &str = "Lines that begin with | are the screen. Below them, lines that begin with : have a letter for each cell's style:
 g good, w warning, b bad, s strong, d dim; a capital letter, or - for plain, where it is reversed.
 ";
 
@@ -61,7 +61,7 @@ fn assert_same(name: &str, made: &str) {
     let path = folder().join(format!("{name}.txt"));
     #[expect(
         clippy::disallowed_methods,
-        reason = "a person says so when frames are to be written again"
+        reason = "a test binary has no other way to receive an option"
     )]
     if std::env::var(RENEW).is_ok() {
         fs::create_dir_all(folder()).unwrap();

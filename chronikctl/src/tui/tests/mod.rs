@@ -27,16 +27,16 @@ fn the_overview_of_a_cluster_with_a_dead_node() {
     let state = with(data(4, false), Screen::Overview);
     let expected = "\
 local | UNHEALTHY | nodes 2/3 | leaders 2/2/- | meta on 1, term 5 | every 1.0s, 0ms old
-! node 3 does not answer   ! 1 of 4 groups are led by no node that answers   (n: next)
-[1 Overview] 2 Raft  3 Partitions  4 Topics  5 Groups  6 Moves  7 Events  8 Metrics
+! node 3 is unreachable   ! 1 partition has no leader   (n: next)
+[1 Overview] 2 Raft  3 Partitions  4 Topics  5 Groups  6 Reassign  7 Events  8 Metrics
 Overview  3 rows
-   NODE   STATE         LEADS   FOLLOWS   LEADERLESS   DISK     MEMORY   UPTIME  KAFKA
+   NODE   STATE         LEADERS   FOLLOWERS   LEADERLESS   DISK     MEMORY   UPTIME  KAFKA
 >     1  ready                2           4            0   41 %   64.0 MiB    1h01m  127.0.0.1:9091
       2  ready                2           4            0   41 %   64.0 MiB    1h01m  127.0.0.1:9092
       3  UNREACHABLE          -           -            -      -          -        -  127.0.0.1:9093
 Recent events
   18:55:36.000  LEADER_CHANGED  orders/1: node 2 leads in term 7, node 3 did before
-  18:55:35.000  NODE_UNREACHABLE     node 3 does not answer
+  18:55:35.000  NODE_UNREACHABLE     node 3 is unreachable
 ";
     let shown = snapshot::text(&frame(&state, 100, 24));
     let shown: Vec<&str> = shown.lines().filter(|line| !line.is_empty()).collect();
@@ -76,7 +76,7 @@ fn every_screen_has_room_at_every_size_and_marks_the_selected_row() {
         }
     }
     let small = snapshot::text(&frame(&with(data(4, true), Screen::Raft), 79, 24));
-    assert!(small.starts_with("this screen is too small: 80x24 at least"));
+    assert!(small.starts_with("terminal too small: 80x24 is required"));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_selection_follows_its_row_and_lost_nodes_stay() {
     without.cluster.nodes.remove(1);
     state.update(Event::News(News::Polled(Box::new(without))));
     assert_eq!(state.selected_id().as_deref(), Some("node 3"));
-    assert!(text(&state).contains("gone, last seen 12.0s ago"));
+    assert!(text(&state).contains("removed, last seen 12.0s ago"));
 }
 
 #[test]
@@ -147,9 +147,9 @@ fn what_is_frozen_stays_while_newer_things_are_collected() {
     assert!(text(&state).contains("1 of 4 rows"));
     press(&mut state, "\x1bf");
     assert!(text(&state).contains("LEADERLESS"));
-    state.update(Event::News(News::Failed("no node answers".to_owned())));
+    state.update(Event::News(News::Failed("no node is reachable".to_owned())));
     let failed = text(&state);
-    assert!(failed.contains("NO ANSWER: no node answers") && failed.contains("orders/3"));
+    assert!(failed.contains("POLL FAILED: no node is reachable") && failed.contains("orders/3"));
 }
 
 /// Delivers a plan that the view is waiting for.
@@ -232,7 +232,7 @@ fn moves_say_how_far_how_fast_and_what_they_wait_for() {
     state.update(Event::News(News::Polled(Box::new(silent))));
     let shown = text(&state);
     assert!(
-        shown.contains("STALLED for 26.0s: orders/2: node 4 does not answer"),
+        shown.contains("STALLED for 26.0s: orders/2: node 4 is unreachable"),
         "{shown}"
     );
 }
@@ -261,7 +261,7 @@ fn moves_are_throttled_paused_and_brought_back_on_the_way_of_the_command() {
         "{shown}"
     );
     assert_eq!(press(&mut state, "y"), [Effect::Act(throttle, plan)]);
-    state.update(Event::Done(Ok("moves are throttled".to_owned())));
+    state.update(Event::Done(Ok("throttle set".to_owned())));
 
     let operation = 77;
     assert_eq!(
@@ -291,30 +291,30 @@ fn moves_are_throttled_paused_and_brought_back_on_the_way_of_the_command() {
     press(&mut state, "\x1bAG");
     let shown = text(&state);
     assert!(
-        shown.contains("operation 77: bring everything back"),
+        shown.contains("operation 77: roll back all reassignments"),
         "{shown}"
     );
     press(&mut state, "\x1b");
 
     // The keys do nothing on other screens, without reassignments, or in a read-only view.
     press(&mut state, "1C");
-    assert!(text(&state).contains("this key is for the screen of moves"));
+    assert!(text(&state).contains("this key works only on the Reassign screen"));
     state.about.is_read_only = true;
     press(&mut state, "6T");
-    assert!(text(&state).contains("this view is read-only"));
+    assert!(text(&state).contains("this dashboard is read-only"));
     state.about.is_read_only = false;
     let mut still = data(4, true);
     still.operations = OperationList::default();
     state.update(Event::News(News::Polled(Box::new(still))));
     assert_eq!(press(&mut state, "p"), []);
-    assert!(text(&state).contains("nothing is under way that could be paused"));
+    assert!(text(&state).contains("no operation in progress to pause"));
 }
 
 #[test]
 fn what_is_red_is_explained_and_problems_are_visited() {
     let mut state = with(data(4, false), Screen::Overview);
     press(&mut state, "X");
-    assert!(text(&state).contains("NODE_UNREACHABLE: node 3 does not answer"));
+    assert!(text(&state).contains("NODE_UNREACHABLE: node 3 is unreachable"));
     press(&mut state, "\x1bn");
     assert_eq!(state.selected_id().as_deref(), Some("node 3"));
     press(&mut state, "n");
@@ -328,13 +328,13 @@ fn what_is_red_is_explained_and_problems_are_visited() {
     press(&mut state, "X");
     let why = text(&state);
     assert!(
-        why.contains("node 3 does not answer") && why.contains("node 1 is follower"),
+        why.contains("node 3 is unreachable") && why.contains("node 1 is follower"),
         "{why}"
     );
     press(&mut state, "\x1by");
     assert!(text(&state).contains("\"group_id\": 1025"));
     press(&mut state, "\x1b?");
-    assert!(text(&state).contains("freeze what is shown"));
+    assert!(text(&state).contains("freeze the display"));
 }
 
 #[test]
@@ -365,7 +365,7 @@ fn the_palette_goes_anywhere_and_offers_what_can_be_done() {
     press(&mut state, ":freeze\n");
     assert!(text(&state).contains("FROZEN"));
     press(&mut state, ":no such thing");
-    assert!(text(&state).contains("nothing has such a name"));
+    assert!(text(&state).contains("no matches"));
     assert_eq!(press(&mut state, "\n\x1b"), []);
     assert_eq!(
         press(&mut state, ":rebal\n"),
@@ -374,7 +374,7 @@ fn the_palette_goes_anywhere_and_offers_what_can_be_done() {
     press(&mut state, "\x1b");
     state.about.is_read_only = true;
     press(&mut state, ":rebal");
-    assert!(text(&state).contains("nothing has such a name"));
+    assert!(text(&state).contains("no matches"));
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub(crate) fn render(buffer: &mut Buffer, area: Rect, state: &State, palette: Pa
     let mut canvas = Canvas { buffer, palette };
     if area.width < LEAST.0 || area.height < LEAST.1 {
         let (width, height) = LEAST;
-        let line = format!("this screen is too small: {width}x{height} at least");
+        let line = format!("terminal too small: {width}x{height} is required");
         canvas.line(area, area.y, &[(Tone::Warn, line)]);
         return;
     }
@@ -96,7 +96,7 @@ fn head(state: &State, width: u16) -> Vec<(Tone, String)> {
         mark(true, Tone::Warn, &format!("FROZEN {}", duration_ms(ms)));
     }
     if data.at_ms == 0 {
-        pieces.push((Tone::Dim, " | nothing is known yet".to_owned()));
+        pieces.push((Tone::Dim, " | waiting for data".to_owned()));
         return pieces;
     }
     let health = data.cluster.health.as_ref();
@@ -139,7 +139,7 @@ fn head(state: &State, width: u16) -> Vec<(Tone, String)> {
 fn strip(state: &State, width: usize) -> Vec<(Tone, String)> {
     const HINT: &str = "   (n: next)";
     if let Some(why) = &state.failure {
-        return vec![(Tone::Bad, format!("! NO ANSWER: {why}"))];
+        return vec![(Tone::Bad, format!("! POLL FAILED: {why}"))];
     }
     let health = state.data().cluster.health.as_ref();
     let reasons = health.map_or(&[][..], |health| &health.reasons);
@@ -147,7 +147,7 @@ fn strip(state: &State, width: usize) -> Vec<(Tone, String)> {
         return Vec::new();
     }
     if reasons.is_empty() {
-        return vec![(Tone::Dim, "no problem is known".to_owned())];
+        return vec![(Tone::Dim, "no problems found".to_owned())];
     }
     let told = |tell: fn(&Reason) -> String| {
         let told: Vec<String> = reasons.iter().map(tell).collect();
@@ -200,15 +200,15 @@ fn foot(state: &State) -> Vec<(Tone, String)> {
     }
     let out = if state.depth() > 1 { "esc back  " } else { "" };
     if state.about.is_replay {
-        let keys = "? help  p pause  , . one look  < > a minute  E end  + - speed  q quit";
+        let keys = "? help  p pause  , . step  < > a minute  E end  + - speed  q quit";
         pieces.push((Tone::Dim, format!("{out}{keys}")));
         return pieces;
     }
     let keys = match page.screen {
         Screen::Moves => {
-            "? help  / filter  enter in  A actions  T throttle  p pause  C cancel  q quit"
+            "? help  / filter  enter open  A actions  T throttle  p pause  C cancel  q quit"
         }
-        _ => "? help  : palette  / filter  enter in  f freeze  X explain  A actions  q quit",
+        _ => "? help  : palette  / filter  enter open  f freeze  X explain  A actions  q quit",
     };
     let keys = format!("{out}{keys}");
     pieces.push((Tone::Dim, keys));
@@ -223,12 +223,12 @@ fn body_of(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
         Screen::Raft if area.height >= TIMELINE_FROM => {
             let group = state.selected_id().unwrap_or_default();
             (
-                "Its leaders and nodes, the newest first",
+                "Events of the selected Raft group",
                 recent(state, Some(&group)),
             )
         }
         Screen::Group => match &page.scope {
-            Some(Scope::Group(name)) => ("Its events", recent(state, Some(name))),
+            Some(Scope::Group(name)) => ("Events", recent(state, Some(name))),
             _ => ("", Vec::new()),
         },
         Screen::Moves => {
@@ -260,7 +260,7 @@ fn body_of(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     canvas.line(area, area.y + upper, &title);
     let room = area.height.saturating_sub(upper + 1);
     if lines.is_empty() {
-        let nothing = [(Tone::Dim, "  none that is known".to_owned())];
+        let nothing = [(Tone::Dim, "  none".to_owned())];
         canvas.line(area, area.y + upper + 1, &nothing);
     }
     for (line, at) in lines.into_iter().zip(0..room) {

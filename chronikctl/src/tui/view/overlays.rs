@@ -31,16 +31,12 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             let room = usize::from(area.height).saturating_sub(5).min(PALETTE_ROWS);
             let lines = palette(state, typed, *at, room);
             let title = format!(":{typed}_");
-            (
-                title,
-                lines,
-                "a part of any name; arrows choose, enter goes",
-            )
+            (title, lines, "type to search; arrows select, enter opens")
         }
         Overlay::Rate { typed } => {
             let line = (Tone::Strong, format!("{typed}_"));
             let hint = "such as 50MiB/s from each node, or none; enter shows the plan";
-            ("Throttle moves".to_owned(), vec![line], hint)
+            ("Throttle reassignments".to_owned(), vec![line], hint)
         }
         Overlay::Actions { actions, at } => {
             let line = |(number, action): (usize, &Action)| {
@@ -53,13 +49,10 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             let mut lines: Vec<Line> = actions.iter().enumerate().map(line).collect();
             lines.push((Tone::Plain, String::new()));
             lines.push((Tone::Dim, actions[*at].command()));
-            ("Actions".to_owned(), lines, "enter shows what it would do")
+            ("Actions".to_owned(), lines, "enter shows the plan")
         }
         Overlay::Waiting(action) => {
-            let line = (
-                Tone::Dim,
-                "the cluster is asked what would happen".to_owned(),
-            );
+            let line = (Tone::Dim, "requesting the plan".to_owned());
             (action.title(), vec![line], "esc closes this")
         }
         Overlay::Confirm {
@@ -72,9 +65,10 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             all.push((Tone::Plain, String::new()));
             all.push((Tone::Dim, action.command()));
             all.push(match name {
-                None => (Tone::Strong, "y does it, esc does not".to_owned()),
+                None => (Tone::Strong, "y confirms, esc cancels".to_owned()),
                 Some(name) => {
-                    let line = format!("{name} is protected. Type its name and enter: {typed}_");
+                    let line =
+                        format!("{name} is protected. Type its name and press enter: {typed}_");
                     (Tone::Strong, line)
                 }
             });
@@ -101,10 +95,7 @@ fn palette(state: &State, typed: &str, at: usize, room: usize) -> Vec<Line> {
     let shown = entries.iter().enumerate().skip(from).take(room);
     let mut lines: Vec<Line> = shown.map(line).collect();
     if lines.is_empty() {
-        lines.push((
-            Tone::Dim,
-            format!("{:<PALETTE_COLUMNS$}", "  nothing has such a name"),
-        ));
+        lines.push((Tone::Dim, format!("{:<PALETTE_COLUMNS$}", "  no matches")));
     }
     lines
 }

@@ -140,7 +140,7 @@ impl Stage {
         command
             .env_clear()
             .env("HOME", self.dir.path())
-            .env("USER", "somebody")
+            .env("USER", "alice")
             .env(
                 "PATH",
                 server().parent().expect("the folder of the programs"),
@@ -195,7 +195,7 @@ impl Stage {
         fs::write(path("done-plan.json"), done.to_string()).expect("a plan");
         fs::create_dir_all(path(".local/state/chronik")).expect("a folder");
         let entry = serde_json::json!({
-            "ts": "2025-11-28T12:00:00.000Z", "who": "somebody", "context": "test",
+            "ts": "2025-11-28T12:00:00.000Z", "who": "alice", "context": "test",
             "cluster_id": CLUSTER, "request_id": "made-up-request",
             "command": ["chronikctl", "raft", "step-down", "--group", "meta", "--yes"],
             "outcome": "exit 0",
