@@ -4,9 +4,9 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::args::Global;
 use crate::commands::{
-    Said, api, bundle, check, cluster, completions, config, consume, context, doctor, events,
-    explain, group, health, help_json, journal, leaders, man, node, partition, produce, raft,
-    rebalance, schema, snapshot, status, topic, version, wait,
+    CommandOutput, api, bundle, check, cluster, completions, config, consume, context, doctor,
+    events, explain, group, health, help_json, journal, leaders, man, node, partition, produce,
+    raft, rebalance, schema, snapshot, status, topic, version, wait,
 };
 use crate::exit::Failure;
 use crate::session::Session;
@@ -154,43 +154,53 @@ pub(crate) enum Command {
 }
 
 /// Runs the parsed command.
-pub(crate) async fn run(session: &Session, command: &Command) -> Result<Said, Failure> {
+pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandOutput, Failure> {
     match command {
-        Command::Status(args) => status::run(session, args).await.map(Said::from),
-        Command::Health(args) => health::run(session, args).await.map(Said::from),
+        Command::Status(args) => status::run(session, args).await.map(CommandOutput::from),
+        Command::Health(args) => health::run(session, args).await.map(CommandOutput::from),
         Command::Check(args) => check::run(session, args).await,
-        Command::Wait(wait) => wait::run(session, wait).await.map(Said::from),
-        Command::Explain(explain) => explain::run(session, explain).await.map(Said::from),
-        Command::Config(config) => config::run(session, config).await.map(Said::from),
-        Command::Raft(raft) => raft::run(session, raft).await.map(Said::from),
-        Command::Node(node) => node::run(session, node).await.map(Said::from),
-        Command::Leaders(leaders) => leaders::run(session, leaders).await.map(Said::from),
+        Command::Wait(wait) => wait::run(session, wait).await.map(CommandOutput::from),
+        Command::Explain(explain) => explain::run(session, explain)
+            .await
+            .map(CommandOutput::from),
+        Command::Config(config) => config::run(session, config).await.map(CommandOutput::from),
+        Command::Raft(raft) => raft::run(session, raft).await.map(CommandOutput::from),
+        Command::Node(node) => node::run(session, node).await.map(CommandOutput::from),
+        Command::Leaders(leaders) => leaders::run(session, leaders)
+            .await
+            .map(CommandOutput::from),
         Command::Partition(partition) => {
             let listed = partition::run(session, partition).await;
-            listed.map(Said::from)
+            listed.map(CommandOutput::from)
         }
         Command::Rebalance(rebalance) => {
             let moved = rebalance::run(session, rebalance).await;
-            moved.map(Said::from)
+            moved.map(CommandOutput::from)
         }
-        Command::Events(args) => events::run(session, args).await.map(Said::Printed),
-        Command::Tui(args) => tui::run(session, args).await.map(Said::Printed),
-        Command::Snapshot(snapshot) => snapshot::run(session, snapshot).await.map(Said::from),
-        Command::Topic(topic) => topic::run(session, topic).await.map(Said::from),
-        Command::Group(group) => group::run(session, group).await.map(Said::from),
+        Command::Events(args) => events::run(session, args).await.map(CommandOutput::Printed),
+        Command::Tui(args) => tui::run(session, args).await.map(CommandOutput::Printed),
+        Command::Snapshot(snapshot) => snapshot::run(session, snapshot)
+            .await
+            .map(CommandOutput::from),
+        Command::Topic(topic) => topic::run(session, topic).await.map(CommandOutput::from),
+        Command::Group(group) => group::run(session, group).await.map(CommandOutput::from),
         Command::Produce(args) => produce::run(session, args).await,
-        Command::Consume(args) => consume::run(session, args).await.map(Said::Printed),
+        Command::Consume(args) => consume::run(session, args)
+            .await
+            .map(CommandOutput::Printed),
         Command::Cluster(cluster) => cluster::run(session, cluster).await,
-        Command::Context(context) => context::run(session, context).await.map(Said::from),
-        Command::Api(args) => api::run(session, args).await.map(Said::Printed),
-        Command::Schema(args) => schema::run(args).map(Said::Printed),
+        Command::Context(context) => context::run(session, context)
+            .await
+            .map(CommandOutput::from),
+        Command::Api(args) => api::run(session, args).await.map(CommandOutput::Printed),
+        Command::Schema(args) => schema::run(args).map(CommandOutput::Printed),
         Command::HelpJson(_) => Ok(help_json::run(&Cli::command())),
         Command::Completions(args) => Ok(completions::run(args)),
-        Command::Doctor(args) => doctor::run(session, args).await.map(Said::from),
-        Command::Bundle(bundle) => bundle::run(session, bundle).await.map(Said::from),
+        Command::Doctor(args) => doctor::run(session, args).await.map(CommandOutput::from),
+        Command::Bundle(bundle) => bundle::run(session, bundle).await.map(CommandOutput::from),
         Command::Journal(args) => Ok(journal::run(session, args).into()),
-        Command::Man(args) => man::run(args, Cli::command()).map(Said::Printed),
-        Command::Version(args) => version::run(session, args).await.map(Said::from),
+        Command::Man(args) => man::run(args, Cli::command()).map(CommandOutput::Printed),
+        Command::Version(args) => version::run(session, args).await.map(CommandOutput::from),
     }
 }
 
@@ -219,7 +229,7 @@ pub(crate) fn is_read(command: &Command) -> bool {
                 | rebalance::Rebalance::Verify(_)
                 | rebalance::Rebalance::Diff(_)
         ),
-        Command::Partition(partition) => !matches!(partition, partition::Partition::Move(_)),
+        Command::Partition(partition) => !matches!(partition, partition::Partition::Reassign(_)),
         Command::Cluster(cluster) => matches!(cluster, cluster::Cluster::Status(_)),
         _ => false,
     }

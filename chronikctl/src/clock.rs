@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn timestamps_round_trip() {
         for ms in [0, 951_782_400_000, 1_795_287_340_123, 4_102_444_799_999] {
             assert_eq!(parse_rfc3339(&rfc3339(ms)), Some(ms));
         }
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn known_moments_have_their_names() {
+    fn known_timestamps_are_formatted() {
         assert_eq!(rfc3339(u64::MAX), "9999-12-31T23:59:59.999Z");
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(rfc3339(951_782_400_000), "2000-02-29T00:00:00.000Z");

@@ -19,7 +19,7 @@ use crate::session::Session;
 
 /// The kind of object that an argument names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Noun {
+enum ArgKind {
     Topic,
     Partition,
     Group,
@@ -36,7 +36,7 @@ const MAX_WAIT: Duration = Duration::from_millis(800);
 const CLUSTER_FLAGS: [&str; 5] = ["-c", "--context", "--admin", "-s", "--server"];
 
 /// Prints completions and exits if invoked by a shell for completion; returns otherwise.
-pub(crate) fn answer_a_shell() {
+pub(crate) fn complete_if_requested() {
     CompleteEnv::with_factory(command)
         .var(VARIABLE)
         .completer("chronikctl")
@@ -78,30 +78,30 @@ fn named(command: &str, arg: Arg) -> Arg {
     }
 }
 
-fn noun(command: &str, arg: &str) -> Option<Noun> {
+fn noun(command: &str, arg: &str) -> Option<ArgKind> {
     match (command, arg) {
-        (_, "context" | "confirm") | ("context", "name") => Some(Noun::Context),
-        (_, "topic" | "topics") => Some(Noun::Topic),
-        ("group" | "explain", "group" | "groups") => Some(Noun::Group),
+        (_, "context" | "confirm") | ("context", "name") => Some(ArgKind::Context),
+        (_, "topic" | "topics") => Some(ArgKind::Topic),
+        ("group" | "explain", "group" | "groups") => Some(ArgKind::Group),
         ("raft" | "wait", "group") | ("partition" | "explain", "partition") => {
-            Some(Noun::Partition)
+            Some(ArgKind::Partition)
         }
         ("node" | "explain", "node") | ("rebalance", "drain" | "fill") | ("partition", "on") => {
-            Some(Noun::Node)
+            Some(ArgKind::Node)
         }
-        ("rebalance" | "explain" | "wait", "operation") => Some(Noun::Operation),
+        ("rebalance" | "explain" | "wait", "operation") => Some(ArgKind::Operation),
         _ => None,
     }
 }
 
-fn candidates(noun: Noun) -> Vec<CompletionCandidate> {
+fn candidates(noun: ArgKind) -> Vec<CompletionCandidate> {
     let names = names(noun).unwrap_or_default().into_iter();
     names.map(CompletionCandidate::new).collect()
 }
 
-fn names(noun: Noun) -> Result<Vec<String>, Failure> {
-    let environment = Environment::of_this_process();
-    if noun == Noun::Context {
+fn names(noun: ArgKind) -> Result<Vec<String>, Failure> {
+    let environment = Environment::from_process();
+    if noun == ArgKind::Context {
         let known = config::read_contexts(&environment.paths().contexts)?;
         return Ok(known.contexts.into_keys().collect());
     }
@@ -117,9 +117,9 @@ fn names(noun: Noun) -> Result<Vec<String>, Failure> {
     let session = Session::new(settings);
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::usage(error.to_string()))?;
-    let asked = runtime.block_on(async { timeout(MAX_WAIT, ask(&session, noun)).await });
+    let names = runtime.block_on(async { timeout(MAX_WAIT, fetch_names(&session, noun)).await });
     runtime.shutdown_background();
-    asked.unwrap_or_else(|_| Ok(Vec::new()))
+    names.unwrap_or_else(|_| Ok(Vec::new()))
 }
 
 /// Extracts the flags that select the cluster from a command line.
@@ -140,10 +140,10 @@ fn cluster_flags(words: impl Iterator<Item = String>) -> Vec<String> {
     flags
 }
 
-async fn ask(session: &Session, noun: Noun) -> Result<Vec<String>, Failure> {
+async fn fetch_names(session: &Session, noun: ArgKind) -> Result<Vec<String>, Failure> {
     match noun {
-        Noun::Topic => topics(session).await,
-        Noun::Partition => {
+        ArgKind::Topic => topics(session).await,
+        ArgKind::Partition => {
             let mut kafka = session.kafka().await?;
             let metadata = kafka.metadata(None).await?;
             let names = metadata.topics.iter().flat_map(|topic| {
@@ -153,11 +153,11 @@ async fn ask(session: &Session, noun: Noun) -> Result<Vec<String>, Failure> {
             });
             Ok(["meta".to_owned()].into_iter().chain(names).collect())
         }
-        Noun::Group => {
+        ArgKind::Group => {
             let (groups, _) = group::list::read(&mut session.kafka().await?).await;
             Ok(groups.into_iter().map(|known| known.group).collect())
         }
-        Noun::Node => {
+        ArgKind::Node => {
             let (_, view) = node::view(session).await?;
             Ok(view
                 .nodes
@@ -165,12 +165,12 @@ async fn ask(session: &Session, noun: Noun) -> Result<Vec<String>, Failure> {
                 .map(|row| row.node_id.to_string())
                 .collect())
         }
-        Noun::Operation => {
+        ArgKind::Operation => {
             let list = rebalance::status::operations(session, None).await?;
             let numbers = list.operations.iter().map(|known| known.operation_id);
             Ok(numbers.map(|id| id.to_string()).collect())
         }
-        Noun::Context => Ok(Vec::new()),
+        ArgKind::Context => Ok(Vec::new()),
     }
 }
 
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cluster_of_a_half_typed_line_is_the_one_that_is_asked() {
+    fn completion_uses_the_cluster_flags_of_the_partial_line() {
         let typed = |line: &str| cluster_flags(line.split(' ').map(str::to_owned));
         assert_eq!(
             typed("-- chronikctl -c production topic describe or"),
@@ -216,12 +216,12 @@ mod tests {
     }
 
     #[test]
-    fn words_have_names_where_the_cluster_knows_them() {
-        assert_eq!(noun("topic", "topics"), Some(Noun::Topic));
-        assert_eq!(noun("consume", "topic"), Some(Noun::Topic));
-        assert_eq!(noun("explain", "group"), Some(Noun::Group));
-        assert_eq!(noun("raft", "group"), Some(Noun::Partition));
-        assert_eq!(noun("rebalance", "operation"), Some(Noun::Operation));
+    fn arguments_map_to_the_kind_of_name_they_take() {
+        assert_eq!(noun("topic", "topics"), Some(ArgKind::Topic));
+        assert_eq!(noun("consume", "topic"), Some(ArgKind::Topic));
+        assert_eq!(noun("explain", "group"), Some(ArgKind::Group));
+        assert_eq!(noun("raft", "group"), Some(ArgKind::Partition));
+        assert_eq!(noun("rebalance", "operation"), Some(ArgKind::Operation));
         assert_eq!(noun("consume", "partition"), None);
         command().debug_assert();
     }

@@ -78,7 +78,7 @@ impl Environment {
         clippy::disallowed_methods,
         reason = "this is the one reader of the environment"
     )]
-    pub(crate) fn of_this_process() -> Environment {
+    pub(crate) fn from_process() -> Environment {
         let text = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
         let home = text("HOME").map_or_else(|| PathBuf::from("."), PathBuf::from);
         let directory = |name: &str, below: &str| {
@@ -248,7 +248,7 @@ fn context(
         sources.admin = typed(&global.admin, "--admin", "CHRONIKCTL_ADMIN");
         context.admin = list(admin);
         context.kind = Kind::Chronik;
-        context.is_given = true;
+        context.is_ad_hoc = true;
         context.cluster_id = None;
         // The context's bootstrap addresses may belong to another cluster; this cluster reports its own.
         context.bootstrap.clear();
@@ -256,7 +256,7 @@ fn context(
     }
     if let Some(server) = global.server.as_ref().or(exported_server) {
         // With nothing but Kafka addresses the admin API is unknown.
-        if !context.is_given {
+        if !context.is_ad_hoc {
             context.kind = Kind::Kafka;
             context.admin.clear();
             context.cluster_id = None;
@@ -264,7 +264,7 @@ fn context(
         }
         sources.bootstrap = typed(&global.server, "--server", "CHRONIKCTL_SERVER");
         context.bootstrap = list(server);
-        context.is_given = true;
+        context.is_ad_hoc = true;
     }
     if context.admin.is_empty() && context.kind == Kind::Chronik {
         context.admin = vec![DEFAULT_ADMIN.to_owned()];

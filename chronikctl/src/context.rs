@@ -42,7 +42,7 @@ pub(crate) struct Context {
     pub(crate) read_only: bool,
     /// The addresses came from flags or the environment, so nothing is persisted.
     #[serde(skip)]
-    pub(crate) is_given: bool,
+    pub(crate) is_ad_hoc: bool,
     /// Keys that another version may know: they cause a warning and are preserved.
     #[serde(flatten)]
     #[schemars(skip)]
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_another_version_wrote_is_told_and_stays() {
+    fn unknown_keys_are_reported_and_preserved() {
         let text = "colour = 1\n[contexts.local]\ntls = true\nadmin = [\"127.0.0.1:1\"]\n";
         let file: ContextFile = toml::from_str(text).unwrap();
         assert_eq!(file.unknown_keys(), ["colour", "contexts.local.tls"]);

@@ -15,7 +15,7 @@ pub(crate) enum Verdict {
     /// A negative result: unhealthy, not verified, or the wait timed out.
     No,
     /// The action is not allowed now.
-    Refused,
+    Blocked,
     /// An exit code for monitoring systems: 0 ok, 1 warning, 2 critical, 3 unknown.
     Monitor(u8),
 }
@@ -61,7 +61,7 @@ pub(crate) const EXITS: &[(u8, &str)] = &[
 ];
 
 const DECLINED: u8 = 4;
-const REFUSED: u8 = 11;
+const BLOCKED: u8 = 11;
 const INTERRUPTED: u8 = 130;
 
 impl Verdict {
@@ -70,7 +70,7 @@ impl Verdict {
             Verdict::Yes => 0,
             Verdict::SomeFailed => 1,
             Verdict::No => 10,
-            Verdict::Refused => REFUSED,
+            Verdict::Blocked => BLOCKED,
             Verdict::Monitor(code) => code,
         }
     }

@@ -10,18 +10,18 @@ use chronik_admin::v1::{
 
 use crate::commands::{raft, rebalance, snapshot, status};
 use crate::exit::Verdict;
-use crate::output::{Answer, Printer, Rows};
+use crate::output::{Printer, Report, Rows};
 
-fn printed(answer: &Answer) -> String {
+fn printed(report: &Report) -> String {
     let printer = Printer {
         headers: true,
         ..Printer::default()
     };
-    printer.render(answer).unwrap()
+    printer.render(report).unwrap()
 }
 
 #[test]
-fn a_status_with_a_dead_node() {
+fn status_with_a_dead_node() {
     let alive = |node_id: u64, leaders| NodeRow {
         node_id,
         reachable: true,
@@ -83,11 +83,14 @@ NODE  STATE                  LEADERS  FOLLOWERS  LEADERLESS  DISK               
 
 ! NODE_UNREACHABLE  node 3 is unreachable  ->  check the process and the log of node 3
 ";
-    assert_eq!(squeezed(&printed(&status::told(&view))), squeezed(expected));
+    assert_eq!(
+        squeezed(&printed(&status::render(&view))),
+        squeezed(expected)
+    );
 }
 
 #[test]
-fn groups_with_problems() {
+fn raft_groups_with_problems() {
     let view = |node_id, role: &str, term, leader| RaftView {
         node_id,
         reachable: true,
@@ -99,7 +102,7 @@ fn groups_with_problems() {
         since_ms: Some(1500),
         ..RaftView::default()
     };
-    let silent = RaftView {
+    let unreachable = RaftView {
         node_id: 3,
         role: "unknown".to_owned(),
         ..RaftView::default()
@@ -123,11 +126,11 @@ fn groups_with_problems() {
         views,
         ..RaftGroup::default()
     };
-    let lagging = vec![leader, view(2, "follower", 4, Some(1)), silent.clone()];
+    let lagging = vec![leader, view(2, "follower", 4, Some(1)), unreachable.clone()];
     let leaderless = vec![
         view(1, "candidate", 5, None),
         view(2, "follower", 4, None),
-        silent,
+        unreachable,
     ];
     let status = RaftStatus {
         queried_node: 1,
@@ -166,18 +169,18 @@ orders/1     1  candidate       5       -      90   100    -  -       1.5s   LEA
 orders/1     2  follower        4       -      90   100    -  -       1.5s   LEADERLESS
 orders/1     3  UNREACHABLE     -       -       -     -    -  -       -      LEADERLESS
 ";
-    assert_eq!(printed(&raft::status::told(&status)), expected);
+    assert_eq!(printed(&raft::status::render(&status)), expected);
     let healthy = RaftStatus {
         healthy_groups: 9,
         groups: Vec::new(),
         ..status
     };
-    let text = printed(&raft::status::told(&healthy));
+    let text = printed(&raft::status::render(&healthy));
     assert!(text.contains("NODE  STATE        LEADERS"), "{text}");
 }
 
 #[test]
-fn operations_that_go_slowly_or_not_at_all() {
+fn throttled_and_paused_operations() {
     let one = |group: &str, bytes_done: u64, waiting_for: &str| ReassignmentProgress {
         group: group.to_owned(),
         from: vec![1, 2, 3],
@@ -230,11 +233,11 @@ OPERATION  PARTITION  FROM   TO     ADDING  COPIED            WAITING FOR
        77  orders/5   1,2,3  4,2,3  4       0 B/100 MiB       -
        81  pay/0      1,2,3  4,2,3  4       0 B/100 MiB       operation 81 is paused
 ";
-    assert_eq!(printed(&rebalance::status::told(&list)), expected);
+    assert_eq!(printed(&rebalance::status::render(&list)), expected);
 }
 
 #[test]
-fn a_plan_held_against_the_cluster() {
+fn plan_verification_and_diff() {
     let wanted = |group: &str, to: &[u64]| Reassignment {
         group: group.to_owned(),
         from: vec![1, 2, 3],
@@ -268,7 +271,7 @@ fn a_plan_held_against_the_cluster() {
         ],
         ..Verification::default()
     };
-    let verified = rebalance::verify::told(&found);
+    let verified = rebalance::verify::render(&found);
     assert_eq!(verified.verdict, Verdict::No);
     let expected = "\
 1/2 moves done, 1 pending, 0 differ
@@ -279,7 +282,7 @@ a/1        pending  1,2,3  1,4,3  1,2,3    not begun
 ";
     assert_eq!(printed(&verified), expected);
 
-    let diff = rebalance::diff::told(&plan, &found, Some(&plan));
+    let diff = rebalance::diff::render(&plan, &found, Some(&plan));
     assert_eq!(diff.verdict, Verdict::No);
     let expected = "\
 the plan is stale: 1 difference
@@ -296,14 +299,14 @@ a/0        moved  1,2,3  4,2,3  4,2,3    it is where the plan wants it
             .collect(),
         ..found
     };
-    let same = rebalance::diff::told(&plan, &untouched, Some(&plan));
+    let same = rebalance::diff::render(&plan, &untouched, Some(&plan));
     assert_eq!(same.verdict, Verdict::Yes);
     assert_eq!(printed(&same), "the plan is applicable and up to date\n");
     let fresh = PlacementPlan {
         reassignments: vec![wanted("a/0", &[5, 2, 3]), wanted("a/2", &[1, 2, 4])],
         ..plan.clone()
     };
-    let other = rebalance::diff::told(&plan, &untouched, Some(&fresh));
+    let other = rebalance::diff::render(&plan, &untouched, Some(&fresh));
     let expected = "\
 the plan is applicable, but a fresh plan would differ: 3 differences
 
@@ -316,7 +319,7 @@ a/2        missing                    1,2,3    a fresh plan would reassign it to
 }
 
 #[test]
-fn snapshots_of_a_node_that_is_silent_are_a_row() {
+fn snapshot_list_has_a_row_for_an_unreachable_node() {
     let file = |id: u64, state: &str, group: Option<&str>, groups| SnapshotFile {
         snapshot_id: id,
         state: state.to_owned(),
@@ -356,7 +359,7 @@ fn snapshots_of_a_node_that_is_silent_are_a_row() {
         ],
         ..SnapshotList::default()
     };
-    let told = snapshot::listed(&list, 62_000);
+    let report = snapshot::listed(&list, 62_000);
     let expected = "\
 SNAPSHOT STATE SCOPE TRIGGER AGE RAFT GROUPS INDEX TERM SIZE
 1/1000 complete node operator 1m01s 10 77 4 2.0 KiB
@@ -365,12 +368,12 @@ SNAPSHOT STATE SCOPE TRIGGER AGE RAFT GROUPS INDEX TERM SIZE
 2/2500 FAILED: the disk is full node operator 59.5s - - - -
 3/- UNREACHABLE - - - - - - -";
     assert_eq!(
-        squeezed(&printed(&told)),
+        squeezed(&printed(&report)),
         expected.lines().collect::<Vec<_>>()
     );
-    assert_eq!(told.warnings.len(), 1);
-    let Rows::Made(rows) = &told.rows else {
-        panic!("{told:?}");
+    assert_eq!(report.warnings.len(), 1);
+    let Rows::Custom(rows) = &report.rows else {
+        panic!("{report:?}");
     };
     assert_eq!(rows.len(), 4);
 }

@@ -28,18 +28,18 @@ use clap::Parser;
 use tokio::runtime::Builder;
 
 use cli::{Cli, Command};
-use commands::{Said, check};
+use commands::{CommandOutput, check};
 use config::{Environment, Settings};
 use exit::{Failure, Verdict};
 use output::Printer;
 use session::Session;
 
 fn main() -> ExitCode {
-    complete::answer_a_shell();
-    let environment = Environment::of_this_process();
+    complete::complete_if_requested();
+    let environment = Environment::from_process();
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return usage::tell(&error, &environment),
+        Err(error) => return usage::report_clap_error(&error, &environment),
     };
     let printer = match config::printer(&cli.global, &environment) {
         Ok(printer) => printer,
@@ -63,13 +63,13 @@ fn run(cli: &Cli, environment: &Environment) -> Result<Verdict, Failure> {
             return watch::run(&session, &cli.command, every).await;
         }
         match cli::run(&session, &cli.command).await? {
-            Said::Answer(answer) => {
+            CommandOutput::Report(report) => {
                 // The process is about to exit, so dropping a large result would only waste time.
-                let answer = Box::leak(answer);
-                session.settings.printer.answer(answer)?;
-                Ok(answer.verdict)
+                let report = Box::leak(report);
+                session.settings.printer.report(report)?;
+                Ok(report.verdict)
             }
-            Said::Printed(verdict) => Ok(verdict),
+            CommandOutput::Printed(verdict) => Ok(verdict),
         }
     });
     // A DNS lookup may still be running on another thread; do not wait for it.
@@ -79,7 +79,7 @@ fn run(cli: &Cli, environment: &Environment) -> Result<Verdict, Failure> {
 
 fn fail(cli: &Cli, printer: &Printer, failure: &Failure) -> ExitCode {
     if let Command::Check(args) = &cli.command {
-        return ExitCode::from(check::unasked(&args.printer(printer), failure));
+        return ExitCode::from(check::report_failure(&args.printer(printer), failure));
     }
     printer.failure(failure);
     ExitCode::from(failure.code())

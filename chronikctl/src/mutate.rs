@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::args::{Checks, Consent};
 use crate::exit::Failure;
 use crate::journal;
-use crate::output::{self, Answer, Tone, note};
+use crate::output::{self, Report, Tone, note};
 use crate::session::Session;
 
 /// What a command is about to do, determined before it acts.
@@ -26,7 +26,7 @@ pub(crate) struct Plan {
     /// The planned changes, one per line.
     pub(crate) changes: Vec<String>,
     /// The command that shows the outcome.
-    pub(crate) look_with: String,
+    pub(crate) status_command: String,
     /// The ID by which a retried request is recognized.
     pub(crate) request_id: String,
 }
@@ -52,7 +52,7 @@ impl Plan {
             action: action.into(),
             checks: Vec::new(),
             changes: Vec::new(),
-            look_with: "chronikctl status".to_owned(),
+            status_command: "chronikctl status".to_owned(),
             request_id: uuid::Uuid::new_v4().to_string(),
         }
     }
@@ -69,13 +69,13 @@ impl Plan {
         self.changes.push(line.into());
     }
 
-    fn answer(&self) -> Answer {
-        let mut answer = Answer::of("Plan", &self.cluster_id, self);
-        answer
+    fn report(&self) -> Report {
+        let mut report = Report::of("Plan", &self.cluster_id, self);
+        report
             .headlines
             .push((Tone::Strong, format!("{} (dry run)", self.action)));
-        answer.footers = self.lines();
-        answer
+        report.footers = self.lines();
+        report
     }
 
     /// Returns the lines shown before the confirmation prompt.
@@ -94,17 +94,17 @@ impl Plan {
 }
 
 /// Executes the plan if the checks pass and the operator confirms. `act` executes, waits and verifies.
-pub(crate) async fn carry_out(
+pub(crate) async fn execute(
     session: &Session,
     consent: &Consent,
     plan: Plan,
-    act: impl Future<Output = Result<Answer, Failure>>,
-) -> Result<Answer, Failure> {
+    act: impl Future<Output = Result<Report, Failure>>,
+) -> Result<Report, Failure> {
     for failed in plan.checks.iter().filter(|check| !check.passed) {
-        weigh(failed, consent)?;
+        enforce_check(failed, consent)?;
     }
     if consent.dry_run {
-        return Ok(plan.answer());
+        return Ok(plan.report());
     }
     confirm(session, consent, &plan)?;
     let outcome = tokio::select! {
@@ -114,11 +114,11 @@ pub(crate) async fn carry_out(
         // An error means that the signal handler is unavailable, so no interruption can occur.
         Ok(()) = tokio::signal::ctrl_c() => Err(interrupted(&plan)),
     };
-    let told = match &outcome {
-        Ok(answer) => format!("exit {}", answer.verdict.code()),
+    let summary = match &outcome {
+        Ok(report) => format!("exit {}", report.verdict.code()),
         Err(failure) => format!("exit {}: {}", failure.code(), failure.error.message),
     };
-    journal::write(session, &plan.cluster_id, &plan.request_id, &told);
+    journal::write(session, &plan.cluster_id, &plan.request_id, &summary);
     outcome
 }
 
@@ -126,14 +126,14 @@ pub(crate) async fn carry_out(
 const UNSAFE: [&str; 2] = ["WOULD_LOSE_QUORUM", "LAST_REPLICA"];
 
 /// Returns an error if a failed check blocks the change.
-fn weigh(failed: &Check, consent: &Consent) -> Result<(), Failure> {
+fn enforce_check(failed: &Check, consent: &Consent) -> Result<(), Failure> {
     let message = format!("{}: {}", failed.name, failed.message);
     let is_unsafe = UNSAFE.contains(&failed.name.as_str());
-    let may_go_on = match is_unsafe {
+    let may_continue = match is_unsafe {
         true => consent.force_unsafe,
         false => consent.checks == Checks::Warn,
     };
-    if may_go_on {
+    if may_continue {
         note(&format!("warning: {message}"));
         return Ok(());
     }
@@ -151,7 +151,7 @@ fn interrupted(plan: &Plan) -> Failure {
         "interrupted: the change may still be applied (request {})",
         plan.request_id
     );
-    Failure::interrupted(message).hint(plan.look_with.as_str())
+    Failure::interrupted(message).hint(plan.status_command.as_str())
 }
 
 fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Failure> {
@@ -186,16 +186,16 @@ fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Fail
     };
     note(&format!("{} in context {name}{cluster}", plan.action));
     plan.lines().iter().for_each(|(_, line)| note(line));
-    let (question, is_yes): (String, fn(&str, &str) -> bool) = match context.protect {
+    let (prompt, is_yes): (String, fn(&str, &str) -> bool) = match context.protect {
         true => (
             format!("{name} is protected. Type its name to continue:"),
-            |answer, name| answer == name,
+            |reply, name| reply == name,
         ),
-        false => ("Continue? [y/N]".to_owned(), |answer, _| {
-            matches!(answer, "y" | "Y" | "yes")
+        false => ("Continue? [y/N]".to_owned(), |reply, _| {
+            matches!(reply, "y" | "Y" | "yes")
         }),
     };
-    match output::ask(&question) {
+    match output::prompt(&prompt) {
         None => {
             let consent = match context.protect {
                 true => format!("--confirm {name}"),
@@ -205,7 +205,7 @@ fn confirm(session: &Session, consent: &Consent, plan: &Plan) -> Result<(), Fail
             let hint = format!("add {consent}, or --dry-run to see what would be done");
             Err(Failure::declined(message).hint(hint))
         }
-        Some(answer) if is_yes(&answer, name) => Ok(()),
+        Some(reply) if is_yes(&reply, name) => Ok(()),
         Some(_) => Err(Failure::declined("nothing was changed: declined")),
     }
 }

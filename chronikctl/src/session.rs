@@ -14,21 +14,21 @@ use crate::kafka::Kafka;
 pub(crate) struct Session {
     pub(crate) settings: Settings,
     /// The equivalent command, for actions that do not come from the command line.
-    pub(crate) instead: Option<String>,
+    pub(crate) command_line: Option<String>,
 }
 
 impl Session {
     pub(crate) fn new(settings: Settings) -> Session {
         Session {
             settings,
-            instead: None,
+            command_line: None,
         }
     }
 
     /// Queries the context's nodes until one responds; an unreachable node adds little delay if others are up.
-    pub(crate) async fn ask<T, F>(
+    pub(crate) async fn query<T, F>(
         &self,
-        question: impl Fn(Client) -> F,
+        request: impl Fn(Client) -> F,
     ) -> Result<(Client, T), Failure>
     where
         F: Future<Output = Result<T, AdminError>>,
@@ -43,8 +43,8 @@ impl Session {
                 Failure::usage(message).hint("chronikctl context add NAME --admin HOST:PORT")
             );
         }
-        let answer = client::first_answer(&context.admin, self.settings.bounds, question).await;
-        answer.map_err(|refusals| combine(refusals, &context.admin))
+        let response = client::first_answer(&context.admin, self.settings.bounds, request).await;
+        response.map_err(|errors| combine(errors, &context.admin))
     }
 
     /// Rejects a response from a cluster other than the context's, and pins the cluster ID on first contact.
@@ -59,7 +59,7 @@ impl Session {
                 Err(Failure::new(Code::WrongCluster, message)
                     .hint(format!("chronikctl context show {name}")))
             }
-            None if !context.is_given && !cluster_id.is_empty() => self.pin(cluster_id),
+            None if !context.is_ad_hoc && !cluster_id.is_empty() => self.pin(cluster_id),
             _ => Ok(()),
         }
     }
@@ -75,7 +75,7 @@ impl Session {
                     let call = cluster.view(chronik_admin::v1::ClusterViewRequest {});
                     client.bounded(call).await
                 };
-                let (_, view) = self.ask(view).await?;
+                let (_, view) = self.query(view).await?;
                 let nodes = view.nodes.into_iter().filter(|node| node.reachable);
                 nodes.map(|node| node.kafka_address).collect()
             }
@@ -84,7 +84,7 @@ impl Session {
     }
 
     /// Connects a Kafka client and checks that the cluster is the context's.
-    pub(crate) async fn own_kafka(&self) -> Result<Kafka, Failure> {
+    pub(crate) async fn verified_kafka(&self) -> Result<Kafka, Failure> {
         let kafka = self.kafka().await?;
         self.check_cluster(&kafka.cluster_id)?;
         Ok(kafka)
@@ -104,12 +104,12 @@ impl Session {
 }
 
 /// Combines the errors of all nodes into one failure.
-fn combine(mut refusals: Vec<AdminError>, addresses: &[String]) -> Failure {
+fn combine(mut errors: Vec<AdminError>, addresses: &[String]) -> Failure {
     let hint = "check that the cluster is running and the addresses in chronikctl context show; chronikctl cluster up starts a local cluster";
-    match refusals.len() {
+    match errors.len() {
         0 => Failure::usage("the context has no admin address").hint("chronikctl context show"),
         1 => {
-            let mut only = refusals.remove(0);
+            let mut only = errors.remove(0);
             if only.hint.is_empty() && only.retryable {
                 only.hint = hint.to_owned();
             }
@@ -118,18 +118,15 @@ fn combine(mut refusals: Vec<AdminError>, addresses: &[String]) -> Failure {
         _ => {
             // An error from a node that responds, even if only that it is not ready, is more informative than an
             // unreachable one.
-            let place = refusals
+            let index = errors
                 .iter()
                 .position(|error| error.code != Code::Unreachable);
-            let code = place.map_or(Code::Unreachable, |place| refusals[place].code);
-            let said: Vec<&str> = refusals
-                .iter()
-                .map(|error| error.message.as_str())
-                .collect();
+            let code = index.map_or(Code::Unreachable, |index| errors[index].code);
+            let messages: Vec<&str> = errors.iter().map(|error| error.message.as_str()).collect();
             let count = addresses.len();
             let message = format!(
                 "the request failed on all {count} nodes: {}",
-                said.join("; ")
+                messages.join("; ")
             );
             Failure::new(code, message).hint(hint)
         }

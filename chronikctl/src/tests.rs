@@ -9,15 +9,15 @@ use crate::cli::Cli;
 use crate::commands::catalog::{COMMANDS, KINDS};
 use crate::commands::{help_json, schema};
 use crate::exit::{EXITS, Failure};
-use crate::output::Answer;
+use crate::output::Report;
 
 #[test]
-fn the_command_line_is_sound() {
+fn the_clap_definition_is_valid() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn every_command_has_a_row_an_example_and_a_sentence() {
+fn every_command_has_a_catalog_entry_help_and_an_example() {
     let document = help_json::document(&Cli::command());
     let commands = document["commands"].as_array().unwrap();
     let listed: BTreeSet<&str> = commands
@@ -45,7 +45,7 @@ fn every_command_has_a_row_an_example_and_a_sentence() {
 }
 
 #[test]
-fn every_example_is_understood() {
+fn every_example_parses() {
     use clap::Parser;
     let document = help_json::document(&Cli::command());
     for command in document["commands"].as_array().unwrap() {
@@ -60,7 +60,7 @@ fn every_example_is_understood() {
 }
 
 #[test]
-fn what_changes_something_can_be_tried_without_changing_it() {
+fn every_mutating_command_has_a_dry_run() {
     let document = help_json::document(&Cli::command());
     for command in document["commands"].as_array().unwrap() {
         // Changes that affect only this machine run immediately, unless a node depends on them or data is lost.
@@ -76,7 +76,7 @@ fn what_changes_something_can_be_tried_without_changing_it() {
 }
 
 #[test]
-fn every_kind_has_a_schema_that_answers_are_held_against() {
+fn every_output_kind_has_a_valid_schema() {
     let kinds: BTreeSet<&str> = KINDS.iter().map(|(name, _)| *name).collect();
     for entry in COMMANDS {
         if let Some(kind) = entry.kind {
@@ -88,7 +88,7 @@ fn every_kind_has_a_schema_that_answers_are_held_against() {
         jsonschema::meta::validate(&schema).unwrap_or_else(|error| panic!("{kind}: {error}"));
     }
     let health = chronik_admin::v1::Health::default();
-    let mut envelope = json!(Answer::of("Health", "c", &health).envelope());
+    let mut envelope = json!(Report::of("Health", "c", &health).envelope());
     let validator = jsonschema::validator_for(&schema::of("Health").unwrap()).unwrap();
     assert!(validator.is_valid(&envelope), "{envelope}");
     envelope["data"].as_object_mut().unwrap().remove("healthy");
@@ -99,7 +99,7 @@ fn every_kind_has_a_schema_that_answers_are_held_against() {
 }
 
 #[test]
-fn schemas_say_which_fields_are_always_there() {
+fn schemas_list_required_fields() {
     fn examine(kind: &str, schema: &Value) {
         if let Some(fields) = schema["properties"].as_object() {
             let required = schema["required"].as_array();
@@ -118,7 +118,7 @@ fn schemas_say_which_fields_are_always_there() {
 }
 
 #[test]
-fn help_and_programs_are_told_the_same_exit_codes() {
+fn help_and_help_json_list_the_same_exit_codes() {
     let help = Cli::command().render_long_help().to_string();
     for (code, meaning) in EXITS {
         let is_there = help.lines().any(|line| {

@@ -13,7 +13,7 @@ use crate::output::{Format, Printer};
 
 /// What can be recovered from a command line that does not parse.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Meant {
+struct PartialCommand {
     /// The subcommand path, as far as it is valid.
     path: Vec<String>,
     /// The requested output format.
@@ -21,21 +21,21 @@ struct Meant {
 }
 
 /// Prints help or version output, which are not errors, or a usage error.
-pub(crate) fn tell(error: &clap::Error, environment: &Environment) -> ExitCode {
+pub(crate) fn report_clap_error(error: &clap::Error, environment: &Environment) -> ExitCode {
     if !error.use_stderr() {
         // A reader that closes the pipe early is not an error.
         _ = error.print();
         return ExitCode::SUCCESS;
     }
-    let meant = meant(std::env::args().skip(1));
-    let format = config::format(meant.format, environment).unwrap_or_default();
+    let partial = parse_leniently(std::env::args().skip(1));
+    let format = config::format(partial.format, environment).unwrap_or_default();
     let printer = Printer {
         format,
         ..Printer::default()
     };
-    let failure = failure(error, &meant.path);
-    if meant.path.first().is_some_and(|noun| noun == check::NAME) {
-        return ExitCode::from(check::unasked(&printer, &failure));
+    let failure = failure(error, &partial.path);
+    if partial.path.first().is_some_and(|noun| noun == check::NAME) {
+        return ExitCode::from(check::report_failure(&printer, &failure));
     }
     match format {
         // Text formats get clap's own message, with usage and colours.
@@ -57,55 +57,56 @@ fn failure(error: &clap::Error, path: &[String]) -> Failure {
 
 /// Returns the text before the usage, on one line.
 fn sentence(rendered: &str) -> String {
-    let told = rendered.split("\n\n");
-    let told = told.take_while(|part| !part.starts_with("Usage:") && !part.starts_with("For more"));
+    let parts = rendered.split("\n\n");
+    let parts =
+        parts.take_while(|part| !part.starts_with("Usage:") && !part.starts_with("For more"));
     let line = |part: &str| part.split_whitespace().collect::<Vec<_>>().join(" ");
-    let told = told.map(line).collect::<Vec<_>>().join("; ");
-    told.trim_start_matches("error: ").to_owned()
+    let parts = parts.map(line).collect::<Vec<_>>().join("; ");
+    parts.trim_start_matches("error: ").to_owned()
 }
 
 /// Parses leniently, skipping invalid arguments.
-fn meant(mut words: impl Iterator<Item = String>) -> Meant {
+fn parse_leniently(mut words: impl Iterator<Item = String>) -> PartialCommand {
     let root = Cli::command();
     let mut command = &root;
-    let mut meant = Meant::default();
+    let mut partial = PartialCommand::default();
     let mut is_known = true;
     while let Some(word) = words.next() {
         if word == "--" {
             break;
         }
         if word.starts_with('-') {
-            let Some((flag, value)) = valued(&word, command, &root) else {
+            let Some((flag, value)) = flag_with_value(&word, command, &root) else {
                 continue;
             };
             let is_apart = value.is_none() && !flag.is_require_equals_set();
             let value = if is_apart { words.next() } else { value };
-            let is_form = ["output", "format"].contains(&flag.get_id().as_str());
-            let format = value.filter(|_| is_form);
+            let is_format = ["output", "format"].contains(&flag.get_id().as_str());
+            let format = value.filter(|_| is_format);
             let format = format.and_then(|name| Format::from_str(&name, true).ok());
-            meant.format = format.or(meant.format);
+            partial.format = format.or(partial.format);
         } else if let Some(sub) = command.find_subcommand(&word).filter(|_| is_known) {
-            meant.path.push(sub.get_name().to_owned());
+            partial.path.push(sub.get_name().to_owned());
             command = sub;
         } else {
             // The remaining words belong to an unknown subcommand.
             is_known = false;
         }
     }
-    meant
+    partial
 }
 
 /// Returns the value-taking flag in a word, and its value if that is in the same word.
-fn valued<'a>(
+fn flag_with_value<'a>(
     word: &str,
     command: &'a Command,
     root: &'a Command,
 ) -> Option<(&'a Arg, Option<String>)> {
-    let find = |is_it: &dyn Fn(&&Arg) -> bool| {
+    let find = |is_match: &dyn Fn(&&Arg) -> bool| {
         let known = command.get_arguments().chain(root.get_arguments());
         known
             .filter(|flag| flag.get_action().takes_values())
-            .find(is_it)
+            .find(is_match)
     };
     if let Some(long) = word.strip_prefix("--") {
         let (name, value) = match long.split_once('=') {
@@ -133,12 +134,12 @@ mod tests {
     use super::*;
 
     fn read(line: &str) -> (String, Option<Format>) {
-        let meant = meant(line.split(' ').map(str::to_owned));
-        (meant.path.join(" "), meant.format)
+        let partial = parse_leniently(line.split(' ').map(str::to_owned));
+        (partial.path.join(" "), partial.format)
     }
 
     #[test]
-    fn the_form_is_found_on_both_sides_of_a_mistake() {
+    fn the_format_flag_is_found_before_and_after_an_invalid_argument() {
         let json = Some(Format::Json);
         for line in [
             "-o json raft step-down --colour",
@@ -160,25 +161,25 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_one_sentence_and_a_way_out() {
-        let told = |line: &str| {
+    fn a_usage_error_is_one_line_with_a_hint() {
+        let parts = |line: &str| {
             let error = Cli::try_parse_from(line.split(' ')).unwrap_err();
-            let meant = meant(line.split(' ').skip(1).map(str::to_owned));
-            let failure = failure(&error, &meant.path);
+            let partial = parse_leniently(line.split(' ').skip(1).map(str::to_owned));
+            let failure = failure(&error, &partial.path);
             assert_eq!(failure.code(), 2, "{line}");
             (failure.error.message, failure.error.hint)
         };
-        let (message, hint) = told("chronikctl stats");
+        let (message, hint) = failure_of("chronikctl stats");
         let expected =
             "unrecognized subcommand 'stats'; tip: a similar subcommand exists: 'status'";
         assert_eq!(
             (message.as_str(), hint.as_str()),
             (expected, "chronikctl --help")
         );
-        let (message, hint) = told("chronikctl raft step-down");
+        let (message, hint) = failure_of("chronikctl raft step-down");
         let expected = "the following required arguments were not provided: --group <RAFT_GROUP>";
         let help = "chronikctl raft step-down --help";
         assert_eq!((message.as_str(), hint.as_str()), (expected, help));
-        assert_eq!(told("chronikctl raft").0, "a command is missing");
+        assert_eq!(failure_of("chronikctl raft").0, "a command is missing");
     }
 }

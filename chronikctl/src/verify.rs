@@ -12,73 +12,78 @@ use crate::kafka::Kafka;
 use crate::output::plural;
 
 /// Items that have not taken effect yet, by name, with what a node reports instead.
-pub(crate) type Late = BTreeMap<String, String>;
+pub(crate) type Pending = BTreeMap<String, String>;
 
 /// Verification timeout; reachable nodes learn of a change almost immediately.
-pub(crate) const WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Polls until the condition holds. After the timeout, returns the last result.
-pub(crate) async fn look_until<T>(
+pub(crate) async fn poll_until<T>(
     within: Duration,
-    is_so: impl Fn(&T) -> bool,
-    mut look: impl AsyncFnMut() -> Result<T, Failure>,
+    is_satisfied: impl Fn(&T) -> bool,
+    mut fetch: impl AsyncFnMut() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let deadline = Instant::now() + within;
     loop {
-        let seen = look().await?;
-        if is_so(&seen) || Instant::now() >= deadline {
+        let seen = fetch().await?;
+        if is_satisfied(&seen) || Instant::now() >= deadline {
             return Ok(seen);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Polls every broker until none reports a pending item. A broker that does not respond is not polled again.
-pub(crate) async fn by_brokers(
+pub(crate) async fn poll_brokers(
     kafka: &mut Kafka,
     within: Duration,
-    ask: impl AsyncFn(&mut Kafka, i32) -> Result<Late, Failure>,
-) -> Result<Late, Failure> {
+    find_pending: impl AsyncFn(&mut Kafka, i32) -> Result<Pending, Failure>,
+) -> Result<Pending, Failure> {
     let mut brokers = kafka.nodes();
-    look_until(within, Late::is_empty, async || {
-        let mut late = Late::new();
+    poll_until(within, Pending::is_empty, async || {
+        let mut pending = Pending::new();
         for broker in brokers.clone() {
-            match ask(kafka, broker).await {
-                Ok(said) => {
-                    let said = said.into_iter();
-                    late.extend(said.map(|(name, why)| (name, format!("node {broker}: {why}"))));
+            match find_pending(kafka, broker).await {
+                Ok(items) => {
+                    let items = items.into_iter();
+                    pending
+                        .extend(items.map(|(name, why)| (name, format!("node {broker}: {why}"))));
                 }
                 // With no broker left to ask, nothing can be verified.
                 Err(failure) if brokers.len() == 1 => return Err(failure),
                 Err(_) => brokers.retain(|other| *other != broker),
             }
         }
-        Ok(late)
+        Ok(pending)
     })
     .await
 }
 
 /// Verifies topics against each broker's metadata.
-pub(crate) async fn of_topics(
+pub(crate) async fn poll_topics(
     kafka: &mut Kafka,
     topics: &[String],
-    lacks: impl Fn(&MetadataResponseTopic) -> Option<String>,
-) -> Result<Late, Failure> {
-    by_brokers(kafka, WITHIN, async |kafka: &mut Kafka, broker: i32| {
-        let metadata = kafka.metadata_of(broker, Some(topics)).await?;
-        let late = metadata.topics.iter().filter_map(|topic| {
-            let name = topic.name.as_ref()?.to_string();
-            Some((name, lacks(topic)?))
-        });
-        Ok(late.collect())
-    })
+    unready_reason: impl Fn(&MetadataResponseTopic) -> Option<String>,
+) -> Result<Pending, Failure> {
+    poll_brokers(
+        kafka,
+        VERIFY_TIMEOUT,
+        async |kafka: &mut Kafka, broker: i32| {
+            let metadata = kafka.metadata_of(broker, Some(topics)).await?;
+            let pending = metadata.topics.iter().filter_map(|topic| {
+                let name = topic.name.as_ref()?.to_string();
+                Some((name, unready_reason(topic)?))
+            });
+            Ok(pending.collect())
+        },
+    )
     .await
 }
 
 /// Returns why a topic is not ready yet. It is ready when it is known and has the expected number of partitions, each
 /// with a leader.
-pub(crate) fn what_is_missing(
+pub(crate) fn topic_unready_reason(
     topic: &MetadataResponseTopic,
     partitions: Option<i32>,
 ) -> Option<String> {
@@ -104,13 +109,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_is_there_once_all_its_partitions_are_led() {
+    fn a_topic_is_ready_once_all_partitions_have_leaders() {
         let led_by = |leader| MetadataResponsePartition::default().with_leader_id(BrokerId(leader));
         let topic = |leaders: &[i32]| {
             let partitions = leaders.iter().map(|leader| led_by(*leader));
             MetadataResponseTopic::default().with_partitions(partitions.collect())
         };
-        let missing = |leaders: &[i32], all| what_is_missing(&topic(leaders), all);
+        let missing = |leaders: &[i32], all| topic_unready_reason(&topic(leaders), all);
         assert_eq!(missing(&[1, 2], Some(2)), None);
         assert_eq!(missing(&[1, 2], None), None);
         assert_eq!(missing(&[1], Some(2)).unwrap(), "it has 1 partition");
@@ -121,7 +126,7 @@ mod tests {
         );
         let unknown = topic(&[]).with_error_code(3);
         assert_eq!(
-            what_is_missing(&unknown, None).unwrap(),
+            topic_unready_reason(&unknown, None).unwrap(),
             "the topic does not exist yet"
         );
     }

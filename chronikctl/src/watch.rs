@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::cli::{self, Command};
-use crate::commands::Said;
+use crate::commands::CommandOutput;
 use crate::exit::{Failure, Verdict};
 use crate::output::{Format, Printer, Tone, note, print};
 use crate::session::Session;
@@ -31,15 +31,15 @@ pub(crate) async fn run(
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
     let is_plain = session.settings.plain;
-    let is_screen = io::stdout().is_terminal() && printer.is_for_people() && !is_plain;
+    let is_screen = io::stdout().is_terminal() && printer.is_human_readable() && !is_plain;
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let text = match cli::run(session, command).await {
-            Ok(Said::Answer(answer)) => printer.render(&answer)?,
-            Ok(Said::Printed(verdict)) => return Ok(verdict),
-            Err(failure) if failure.error.retryable => told(printer, &failure, is_screen),
+            Ok(CommandOutput::Report(report)) => printer.render(&report)?,
+            Ok(CommandOutput::Printed(verdict)) => return Ok(verdict),
+            Err(failure) if failure.error.retryable => render_failure(printer, &failure, is_screen),
             Err(failure) => return Err(failure),
         };
         let text = if is_screen { frame(&text) } else { text };
@@ -57,7 +57,7 @@ fn frame(text: &str) -> String {
     format!("{CLEAR}{}\n", lines.join("\n"))
 }
 
-fn told(printer: &Printer, failure: &Failure, is_screen: bool) -> String {
+fn render_failure(printer: &Printer, failure: &Failure, is_screen: bool) -> String {
     if is_screen {
         let line = format!("no response: {}", failure.error.message);
         return format!("{}\n", printer.paint.paint(Tone::Bad, &line));

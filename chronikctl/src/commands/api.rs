@@ -9,7 +9,7 @@ use super::node;
 use crate::args::Consent;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, print_bytes};
+use crate::output::{Report, print_bytes};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -48,8 +48,8 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     }
     let method = Method::at(&path);
     let body = object(&fields);
-    let only_looks = method.is_some_and(|method| method.impact == Impact::Read);
-    match only_looks || body["dry_run"] == true {
+    let is_read_only = method.is_some_and(|method| method.impact == Impact::Read);
+    match is_read_only || body["dry_run"] == true {
         true => call(session, "POST", &path, &body.to_string()).await,
         false => change(session, args, &path, method, body).await,
     }
@@ -85,16 +85,16 @@ async fn change(
         // may have gone stale during the confirmation prompt.
         let client = Client::connect(client.address(), session.settings.bounds).await?;
         let verdict = show(path, client.http("POST", path, body.to_string()).await?);
-        Ok(Answer {
+        Ok(Report {
             verdict,
-            ..Answer::default()
+            ..Report::default()
         })
     };
-    let answer = mutate::carry_out(session, &args.consent, plan, act).await?;
+    let report = mutate::execute(session, &args.consent, plan, act).await?;
     if args.consent.dry_run {
-        session.settings.printer.answer(&answer)?;
+        session.settings.printer.report(&report)?;
     }
-    Ok(answer.verdict)
+    Ok(report.verdict)
 }
 
 /// Prints the API's response unchanged.
@@ -104,14 +104,14 @@ async fn call(
     target: &str,
     body: &str,
 ) -> Result<Verdict, Failure> {
-    let question = |client: Client| async move { client.http(verb, target, body.to_owned()).await };
-    let (_, answer) = session.ask(question).await?;
-    Ok(show(target, answer))
+    let call = |client: Client| async move { client.http(verb, target, body.to_owned()).await };
+    let (_, response) = session.query(call).await?;
+    Ok(show(target, response))
 }
 
-fn show(target: &str, (status, answer): (u16, Bytes)) -> Verdict {
+fn show(target: &str, (status, response): (u16, Bytes)) -> Verdict {
     // A closed pipe is not an error: the reader has read all it wants.
-    _ = print_bytes(&answer);
+    _ = print_bytes(&response);
     let path = target.split('?').next().unwrap_or_default();
     match status {
         200..300 => Verdict::Yes,

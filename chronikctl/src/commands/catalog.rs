@@ -145,11 +145,11 @@ pub(crate) type MakeSchema = fn() -> Schema;
 
 /// All output kinds, with the schema of their data.
 pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
-    ("Bundle", schema::<bundle::Written>),
+    ("Bundle", schema::<bundle::BundleSummary>),
     ("Check", schema::<check::Check>),
     ("ClusterStatus", schema::<status::ClusterStatus<'static>>),
     ("ConfigDiff", schema::<chronik_admin::v1::ConfigDiff>),
-    ("Context", schema::<context::Described>),
+    ("Context", schema::<context::NamedContext>),
     ("ContextCheck", schema::<context::ContextCheck>),
     ("ContextList", schema::<context::ContextList>),
     ("Diagnosis", schema::<doctor::Diagnosis>),
@@ -162,11 +162,11 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("ItemList", schema::<topic::ItemList>),
     ("Journal", schema::<journal::Journal>),
     ("LeaderChange", schema::<raft::LeaderChange>),
-    ("LeaderDistribution", schema::<leaders::LeaderShares>),
+    ("LeaderDistribution", schema::<leaders::LeaderDistribution>),
     ("LocalCluster", schema::<cluster::LocalCluster>),
     ("LogLevel", schema::<chronik_admin::v1::LogLevel>),
     ("MemberChange", schema::<raft::MemberChange>),
-    ("ReassignmentList", schema::<partition::MoveList>),
+    ("ReassignmentList", schema::<partition::ReassignmentList>),
     ("Node", schema::<chronik_admin::v1::NodeRow>),
     ("NodeRemoved", schema::<chronik_admin::v1::NodeRemoved>),
     ("NodeList", schema::<node::NodeList<'static>>),
@@ -207,8 +207,8 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
 
 /// Looks up an output kind by name, ignoring case.
 pub(crate) fn kind(name: &str) -> Option<(&'static str, MakeSchema)> {
-    let is_it = |(known, _): &&(&str, MakeSchema)| known.eq_ignore_ascii_case(name);
-    KINDS.iter().find(is_it).copied()
+    let is_match = |(known, _): &&(&str, MakeSchema)| known.eq_ignore_ascii_case(name);
+    KINDS.iter().find(is_match).copied()
 }
 
 const fn read(path: &'static str, kind: &'static str, needs: Needs) -> Entry {

@@ -12,15 +12,15 @@ use serde::Serialize;
 
 use super::raft::status;
 use super::rebalance::listed;
-use super::{Said, node};
+use super::{CommandOutput, node};
 use crate::exit::{Failure, Verdict};
-use crate::output::{Answer, Format, Printer, Tone, print};
+use crate::output::{Format, Printer, Report, Tone, print};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The metric to check
-    what: What,
+    metric: Metric,
     /// Warning threshold, inclusive; by default any non-zero value, for disk 80, groups 1000, clock 500
     #[arg(long, value_name = "VALUE")]
     warn: Option<u64>,
@@ -41,7 +41,7 @@ pub(crate) struct Args {
 
 #[derive(Clone, Copy, Debug, Serialize, JsonSchema, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum What {
+pub(crate) enum Metric {
     /// Raft groups with any problem
     Raft,
     /// Leaderless or under-replicated partitions
@@ -76,9 +76,9 @@ enum Monitor {
 /// The measured value and the resulting status.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Check {
-    what: What,
+    metric: Metric,
     status: Status,
-    figure: Option<u64>,
+    value: Option<u64>,
     warn: u64,
     crit: u64,
     message: String,
@@ -94,27 +94,27 @@ enum Status {
 }
 
 /// The data behind a measured value; each source is queried only if it is needed.
-struct Heard {
+struct Measurement {
     cluster_id: String,
-    figure: u64,
+    value: u64,
     message: String,
     /// Nodes that should have responded and did not: without them the status cannot be OK.
-    silent: Vec<u64>,
+    unreachable: Vec<u64>,
 }
 
-pub(crate) async fn run(session: &Session, args: &Args) -> Result<Said, Failure> {
-    let check = look(session, args).await;
-    let mut answer = answer(&check.0, &check.1);
+pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput, Failure> {
+    let check = evaluate(session, args).await;
+    let mut report = report(&check.0, &check.1);
     match args.format {
-        Monitor::Nagios => Ok(answer.into()),
+        Monitor::Nagios => Ok(report.into()),
         Monitor::Prometheus => {
-            answer.headlines = exposition(&check.1);
-            Ok(answer.into())
+            report.headlines = exposition(&check.1);
+            Ok(report.into())
         }
         Monitor::Json => {
             // A closed pipe is not an error: the reader has read all it wants.
-            _ = print(&answer.json());
-            Ok(Said::Printed(answer.verdict))
+            _ = print(&report.json());
+            Ok(CommandOutput::Printed(report.verdict))
         }
     }
 }
@@ -131,7 +131,7 @@ impl Args {
 }
 
 /// Reports why the check did not run, and returns its exit code: a monitoring system would read 2 as critical.
-pub(crate) fn unasked(printer: &Printer, failure: &Failure) -> u8 {
+pub(crate) fn report_failure(printer: &Printer, failure: &Failure) -> u8 {
     let error = &failure.error;
     match printer.format {
         Format::Json | Format::Jsonl | Format::Yaml => printer.failure(failure),
@@ -152,111 +152,117 @@ pub(crate) fn unasked(printer: &Printer, failure: &Failure) -> u8 {
 }
 
 /// Runs the check. An unreachable cluster is a result here: UNKNOWN, the fourth exit code.
-async fn look(session: &Session, args: &Args) -> (String, Check) {
-    let (warn, crit) = bounds(args);
+async fn evaluate(session: &Session, args: &Args) -> (String, Check) {
+    let (warn, crit) = thresholds(args);
     if warn > crit {
         let message = format!("--warn {warn} is above --crit {crit}");
         return (String::new(), unknown(args, message));
     }
-    let heard = match ask(session, args.what).await {
-        Ok(heard) => heard,
+    let measurement = match measure(session, args.metric).await {
+        Ok(measurement) => measurement,
         Err(failure) => return (String::new(), unknown(args, failure.error.message)),
     };
-    let status = match heard.figure {
-        figure if figure >= crit => Status::Critical,
-        figure if figure >= warn => Status::Warning,
-        _ if !heard.silent.is_empty() => Status::Unknown,
+    let status = match measurement.value {
+        value if value >= crit => Status::Critical,
+        value if value >= warn => Status::Warning,
+        _ if !measurement.unreachable.is_empty() => Status::Unknown,
         _ => Status::Ok,
     };
-    let message = match &heard.silent[..] {
-        [] => heard.message,
-        silent => format!("{}; no data from node {}", heard.message, listed(silent)),
+    let message = match &measurement.unreachable[..] {
+        [] => measurement.message,
+        unreachable => format!(
+            "{}; no data from node {}",
+            measurement.message,
+            listed(unreachable)
+        ),
     };
     let check = Check {
-        what: args.what,
+        metric: args.metric,
         status,
-        figure: Some(heard.figure),
+        value: Some(measurement.value),
         warn,
         crit,
         message,
     };
-    (heard.cluster_id, check)
+    (measurement.cluster_id, check)
 }
 
-fn bounds(args: &Args) -> (u64, u64) {
-    let (warn, crit) = match args.what {
-        What::Disk => (80, 90),
-        What::Lag => (1, 10_000),
-        What::Groups => (1_000, 10_000),
-        What::Clock => (500, 1_000),
-        What::Raft | What::Partitions | What::Nodes | What::Leaderless | What::UnderReplicated => {
-            (1, 1)
-        }
+fn thresholds(args: &Args) -> (u64, u64) {
+    let (warn, crit) = match args.metric {
+        Metric::Disk => (80, 90),
+        Metric::Lag => (1, 10_000),
+        Metric::Groups => (1_000, 10_000),
+        Metric::Clock => (500, 1_000),
+        Metric::Raft
+        | Metric::Partitions
+        | Metric::Nodes
+        | Metric::Leaderless
+        | Metric::UnderReplicated => (1, 1),
     };
     let crit = args.crit.unwrap_or(crit.max(args.warn.unwrap_or(0)));
     (args.warn.unwrap_or(warn.min(crit)), crit)
 }
 
-async fn ask(session: &Session, what: What) -> Result<Heard, Failure> {
-    match what {
-        What::Nodes | What::Disk => {
+async fn measure(session: &Session, metric: Metric) -> Result<Measurement, Failure> {
+    match metric {
+        Metric::Nodes | Metric::Disk => {
             let (_, view) = node::view(session).await?;
-            let ((figure, message), silent) = match what {
-                What::Nodes => (silent(&view), Vec::new()),
-                _ => (fullest(&view), without_disk(&view)),
+            let ((value, message), unreachable) = match metric {
+                Metric::Nodes => (count_unreachable(&view), Vec::new()),
+                _ => (fullest_disk(&view), without_disk(&view)),
             };
-            Ok(Heard {
+            Ok(Measurement {
                 cluster_id: view.cluster_id,
-                figure,
+                value,
                 message,
-                silent,
+                unreachable,
             })
         }
-        What::Clock => about_clocks(session).await,
-        What::Groups => about_consumers(session).await,
+        Metric::Clock => measure_clock_skew(session).await,
+        Metric::Groups => measure_consumer_lag(session).await,
         _ => {
-            let (_, status) = status::ask(session, "", what_all(what)).await?;
+            let (_, status) = status::fetch(session, "", needs_all_groups(metric)).await?;
             session.check_cluster(&status.cluster_id)?;
-            let (figure, message) = about_groups(what, &status);
-            Ok(Heard {
+            let (value, message) = measure_raft_groups(metric, &status);
+            Ok(Measurement {
                 cluster_id: status.cluster_id,
-                figure,
+                value,
                 message,
-                silent: Vec::new(),
+                unreachable: Vec::new(),
             })
         }
     }
 }
 
 /// The lag check also covers healthy Raft groups.
-fn what_all(what: What) -> bool {
-    matches!(what, What::Lag)
+fn needs_all_groups(metric: Metric) -> bool {
+    matches!(metric, Metric::Lag)
 }
 
-async fn about_clocks(session: &Session) -> Result<Heard, Failure> {
-    let question = |client: Client| async move {
+async fn measure_clock_skew(session: &Session) -> Result<Measurement, Failure> {
+    let call = |client: Client| async move {
         let mut node = client.node();
         client.bounded(node.clock(ClockRequest {})).await
     };
-    let (_, clocks) = session.ask(question).await?;
+    let (_, clocks) = session.query(call).await?;
     session.check_cluster(&clocks.cluster_id)?;
-    let (figure, message) = apart(&clocks);
-    Ok(Heard {
+    let (value, message) = max_clock_skew(&clocks);
+    Ok(Measurement {
         cluster_id: clocks.cluster_id,
-        figure,
+        value,
         message,
-        silent: Vec::new(),
+        unreachable: Vec::new(),
     })
 }
 
-async fn about_consumers(session: &Session) -> Result<Heard, Failure> {
-    let question = |client: Client| async move {
+async fn measure_consumer_lag(session: &Session) -> Result<Measurement, Failure> {
+    let call = |client: Client| async move {
         let mut groups = client.groups();
         client.bounded(groups.lag(GroupLagRequest::default())).await
     };
-    let (_, lags) = session.ask(question).await?;
+    let (_, lags) = session.query(call).await?;
     session.check_cluster(&lags.cluster_id)?;
-    let (figure, message) = match lags.groups.iter().max_by_key(|group| group.lag) {
+    let (value, message) = match lags.groups.iter().max_by_key(|group| group.lag) {
         Some(worst) if worst.lag > 0 => (
             worst.lag,
             format!(
@@ -266,19 +272,19 @@ async fn about_consumers(session: &Session) -> Result<Heard, Failure> {
         ),
         _ => (0, "no consumer group has lag".to_owned()),
     };
-    Ok(Heard {
+    Ok(Measurement {
         cluster_id: lags.cluster_id,
-        figure,
+        value,
         message,
-        silent: lags.unreachable_nodes,
+        unreachable: lags.unreachable_nodes,
     })
 }
 
 /// Returns the largest skew between two clocks, less the measurement uncertainty.
-pub(crate) fn apart(clocks: &Clocks) -> (u64, String) {
+pub(crate) fn max_clock_skew(clocks: &Clocks) -> (u64, String) {
     let known = clocks.nodes.iter().filter_map(|clock| {
-        let doubt = i64::try_from(clock.uncertainty_ms?).unwrap_or(i64::MAX);
-        Some((clock.node_id, clock.ahead_ms?, doubt))
+        let uncertainty = i64::try_from(clock.uncertainty_ms?).unwrap_or(i64::MAX);
+        Some((clock.node_id, clock.ahead_ms?, uncertainty))
     });
     let known: Vec<(u64, i64, i64)> = known.collect();
     let pairs = known.iter().flat_map(|one| {
@@ -296,20 +302,20 @@ pub(crate) fn apart(clocks: &Clocks) -> (u64, String) {
     }
 }
 
-fn silent(view: &ClusterView) -> (u64, String) {
-    let silent = view.nodes.iter().filter(|row| !row.reachable).count();
+fn count_unreachable(view: &ClusterView) -> (u64, String) {
+    let unreachable = view.nodes.iter().filter(|row| !row.reachable).count();
     let total = view.nodes.len();
-    let message = format!("{silent} of {total} nodes are unreachable");
-    (silent as u64, message)
+    let message = format!("{unreachable} of {total} nodes are unreachable");
+    (unreachable as u64, message)
 }
 
 fn without_disk(view: &ClusterView) -> Vec<u64> {
-    let has_told = |row: &&NodeRow| row.status.as_ref().is_some_and(|node| node.disk.is_some());
-    let silent = view.nodes.iter().filter(|row| !has_told(row));
-    silent.map(|row| row.node_id).collect()
+    let has_reported = |row: &&NodeRow| row.status.as_ref().is_some_and(|node| node.disk.is_some());
+    let unreachable = view.nodes.iter().filter(|row| !has_reported(row));
+    unreachable.map(|row| row.node_id).collect()
 }
 
-fn fullest(view: &ClusterView) -> (u64, String) {
+fn fullest_disk(view: &ClusterView) -> (u64, String) {
     let disks = view.nodes.iter().filter_map(|row| {
         let disk = row.status.as_ref()?.disk.as_ref()?;
         Some((u64::from(disk.used_percent), row.node_id))
@@ -320,32 +326,32 @@ fn fullest(view: &ClusterView) -> (u64, String) {
     }
 }
 
-fn about_groups(what: What, status: &RaftStatus) -> (u64, String) {
+fn measure_raft_groups(metric: Metric, status: &RaftStatus) -> (u64, String) {
     let total = status.total_groups;
-    let count = |is_it: &dyn Fn(&RaftGroup) -> bool| {
-        status.groups.iter().filter(|group| is_it(group)).count() as u64
+    let count = |is_match: &dyn Fn(&RaftGroup) -> bool| {
+        status.groups.iter().filter(|group| is_match(group)).count() as u64
     };
-    let has = |group: &RaftGroup, problem: &str| group.problems.iter().any(|it| it == problem);
-    match what {
-        What::Raft => {
+    let has = |group: &RaftGroup, problem: &str| group.problems.iter().any(|item| item == problem);
+    match metric {
+        Metric::Raft => {
             let count = count(&|group| !group.problems.is_empty());
             (
                 count,
                 format!("{count} of {total} Raft groups have a problem"),
             )
         }
-        What::Partitions => {
-            let is_it = |group: &RaftGroup| {
-                let is_hurt = has(group, "LEADERLESS") || has(group, "UNDER_REPLICATED");
-                is_hurt && group.name != "meta"
+        Metric::Partitions => {
+            let is_match = |group: &RaftGroup| {
+                let is_degraded = has(group, "LEADERLESS") || has(group, "UNDER_REPLICATED");
+                is_degraded && group.name != "meta"
             };
-            let (count, total) = (count(&is_it), total.saturating_sub(1));
+            let (count, total) = (count(&is_match), total.saturating_sub(1));
             let message =
                 format!("{count} of {total} partitions are leaderless or under-replicated");
             (count, message)
         }
-        What::Lag => worst_lag(status),
-        What::Leaderless => {
+        Metric::Lag => worst_lag(status),
+        Metric::Leaderless => {
             let count = count(&|group| has(group, "LEADERLESS"));
             (
                 count,
@@ -382,8 +388,8 @@ fn worst_lag(status: &RaftStatus) -> (u64, String) {
 
 /// Formats the result for Prometheus: the value, and the status as its exit code.
 fn exposition(check: &Check) -> Vec<(Tone, String)> {
-    let name = check.what.word();
-    let figure = format!("chronik_check_{}", name.replace('-', "_"));
+    let name = check.metric.name();
+    let gauge = format!("chronik_check_{}", name.replace('-', "_"));
     let mut lines = vec![
         format!("# HELP chronik_check_status 0 ok, 1 warning, 2 critical, 3 unknown"),
         "# TYPE chronik_check_status gauge".to_owned(),
@@ -392,46 +398,46 @@ fn exposition(check: &Check) -> Vec<(Tone, String)> {
             check.status.code()
         ),
     ];
-    if let Some(value) = check.figure {
-        lines.push(format!("# HELP {figure} {}", check.message));
-        lines.push(format!("# TYPE {figure} gauge"));
-        lines.push(format!("{figure} {value}"));
+    if let Some(value) = check.value {
+        lines.push(format!("# HELP {gauge} {}", check.message));
+        lines.push(format!("# TYPE {gauge} gauge"));
+        lines.push(format!("{gauge} {value}"));
     }
     lines.into_iter().map(|line| (Tone::Plain, line)).collect()
 }
 
 fn unknown(args: &Args, message: String) -> Check {
-    let (warn, crit) = bounds(args);
+    let (warn, crit) = thresholds(args);
     Check {
-        what: args.what,
+        metric: args.metric,
         status: Status::Unknown,
-        figure: None,
+        value: None,
         warn,
         crit,
         message,
     }
 }
 
-fn answer(cluster_id: &str, check: &Check) -> Answer {
-    let mut answer = Answer::of("Check", cluster_id, check);
+fn report(cluster_id: &str, check: &Check) -> Report {
+    let mut report = Report::of("Check", cluster_id, check);
     let tone = match check.status {
         Status::Ok => Tone::Good,
         Status::Warning => Tone::Warn,
         Status::Critical | Status::Unknown => Tone::Bad,
     };
-    let name = check.what.word();
-    let data = check.figure.map_or_else(String::new, |figure| {
-        format!(" | {name}={figure};{};{}", check.warn, check.crit)
+    let name = check.metric.name();
+    let data = check.value.map_or_else(String::new, |value| {
+        format!(" | {name}={value};{};{}", check.warn, check.crit)
     });
     let line = format!("CHRONIK {} - {}{data}", check.status, check.message);
-    answer.headlines.push((tone, line));
-    answer.verdict = Verdict::Monitor(check.status.code());
-    answer
+    report.headlines.push((tone, line));
+    report.verdict = Verdict::Monitor(check.status.code());
+    report
 }
 
-impl What {
+impl Metric {
     /// Returns the name as typed on the command line.
-    fn word(self) -> String {
+    fn name(self) -> String {
         let value = self.to_possible_value().expect("no variant is hidden");
         value.get_name().to_owned()
     }
@@ -466,7 +472,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_are_apart_only_beyond_doubt() {
+    fn clock_skew_excludes_the_measurement_uncertainty() {
         let clock = |node_id, ahead_ms, uncertainty_ms| NodeClock {
             node_id,
             ahead_ms: Some(ahead_ms),
@@ -477,14 +483,18 @@ mod tests {
             nodes,
             ..Clocks::default()
         };
-        let silent = NodeClock {
+        let unreachable = NodeClock {
             node_id: 3,
             ..NodeClock::default()
         };
-        let apart = apart(&clocks(vec![clock(1, 0, 0), clock(2, -700, 20), silent]));
-        let told = "the clock of node 1 is 680 ms ahead of node 2";
-        assert_eq!(apart, (680, told.to_owned()));
-        let near = super::apart(&clocks(vec![clock(1, 0, 0), clock(2, 15, 20)]));
+        let skew = max_clock_skew(&clocks(vec![
+            clock(1, 0, 0),
+            clock(2, -700, 20),
+            unreachable,
+        ]));
+        let expected = "the clock of node 1 is 680 ms ahead of node 2";
+        assert_eq!(skew, (680, expected.to_owned()));
+        let near = super::max_clock_skew(&clocks(vec![clock(1, 0, 0), clock(2, 15, 20)]));
         assert_eq!(near.0, 0);
     }
 }

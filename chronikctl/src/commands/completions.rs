@@ -2,7 +2,7 @@
 
 use clap_complete::Shell;
 
-use super::Said;
+use super::CommandOutput;
 use crate::complete;
 use crate::exit::Verdict;
 use crate::output::print_bytes;
@@ -14,10 +14,10 @@ pub(crate) struct Args {
     shell: Shell,
 }
 
-pub(crate) fn run(args: &Args) -> Said {
+pub(crate) fn run(args: &Args) -> CommandOutput {
     let mut script = Vec::new();
     complete::write_script(&args.shell.to_string(), &mut script).expect("memory can be written to");
     // A closed pipe is not an error: the reader has read all it wants.
     _ = print_bytes(&script);
-    Said::Printed(Verdict::Yes)
+    CommandOutput::Printed(Verdict::Yes)
 }

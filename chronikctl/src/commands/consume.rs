@@ -10,8 +10,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::place::Place;
-use super::topic::{EARLIEST, LATEST, Offsets, every_offset, find, leaders, patient_offsets};
+use super::position::LogPosition;
+use super::topic::{EARLIEST, LATEST, Offsets, find, leaders, offsets_with_retry, require_offsets};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, Read, check, decode, is_retriable, topic_name};
@@ -26,8 +26,8 @@ pub(crate) struct Args {
     #[arg(short, long, value_name = "NUMBER,..", value_delimiter = ',')]
     partitions: Vec<i32>,
     /// Where to start: start, end, an offset, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
-    #[arg(long, value_name = "POSITION", default_value = "start", value_parser = Place::parse)]
-    from: Place,
+    #[arg(long, value_name = "POSITION", default_value = "start", value_parser = LogPosition::parse)]
+    from: LogPosition,
     /// Stop after this many records
     #[arg(short = 'n', long, value_name = "COUNT")]
     count: Option<u64>,
@@ -55,12 +55,12 @@ const WAIT: Duration = Duration::from_millis(500);
 /// Maximum fetch wait when other brokers are polled after this one.
 const SHORT_WAIT: Duration = Duration::from_millis(50);
 /// Retry interval while a partition has no leader.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Kafka's OFFSET_OUT_OF_RANGE error code.
 const OUT_OF_RANGE: i16 = 1;
 
 /// The progress of the consumer.
-struct Reading<'a> {
+struct Consumer<'a> {
     session: &'a Session,
     args: &'a Args,
     next: Offsets,
@@ -77,32 +77,32 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let message = "records are a stream, which -o json and -o yaml cannot represent";
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
-    let mut kafka = session.own_kafka().await?;
-    let mut reading = begin(session, args, &mut kafka).await?;
-    let mut silent_since: Option<Instant> = None;
-    while reading.left > 0 && !reading.is_at_end() {
+    let mut kafka = session.verified_kafka().await?;
+    let mut consumer = start_consumer(session, args, &mut kafka).await?;
+    let mut leaderless_since: Option<Instant> = None;
+    while consumer.left > 0 && !consumer.is_at_end() {
         let topic = find(&mut kafka, &args.topic).await?;
         let led = leaders(&topic);
         let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-        for partition in reading.open() {
+        for partition in consumer.unfinished() {
             if let Some(leader) = led.get(&partition) {
                 by_leader.entry(*leader).or_default().push(partition);
             }
         }
         if by_leader.is_empty() {
-            let since = *silent_since.get_or_insert_with(Instant::now);
+            let since = *leaderless_since.get_or_insert_with(Instant::now);
             if !args.follow && since.elapsed() >= session.settings.bounds.call {
-                for partition in reading.open() {
-                    let (topic, from) = (&args.topic, reading.next[&partition]);
+                for partition in consumer.unfinished() {
+                    let (topic, from) = (&args.topic, consumer.next[&partition]);
                     note(&format!(
                         "warning: {topic}/{partition} has no leader: skipping its records from offset {from}"
                     ));
                 }
                 return Ok(Verdict::SomeFailed);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         } else {
-            silent_since = None;
+            leaderless_since = None;
         }
         let wait = if by_leader.len() == 1 {
             WAIT
@@ -110,28 +110,28 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             SHORT_WAIT
         };
         for (leader, partitions) in by_leader {
-            let request = reading.request(&partitions, wait);
-            let answer = kafka.ask(leader, FETCH, &request).await?;
-            check(answer.error_code, &args.topic, None)?;
-            let data = answer
+            let request = consumer.request(&partitions, wait);
+            let response = kafka.ask(leader, FETCH, &request).await?;
+            check(response.error_code, &args.topic, None)?;
+            let data = response
                 .responses
                 .into_iter()
                 .flat_map(|topic| topic.partitions);
             for partition in data {
-                if reading.take(partition)?.is_none() {
-                    return Ok(reading.verdict);
+                if consumer.print_records(partition)?.is_none() {
+                    return Ok(consumer.verdict);
                 }
             }
         }
     }
-    Ok(reading.verdict)
+    Ok(consumer.verdict)
 }
 
-async fn begin<'a>(
+async fn start_consumer<'a>(
     session: &'a Session,
     args: &'a Args,
     kafka: &mut Kafka,
-) -> Result<Reading<'a>, Failure> {
+) -> Result<Consumer<'a>, Failure> {
     let topic = find(kafka, &args.topic).await?;
     let partitions = topic.partitions.iter();
     let mut wanted: Vec<i32> = partitions.map(|known| known.partition_index).collect();
@@ -142,53 +142,54 @@ async fn begin<'a>(
         );
     }
     wanted.retain(|partition| args.partitions.is_empty() || args.partitions.contains(partition));
-    let start = patient_offsets(kafka, &args.topic, &wanted, EARLIEST).await?;
-    let silent: Vec<i32> = wanted
+    let start = offsets_with_retry(kafka, &args.topic, &wanted, EARLIEST).await?;
+    let unreachable: Vec<i32> = wanted
         .extract_if(.., |one| !start.contains_key(one))
         .collect();
-    for partition in &silent {
+    for partition in &unreachable {
         let name = format!("{}/{partition}", args.topic);
         note(&format!(
             "warning: the leader of {name} is unreachable: skipping its records"
         ));
     }
-    let end = every_offset(kafka, &args.topic, &wanted, LATEST).await?;
+    let end = require_offsets(kafka, &args.topic, &wanted, LATEST).await?;
     let next = match args.from {
-        Place::Start => start,
-        Place::End => end.clone(),
-        Place::Offset(offset) => wanted
+        LogPosition::Start => start,
+        LogPosition::End => end.clone(),
+        LogPosition::Offset(offset) => wanted
             .iter()
             .map(|partition| (*partition, offset))
             .collect(),
-        Place::Time(ms) => {
-            let at = every_offset(kafka, &args.topic, &wanted, ms).await?;
+        LogPosition::Time(ms) => {
+            let at = require_offsets(kafka, &args.topic, &wanted, ms).await?;
             let at = |partition| at.get(partition).copied().filter(|at| *at >= 0);
             // If no record is that recent, start at the end.
-            let places = end.iter();
-            let places = places.map(|(partition, end)| (*partition, at(partition).unwrap_or(*end)));
-            places.collect()
+            let positions = end.iter();
+            let positions =
+                positions.map(|(partition, end)| (*partition, at(partition).unwrap_or(*end)));
+            positions.collect()
         }
     };
-    Ok(Reading {
+    Ok(Consumer {
         session,
         args,
         next,
         ends: if args.follow { Offsets::new() } else { end },
         left: args.count.unwrap_or(u64::MAX),
-        verdict: match silent.is_empty() {
+        verdict: match unreachable.is_empty() {
             true => Verdict::Yes,
             false => Verdict::SomeFailed,
         },
     })
 }
 
-impl Reading<'_> {
+impl Consumer<'_> {
     fn is_at_end(&self) -> bool {
-        self.open().is_empty()
+        self.unfinished().is_empty()
     }
 
     /// Partitions that have something left to read.
-    fn open(&self) -> Vec<i32> {
+    fn unfinished(&self) -> Vec<i32> {
         let is_open = |(partition, next): &(&i32, &i64)| {
             self.args.follow || self.ends.get(partition).is_some_and(|end| *next < end)
         };
@@ -200,7 +201,7 @@ impl Reading<'_> {
     }
 
     fn request(&self, partitions: &[i32], wait: Duration) -> FetchRequest {
-        let asked = partitions.iter().map(|partition| {
+        let requested = partitions.iter().map(|partition| {
             FetchPartition::default()
                 .with_partition(*partition)
                 .with_current_leader_epoch(-1)
@@ -208,20 +209,20 @@ impl Reading<'_> {
                 .with_log_start_offset(-1)
                 .with_partition_max_bytes(FETCH_BYTES)
         });
-        let asked = FetchTopic::default()
+        let requested = FetchTopic::default()
             .with_topic(topic_name(&self.args.topic))
-            .with_partitions(asked.collect());
+            .with_partitions(requested.collect());
         FetchRequest::default()
             .with_replica_id(BrokerId(-1))
             .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(i32::MAX))
             .with_min_bytes(1)
             .with_max_bytes(FETCH_BYTES * 16)
             .with_session_epoch(-1)
-            .with_topics(vec![asked])
+            .with_topics(vec![requested])
     }
 
     /// Prints a partition's fetched records; `None` once the output is closed or the requested count is reached.
-    fn take(&mut self, data: PartitionData) -> Result<Option<()>, Failure> {
+    fn print_records(&mut self, data: PartitionData) -> Result<Option<()>, Failure> {
         let (partition, number) = (data.partition_index, data.error_code);
         if is_retriable(number) && number != OUT_OF_RANGE {
             // The next round fetches from the then current leader.

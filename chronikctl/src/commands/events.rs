@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::args::duration;
 use crate::clock;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Format, Printer, ReaderGone, Tone, note, print};
+use crate::output::{BrokenPipe, Format, Printer, Tone, note, print};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -38,9 +38,9 @@ pub(crate) struct Args {
 }
 
 /// Delay between attempts to find a reachable node.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The effectively unlimited duration used without `--for`.
-const FOR_EVER: Duration = Duration::from_secs(60 * 60 * 24 * 365);
+const FOREVER: Duration = Duration::from_secs(60 * 60 * 24 * 365);
 
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failure> {
     let printer = &session.settings.printer;
@@ -48,7 +48,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let message = "events are a stream, which -o json and -o yaml cannot represent";
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
-    let span = args.span.unwrap_or(FOR_EVER);
+    let span = args.span.unwrap_or(FOREVER);
     let mut until = Instant::now() + span;
     let within = args.since.map_or(0, |since| since.as_millis());
     let mut request = EventsRequest {
@@ -63,7 +63,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             Err(failure) if is_first || !failure.error.retryable => return Err(failure),
             Err(failure) => {
                 note(&format!("no response: {}", failure.error.message));
-                sleep(TRY_AGAIN).await;
+                sleep(RETRY_INTERVAL).await;
                 continue;
             }
         };
@@ -89,7 +89,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
                 continue;
             }
             left -= 1;
-            if let Err(ReaderGone) = print(&line(printer, &event)) {
+            if let Err(BrokenPipe) = print(&line(printer, &event)) {
                 return Ok(Verdict::Yes);
             }
         }
@@ -115,7 +115,7 @@ type Stream = chronik_admin::client::Events;
 /// it: a node loses its event history when it restarts.
 pub(crate) async fn open(session: &Session, request: EventsRequest) -> Result<Stream, Failure> {
     let partial = &RefCell::new(Vec::new());
-    let question = |client: Client| async move {
+    let call = |client: Client| async move {
         let own = NodeStatusRequest::default();
         let status = client.bounded(client.node().status(own)).await?;
         if status.uptime_ms >= wanted_ms(&status, request) {
@@ -128,19 +128,19 @@ pub(crate) async fn open(session: &Session, request: EventsRequest) -> Result<St
         partial.borrow_mut().push((client, status));
         Err(AdminError::new(Code::NotReady, message))
     };
-    let whole = session.ask(question).await;
+    let complete = session.query(call).await;
     let longest = partial.take().into_iter();
     let longest = longest.max_by_key(|(_, status): &(Client, NodeStatus)| status.uptime_ms);
-    let (client, status) = whole.or_else(|failure| longest.ok_or(failure))?;
+    let (client, status) = complete.or_else(|failure| longest.ok_or(failure))?;
     session.check_cluster(&status.cluster_id)?;
     Ok(client.bounded(client.cluster().events(request)).await?)
 }
 
 /// Returns how far back the requested events go, by the node's own clock.
-fn wanted_ms(asked: &NodeStatus, request: EventsRequest) -> u64 {
+fn wanted_ms(status: &NodeStatus, request: EventsRequest) -> u64 {
     match request.after_ms {
         0 => request.within_ms,
-        after_ms => asked.now_ms.saturating_sub(after_ms),
+        after_ms => status.now_ms.saturating_sub(after_ms),
     }
 }
 

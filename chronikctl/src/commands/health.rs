@@ -8,7 +8,7 @@ use chronik_admin::v1::{Health, HealthRequest};
 use super::wait;
 use crate::args::duration;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Answer, Cell, Column, Table, Tone, plural};
+use crate::output::{Cell, Column, Report, Table, Tone, plural};
 use crate::session::Session;
 
 #[derive(Debug, Default, clap::Args)]
@@ -45,12 +45,12 @@ impl Args {
     }
 }
 
-pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let within = args.wait.unwrap_or_default();
-    wait::until(within, || look(session, args)).await
+    wait::until(within, || check_health(session, args)).await
 }
 
-async fn look(session: &Session, args: &Args) -> Result<Answer, Failure> {
+async fn check_health(session: &Session, args: &Args) -> Result<Report, Failure> {
     let request = HealthRequest {
         expect_nodes: args.expect_nodes,
         max_lag_entries: args.max_lag,
@@ -59,7 +59,7 @@ async fn look(session: &Session, args: &Args) -> Result<Answer, Failure> {
         let mut cluster = client.cluster();
         client.bounded(cluster.health(request)).await
     };
-    let (_, mut health) = session.ask(health).await?;
+    let (_, mut health) = session.query(health).await?;
     let is_ignored = |code: &str| {
         let mut ignored = args.ignore.iter();
         ignored.any(|ignored| ignored.eq_ignore_ascii_case(code))
@@ -67,13 +67,13 @@ async fn look(session: &Session, args: &Args) -> Result<Answer, Failure> {
     health.reasons.retain(|reason| !is_ignored(&reason.code));
     health.healthy = health.reasons.is_empty();
     session.check_cluster(&health.cluster_id)?;
-    let mut answer = Answer::of("Health", &health.cluster_id, &health);
-    answer.headlines.push(headline(&health));
+    let mut report = Report::of("Health", &health.cluster_id, &health);
+    report.headlines.push(headline(&health));
     if !health.healthy {
-        answer.tables.push(reasons(&health));
-        answer.verdict = Verdict::No;
+        report.tables.push(reasons(&health));
+        report.verdict = Verdict::No;
     }
-    Ok(answer)
+    Ok(report)
 }
 
 fn headline(health: &Health) -> (Tone, String) {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::Said;
+use super::CommandOutput;
 use super::catalog::COMMANDS;
 use crate::config::VARIABLES;
 use crate::exit::{EXITS, Verdict};
@@ -11,10 +11,10 @@ use crate::output::print;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {}
 
-pub(crate) fn run(root: &clap::Command) -> Said {
+pub(crate) fn run(root: &clap::Command) -> CommandOutput {
     // A reader that closes the pipe early is not an error.
     _ = print(&format!("{:#}\n", document(root)));
-    Said::Printed(Verdict::Yes)
+    CommandOutput::Printed(Verdict::Yes)
 }
 
 /// The whole command line as one object.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::args::duration;
 use crate::clock;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, note};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -48,7 +48,7 @@ const COLUMNS: [Column; 6] = [
     Column::text("request").wide(),
 ];
 
-pub(crate) fn run(session: &Session, args: &Args) -> Answer {
+pub(crate) fn run(session: &Session, args: &Args) -> Report {
     let file = &session.settings.paths.journal;
     // A missing journal counts as empty.
     let text = fs::read_to_string(file).unwrap_or_default();
@@ -84,10 +84,10 @@ pub(crate) fn run(session: &Session, args: &Args) -> Answer {
             entry.request_id.as_str().into(),
         ]);
     }
-    let mut answer = Answer::of("Journal", "", &Journal { entries });
-    answer.rows = Rows::Of("entries");
-    answer.tables.push(table);
-    answer
+    let mut report = Report::of("Journal", "", &Journal { entries });
+    report.rows = Rows::Field("entries");
+    report.tables.push(table);
+    report
 }
 
 /// The command as it would be typed.

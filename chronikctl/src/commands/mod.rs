@@ -20,7 +20,7 @@ pub(crate) mod leaders;
 pub(crate) mod man;
 pub(crate) mod node;
 pub(crate) mod partition;
-pub(crate) mod place;
+pub(crate) mod position;
 pub(crate) mod produce;
 pub(crate) mod raft;
 pub(crate) mod rebalance;
@@ -32,18 +32,18 @@ pub(crate) mod version;
 pub(crate) mod wait;
 
 use crate::exit::Verdict;
-use crate::output::Answer;
+use crate::output::Report;
 
 /// The result of a command.
-pub(crate) enum Said {
+pub(crate) enum CommandOutput {
     /// Output that is yet to be printed.
-    Answer(Box<Answer>),
+    Report(Box<Report>),
     /// The command printed its output while it ran.
     Printed(Verdict),
 }
 
-impl From<Answer> for Said {
-    fn from(answer: Answer) -> Said {
-        Said::Answer(Box::new(answer))
+impl From<Report> for CommandOutput {
+    fn from(report: Report) -> CommandOutput {
+        CommandOutput::Report(Box::new(report))
     }
 }

@@ -13,12 +13,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::Said;
+use super::CommandOutput;
 use super::topic::{find, leaders};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{self, Kafka, check, is_retriable, topic_name};
-use crate::output::{Answer, Cell, Column, PROGRESS_DELAY, Progress, Rows, Table, Tone, plural};
+use crate::output::{Cell, Column, PROGRESS_DELAY, Progress, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -63,12 +63,12 @@ const PRODUCE: i16 = 8;
 /// acks=all: wait for the whole ISR.
 const ALL_REPLICAS: i16 = -1;
 /// Kafka's error codes for a timeout, and for too few replicas after the leader appended the batch.
-const MAY_BE_THERE: [i16; 2] = [7, 20];
+const MAYBE_APPENDED: [i16; 2] = [7, 20];
 const BATCH_RECORDS: usize = 1000;
 const BATCH_BYTES: usize = 512 << 10;
 const READ_BUFFER_BYTES: usize = 512 << 10;
 /// Retry interval while a partition has no leader.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const COLUMNS: [Column; 3] = [
     Column::number("partition"),
@@ -76,7 +76,7 @@ const COLUMNS: [Column; 3] = [
     Column::number("records"),
 ];
 
-pub(crate) async fn run(session: &Session, args: &Args) -> Result<Said, Failure> {
+pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput, Failure> {
     let context = &session.settings.context;
     if context.read_only {
         let message = format!("READ_ONLY: context {} is read-only", context.name);
@@ -94,7 +94,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Said, Failure>
     let is_typed = args.file.is_none() && io::stdin().is_terminal();
     let begun = Instant::now();
     let mut progress = Progress::new();
-    let mut kafka = session.own_kafka().await?;
+    let mut kafka = session.verified_kafka().await?;
     let mut produced = Produced {
         topic: args.topic.clone(),
         ..Produced::default()
@@ -122,7 +122,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Said, Failure>
         }
     }
     progress.end();
-    Ok(answer(&kafka.cluster_id, &produced, args.verbose).into())
+    Ok(report(&kafka.cluster_id, &produced, args.verbose).into())
 }
 
 /// Returns the lines available now, up to a limit, or none at the end of the input. Does not wait for another line
@@ -159,20 +159,20 @@ async fn send(
     session: &Session,
     kafka: &mut Kafka,
     args: &Args,
-    turn: usize,
+    batch_number: usize,
     records: &[Record],
 ) -> Result<(i32, i64), Failure> {
     let deadline = Instant::now() + session.settings.bounds.call;
     let now = i64::try_from(clock::wall_ms()).unwrap_or(i64::MAX);
     let batch = kafka::encode(records, now).map_err(Failure::usage)?;
     loop {
-        let outcome = attempt(kafka, args, turn, batch.clone()).await;
+        let outcome = attempt(kafka, args, batch_number, batch.clone()).await;
         match outcome {
             Ok(done) => return Ok(done),
-            Err((failure, may_try_again)) if !may_try_again || Instant::now() >= deadline => {
+            Err((failure, may_retry)) if !may_retry || Instant::now() >= deadline => {
                 return Err(failure);
             }
-            Err(_) => sleep(LOOK_EVERY).await,
+            Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -180,7 +180,7 @@ async fn send(
 async fn attempt(
     kafka: &mut Kafka,
     args: &Args,
-    turn: usize,
+    batch_number: usize,
     batch: Bytes,
 ) -> Result<(i32, i64), (Failure, bool)> {
     let topic = match find(kafka, &args.topic).await {
@@ -194,12 +194,12 @@ async fn attempt(
         Err(failure) => return Err((failure, true)),
     };
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-    let by_turn = || i32::try_from(turn).unwrap_or(0) % count.max(1);
+    let round_robin = || i32::try_from(batch_number).unwrap_or(0) % count.max(1);
     let by_key = args
         .key
         .as_ref()
         .map(|key| kafka::for_key(key.as_bytes(), count));
-    let partition = args.partition.or(by_key).unwrap_or_else(by_turn);
+    let partition = args.partition.or(by_key).unwrap_or_else(round_robin);
     if partition >= count {
         let message = format!(
             "{} has no partition {partition}: its partition count is {count}",
@@ -223,30 +223,30 @@ async fn attempt(
         .with_acks(ALL_REPLICAS)
         .with_timeout_ms(kafka.timeout_ms())
         .with_topic_data(vec![data]);
-    let answer = kafka.ask(leader, PRODUCE, &request).await;
-    let answer = answer.map_err(|failure| (failure, false))?;
-    let answers = answer
+    let response = kafka.ask(leader, PRODUCE, &request).await;
+    let response = response.map_err(|failure| (failure, false))?;
+    let responses = response
         .responses
         .into_iter()
         .flat_map(|topic| topic.partition_responses);
-    let Some(answer) = answers.into_iter().next() else {
+    let Some(response) = responses.into_iter().next() else {
         return Err((
             Failure::new(Code::Internal, "the produce response contains no partition"),
             false,
         ));
     };
-    let message = answer
+    let message = response
         .error_message
         .as_ref()
         .map(|message| message.to_string());
     let what = format!("{}/{partition}", args.topic);
-    check(answer.error_code, &what, message.as_deref()).map_err(|failure| {
+    check(response.error_code, &what, message.as_deref()).map_err(|failure| {
         // The batch may have been appended: a retry could duplicate it.
-        let may_be_there = MAY_BE_THERE.contains(&answer.error_code);
-        let was_refused = is_retriable(answer.error_code) && !may_be_there;
-        (failure, was_refused)
+        let maybe_appended = MAYBE_APPENDED.contains(&response.error_code);
+        let was_rejected = is_retriable(response.error_code) && !maybe_appended;
+        (failure, was_rejected)
     })?;
-    Ok((partition, answer.base_offset))
+    Ok((partition, response.base_offset))
 }
 
 fn acknowledged(produced: &Produced) -> String {
@@ -254,11 +254,11 @@ fn acknowledged(produced: &Produced) -> String {
     format!("{records} produced to {}", produced.topic)
 }
 
-fn answer(cluster_id: &str, produced: &Produced, verbose: bool) -> Answer {
-    let mut answer = Answer::of("Produced", cluster_id, produced);
-    answer.rows = Rows::Of("batches");
+fn report(cluster_id: &str, produced: &Produced, verbose: bool) -> Report {
+    let mut report = Report::of("Produced", cluster_id, produced);
+    report.rows = Rows::Field("batches");
     let headline = (Tone::Good, acknowledged(produced));
-    answer.headlines.push(headline);
+    report.headlines.push(headline);
     if verbose {
         let mut table = Table::new(&COLUMNS);
         for batch in &produced.batches {
@@ -269,17 +269,17 @@ fn answer(cluster_id: &str, produced: &Produced, verbose: bool) -> Answer {
             ];
             table.row(row);
         }
-        answer.tables.push(table);
+        report.tables.push(table);
     }
     if let Some(error) = &produced.error {
-        answer.headlines.push((
+        report.headlines.push((
             Tone::Bad,
             format!(
                 "{} not acknowledged: {error}",
                 plural(produced.failed, "record")
             ),
         ));
-        answer.verdict = Verdict::SomeFailed;
+        report.verdict = Verdict::SomeFailed;
     }
-    answer
+    report
 }

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Table, Tone, Warning, bytes, duration_ms, plural};
+use crate::output::{Cell, Column, Report, Table, Tone, Warning, bytes, duration_ms, plural};
 use crate::session::Session;
 
 #[derive(Debug, Default, clap::Args)]
@@ -50,7 +50,7 @@ const EXTRA_COLUMNS: [Column; 8] = [
 ];
 
 /// Timeout for directly probing a node that another node cannot reach.
-const LOOK_DIRECTLY: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const COLUMNS: [Column; 13] = [
     Column::number("node"),
@@ -68,31 +68,31 @@ const COLUMNS: [Column; 13] = [
     Column::number("incarnation").wide(),
 ];
 
-pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let view = |client: Client| async move {
         let mut cluster = client.cluster();
         client.bounded(cluster.view(ClusterViewRequest {})).await
     };
-    let (client, view) = session.ask(view).await?;
+    let (client, view) = session.query(view).await?;
     session.check_cluster(&view.cluster_id)?;
-    let mut answer = told(&view);
+    let mut report = render(&view);
     if args.extra {
-        let extra = ask_more(&client, &view).await?;
-        answer.tables.push(extra_table(&extra));
+        let extra = fetch_extra(&client, &view).await?;
+        report.tables.push(extra_table(&extra));
         let status = ClusterStatus {
             view: &view,
             extra: Some(extra),
         };
-        answer.data = serde_json::to_value(status).expect("a status serializes to JSON");
+        report.data = serde_json::to_value(status).expect("a status serializes to JSON");
     }
-    answer.warnings = look_directly(session, &client, &view).await;
-    Ok(answer)
+    report.warnings = probe_unreachable_nodes(session, &client, &view).await;
+    Ok(report)
 }
 
 /// Fetches host and clock information; unreachable nodes are omitted.
-async fn ask_more(client: &Client, view: &ClusterView) -> Result<Extra, Failure> {
+async fn fetch_extra(client: &Client, view: &ClusterView) -> Result<Extra, Failure> {
     let clocks = client.bounded(client.node().clock(ClockRequest {})).await?;
-    let there = view.nodes.iter().filter(|row| row.reachable);
+    let reachable = view.nodes.iter().filter(|row| row.reachable);
     let system = |row: &NodeRow| {
         let node_id = Some(row.node_id);
         let client = client.clone();
@@ -102,7 +102,7 @@ async fn ask_more(client: &Client, view: &ClusterView) -> Result<Extra, Failure>
             system.ok()
         }
     };
-    let systems = futures_util::future::join_all(there.map(system)).await;
+    let systems = futures_util::future::join_all(reachable.map(system)).await;
     Ok(Extra {
         systems: systems.into_iter().flatten().collect(),
         clocks,
@@ -114,12 +114,13 @@ fn extra_table(extra: &Extra) -> Table {
     for system in &extra.systems {
         let mut clocks = extra.clocks.nodes.iter();
         let clock = clocks.find(|clock| clock.node_id == system.node_id);
-        let apart = clock.and_then(|clock| Some((clock.ahead_ms?, clock.uncertainty_ms?)));
-        let apart = apart.map(|(ahead, doubt)| format!("{ahead:+}ms (within {doubt}ms)"));
+        let offset = clock.and_then(|clock| Some((clock.ahead_ms?, clock.uncertainty_ms?)));
+        let offset =
+            offset.map(|(ahead, uncertainty)| format!("{ahead:+}ms (within {uncertainty}ms)"));
         let (free, total) = (system.memory_available_bytes, system.memory_total_bytes);
         table.row(vec![
             system.node_id.into(),
-            Cell::maybe(apart),
+            Cell::maybe(offset),
             duration_ms(system.cpu_ms).into(),
             system.threads.into(),
             format!("{} of {}", system.open_files, system.open_files_limit).into(),
@@ -132,13 +133,13 @@ fn extra_table(extra: &Extra) -> Table {
 }
 
 /// Builds the output for the cluster status.
-pub(crate) fn told(view: &ClusterView) -> Answer {
+pub(crate) fn render(view: &ClusterView) -> Report {
     let status = ClusterStatus { view, extra: None };
-    let mut answer = Answer::of("ClusterStatus", &view.cluster_id, &status);
-    answer.headlines = headlines(view);
-    answer.tables.push(nodes(&view.nodes));
-    answer.footers = reasons(view);
-    answer
+    let mut report = Report::of("ClusterStatus", &view.cluster_id, &status);
+    report.headlines = headlines(view);
+    report.tables.push(nodes(&view.nodes));
+    report.footers = reasons(view);
+    report
 }
 
 /// Builds the table of nodes, which other commands also show.
@@ -152,13 +153,13 @@ pub(crate) fn nodes(rows: &[NodeRow]) -> Table {
 
 /// Directly probes the nodes that the queried node cannot reach: if they respond, the network between them is
 /// partitioned.
-pub(crate) async fn look_directly(
+pub(crate) async fn probe_unreachable_nodes(
     session: &Session,
-    asked: &Client,
+    queried: &Client,
     view: &ClusterView,
 ) -> Vec<Warning> {
-    let silent: Vec<&NodeRow> = view.nodes.iter().filter(|row| !row.reachable).collect();
-    let mut warnings: Vec<Warning> = silent
+    let unreachable: Vec<&NodeRow> = view.nodes.iter().filter(|row| !row.reachable).collect();
+    let mut warnings: Vec<Warning> = unreachable
         .iter()
         .map(|row| Warning {
             code: "NODE_UNREACHABLE".to_owned(),
@@ -170,17 +171,17 @@ pub(crate) async fn look_directly(
             ),
         })
         .collect();
-    if silent.is_empty() {
+    if unreachable.is_empty() {
         return warnings;
     }
     let addresses = session.settings.context.admin.iter();
-    let others = addresses.filter(|address| *address != asked.address());
+    let others = addresses.filter(|address| *address != queried.address());
     let given = session.settings.bounds;
     let bounds = Bounds {
-        connect: given.connect.min(LOOK_DIRECTLY),
-        call: given.call.min(LOOK_DIRECTLY),
+        connect: given.connect.min(PROBE_TIMEOUT),
+        call: given.call.min(PROBE_TIMEOUT),
     };
-    let ask = |address: &String| {
+    let probe = |address: &String| {
         let (address, bounds) = (address.clone(), bounds);
         async move {
             let client = Client::connect(&address, bounds).await.ok()?;
@@ -188,9 +189,9 @@ pub(crate) async fn look_directly(
             client.bounded(node.status(NodeStatusRequest {})).await.ok()
         }
     };
-    let answers = futures_util::future::join_all(others.map(ask)).await;
-    for status in answers.into_iter().flatten() {
-        if silent.iter().any(|row| row.node_id == status.node_id) {
+    let responses = futures_util::future::join_all(others.map(probe)).await;
+    for status in responses.into_iter().flatten() {
+        if unreachable.iter().any(|row| row.node_id == status.node_id) {
             warnings.push(Warning {
                 code: "NETWORK_PARTITION".to_owned(),
                 message: format!(
@@ -280,9 +281,9 @@ fn reasons(view: &ClusterView) -> Vec<(Tone, String)> {
 
 fn node(row: &NodeRow) -> Vec<Cell> {
     let Some(status) = &row.status else {
-        let silent = row.unreachable_ms.map(duration_ms);
-        let mut state = match silent {
-            Some(silent) => format!("UNREACHABLE for {silent}"),
+        let unreachable = row.unreachable_ms.map(duration_ms);
+        let mut state = match unreachable {
+            Some(unreachable) => format!("UNREACHABLE for {unreachable}"),
             None => "UNREACHABLE".to_owned(),
         };
         if row.drained {

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Table};
+use crate::output::{Cell, Column, Report, Table};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -26,7 +26,7 @@ pub(crate) struct Version {
     nodes: Option<BTreeMap<u64, Option<String>>>,
 }
 
-pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let own = env!("CARGO_PKG_VERSION").to_owned();
     let mut version = Version {
         chronikctl: own.clone(),
@@ -40,7 +40,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
             let mut cluster = client.cluster();
             client.bounded(cluster.view(ClusterViewRequest {})).await
         };
-        let (_, view) = session.ask(view).await?;
+        let (_, view) = session.query(view).await?;
         session.check_cluster(&view.cluster_id)?;
         let nodes = view.nodes.into_iter();
         let nodes = nodes.map(|node| (node.node_id, node.status.map(|status| status.version)));
@@ -54,7 +54,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         version.nodes = Some(nodes);
         cluster_id = view.cluster_id;
     }
-    let mut answer = Answer::of("Version", &cluster_id, &version);
-    answer.tables.push(table);
-    Ok(answer)
+    let mut report = Report::of("Version", &cluster_id, &version);
+    report.tables.push(table);
+    Ok(report)
 }

@@ -11,7 +11,7 @@ use super::raft::status;
 use super::{health, rebalance};
 use crate::args::duration;
 use crate::exit::{Failure, Verdict};
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
@@ -58,25 +58,25 @@ pub(crate) struct Within {
 }
 
 /// Interval between polls.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) async fn run(session: &Session, wait: &Wait) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, wait: &Wait) -> Result<Report, Failure> {
     match wait {
         Wait::Leader(args) => {
-            let leads = |status: &RaftStatus| {
+            let has_leader = |status: &RaftStatus| {
                 let mut groups = status.groups.iter();
                 groups.all(|group| group.leader.is_some())
             };
-            let look = || look(session, &args.group, leads);
-            until(args.within.within, look).await
+            let poll = || poll(session, &args.group, has_leader);
+            until(args.within.within, poll).await
         }
         Wait::CaughtUp(args) => {
             let group = args.group.as_deref().unwrap_or_default();
-            let keeps_up = |status: &RaftStatus| {
+            let is_caught_up = |status: &RaftStatus| {
                 let mut groups = status.groups.iter();
                 groups.all(|group| group.problems.is_empty())
             };
-            until(args.within.within, || look(session, group, keeps_up)).await
+            until(args.within.within, || poll(session, group, is_caught_up)).await
         }
         Wait::Healthy(args) => {
             let args = health::Args::waiting(args.within);
@@ -87,32 +87,32 @@ pub(crate) async fn run(session: &Session, wait: &Wait) -> Result<Answer, Failur
 }
 
 /// Polls until the condition holds. Retryable errors are retried.
-pub(super) async fn until<F>(within: Duration, look: impl Fn() -> F) -> Result<Answer, Failure>
+pub(super) async fn until<F>(within: Duration, poll: impl Fn() -> F) -> Result<Report, Failure>
 where
-    F: Future<Output = Result<Answer, Failure>>,
+    F: Future<Output = Result<Report, Failure>>,
 {
     let deadline = Instant::now() + within;
     loop {
         let is_last = Instant::now() >= deadline;
-        match look().await {
-            Ok(answer) if answer.verdict == Verdict::Yes || is_last => return Ok(answer),
+        match poll().await {
+            Ok(report) if report.verdict == Verdict::Yes || is_last => return Ok(report),
             Err(failure) if is_last || !failure.error.retryable => return Err(failure),
-            _ => sleep(LOOK_EVERY).await,
+            _ => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// Checks one Raft group, or all that have a problem.
-async fn look(
+async fn poll(
     session: &Session,
     group: &str,
-    is_so: impl Fn(&RaftStatus) -> bool,
-) -> Result<Answer, Failure> {
-    let (_, status) = status::ask(session, group, false).await?;
+    is_satisfied: impl Fn(&RaftStatus) -> bool,
+) -> Result<Report, Failure> {
+    let (_, status) = status::fetch(session, group, false).await?;
     session.check_cluster(&status.cluster_id)?;
-    let mut answer = status::told(&status);
-    if !is_so(&status) {
-        answer.verdict = Verdict::No;
+    let mut report = status::render(&status);
+    if !is_satisfied(&status) {
+        report.verdict = Verdict::No;
     }
-    Ok(answer)
+    Ok(report)
 }

@@ -2,10 +2,10 @@
 //! error.
 
 mod confirm;
+mod human;
 mod progress;
 mod style;
 mod table;
-mod words;
 mod yaml;
 
 use std::io::{self, IsTerminal, Write};
@@ -17,11 +17,11 @@ use serde_json::{Value, json};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 
-pub(crate) use confirm::ask;
+pub(crate) use confirm::prompt;
+pub(crate) use human::{bytes, duration_ms, plural};
 pub(crate) use progress::{PROGRESS_DELAY, Progress, STALLED_AFTER, Steps, stalled};
 pub(crate) use style::{Paint, Tone};
 pub(crate) use table::{Cell, Column, Table};
-pub(crate) use words::{bytes, duration_ms, plural};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -53,7 +53,7 @@ pub(crate) enum Colour {
 
 /// A command's result: machine-readable data, and human-readable lines and tables.
 #[derive(Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct Report {
     pub(crate) kind: &'static str,
     pub(crate) cluster_id: String,
     pub(crate) data: Value,
@@ -72,11 +72,11 @@ pub(crate) struct Answer {
 pub(crate) enum Rows {
     /// The result is not a list: one line.
     #[default]
-    Whole,
+    Single,
     /// The items of the list under this key in the data.
-    Of(&'static str),
+    Field(&'static str),
     /// Rows built from the data specifically for this format.
-    Made(Vec<Value>),
+    Custom(Vec<Value>),
 }
 
 /// The wrapper around the data of every machine-readable result.
@@ -110,16 +110,16 @@ pub(crate) struct Printer {
 
 /// The reader closed the pipe: nothing more should be written.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ReaderGone;
+pub(crate) struct BrokenPipe;
 
-impl Answer {
+impl Report {
     /// An answer whose data is `data`.
-    pub(crate) fn of(kind: &'static str, cluster_id: &str, data: &impl Serialize) -> Answer {
-        Answer {
+    pub(crate) fn of(kind: &'static str, cluster_id: &str, data: &impl Serialize) -> Report {
+        Report {
             kind,
             cluster_id: cluster_id.to_owned(),
             data: serde_json::to_value(data).expect("reports serialize to JSON"),
-            ..Answer::default()
+            ..Report::default()
         }
     }
 
@@ -143,9 +143,9 @@ impl Answer {
     fn lines(&self) -> String {
         let of_each = |rows: &[Value]| rows.iter().map(|row| format!("{row}\n")).collect();
         match &self.rows {
-            Rows::Of(list) => of_each(self.data[list].as_array().map_or(&[], Vec::as_slice)),
-            Rows::Made(rows) => of_each(rows),
-            Rows::Whole => {
+            Rows::Field(list) => of_each(self.data[list].as_array().map_or(&[], Vec::as_slice)),
+            Rows::Custom(rows) => of_each(rows),
+            Rows::Single => {
                 let text = serde_json::to_string(&self.envelope());
                 text.expect("a report serializes to JSON") + "\n"
             }
@@ -155,10 +155,10 @@ impl Answer {
 
 impl Printer {
     /// Writes an answer to standard output and its warnings to standard error.
-    pub(crate) fn answer(&self, answer: &Answer) -> Result<(), Failure> {
-        let text = self.render(answer)?;
-        if !self.has_envelope(answer) {
-            for warning in &answer.warnings {
+    pub(crate) fn report(&self, report: &Report) -> Result<(), Failure> {
+        let text = self.render(report)?;
+        if !self.has_envelope(report) {
+            for warning in &report.warnings {
                 note(
                     &self
                         .paint_errors()
@@ -172,19 +172,19 @@ impl Printer {
     }
 
     /// The text of an answer.
-    pub(crate) fn render(&self, answer: &Answer) -> Result<String, Failure> {
+    pub(crate) fn render(&self, report: &Report) -> Result<String, Failure> {
         Ok(match self.format {
-            Format::Json => answer.json(),
-            Format::Yaml => yaml::document(&json!(answer.envelope())),
-            Format::Jsonl => answer.lines(),
+            Format::Json => report.json(),
+            Format::Yaml => yaml::document(&json!(report.envelope())),
+            Format::Jsonl => report.lines(),
             Format::Tsv => self
-                .main_table(answer)?
+                .main_table(report)?
                 .map_or_else(String::new, |table| table.tsv(self.headers)),
             Format::Table | Format::Wide if !self.columns.is_empty() => {
-                let table = self.main_table(answer)?;
+                let table = self.main_table(report)?;
                 table.map_or_else(String::new, |table| self.aligned(&table))
             }
-            Format::Table | Format::Wide => self.page(answer),
+            Format::Table | Format::Wide => self.page(report),
         })
     }
 
@@ -214,7 +214,7 @@ impl Printer {
         }
     }
 
-    pub(crate) fn is_for_people(&self) -> bool {
+    pub(crate) fn is_human_readable(&self) -> bool {
         matches!(self.format, Format::Table | Format::Wide)
     }
 
@@ -225,10 +225,10 @@ impl Printer {
     }
 
     /// Whether the output itself includes the warnings.
-    fn has_envelope(&self, answer: &Answer) -> bool {
+    fn has_envelope(&self, report: &Report) -> bool {
         match self.format {
             Format::Json | Format::Yaml => true,
-            Format::Jsonl => matches!(answer.rows, Rows::Whole),
+            Format::Jsonl => matches!(report.rows, Rows::Single),
             Format::Table | Format::Wide | Format::Tsv => false,
         }
     }
@@ -240,21 +240,21 @@ impl Printer {
         }
     }
 
-    fn page(&self, answer: &Answer) -> String {
+    fn page(&self, report: &Report) -> String {
         let mut text = String::new();
         let line = |(tone, line): &(Tone, String)| format!("{}\n", self.paint.paint(*tone, line));
-        text.extend(answer.headlines.iter().map(line));
+        text.extend(report.headlines.iter().map(line));
         // Skip empty tables: column headers alone say nothing.
-        for table in answer.tables.iter().filter(|table| !table.is_empty()) {
+        for table in report.tables.iter().filter(|table| !table.is_empty()) {
             if !text.is_empty() {
                 text.push('\n');
             }
             text.push_str(&self.aligned(table));
         }
-        if !answer.footers.is_empty() && !text.is_empty() {
+        if !report.footers.is_empty() && !text.is_empty() {
             text.push('\n');
         }
-        text.extend(answer.footers.iter().map(line));
+        text.extend(report.footers.iter().map(line));
         text
     }
 
@@ -263,8 +263,8 @@ impl Printer {
         table.aligned(is_wide, self.headers, self.paint, self.width)
     }
 
-    fn main_table(&self, answer: &Answer) -> Result<Option<Table>, Failure> {
-        let Some(table) = answer.tables.first() else {
+    fn main_table(&self, report: &Report) -> Result<Option<Table>, Failure> {
+        let Some(table) = report.tables.first() else {
             return Ok(None);
         };
         match self.columns.is_empty() {
@@ -275,32 +275,32 @@ impl Printer {
 }
 
 /// Whether a full-screen view owns the terminal, which a printed line would corrupt.
-static IS_HUSHED: AtomicBool = AtomicBool::new(false);
+static IS_MUTED: AtomicBool = AtomicBool::new(false);
 
 /// One line on standard error.
 pub(crate) fn note(line: &str) {
-    if !IS_HUSHED.load(Ordering::Relaxed) {
+    if !IS_MUTED.load(Ordering::Relaxed) {
         // A closed standard error cannot be reported anywhere.
         _ = writeln!(io::stderr(), "{line}");
     }
 }
 
 /// Suppresses notes while a full-screen view owns the terminal.
-pub(crate) fn hush(is_hushed: bool) {
-    IS_HUSHED.store(is_hushed, Ordering::Relaxed);
+pub(crate) fn mute_notes(is_muted: bool) {
+    IS_MUTED.store(is_muted, Ordering::Relaxed);
 }
 
 /// Text on standard output.
-pub(crate) fn print(text: &str) -> Result<(), ReaderGone> {
+pub(crate) fn print(text: &str) -> Result<(), BrokenPipe> {
     print_bytes(text.as_bytes())
 }
 
 /// Bytes on standard output, as they are.
-pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), ReaderGone> {
+pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), BrokenPipe> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(ReaderGone),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(BrokenPipe),
         Err(error) => {
             // Truncated output must not pass for complete output, whatever the command's outcome.
             note(&format!("cannot write to standard output: {error}"));

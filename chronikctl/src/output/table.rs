@@ -98,18 +98,18 @@ impl Table {
 
     /// Returns the table with only these columns, in this order.
     pub(crate) fn select(&self, names: &[String]) -> Result<Table, Failure> {
-        let place = |name: &String| {
-            let is_it = |column: &Column| column.name.eq_ignore_ascii_case(name);
-            self.columns.iter().position(is_it).ok_or_else(|| {
+        let index = |name: &String| {
+            let is_match = |column: &Column| column.name.eq_ignore_ascii_case(name);
+            self.columns.iter().position(is_match).ok_or_else(|| {
                 let known: Vec<&str> = self.columns.iter().map(|column| column.name).collect();
                 Failure::usage(format!("there is no column {name:?}"))
                     .hint(format!("--columns {}", known.join(",")))
             })
         };
-        let places: Vec<usize> = names.iter().map(place).collect::<Result<_, _>>()?;
-        let pick = |row: &Vec<Cell>| places.iter().map(|place| row[*place].clone()).collect();
+        let indices: Vec<usize> = names.iter().map(index).collect::<Result<_, _>>()?;
+        let pick = |row: &Vec<Cell>| indices.iter().map(|index| row[*index].clone()).collect();
         Ok(Table {
-            columns: places.iter().map(|place| self.columns[*place]).collect(),
+            columns: indices.iter().map(|index| self.columns[*index]).collect(),
             rows: self.rows.iter().map(pick).collect(),
         })
     }
@@ -123,14 +123,14 @@ impl Table {
         width: Option<usize>,
     ) -> String {
         let shown: Vec<usize> = (0..self.columns.len())
-            .filter(|place| is_wide || !self.columns[*place].is_wide)
+            .filter(|index| is_wide || !self.columns[*index].is_wide)
             .collect();
-        let heads = shown.iter().map(|place| Cell {
-            text: self.columns[*place].name.to_uppercase(),
+        let heads = shown.iter().map(|index| Cell {
+            text: self.columns[*index].name.to_uppercase(),
             tone: Tone::Strong,
         });
         let heads: Vec<Cell> = heads.collect();
-        let pick = |row: &Vec<Cell>| shown.iter().map(|place| row[*place].clone()).collect();
+        let pick = |row: &Vec<Cell>| shown.iter().map(|index| row[*index].clone()).collect();
         let rows = self.rows.iter().map(pick);
         let lines: Vec<Vec<Cell>> = headers.then_some(heads).into_iter().chain(rows).collect();
         let widest = |column: usize| {

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-fn answer() -> Answer {
+fn report() -> Report {
     let rows = vec![
         json!({"node": 1, "state": "ready"}),
         json!({"node": 12, "state": "gone"}),
@@ -25,12 +25,12 @@ fn answer() -> Answer {
         Cell::toned(Tone::Bad, "gone"),
         Cell::none(),
     ]);
-    Answer {
-        rows: Rows::Of("nodes"),
+    Report {
+        rows: Rows::Field("nodes"),
         headlines: vec![(Tone::Strong, "cluster c".to_owned())],
         tables: vec![table],
         footers: vec![(Tone::Plain, "2 nodes".to_owned())],
-        ..Answer::of("NodeList", "c", &json!({ "nodes": rows }))
+        ..Report::of("NodeList", "c", &json!({ "nodes": rows }))
     }
 }
 
@@ -43,18 +43,18 @@ fn printer(format: Format) -> Printer {
 }
 
 fn text(printer: &Printer) -> String {
-    printer.render(&answer()).unwrap()
+    printer.render(&report()).unwrap()
 }
 
 #[test]
-fn people_get_aligned_columns_without_trailing_blanks() {
+fn tables_are_aligned_without_trailing_spaces() {
     let expected = "cluster c\n\nNODE  STATE\n   1  ready\n  12  gone\n\n2 nodes\n";
     assert_eq!(text(&printer(Format::Table)), expected);
     assert!(text(&printer(Format::Wide)).contains("NODE  STATE  NOTE\n"));
 }
 
 #[test]
-fn a_narrow_screen_cuts_lines_and_colours_do_not_count() {
+fn lines_are_truncated_by_visible_width() {
     let narrow = Printer {
         width: Some(8),
         paint: Paint { is_on: true },
@@ -68,7 +68,7 @@ fn a_narrow_screen_cuts_lines_and_colours_do_not_count() {
 }
 
 #[test]
-fn scripts_get_rows() {
+fn tsv_and_jsonl_print_one_row_per_line() {
     let expected = "node\tstate\tnote\n1\tready\ta b\n12\tgone\t-\n";
     assert_eq!(text(&printer(Format::Tsv)), expected);
     let lines = text(&printer(Format::Jsonl));
@@ -79,7 +79,7 @@ fn scripts_get_rows() {
 }
 
 #[test]
-fn columns_are_chosen_by_name_and_unknown_ones_refused() {
+fn columns_are_selected_by_name_and_unknown_ones_rejected() {
     let chosen = Printer {
         columns: vec!["STATE".to_owned()],
         headers: false,
@@ -90,7 +90,7 @@ fn columns_are_chosen_by_name_and_unknown_ones_refused() {
         columns: vec!["colour".to_owned()],
         ..printer(Format::Tsv)
     };
-    let failure = unknown.render(&answer()).unwrap_err();
+    let failure = unknown.render(&report()).unwrap_err();
     assert_eq!(
         (failure.code(), failure.error.hint.as_str()),
         (2, "--columns node,state,note")
@@ -98,7 +98,7 @@ fn columns_are_chosen_by_name_and_unknown_ones_refused() {
 }
 
 #[test]
-fn yaml_is_read_as_the_same_tree() {
+fn yaml_represents_the_same_tree_as_json() {
     let value =
         json!({"kind": "X", "v": 1, "list": [{"a": "true"}, []], "text": "a: b", "none": null});
     let expected =
@@ -107,7 +107,7 @@ fn yaml_is_read_as_the_same_tree() {
 }
 
 #[test]
-fn figures_are_short() {
+fn sizes_and_durations_are_compact() {
     assert_eq!(bytes(7), "7 B");
     assert_eq!(bytes(1536), "1.5 KiB");
     assert_eq!(bytes(200 << 20), "200 MiB");

@@ -4,7 +4,7 @@
 use chronik_admin::v1::Operation;
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
-use super::keys::{Wish, wish};
+use super::keys::{KeyCommand, command};
 use super::overlay::Overlay;
 use super::screens::Screen;
 use super::state::{Effect, Scope, State};
@@ -114,7 +114,7 @@ impl Action {
 }
 
 /// Returns the actions available for any node.
-fn of_node(node: u64) -> [Action; 3] {
+fn node_actions(node: u64) -> [Action; 3] {
     [
         Action::Drain { node },
         Action::Undrain { node },
@@ -124,8 +124,8 @@ fn of_node(node: u64) -> [Action; 3] {
 
 impl State {
     /// Returns the reason why changes are disabled, if they are.
-    pub(super) fn refusal(&self) -> Option<&'static str> {
-        match (self.about.is_replay, self.about.is_read_only) {
+    pub(super) fn read_only_reason(&self) -> Option<&'static str> {
+        match (self.options.is_replay, self.options.is_read_only) {
             (true, _) => Some("actions are disabled during a replay"),
             (_, true) => Some("actions are disabled: this dashboard is read-only"),
             _ => None,
@@ -133,58 +133,59 @@ impl State {
     }
 
     /// Returns the actions for the current page and its selected row.
-    pub(super) fn offered(&self) -> Vec<Action> {
-        let mut offered = Vec::new();
-        if self.refusal().is_some() {
-            return offered;
+    pub(super) fn available_actions(&self) -> Vec<Action> {
+        let mut available_actions = Vec::new();
+        if self.read_only_reason().is_some() {
+            return available_actions;
         }
-        if let Some(group) = self.subject() {
+        if let Some(group) = self.selected_raft_group() {
             let group_name = &group.name;
-            offered.push(Action::StepDown {
+            available_actions.push(Action::StepDown {
                 group: group_name.clone(),
             });
             let leader = raft::leader(group).into_iter();
             let others = leader.flat_map(|view| &view.voters);
             let others = others.filter(|node| Some(**node) != group.leader);
-            offered.extend(others.map(|node| Action::Transfer {
+            available_actions.extend(others.map(|node| Action::Transfer {
                 group: group_name.clone(),
                 to: *node,
             }));
-            offered.push(Action::SnapshotGroup {
+            available_actions.push(Action::SnapshotGroup {
                 group: group_name.clone(),
             });
         }
-        if let Some(node) = self.node_in_question() {
-            offered.extend(of_node(node));
+        if let Some(node) = self.selected_node() {
+            available_actions.extend(node_actions(node));
         }
-        if let Some(operation) = self.operation_in_question() {
-            offered.push(pause_or_resume(operation));
+        if let Some(operation) = self.selected_operation() {
+            available_actions.push(pause_or_resume(operation));
             let operation = operation.operation_id;
-            offered.extend([Action::Cancel { operation }, Action::RollBack { operation }]);
+            available_actions
+                .extend([Action::Cancel { operation }, Action::RollBack { operation }]);
         }
-        offered.push(Action::Rebalance);
-        offered
+        available_actions.push(Action::Rebalance);
+        available_actions
     }
 
     /// Returns the actions for the selected Raft group and for every node.
     pub(super) fn all_actions(&self) -> Vec<Action> {
-        let mut actions = self.offered();
+        let mut actions = self.available_actions();
         actions.retain(|action| !action.is_of_node());
-        if self.refusal().is_none() {
+        if self.read_only_reason().is_none() {
             let nodes = self.data().cluster.nodes.iter().map(|row| row.node_id);
-            actions.extend(nodes.flat_map(of_node));
+            actions.extend(nodes.flat_map(node_actions));
         }
         actions
     }
 
     /// The node that the page or its selected row is about.
-    pub(super) fn node_in_question(&self) -> Option<u64> {
+    pub(super) fn selected_node(&self) -> Option<u64> {
         let page = self.page();
         if let (Screen::Node, Some(Scope::Node(node))) = (page.screen, &page.scope) {
             return Some(*node);
         }
         let id = match page.screen {
-            Screen::Overview | Screen::Group | Screen::Metrics => self.selected_id()?,
+            Screen::Overview | Screen::RaftGroup | Screen::Metrics => self.selected_id()?,
             _ => return None,
         };
         let number = id.rsplit_once("node ")?.1;
@@ -192,33 +193,33 @@ impl State {
     }
 
     /// The operation that the selected row is part of.
-    fn operation_in_question(&self) -> Option<&Operation> {
+    fn selected_operation(&self) -> Option<&Operation> {
         let group = self.selected_id()?;
         let mut operations = self.data().operations.operations.iter();
         let has_it = |known: &&Operation| known.reassignments.iter().any(|one| one.group == group);
-        operations.find(|known| self.page().screen == Screen::Moves && has_it(known))
+        operations.find(|known| self.page().screen == Screen::Reassign && has_it(known))
     }
 
     /// Handles a key of the Reassign screen, or reports why it does not apply.
-    pub(super) fn steer_moves(&mut self, wish: Wish) -> Vec<Effect> {
-        let action = match (self.refusal(), self.page().screen, wish) {
+    pub(super) fn on_reassignment_key(&mut self, command: KeyCommand) -> Vec<Effect> {
+        let action = match (self.read_only_reason(), self.page().screen, command) {
             (Some(why), ..) => Err(why),
-            (None, Screen::Moves, Wish::Throttle) => {
+            (None, Screen::Reassign, KeyCommand::Throttle) => {
                 self.overlay = Some(Overlay::Rate {
                     typed: String::new(),
                 });
                 return Vec::new();
             }
-            (None, Screen::Moves, Wish::Cancel) => {
-                let chosen = self.operation_in_question();
+            (None, Screen::Reassign, KeyCommand::Cancel) => {
+                let chosen = self.selected_operation();
                 chosen
                     .map(|known| Action::Cancel {
                         operation: known.operation_id,
                     })
                     .ok_or("no operation in progress to cancel")
             }
-            (None, Screen::Moves, _) => {
-                let chosen = self.operation_in_question();
+            (None, Screen::Reassign, _) => {
+                let chosen = self.selected_operation();
                 chosen
                     .map(pause_or_resume)
                     .ok_or("no operation in progress to pause")
@@ -226,9 +227,9 @@ impl State {
             _ => Err("this key works only on the Reassign screen"),
         };
         match action {
-            Ok(action) => self.ask_for(action),
+            Ok(action) => self.request_plan(action),
             Err(why) => {
-                self.told = Some((Tone::Plain, why.to_owned()));
+                self.status_line = Some((Tone::Plain, why.to_owned()));
                 Vec::new()
             }
         }
@@ -238,8 +239,8 @@ impl State {
         match key.code {
             KeyCode::Esc => return Vec::new(),
             KeyCode::Enter => match rate(&typed) {
-                Ok(rate) => return self.ask_for(Action::Throttle { rate }),
-                Err(why) => self.told = Some((Tone::Bad, why)),
+                Ok(rate) => return self.request_plan(Action::Throttle { rate }),
+                Err(why) => self.status_line = Some((Tone::Bad, why)),
             },
             KeyCode::Backspace => _ = typed.pop(),
             KeyCode::Char(letter) => typed.push(letter),
@@ -250,31 +251,31 @@ impl State {
     }
 
     pub(super) fn actions(&self) -> Overlay {
-        match self.refusal() {
+        match self.read_only_reason() {
             Some(why) => Overlay::Text {
                 title: "Actions".to_owned(),
                 lines: vec![(Tone::Plain, why.to_owned())],
                 from: 0,
             },
             None => Overlay::Actions {
-                actions: self.offered(),
+                actions: self.available_actions(),
                 at: 0,
             },
         }
     }
 
-    pub(super) fn choose(
+    pub(super) fn on_actions_key(
         &mut self,
         mut actions: Vec<Action>,
         at: usize,
         key: KeyEvent,
     ) -> Vec<Effect> {
         let last = actions.len() - 1;
-        let at = match wish(key) {
-            Some(Wish::Down) => (at + 1).min(last),
-            Some(Wish::Up) => at.saturating_sub(1),
-            Some(Wish::In) => return self.ask_for(actions.swap_remove(at)),
-            Some(Wish::Out | Wish::Quit) => return Vec::new(),
+        let at = match key_command(key) {
+            Some(KeyCommand::Down) => (at + 1).min(last),
+            Some(KeyCommand::Up) => at.saturating_sub(1),
+            Some(KeyCommand::Open) => return self.request_plan(actions.swap_remove(at)),
+            Some(KeyCommand::Back | KeyCommand::Quit) => return Vec::new(),
             _ => at,
         };
         self.overlay = Some(Overlay::Actions { actions, at });
@@ -282,12 +283,12 @@ impl State {
     }
 
     /// Requests an action's plan, to be shown before confirmation.
-    pub(super) fn ask_for(&mut self, action: Action) -> Vec<Effect> {
+    pub(super) fn request_plan(&mut self, action: Action) -> Vec<Effect> {
         self.overlay = Some(Overlay::Waiting(action.clone()));
         vec![Effect::Plan(action)]
     }
 
-    pub(super) fn decide(
+    pub(super) fn on_confirm_key(
         &mut self,
         action: Action,
         lines: Vec<(Tone, String)>,
@@ -297,7 +298,7 @@ impl State {
     ) -> Vec<Effect> {
         let is_yes = match (&name, key.code) {
             (_, KeyCode::Esc) => {
-                self.told = Some((Tone::Plain, "nothing was changed".to_owned()));
+                self.status_line = Some((Tone::Plain, "nothing was changed".to_owned()));
                 return Vec::new();
             }
             (None, KeyCode::Char('y')) => true,
@@ -313,7 +314,7 @@ impl State {
             _ => false,
         };
         if is_yes {
-            self.told = Some((Tone::Plain, format!("{} ...", action.title())));
+            self.status_line = Some((Tone::Plain, format!("{} ...", action.title())));
             self.is_acting = true;
             return vec![Effect::Act(action, lines)];
         }

@@ -15,7 +15,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::{sleep, timeout};
 
 use super::action::Action;
-use super::data::{Data, GroupRow, News, PositionRow};
+use super::data::{Data, GroupRow, OffsetRow, Update};
 use super::state::Event;
 use crate::args::Consent;
 use crate::clock;
@@ -29,41 +29,45 @@ use crate::session::Session;
 
 /// Settings that the view shares with its tasks.
 #[derive(Debug)]
-pub(super) struct Wants {
+pub(super) struct PollSettings {
     pub(super) interval: Cell<Duration>,
     /// Consumer groups take many requests, so they are polled only while displayed.
     pub(super) groups: Cell<bool>,
 }
 
 /// Maximum backoff after a failure.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
-const GROUPS_EVERY: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const MIN_BACKOFF: Duration = Duration::from_millis(500);
+const GROUPS_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of consumer groups described; more would take too long.
-const MOST_GROUPS: usize = 100;
+const MAX_GROUPS: usize = 100;
 /// How far back events from before the view started are loaded.
 pub(super) const EVENTS_WITHIN: Duration = Duration::from_secs(3600);
 /// Window within which events are batched into one update.
-const GATHER: Duration = Duration::from_millis(50);
-const MOST_AT_ONCE: usize = 500;
+const EVENT_BATCH_WINDOW: Duration = Duration::from_millis(50);
+const MAX_EVENT_BATCH: usize = 500;
 
 /// Polls until the view is closed, with at most one poll in flight.
-pub(super) async fn poll_all(session: Rc<Session>, wants: Rc<Wants>, out: Sender<Event>) {
-    let mut link = None;
-    let mut pause = SHORTEST_PAUSE;
+pub(super) async fn poll_all(
+    session: Rc<Session>,
+    poll_settings: Rc<PollSettings>,
+    out: Sender<Event>,
+) {
+    let mut connection = None;
+    let mut pause = MIN_BACKOFF;
     loop {
-        let news = poll(&session, &mut link).await;
-        let rest = match &news {
-            News::Failed(_) => {
-                pause = (pause * 2).min(LONGEST_PAUSE);
+        let update = poll(&session, &mut connection).await;
+        let rest = match &update {
+            Update::Failed(_) => {
+                pause = (pause * 2).min(MAX_BACKOFF);
                 pause / 2
             }
             _ => {
-                pause = SHORTEST_PAUSE;
-                wants.interval.get()
+                pause = MIN_BACKOFF;
+                poll_settings.interval.get()
             }
         };
-        if out.send(Event::News(news)).await.is_err() {
+        if out.send(Event::Update(update)).await.is_err() {
             return;
         }
         sleep(rest).await;
@@ -71,33 +75,33 @@ pub(super) async fn poll_all(session: Rc<Session>, wants: Rc<Wants>, out: Sender
 }
 
 /// Polls everything once, reusing the previous connection if it worked.
-pub(super) async fn poll(session: &Session, link: &mut Option<Client>) -> News {
-    if let Some(client) = link.take()
-        && let Ok(data) = ask(&client).await
+pub(super) async fn poll(session: &Session, connection: &mut Option<Client>) -> Update {
+    if let Some(client) = connection.take()
+        && let Ok(data) = fetch_data(&client).await
     {
-        *link = Some(client);
-        return News::Polled(Box::new(data));
+        *connection = Some(client);
+        return Update::Polled(Box::new(data));
     }
     // The node may have closed the connection because of its age; that is not worth reporting.
     match connect(session).await {
         Ok((client, data)) => {
-            *link = Some(client);
-            News::Polled(Box::new(data))
+            *connection = Some(client);
+            Update::Polled(Box::new(data))
         }
-        Err(failure) => News::Failed(failure.error.message),
+        Err(failure) => Update::Failed(failure.error.message),
     }
 }
 
 /// Connects and runs the first poll.
 pub(super) async fn connect(session: &Session) -> Result<(Client, Data), Failure> {
     let (client, data) = session
-        .ask(|client| async move { ask(&client).await })
+        .query(|client| async move { fetch_data(&client).await })
         .await?;
     session.check_cluster(&data.cluster.cluster_id)?;
     Ok((client, data))
 }
 
-async fn ask(client: &Client) -> Result<Data, AdminError> {
+async fn fetch_data(client: &Client) -> Result<Data, AdminError> {
     let (mut cluster, mut raft) = (client.cluster(), client.raft());
     let (mut topics, mut placement) = (client.topics(), client.placement());
     let view = client.bounded(cluster.view(ClusterViewRequest {}));
@@ -119,15 +123,22 @@ async fn ask(client: &Client) -> Result<Data, AdminError> {
 }
 
 /// Polls consumer groups over the Kafka protocol while they are displayed.
-pub(super) async fn poll_groups(session: Rc<Session>, wants: Rc<Wants>, out: Sender<Event>) {
+pub(super) async fn poll_groups(
+    session: Rc<Session>,
+    poll_settings: Rc<PollSettings>,
+    out: Sender<Event>,
+) {
     loop {
-        if wants.groups.get()
+        if poll_settings.groups.get()
             && let Ok(groups) = groups(&session).await
-            && out.send(Event::News(News::Groups(groups))).await.is_err()
+            && out
+                .send(Event::Update(Update::Groups(groups)))
+                .await
+                .is_err()
         {
             return;
         }
-        sleep(GROUPS_EVERY).await;
+        sleep(GROUPS_INTERVAL).await;
     }
 }
 
@@ -135,12 +146,12 @@ pub(super) async fn groups(session: &Session) -> Result<Vec<GroupRow>, Failure> 
     let mut kafka = session.kafka().await?;
     let (known, _) = list::read(&mut kafka).await;
     let mut rows = Vec::new();
-    for summary in known.iter().take(MOST_GROUPS) {
+    for summary in known.iter().take(MAX_GROUPS) {
         // A group that was deleted in the meantime is correctly omitted.
         let Ok(group) = describe::read(&mut kafka, &summary.group).await else {
             continue;
         };
-        let positions = group.partitions.iter().map(|position| PositionRow {
+        let positions = group.partitions.iter().map(|position| OffsetRow {
             partition: format!("{}/{}", position.topic, position.partition),
             committed: position.committed,
             end: position.end,
@@ -171,8 +182,8 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
         if let Ok(mut stream) = events::open(&session, request).await {
             while let Some(Ok(first)) = stream.next().await {
                 let mut gathered = vec![first];
-                while gathered.len() < MOST_AT_ONCE
-                    && let Ok(Some(Ok(next))) = timeout(GATHER, stream.next()).await
+                while gathered.len() < MAX_EVENT_BATCH
+                    && let Ok(Some(Ok(next))) = timeout(EVENT_BATCH_WINDOW, stream.next()).await
                 {
                     gathered.push(next);
                 }
@@ -182,7 +193,7 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
                     after_ms: last.unwrap_or(request.after_ms),
                 };
                 if out
-                    .send(Event::News(News::Happened(gathered)))
+                    .send(Event::Update(Update::Events(gathered)))
                     .await
                     .is_err()
                 {
@@ -190,14 +201,14 @@ pub(super) async fn follow_events(session: Rc<Session>, out: Sender<Event>) {
                 }
             }
         }
-        sleep(SHORTEST_PAUSE).await;
+        sleep(MIN_BACKOFF).await;
     }
 }
 
 /// Plans an action by running the equivalent command as a dry run.
 pub(super) async fn plan(session: Rc<Session>, action: Action, out: Sender<Event>) {
     let lines = planned(&session, &action).await;
-    let plan = lines.map_err(|failure| told(&failure));
+    let plan = lines.map_err(|failure| describe_failure(&failure));
     // The view may have been closed meanwhile.
     _ = out.send(Event::Planned(action, plan)).await;
 }
@@ -207,8 +218,8 @@ async fn planned(session: &Session, action: &Action) -> Result<Vec<(Tone, String
         dry_run: true,
         ..Consent::default()
     };
-    let answer = carry_out(session, action, consent).await?;
-    Ok([answer.headlines, answer.footers].concat())
+    let report = execute(session, action, consent).await?;
+    Ok([report.headlines, report.footers].concat())
 }
 
 /// Checks that the plan is still the confirmed one; the cluster may have changed while the user was reading it.
@@ -248,39 +259,43 @@ pub(super) async fn act(
     };
     let session = Session {
         settings: session.settings.clone(),
-        instead: Some(action.command()),
+        command_line: Some(action.command()),
     };
     let outcome = match check(&session, &action, &confirmed).await {
-        Ok(()) => carry_out(&session, &action, consent).await,
+        Ok(()) => execute(&session, &action, consent).await,
         Err(failure) => Err(failure),
     };
     let done = match outcome {
-        Ok(answer) => {
-            let lines: Vec<&str> = answer
+        Ok(report) => {
+            let lines: Vec<&str> = report
                 .headlines
                 .iter()
                 .map(|(_, line)| line.as_str())
                 .collect();
-            match answer.verdict.code() {
+            match report.verdict.code() {
                 0 => Ok(lines.join("; ")),
                 _ => Err(lines.join("; ")),
             }
         }
-        Err(failure) => Err(told(&failure)),
+        Err(failure) => Err(describe_failure(&failure)),
     };
     _ = out.send(Event::Done(done)).await;
 }
 
-async fn carry_out(
+async fn execute(
     session: &Session,
     action: &Action,
     consent: Consent,
-) -> Result<crate::output::Answer, Failure> {
+) -> Result<crate::output::Report, Failure> {
     match action {
-        Action::StepDown { group } => raft::hand_over(session, group, None, consent).await,
-        Action::Transfer { group, to } => raft::hand_over(session, group, Some(*to), consent).await,
+        Action::StepDown { group } => {
+            raft::transfer_leadership(session, group, None, consent).await
+        }
+        Action::Transfer { group, to } => {
+            raft::transfer_leadership(session, group, Some(*to), consent).await
+        }
         Action::Drain { node } => node::drain_now(session, *node, consent).await,
-        Action::Undrain { node } => node::fill_now(session, *node, consent).await,
+        Action::Undrain { node } => node::undrain_now(session, *node, consent).await,
         Action::SnapshotGroup { group } => {
             let max_wait = WaitOptions::none(consent);
             snapshot::create(session, None, Some(group), &max_wait).await
@@ -300,7 +315,7 @@ async fn carry_out(
     }
 }
 
-fn told(failure: &Failure) -> String {
+fn describe_failure(failure: &Failure) -> String {
     match failure.error.hint.as_str() {
         "" => failure.error.message.clone(),
         hint => format!("{}  (next: {hint})", failure.error.message),

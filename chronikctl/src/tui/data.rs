@@ -27,12 +27,12 @@ pub(crate) struct GroupRow {
     pub(crate) lag: i64,
     pub(crate) committed: i64,
     /// Partitions with a committed offset, and the lag of each.
-    pub(crate) partitions: Vec<PositionRow>,
+    pub(crate) partitions: Vec<OffsetRow>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct PositionRow {
+pub(crate) struct OffsetRow {
     pub(crate) partition: String,
     pub(crate) committed: i64,
     pub(crate) end: Option<i64>,
@@ -43,13 +43,13 @@ pub(crate) struct PositionRow {
 /// External input other than key presses.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum News {
+pub(crate) enum Update {
     Polled(Box<Data>),
     /// No node responded to a poll; the previous data is kept.
     Failed(String),
     Groups(Vec<GroupRow>),
     #[serde(rename = "happened")]
-    Happened(Vec<ClusterEvent>),
+    Events(Vec<ClusterEvent>),
 }
 
 impl Data {

@@ -46,11 +46,11 @@ pub(crate) struct Filter {
 #[derive(Clone, Debug)]
 struct Term {
     is_inverse: bool,
-    what: What,
+    condition: Condition,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum Condition {
     Text(String),
     Above(String, f64),
     Below(String, f64),
@@ -77,13 +77,13 @@ impl Grid {
         only_problems: bool,
         order: Option<(usize, bool)>,
     ) -> Vec<usize> {
-        let is_shown = |place: &usize| {
-            let row = &self.rows[*place];
-            (!only_problems || row.is_problem) && filter.lets(&self.columns, row)
+        let is_shown = |index: &usize| {
+            let row = &self.rows[*index];
+            (!only_problems || row.is_problem) && filter.matches(&self.columns, row)
         };
-        let mut places: Vec<usize> = (0..self.rows.len()).filter(is_shown).collect();
+        let mut indices: Vec<usize> = (0..self.rows.len()).filter(is_shown).collect();
         if let Some((column, is_inverted)) = order.filter(|(at, _)| *at < self.columns.len()) {
-            places.sort_by(|one, other| {
+            indices.sort_by(|one, other| {
                 let (one, other) = (
                     &self.rows[*one].cells[column],
                     &self.rows[*other].cells[column],
@@ -99,7 +99,7 @@ impl Grid {
                 }
             });
         }
-        places
+        indices
     }
 }
 
@@ -158,7 +158,7 @@ impl Filter {
         }
     }
 
-    fn lets(&self, columns: &[Column], row: &Row) -> bool {
+    fn matches(&self, columns: &[Column], row: &Row) -> bool {
         let holds = |term: &Term| term.holds(columns, row) != term.is_inverse;
         self.terms.iter().all(holds)
     }
@@ -170,39 +170,42 @@ impl Term {
             Some(rest) => (true, rest),
             None => (false, text),
         };
-        let figure = |text: &str| text.parse::<f64>().ok();
+        let numeric = |text: &str| text.parse::<f64>().ok();
         let named = |name: &str| name.to_lowercase();
-        let what = match text.find(['>', '<', '=']).filter(|at| *at > 0) {
+        let condition = match text.find(['>', '<', '=']).filter(|at| *at > 0) {
             Some(at) => {
                 let (name, value) = (&text[..at], &text[at + 1..]);
-                match (text.as_bytes()[at], figure(value)) {
-                    (b'>', Some(figure)) => What::Above(named(name), figure),
-                    (b'<', Some(figure)) => What::Below(named(name), figure),
-                    (b'=', _) => What::Equal(named(name), value.to_lowercase()),
+                match (text.as_bytes()[at], numeric(value)) {
+                    (b'>', Some(numeric)) => Condition::Above(named(name), numeric),
+                    (b'<', Some(numeric)) => Condition::Below(named(name), numeric),
+                    (b'=', _) => Condition::Equal(named(name), value.to_lowercase()),
                     // The term is still being typed, so it matches everything.
-                    _ => What::Text(String::new()),
+                    _ => Condition::Text(String::new()),
                 }
             }
-            None => What::Text(text.to_lowercase()),
+            None => Condition::Text(text.to_lowercase()),
         };
-        Term { is_inverse, what }
+        Term {
+            is_inverse,
+            condition,
+        }
     }
 
     fn holds(&self, columns: &[Column], row: &Row) -> bool {
         let cell = |name: &str| {
-            let is_it = |column: &Column| column.name.to_lowercase().replace(' ', "-") == name;
-            let place = columns.iter().position(is_it)?;
-            row.cells.get(place)
+            let is_match = |column: &Column| column.name.to_lowercase().replace(' ', "-") == name;
+            let index = columns.iter().position(is_match)?;
+            row.cells.get(index)
         };
-        let figure = |name: &str| cell(name).and_then(|cell| cell.number);
-        match &self.what {
-            What::Text(text) => {
+        let numeric = |name: &str| cell(name).and_then(|cell| cell.number);
+        match &self.condition {
+            Condition::Text(text) => {
                 let has = |cell: &Cell| contains(&cell.text, text);
                 row.cells.iter().any(has)
             }
-            What::Above(name, least) => figure(name).is_some_and(|figure| figure > *least),
-            What::Below(name, most) => figure(name).is_some_and(|figure| figure < *most),
-            What::Equal(name, text) => {
+            Condition::Above(name, least) => numeric(name).is_some_and(|numeric| numeric > *least),
+            Condition::Below(name, most) => numeric(name).is_some_and(|numeric| numeric < *most),
+            Condition::Equal(name, text) => {
                 cell(name).is_some_and(|cell| cell.text.to_lowercase() == *text)
             }
         }
@@ -215,8 +218,8 @@ fn contains(text: &str, word: &str) -> bool {
     if !text.is_ascii() || !word.is_ascii() {
         return text.to_lowercase().contains(word);
     }
-    let mut places = text.as_bytes().windows(word.len().max(1));
-    word.is_empty() || places.any(|place| place.eq_ignore_ascii_case(word.as_bytes()))
+    let mut indices = text.as_bytes().windows(word.len().max(1));
+    word.is_empty() || indices.any(|index| index.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 #[cfg(test)]
@@ -239,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_are_words_their_inverse_and_comparisons() {
+    fn filters_support_text_negation_and_comparisons() {
         assert_eq!(shown(""), [0, 1, 2]);
         assert_eq!(shown("ORDERS"), [0, 1]);
         assert_eq!(shown("!orders"), [2]);
@@ -251,13 +254,13 @@ mod tests {
     }
 
     #[test]
-    fn letters_of_all_alphabets_are_found_in_both_sizes() {
+    fn search_is_case_insensitive_beyond_ascii() {
         assert!(contains("Orders/7", "rs/7") && contains("ORDERS", "order") && contains("", ""));
         assert!(contains("Überweisung", "über") && !contains("orders", "orderss"));
     }
 
     #[test]
-    fn figures_are_ordered_as_figures() {
+    fn numbers_sort_numerically() {
         let all = Filter::default();
         assert_eq!(grid().arranged(&all, false, Some((1, false))), [0, 2, 1]);
         assert_eq!(grid().arranged(&all, false, Some((1, true))), [1, 2, 0]);

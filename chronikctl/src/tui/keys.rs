@@ -2,11 +2,11 @@
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
-use super::replay::Steer;
+use super::replay::ReplayControl;
 
 /// The command bound to a key.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Wish {
+pub(crate) enum KeyCommand {
     Screen(usize),
     Down,
     Up,
@@ -14,8 +14,8 @@ pub(crate) enum Wish {
     PageUp,
     First,
     Last,
-    In,
-    Out,
+    Open,
+    Back,
     Filter,
     Sort,
     Invert,
@@ -35,7 +35,7 @@ pub(crate) enum Wish {
     Throttle,
     Cancel,
     /// Seeks within a recording.
-    Steer(Steer),
+    ReplayControl(ReplayControl),
     Help,
     Suspend,
     Quit,
@@ -74,46 +74,46 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
 const MINUTE_MS: i64 = 60_000;
 
 /// Maps a key to its command when no text is being entered.
-pub(crate) fn wish(key: KeyEvent) -> Option<Wish> {
+pub(crate) fn key_command(key: KeyEvent) -> Option<KeyCommand> {
     let is_control = key.modifiers.contains(KeyModifiers::CONTROL);
     Some(match key.code {
-        KeyCode::Char('c') if is_control => Wish::Quit,
-        KeyCode::Char('z') if is_control => Wish::Suspend,
+        KeyCode::Char('c') if is_control => KeyCommand::Quit,
+        KeyCode::Char('z') if is_control => KeyCommand::Suspend,
         _ if is_control => return None,
-        KeyCode::Char(digit @ '1'..='8') => Wish::Screen(digit as usize - '1' as usize),
-        KeyCode::Char('j') | KeyCode::Down => Wish::Down,
-        KeyCode::Char('k') | KeyCode::Up => Wish::Up,
-        KeyCode::PageDown | KeyCode::Char(' ') => Wish::PageDown,
-        KeyCode::PageUp => Wish::PageUp,
-        KeyCode::Char('g') | KeyCode::Home => Wish::First,
-        KeyCode::Char('G') | KeyCode::End => Wish::Last,
-        KeyCode::Enter | KeyCode::Right => Wish::In,
-        KeyCode::Esc | KeyCode::Left | KeyCode::Backspace => Wish::Out,
-        KeyCode::Char('/') => Wish::Filter,
-        KeyCode::Char('S') => Wish::Sort,
-        KeyCode::Char('I') => Wish::Invert,
-        KeyCode::Char('z') => Wish::OnlyProblems,
-        KeyCode::Char('f') => Wish::Freeze,
-        KeyCode::Char('n') => Wish::NextProblem,
-        KeyCode::Char('N') => Wish::PreviousProblem,
-        KeyCode::Char(':') => Wish::Prompt,
-        KeyCode::Char('p') => Wish::Pause,
-        KeyCode::Char('T') => Wish::Throttle,
-        KeyCode::Char('C') => Wish::Cancel,
-        KeyCode::Char(',') => Wish::Steer(Steer::Back),
-        KeyCode::Char('.') => Wish::Steer(Steer::Step),
-        KeyCode::Char('<') => Wish::Steer(Steer::By(-MINUTE_MS)),
-        KeyCode::Char('>') => Wish::Steer(Steer::By(MINUTE_MS)),
-        KeyCode::Char('{') => Wish::Steer(Steer::By(-10 * MINUTE_MS)),
-        KeyCode::Char('}') => Wish::Steer(Steer::By(10 * MINUTE_MS)),
-        KeyCode::Char('E') => Wish::Steer(Steer::End),
-        KeyCode::Char('X') => Wish::Explain,
-        KeyCode::Char('y') => Wish::Json,
-        KeyCode::Char('A') => Wish::Actions,
-        KeyCode::Char('+') => Wish::Faster,
-        KeyCode::Char('-') => Wish::Slower,
-        KeyCode::Char('?') => Wish::Help,
-        KeyCode::Char('q') => Wish::Quit,
+        KeyCode::Char(digit @ '1'..='8') => KeyCommand::Screen(digit as usize - '1' as usize),
+        KeyCode::Char('j') | KeyCode::Down => KeyCommand::Down,
+        KeyCode::Char('k') | KeyCode::Up => KeyCommand::Up,
+        KeyCode::PageDown | KeyCode::Char(' ') => KeyCommand::PageDown,
+        KeyCode::PageUp => KeyCommand::PageUp,
+        KeyCode::Char('g') | KeyCode::Home => KeyCommand::First,
+        KeyCode::Char('G') | KeyCode::End => KeyCommand::Last,
+        KeyCode::Enter | KeyCode::Right => KeyCommand::Open,
+        KeyCode::Esc | KeyCode::Left | KeyCode::Backspace => KeyCommand::Back,
+        KeyCode::Char('/') => KeyCommand::Filter,
+        KeyCode::Char('S') => KeyCommand::Sort,
+        KeyCode::Char('I') => KeyCommand::Invert,
+        KeyCode::Char('z') => KeyCommand::OnlyProblems,
+        KeyCode::Char('f') => KeyCommand::Freeze,
+        KeyCode::Char('n') => KeyCommand::NextProblem,
+        KeyCode::Char('N') => KeyCommand::PreviousProblem,
+        KeyCode::Char(':') => KeyCommand::Prompt,
+        KeyCode::Char('p') => KeyCommand::Pause,
+        KeyCode::Char('T') => KeyCommand::Throttle,
+        KeyCode::Char('C') => KeyCommand::Cancel,
+        KeyCode::Char(',') => KeyCommand::ReplayControl(ReplayControl::Back),
+        KeyCode::Char('.') => KeyCommand::ReplayControl(ReplayControl::Step),
+        KeyCode::Char('<') => KeyCommand::ReplayControl(ReplayControl::By(-MINUTE_MS)),
+        KeyCode::Char('>') => KeyCommand::ReplayControl(ReplayControl::By(MINUTE_MS)),
+        KeyCode::Char('{') => KeyCommand::ReplayControl(ReplayControl::By(-10 * MINUTE_MS)),
+        KeyCode::Char('}') => KeyCommand::ReplayControl(ReplayControl::By(10 * MINUTE_MS)),
+        KeyCode::Char('E') => KeyCommand::ReplayControl(ReplayControl::End),
+        KeyCode::Char('X') => KeyCommand::Explain,
+        KeyCode::Char('y') => KeyCommand::Json,
+        KeyCode::Char('A') => KeyCommand::Actions,
+        KeyCode::Char('+') => KeyCommand::Faster,
+        KeyCode::Char('-') => KeyCommand::Slower,
+        KeyCode::Char('?') => KeyCommand::Help,
+        KeyCode::Char('q') => KeyCommand::Quit,
         _ => return None,
     })
 }

@@ -1,7 +1,7 @@
 //! The screen of metrics over time.
 
 use super::grid::{Cell, Grid, Row};
-use super::series::Figure;
+use super::series::Metric;
 use super::state::State;
 use crate::output::{Tone, bytes, duration_ms};
 
@@ -9,27 +9,27 @@ use crate::output::{Tone, bytes, duration_ms};
 pub(super) fn grid(state: &State) -> Grid {
     let mut grid = Grid::new(&["metric", "scope", "now#", "max#", "history"]);
     let is_known = |value: &f64| !value.is_nan();
-    for (figure, node, values) in state.history().iter() {
+    for (metric, node, values) in state.history().iter() {
         let now = values.back().copied().filter(is_known);
-        let most = values.iter().copied().filter(is_known).reduce(f64::max);
-        let told = |value: Option<f64>| {
+        let max = values.iter().copied().filter(is_known).reduce(f64::max);
+        let cell = |value: Option<f64>| {
             value.map_or_else(Cell::none, |value| {
-                Cell::measured(value, worded(figure, value))
+                Cell::measured(value, format_value(metric, value))
             })
         };
-        let is_bad = figure == Figure::LeaderlessGroups && now.is_some_and(|now| now > 0.0);
-        let is_silent = |node| state.data().node(node).is_some_and(|row| !row.reachable);
+        let is_bad = metric == Metric::LeaderlessGroups && now.is_some_and(|now| now > 0.0);
+        let is_unreachable = |node| state.data().node(node).is_some_and(|row| !row.reachable);
         let now = match (node, now) {
-            (Some(node), None) if is_silent(node) => Cell::text("unknown").toned(Tone::Warn),
-            (_, now) => told(now).toned(if is_bad { Tone::Bad } else { Tone::Plain }),
+            (Some(node), None) if is_unreachable(node) => Cell::text("unknown").toned(Tone::Warn),
+            (_, now) => cell(now).toned(if is_bad { Tone::Bad } else { Tone::Plain }),
         };
         let of = match node {
             None => Cell::text("cluster"),
             Some(node) => Cell::text(format!("node {node}")).toned(Tone::Dim),
         };
         let series = Cell::series(values.iter().copied()).toned(Tone::Good);
-        let id = format!("{} of {}", figure.title(), of.text);
-        let cells = vec![Cell::text(figure.title()), of, now, told(most), series];
+        let id = format!("{} of {}", metric.title(), of.text);
+        let cells = vec![Cell::text(metric.title()), of, now, cell(max), series];
         grid.rows.push(Row {
             is_problem: is_bad,
             ..Row::new(id, cells)
@@ -39,11 +39,11 @@ pub(super) fn grid(state: &State) -> Grid {
     grid
 }
 
-fn worded(figure: Figure, value: f64) -> String {
-    match figure {
-        Figure::ProducedBytes | Figure::FetchedBytes | Figure::Memory => bytes(value as u64),
-        Figure::Disk => format!("{value:.0} %"),
-        Figure::Answer => duration_ms(value as u64),
+fn format_value(metric: Metric, value: f64) -> String {
+    match metric {
+        Metric::ProducedBytes | Metric::FetchedBytes | Metric::Memory => bytes(value as u64),
+        Metric::Disk => format!("{value:.0} %"),
+        Metric::ResponseTime => duration_ms(value as u64),
         _ => format!("{value:.0}"),
     }
 }

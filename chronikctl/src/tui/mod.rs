@@ -35,12 +35,12 @@ use crate::args::duration;
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::session::Session;
-use conn::Wants;
+use conn::PollSettings;
 use record::Recorder;
-use replay::{Player, Steer};
+use replay::{Player, ReplayControl};
 use screen::Terminal;
 use screens::Screen;
-use state::{About, Effect, Event, State};
+use state::{Effect, Event, Options, State};
 use view::Palette;
 
 #[derive(Debug, clap::Args)]
@@ -82,7 +82,7 @@ pub(crate) struct Args {
 /// Capacity of the event queue.
 const QUEUE: usize = 256;
 /// Capacity of the queue of replay controls.
-const STEERS: usize = 16;
+const CONTROL_QUEUE: usize = 16;
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum interval between frames triggered only by updates.
 const FRAME: Duration = Duration::from_millis(100);
@@ -95,12 +95,12 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         return snapshot::print(session, args, &mut state).await;
     }
     let session = Rc::new(Session::new(session.settings.clone()));
-    let wants = Rc::new(Wants {
+    let poll_settings = Rc::new(PollSettings {
         interval: Cell::new(state.interval),
         groups: Cell::new(false),
     });
     let (sender, receiver) = channel(QUEUE);
-    let (steer, steered) = sync_channel(STEERS);
+    let (control, controls) = sync_channel(CONTROL_QUEUE);
     let recorder = args.record.as_deref().map(Recorder::create).transpose()?;
     let tasks = LocalSet::new();
     match &args.replay {
@@ -108,12 +108,20 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
             let player = Player::open(file)?;
             let (speed, sender) = (args.speed, sender.clone());
             // Read the file, however large, on its own thread so that the view stays responsive.
-            std::thread::spawn(move || replay::play(player, speed, &steered, &sender));
+            std::thread::spawn(move || replay::play(player, speed, &controls, &sender));
         }
         None => {
             let (polled, grouped) = (session.clone(), session.clone());
-            tasks.spawn_local(conn::poll_all(polled, wants.clone(), sender.clone()));
-            tasks.spawn_local(conn::poll_groups(grouped, wants.clone(), sender.clone()));
+            tasks.spawn_local(conn::poll_all(
+                polled,
+                poll_settings.clone(),
+                sender.clone(),
+            ));
+            tasks.spawn_local(conn::poll_groups(
+                grouped,
+                poll_settings.clone(),
+                sender.clone(),
+            ));
             tasks.spawn_local(conn::follow_events(session.clone(), sender.clone()));
         }
     }
@@ -122,9 +130,9 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
     };
     let mut shell = Shell {
         session,
-        wants,
+        poll_settings,
         sender,
-        steer,
+        control,
         recorder,
         palette,
     };
@@ -134,13 +142,13 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
 
 fn begin(session: &Session, args: &Args) -> State {
     let context = &session.settings.context;
-    let about = About {
+    let options = Options {
         context: context.name.clone(),
         is_protected: context.protect,
         is_read_only: args.read_only || context.read_only,
         is_replay: args.replay.is_some(),
     };
-    let mut state = State::new(about, args.view, args.interval.max(SHORTEST_INTERVAL));
+    let mut state = State::new(options, args.view, args.interval.max(SHORTEST_INTERVAL));
     state.page_mut().filter.clone_from(&args.filter);
     state.play.speed = args.speed;
     state
@@ -149,9 +157,9 @@ fn begin(session: &Session, args: &Args) -> State {
 /// The I/O around the state: the screen, the tasks, and the recording file.
 struct Shell {
     session: Rc<Session>,
-    wants: Rc<Wants>,
+    poll_settings: Rc<PollSettings>,
     sender: Sender<Event>,
-    steer: SyncSender<Steer>,
+    control: SyncSender<ReplayControl>,
     recorder: Option<Recorder>,
     palette: Palette,
 }
@@ -176,7 +184,7 @@ impl Shell {
                     }
                     continue;
                 }
-                _ = ticks.tick(), if !state.about.is_replay => {
+                _ = ticks.tick(), if !state.options.is_replay => {
                     state.update(Event::Tick(clock::wall_ms()));
                     is_stale = true;
                 }
@@ -196,8 +204,8 @@ impl Shell {
         event: Event,
         terminal: &mut Terminal,
     ) -> Result<bool, Failure> {
-        if let (Some(recorder), Event::News(news)) = (&mut self.recorder, &event)
-            && let Err(error) = recorder.write(clock::wall_ms(), news)
+        if let (Some(recorder), Event::Update(update)) = (&mut self.recorder, &event)
+            && let Err(error) = recorder.write(clock::wall_ms(), update)
         {
             self.recorder = None;
             state.update(Event::Done(Err(format!("recording stopped: {error}"))));
@@ -207,20 +215,20 @@ impl Shell {
             match effect {
                 Effect::Quit => return Ok(true),
                 Effect::Suspend => terminal.suspend()?,
-                Effect::Interval(interval) => self.wants.interval.set(interval),
+                Effect::Interval(interval) => self.poll_settings.interval.set(interval),
                 Effect::Plan(action) => {
                     tokio::task::spawn_local(conn::plan(session, action, sender));
                 }
                 // Keys that arrive faster than the recording can be read may be dropped.
-                Effect::Steer(steer) => _ = self.steer.try_send(steer),
+                Effect::ReplayControl(control) => _ = self.control.try_send(control),
                 Effect::Act(action, confirmed) => {
                     tokio::task::spawn_local(conn::act(session, action, confirmed, sender));
                 }
             }
         }
         let screen = state.page().screen;
-        let wants_groups = matches!(screen, Screen::Groups | Screen::Consumer);
-        self.wants.groups.set(wants_groups);
+        let wants_groups = matches!(screen, Screen::Groups | Screen::ConsumerGroup);
+        self.poll_settings.groups.set(wants_groups);
         Ok(false)
     }
 }

@@ -5,7 +5,7 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde_json::Value;
 
 use super::action::Action;
-use super::keys::{Wish, wish};
+use super::keys::{KeyCommand, command};
 use super::screens::Screen;
 use super::state::{Effect, Page, Scope, State};
 use crate::commands::raft;
@@ -58,9 +58,9 @@ impl Overlay {
                 action,
                 lines,
                 name: state
-                    .about
+                    .options
                     .is_protected
-                    .then(|| state.about.context.clone()),
+                    .then(|| state.options.context.clone()),
                 typed: String::new(),
             },
             Err(why) => Overlay::Text {
@@ -80,10 +80,10 @@ impl State {
         }
         // A key press dismisses the status message, unless an action is still running.
         if !self.is_acting {
-            self.told = None;
+            self.status_line = None;
         }
         match self.overlay.take() {
-            None => wish(key).map_or_else(Vec::new, |wish| self.grant(wish)),
+            None => key_command(key).map_or_else(Vec::new, |command| self.run_command(command)),
             Some(Overlay::Help) => Vec::new(),
             Some(Overlay::Filter) => {
                 self.type_filter(key);
@@ -95,7 +95,7 @@ impl State {
             }
             Some(Overlay::Prompt { typed, at }) => self.type_prompt(typed, at, key),
             Some(Overlay::Rate { typed }) => self.type_rate(typed, key),
-            Some(Overlay::Actions { actions, at }) => self.choose(actions, at, key),
+            Some(Overlay::Actions { actions, at }) => self.on_actions_key(actions, at, key),
             Some(Overlay::Waiting(action)) => {
                 // If the user stops waiting, planning continues in the background.
                 self.overlay = (key.code != KeyCode::Esc).then_some(Overlay::Waiting(action));
@@ -106,51 +106,53 @@ impl State {
                 lines,
                 name,
                 typed,
-            }) => self.decide(action, lines, name, typed, key),
+            }) => self.on_confirm_key(action, lines, name, typed, key),
         }
     }
 
     /// Applies a user command to the page.
-    pub(super) fn grant(&mut self, wish: Wish) -> Vec<Effect> {
+    pub(super) fn run_command(&mut self, command: KeyCommand) -> Vec<Effect> {
         const SCREENFUL: usize = 15;
-        match wish {
-            Wish::Screen(number) => self.go_to(Screen::NUMBERED[number]),
-            Wish::Down => self.select(|at, _| at + 1),
-            Wish::Up => self.select(|at, _| at.saturating_sub(1)),
-            Wish::PageDown => self.select(|at, _| at + SCREENFUL),
-            Wish::PageUp => self.select(|at, _| at.saturating_sub(SCREENFUL)),
-            Wish::First => self.select(|_, _| 0),
-            Wish::Last => self.select(|_, last| last),
-            Wish::In => self.enter(),
-            Wish::Out => self.back(),
-            Wish::Filter => self.overlay = Some(Overlay::Filter),
-            Wish::Sort => self.sort(),
-            Wish::Invert => {
+        match command {
+            KeyCommand::Screen(number) => self.go_to(Screen::NUMBERED[number]),
+            KeyCommand::Down => self.select(|at, _| at + 1),
+            KeyCommand::Up => self.select(|at, _| at.saturating_sub(1)),
+            KeyCommand::PageDown => self.select(|at, _| at + SCREENFUL),
+            KeyCommand::PageUp => self.select(|at, _| at.saturating_sub(SCREENFUL)),
+            KeyCommand::First => self.select(|_, _| 0),
+            KeyCommand::Last => self.select(|_, last| last),
+            KeyCommand::Open => self.enter(),
+            KeyCommand::Back => self.back(),
+            KeyCommand::Filter => self.overlay = Some(Overlay::Filter),
+            KeyCommand::Sort => self.sort(),
+            KeyCommand::Invert => {
                 let order = self
                     .page()
                     .order
                     .map(|(at, is_inverted)| (at, !is_inverted));
                 self.page_mut().order = order;
             }
-            Wish::OnlyProblems => self.page_mut().only_problems ^= true,
-            Wish::Freeze => self.freeze(),
-            Wish::NextProblem => self.visit_next(true),
-            Wish::PreviousProblem => self.visit_next(false),
-            Wish::Prompt => {
+            KeyCommand::OnlyProblems => self.page_mut().only_problems ^= true,
+            KeyCommand::Freeze => self.freeze(),
+            KeyCommand::NextProblem => self.visit_next(true),
+            KeyCommand::PreviousProblem => self.visit_next(false),
+            KeyCommand::Prompt => {
                 let typed = String::new();
                 self.overlay = Some(Overlay::Prompt { typed, at: 0 });
             }
-            Wish::Explain => self.overlay = self.explanation(),
-            Wish::Json => self.overlay = self.json(),
-            Wish::Actions => self.overlay = Some(self.actions()),
-            Wish::Faster => return self.pace_up(true),
-            Wish::Slower => return self.pace_up(false),
-            Wish::Pause if !self.about.is_replay => return self.steer_moves(wish),
-            Wish::Pause | Wish::Steer(_) => return self.steer(wish),
-            Wish::Throttle | Wish::Cancel => return self.steer_moves(wish),
-            Wish::Help => self.overlay = Some(Overlay::Help),
-            Wish::Suspend => return vec![Effect::Suspend],
-            Wish::Quit => return self.quit(),
+            KeyCommand::Explain => self.overlay = self.explanation(),
+            KeyCommand::Json => self.overlay = self.json(),
+            KeyCommand::Actions => self.overlay = Some(self.actions()),
+            KeyCommand::Faster => return self.change_speed(true),
+            KeyCommand::Slower => return self.change_speed(false),
+            KeyCommand::Pause if !self.options.is_replay => {
+                return self.on_reassignment_key(command);
+            }
+            KeyCommand::Pause | KeyCommand::ReplayControl(_) => return self.on_replay_key(command),
+            KeyCommand::Throttle | KeyCommand::Cancel => return self.on_reassignment_key(command),
+            KeyCommand::Help => self.overlay = Some(Overlay::Help),
+            KeyCommand::Suspend => return vec![Effect::Suspend],
+            KeyCommand::Quit => return self.quit(),
         }
         Vec::new()
     }
@@ -160,16 +162,18 @@ impl State {
         let Some(id) = self.selected_id() else { return };
         let node = |id: &str| id.strip_prefix("node ")?.parse().ok();
         let page = match self.page().screen {
-            Screen::Overview | Screen::Group => node(&id).map(|id| (Screen::Node, Scope::Node(id))),
-            Screen::Raft | Screen::Partitions | Screen::Moves => {
-                Some((Screen::Group, Scope::Group(id)))
+            Screen::Overview | Screen::RaftGroup => {
+                node(&id).map(|id| (Screen::Node, Scope::Node(id)))
+            }
+            Screen::Raft | Screen::Partitions | Screen::Reassign => {
+                Some((Screen::RaftGroup, Scope::RaftGroup(id)))
             }
             Screen::Topics => Some((Screen::Partitions, Scope::Topic(id))),
-            Screen::Groups => Some((Screen::Consumer, Scope::Consumer(id))),
-            Screen::Consumer => Some((Screen::Group, Scope::Group(id))),
-            Screen::Events => self.behind_event(&id),
+            Screen::Groups => Some((Screen::ConsumerGroup, Scope::ConsumerGroup(id))),
+            Screen::ConsumerGroup => Some((Screen::RaftGroup, Scope::RaftGroup(id))),
+            Screen::Events => self.event_subject(&id),
             Screen::Metrics => self
-                .node_in_question()
+                .selected_node()
                 .map(|id| (Screen::Node, Scope::Node(id))),
             Screen::Node => None,
         };
@@ -178,11 +182,11 @@ impl State {
         }
     }
 
-    fn behind_event(&self, id: &str) -> Option<(Screen, Scope)> {
+    fn event_subject(&self, id: &str) -> Option<(Screen, Scope)> {
         let number: usize = id.split_once(' ')?.1.parse().ok()?;
         let event = self.events().nth(number)?;
         match (&event.group, event.node_id) {
-            (Some(group), _) => Some((Screen::Group, Scope::Group(group.clone()))),
+            (Some(group), _) => Some((Screen::RaftGroup, Scope::RaftGroup(group.clone()))),
             (None, Some(node)) => Some((Screen::Node, Scope::Node(node))),
             (None, None) => None,
         }
@@ -211,13 +215,13 @@ impl State {
 
     fn scroll(&mut self, title: String, lines: Vec<(Tone, String)>, from: usize, key: KeyEvent) {
         let last = lines.len().saturating_sub(1);
-        let from = match wish(key) {
-            Some(Wish::Down) => from + 1,
-            Some(Wish::PageDown) => from + 10,
-            Some(Wish::Up) => from.saturating_sub(1),
-            Some(Wish::PageUp) => from.saturating_sub(10),
-            Some(Wish::First) => 0,
-            Some(Wish::Last) => last,
+        let from = match key_command(key) {
+            Some(KeyCommand::Down) => from + 1,
+            Some(KeyCommand::PageDown) => from + 10,
+            Some(KeyCommand::Up) => from.saturating_sub(1),
+            Some(KeyCommand::PageUp) => from.saturating_sub(10),
+            Some(KeyCommand::First) => 0,
+            Some(KeyCommand::Last) => last,
             _ => return,
         };
         let from = from.min(last);
@@ -225,11 +229,11 @@ impl State {
     }
 
     /// The Raft group that the page or its selected row is about.
-    pub(super) fn subject(&self) -> Option<&RaftGroup> {
+    pub(super) fn selected_raft_group(&self) -> Option<&RaftGroup> {
         let page = self.page();
         let name = match (page.screen, &page.scope) {
-            (Screen::Group, Some(Scope::Group(name))) => name.clone(),
-            (Screen::Raft | Screen::Partitions | Screen::Moves, _) => self.selected_id()?,
+            (Screen::RaftGroup, Some(Scope::RaftGroup(name))) => name.clone(),
+            (Screen::Raft | Screen::Partitions | Screen::Reassign, _) => self.selected_id()?,
             _ => return None,
         };
         self.data().group(&name)
@@ -253,7 +257,7 @@ impl State {
         let page = self.page();
         let value = match (page.screen, &page.scope) {
             (Screen::Overview | Screen::Node | Screen::Metrics, _) => {
-                serde_json::to_value(data.node(self.node_in_question()?)?)
+                serde_json::to_value(data.node(self.selected_node()?)?)
             }
             (Screen::Topics, _) => {
                 let mut topics = data.topics.topics.iter();
@@ -262,7 +266,7 @@ impl State {
             (Screen::Groups, _) => {
                 serde_json::to_value(self.groups().iter().find(|group| group.group == id)?)
             }
-            (Screen::Consumer, Some(Scope::Consumer(name))) => {
+            (Screen::ConsumerGroup, Some(Scope::ConsumerGroup(name))) => {
                 let group = self.groups().iter().find(|group| group.group == *name)?;
                 let mut positions = group.partitions.iter();
                 serde_json::to_value(positions.find(|one| one.partition == id)?)
@@ -271,24 +275,24 @@ impl State {
                 let number: usize = id.split_once(' ')?.1.parse().ok()?;
                 serde_json::to_value(self.events().nth(number)?)
             }
-            (Screen::Moves, _) => {
+            (Screen::Reassign, _) => {
                 let operations = data.operations.operations.iter();
                 let mut reassignments = operations.flat_map(|operation| &operation.reassignments);
                 serde_json::to_value(reassignments.find(|one| one.group == id)?)
             }
-            (Screen::Group, _) => {
-                let node = self.node_in_question()?;
-                let mut views = self.subject()?.views.iter();
+            (Screen::RaftGroup, _) => {
+                let node = self.selected_node()?;
+                let mut views = self.selected_raft_group()?.views.iter();
                 serde_json::to_value(views.find(|view| view.node_id == node)?)
             }
-            _ => serde_json::to_value(self.subject()?),
+            _ => serde_json::to_value(self.selected_raft_group()?),
         };
         value.ok()
     }
 
     /// Explains why something is red, with the available evidence.
     fn explanation(&self) -> Option<Overlay> {
-        let (title, lines) = match self.subject() {
+        let (title, lines) = match self.selected_raft_group() {
             Some(group) => (group.name.clone(), evidence(group)),
             None => {
                 let health = self.data().cluster.health.as_ref();

@@ -3,7 +3,7 @@
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
 use super::action::Action;
-use super::keys::Wish;
+use super::keys::KeyCommand;
 use super::overlay::Overlay;
 use super::screens::Screen;
 use super::state::{Effect, Page, Scope, State};
@@ -12,32 +12,32 @@ use super::state::{Effect, Page, Scope, State};
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Entry {
     pub(crate) title: String,
-    does: Does,
+    target: Target,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Does {
+enum Target {
     Open(Screen, Option<Scope>),
-    Wish(Wish),
+    KeyCommand(KeyCommand),
     Act(Action),
     /// Jumps to a problem by its index.
     Visit(usize),
 }
 
 /// Maximum number of entries; beyond that, users type another letter rather than scroll.
-const MOST: usize = 200;
+const MAX_ENTRIES: usize = 200;
 
-const DEEDS: [(&str, Wish); 10] = [
-    ("filter rows", Wish::Filter),
-    ("sort by the next column", Wish::Sort),
-    ("only problems", Wish::OnlyProblems),
-    ("freeze or unfreeze", Wish::Freeze),
-    ("explain what is red", Wish::Explain),
-    ("json of the row", Wish::Json),
-    ("poll more often", Wish::Faster),
-    ("poll less often", Wish::Slower),
-    ("help", Wish::Help),
-    ("quit", Wish::Quit),
+const COMMANDS: [(&str, KeyCommand); 10] = [
+    ("filter rows", KeyCommand::Filter),
+    ("sort by the next column", KeyCommand::Sort),
+    ("only problems", KeyCommand::OnlyProblems),
+    ("freeze or unfreeze", KeyCommand::Freeze),
+    ("explain what is red", KeyCommand::Explain),
+    ("json of the row", KeyCommand::Json),
+    ("poll more often", KeyCommand::Faster),
+    ("poll less often", KeyCommand::Slower),
+    ("help", KeyCommand::Help),
+    ("quit", KeyCommand::Quit),
 ];
 
 impl State {
@@ -49,12 +49,15 @@ impl State {
             let title = entry.title.to_lowercase();
             words.iter().all(|word| title.contains(word))
         };
-        self.all_entries().filter(is_wanted).take(MOST).collect()
+        self.all_entries()
+            .filter(is_wanted)
+            .take(MAX_ENTRIES)
+            .collect()
     }
 
     fn all_entries(&self) -> impl Iterator<Item = Entry> {
-        let entry = |title: String, does: Does| Entry { title, does };
-        let open = move |title: String, screen, scope| entry(title, Does::Open(screen, scope));
+        let entry = |title: String, target: Target| Entry { title, target };
+        let open = move |title: String, screen, scope| entry(title, Target::Open(screen, scope));
         let screens = Screen::NUMBERED.iter();
         let screens = screens.map(move |screen| {
             let title = format!("screen {}", screen.title());
@@ -62,12 +65,13 @@ impl State {
         });
         let problems = self.problems().into_iter().enumerate();
         let problems = problems.map(move |(place, (code, item))| {
-            entry(format!("problem {code} {item}"), Does::Visit(place))
+            entry(format!("problem {code} {item}"), Target::Visit(place))
         });
         let actions = self.all_actions().into_iter();
-        let actions = actions.map(move |action| entry(action.title(), Does::Act(action)));
-        let deeds = DEEDS.iter();
-        let deeds = deeds.map(move |(title, wish)| entry((*title).to_owned(), Does::Wish(*wish)));
+        let actions = actions.map(move |action| entry(action.title(), Target::Act(action)));
+        let commands = COMMANDS.iter();
+        let commands = commands
+            .map(move |(title, command)| entry((*title).to_owned(), Target::KeyCommand(*command)));
         let data = self.data();
         let nodes = data.cluster.nodes.iter().map(move |row| {
             let scope = Scope::Node(row.node_id);
@@ -82,18 +86,18 @@ impl State {
             )
         });
         let consumers = self.groups().iter().map(move |group| {
-            let scope = Scope::Consumer(group.group.clone());
+            let scope = Scope::ConsumerGroup(group.group.clone());
             open(
                 format!("group {}", group.group),
-                Screen::Consumer,
+                Screen::ConsumerGroup,
                 Some(scope),
             )
         });
         let partitions = data.raft.groups.iter().map(move |group| {
-            let scope = Scope::Group(group.name.clone());
+            let scope = Scope::RaftGroup(group.name.clone());
             open(
                 format!("partition {}", group.name),
-                Screen::Group,
+                Screen::RaftGroup,
                 Some(scope),
             )
         });
@@ -101,7 +105,7 @@ impl State {
         screens
             .chain(problems)
             .chain(actions)
-            .chain(deeds)
+            .chain(commands)
             .chain(places)
     }
 
@@ -117,7 +121,7 @@ impl State {
             KeyCode::Enter => {
                 let mut entries = self.entries(&typed);
                 return match at < entries.len() {
-                    true => self.follow(entries.swap_remove(at).does),
+                    true => self.follow(entries.swap_remove(at).target),
                     false => Vec::new(),
                 };
             }
@@ -140,13 +144,13 @@ impl State {
         Vec::new()
     }
 
-    fn follow(&mut self, does: Does) -> Vec<Effect> {
-        match does {
-            Does::Open(screen, None) => self.go_to(screen),
-            Does::Open(screen, scope) => self.open(Page::new(screen, scope)),
-            Does::Visit(place) => self.visit(place),
-            Does::Wish(wish) => return self.grant(wish),
-            Does::Act(action) => return self.ask_for(action),
+    fn follow(&mut self, target: Target) -> Vec<Effect> {
+        match target {
+            Target::Open(screen, None) => self.go_to(screen),
+            Target::Open(screen, scope) => self.open(Page::new(screen, scope)),
+            Target::Visit(place) => self.visit(place),
+            Target::KeyCommand(command) => return self.run_command(command),
+            Target::Act(action) => return self.request_plan(action),
         }
         Vec::new()
     }

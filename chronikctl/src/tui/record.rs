@@ -9,56 +9,57 @@ use std::path::Path;
 use chronik_admin::v1::RaftGroup;
 use serde::{Deserialize, Serialize};
 
-use super::data::{Data, News};
+use super::data::{Data, Update};
 use crate::exit::Failure;
 
 /// An update with its timestamp. The field order is part of the format: `replay` classifies lines by their prefix.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Line {
+pub(super) struct RecordedUpdate {
     pub(super) at_ms: u64,
     /// Whether this is a delta, in which omitted Raft groups are unchanged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_difference: bool,
     #[serde(rename = "news")]
-    pub(super) news: News,
+    pub(super) update: Update,
 }
 
 /// Writes updates to a recording.
 pub(super) struct Recorder {
     file: BufWriter<File>,
     last: Option<Data>,
-    whole_at_ms: u64,
+    full_state_at_ms: u64,
     at_ms: u64,
 }
 
 /// Interval between full states; deltas are written in between.
-const WHOLE_EVERY_MS: u64 = 60_000;
+const FULL_STATE_INTERVAL_MS: u64 = 60_000;
 
 impl Recorder {
     pub(super) fn create(path: &Path) -> Result<Recorder, Failure> {
-        let file = File::create(path).map_err(|error| wrong(path, &error))?;
+        let file = File::create(path).map_err(|error| file_error(path, &error))?;
         Ok(Recorder {
             file: BufWriter::new(file),
             last: None,
-            whole_at_ms: 0,
+            full_state_at_ms: 0,
             at_ms: 0,
         })
     }
 
-    pub(super) fn write(&mut self, at_ms: u64, news: &News) -> io::Result<()> {
+    pub(super) fn write(&mut self, at_ms: u64, update: &Update) -> io::Result<()> {
         // Keep timestamps monotonic even if the clock is set back.
         let at_ms = at_ms.max(self.at_ms);
         self.at_ms = at_ms;
-        let mut line = Line {
+        let mut line = RecordedUpdate {
             at_ms,
             is_difference: false,
-            news: news.clone(),
+            update: update.clone(),
         };
-        if let News::Polled(data) = &mut line.news {
+        if let Update::Polled(data) = &mut line.update {
             let whole = (**data).clone();
             match &self.last {
                 Some(last)
-                    if at_ms < self.whole_at_ms + WHOLE_EVERY_MS && keeps_all(last, data) =>
+                    if at_ms < self.full_state_at_ms + FULL_STATE_INTERVAL_MS
+                        && keeps_all(last, data) =>
                 {
                     line.is_difference = true;
                     let known = by_id(last);
@@ -66,7 +67,7 @@ impl Recorder {
                     let groups = groups.filter(|group| is_new(&known, group));
                     data.raft.groups = groups.collect();
                 }
-                _ => self.whole_at_ms = at_ms,
+                _ => self.full_state_at_ms = at_ms,
             }
             self.last = Some(whole);
         }
@@ -114,7 +115,7 @@ pub(super) fn complete(data: &mut Data, last: Data) {
     data.raft.groups.sort_by_key(|group| group.group_id);
 }
 
-pub(super) fn wrong(path: &Path, error: &io::Error) -> Failure {
+pub(super) fn file_error(path: &Path, error: &io::Error) -> Failure {
     Failure::usage(format!("{}: {error}", path.display()))
 }
 
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_again_although_only_differences_were_written() {
+    fn a_recording_with_deltas_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("record.jsonl");
         let polls = [data(1000, &[1; 50]), data(2000, &[1; 50]), {
@@ -159,22 +160,25 @@ mod tests {
         }];
         let mut recorder = Recorder::create(&file).unwrap();
         for poll in &polls {
-            let news = News::Polled(Box::new(poll.clone()));
-            recorder.write(poll.at_ms, &news).unwrap();
+            let update = Update::Polled(Box::new(poll.clone()));
+            recorder.write(poll.at_ms, &update).unwrap();
         }
         recorder
-            .write(3500, &News::Failed("gone".to_owned()))
+            .write(3500, &Update::Failed("gone".to_owned()))
             .unwrap();
         let text = std::fs::read_to_string(&file).unwrap();
         let lengths: Vec<usize> = text.lines().map(str::len).collect();
         assert!(lengths[1] * 10 < lengths[0], "{lengths:?}");
         let mut player = Player::open(&file).unwrap();
         for poll in polls {
-            let (at_ms, news) = player.next().unwrap();
+            let (at_ms, update) = player.next().unwrap();
             assert_eq!(at_ms, poll.at_ms);
-            assert_eq!(news, News::Polled(Box::new(poll)));
+            assert_eq!(update, Update::Polled(Box::new(poll)));
         }
-        assert_eq!(player.next(), Some((3500, News::Failed("gone".to_owned()))));
+        assert_eq!(
+            player.next(),
+            Some((3500, Update::Failed("gone".to_owned())))
+        );
         assert_eq!(player.next(), None);
     }
 }

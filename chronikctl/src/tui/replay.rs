@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::Sender;
 
-use super::data::{Data, News};
-use super::record::{Line, complete, wrong};
+use super::data::{Data, Update};
+use super::record::{RecordedUpdate, complete, file_error};
 use super::state::Event;
 use crate::exit::Failure;
 
@@ -27,9 +27,9 @@ pub(super) struct Player {
 #[derive(Debug, Default)]
 pub(super) struct Index {
     /// Full-state lines, where reading can start.
-    wholes: Vec<(u64, u64)>,
+    full_states: Vec<(u64, u64)>,
     /// Lines with events, which are shown long after they happened.
-    happened: Vec<(u64, u64)>,
+    events: Vec<(u64, u64)>,
     /// The file offset up to which lines are indexed, and the timestamp there.
     reached: u64,
     reached_ms: u64,
@@ -37,8 +37,8 @@ pub(super) struct Index {
 
 /// A replay control.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Steer {
-    Pace {
+pub(crate) enum ReplayControl {
+    Speed {
         speed: f64,
         is_paused: bool,
     },
@@ -55,21 +55,21 @@ pub(crate) enum Steer {
 /// The kind of a line, determined from its prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Head {
-    Whole,
-    Happened,
+    FullState,
+    Events,
     Other,
 }
 
 /// Upper bound on the length of that prefix.
 const HEAD: u64 = 80;
 /// Maximum number of indexed event lines; later ones are shown only when playback passes them.
-const MOST_HAPPENED: usize = 100_000;
+const MAX_INDEXED_EVENTS: usize = 100_000;
 /// Number of event lines loaded from before the position where reading starts.
 const EARLIER: usize = 200;
 
 impl Player {
     pub(super) fn open(path: &Path) -> Result<Player, Failure> {
-        let file = File::open(path).map_err(|error| wrong(path, &error))?;
+        let file = File::open(path).map_err(|error| file_error(path, &error))?;
         Ok(Player {
             file: BufReader::new(file),
             position: 0,
@@ -80,34 +80,34 @@ impl Player {
     }
 
     /// Returns the next update with its timestamp, or none at the end. A truncated last line is ignored.
-    pub(super) fn next(&mut self) -> Option<(u64, News)> {
+    pub(super) fn next(&mut self) -> Option<(u64, Update)> {
         let mut line = self.read().ok().flatten()?;
-        if let News::Polled(data) = &mut line.news {
+        if let Update::Polled(data) = &mut line.update {
             if let Some(last) = self.last.take().filter(|_| line.is_difference) {
                 complete(data, last);
             }
             self.last = Some((**data).clone());
         }
-        Some((line.at_ms, line.news))
+        Some((line.at_ms, line.update))
     }
 
     /// Emits the updates that make up the view at a given time, starting at least a minute earlier, and continues from
     /// there.
-    pub(super) fn seek(&mut self, to_ms: u64, mut tell: impl FnMut(u64, News)) -> io::Result<()> {
-        self.look_ahead(to_ms)?;
+    pub(super) fn seek(&mut self, to_ms: u64, mut emit: impl FnMut(u64, Update)) -> io::Result<()> {
+        self.index_until(to_ms)?;
         let index = &self.index;
-        let passed = index.wholes.partition_point(|(at_ms, _)| *at_ms <= to_ms);
-        let Some((from_ms, from)) = index.wholes.get(passed.saturating_sub(2)).copied() else {
+        let passed = index
+            .full_states
+            .partition_point(|(at_ms, _)| *at_ms <= to_ms);
+        let Some((from_ms, from)) = index.full_states.get(passed.saturating_sub(2)).copied() else {
             return Ok(());
         };
-        let before = index
-            .happened
-            .partition_point(|(at_ms, _)| *at_ms < from_ms);
-        let earlier = index.happened[before.saturating_sub(EARLIER)..before].to_vec();
+        let before = index.events.partition_point(|(at_ms, _)| *at_ms < from_ms);
+        let earlier = index.events[before.saturating_sub(EARLIER)..before].to_vec();
         for (at_ms, place) in earlier {
             self.go_to(place)?;
             if let Some(line) = self.read()? {
-                tell(at_ms, line.news);
+                emit(at_ms, line.update);
             }
         }
         self.go_to(from)?;
@@ -120,10 +120,10 @@ impl Player {
                 Some(at_ms) if at_ms <= to_ms => {}
                 _ => return self.go_to(place),
             }
-            let Some((at_ms, news)) = self.next() else {
+            let Some((at_ms, update)) = self.next() else {
                 return Ok(());
             };
-            tell(at_ms, news);
+            emit(at_ms, update);
         }
     }
 
@@ -133,7 +133,7 @@ impl Player {
         Ok(())
     }
 
-    fn read(&mut self) -> io::Result<Option<Line>> {
+    fn read(&mut self) -> io::Result<Option<RecordedUpdate>> {
         self.line.clear();
         let length = self.file.read_until(b'\n', &mut self.line)?;
         let place = self.position;
@@ -154,7 +154,7 @@ impl Player {
     }
 
     /// Indexes the prefixes of lines not reached yet, up to the first line after the given time.
-    fn look_ahead(&mut self, to_ms: u64) -> io::Result<()> {
+    fn index_until(&mut self, to_ms: u64) -> io::Result<()> {
         self.go_to(self.index.reached)?;
         while self.index.reached_ms <= to_ms {
             self.line.clear();
@@ -186,9 +186,9 @@ impl Index {
         };
         self.reached_ms = self.reached_ms.max(at_ms);
         match head {
-            Head::Whole => self.wholes.push((at_ms, place)),
-            Head::Happened if self.happened.len() < MOST_HAPPENED => {
-                self.happened.push((at_ms, place));
+            Head::FullState => self.full_states.push((at_ms, place)),
+            Head::Events if self.events.len() < MAX_INDEXED_EVENTS => {
+                self.events.push((at_ms, place));
             }
             _ => {}
         }
@@ -202,9 +202,9 @@ fn head_of(line: &[u8]) -> Option<(u64, Head)> {
     let at_ms = str::from_utf8(&rest[..digits]).ok()?.parse().ok()?;
     let rest = &rest[digits..];
     let head = if rest.starts_with(br#","news":{"polled""#) {
-        Head::Whole
+        Head::FullState
     } else if rest.starts_with(br#","news":{"happened""#) {
-        Head::Happened
+        Head::Events
     } else {
         Head::Other
     };
@@ -212,29 +212,34 @@ fn head_of(line: &[u8]) -> Option<(u64, Head)> {
 }
 
 /// Sends updates at the requested speed until the control channel closes.
-pub(super) fn play(mut player: Player, speed: f64, steer: &Receiver<Steer>, out: &Sender<Event>) {
+pub(super) fn play(
+    mut player: Player,
+    speed: f64,
+    control: &Receiver<ReplayControl>,
+    out: &Sender<Event>,
+) {
     let (mut speed, mut is_paused) = (speed, false);
     let mut next = player.next();
     let mut now_ms = next.as_ref().map_or(0, |(at_ms, _)| *at_ms);
     let mut since = Instant::now();
     loop {
-        let wished = match &next {
+        let received = match &next {
             Some((at_ms, _)) if !is_paused => {
                 let passed = Duration::from_millis(at_ms.saturating_sub(now_ms));
                 let due = passed.div_f64(speed.max(0.01));
-                steer.recv_timeout(due.saturating_sub(since.elapsed()))
+                control.recv_timeout(due.saturating_sub(since.elapsed()))
             }
-            _ => steer.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            _ => control.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
-        let wish = match wished {
-            Ok(wish) => wish,
+        let command = match received {
+            Ok(command) => command,
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {
-                let Some((at_ms, news)) = next.take() else {
+                let Some((at_ms, update)) = next.take() else {
                     continue;
                 };
                 (now_ms, since) = (at_ms, Instant::now());
-                hand_on(out, at_ms, news);
+                send_update(out, at_ms, update);
                 next = player.next();
                 if next.is_none() {
                     ended(out);
@@ -242,38 +247,38 @@ pub(super) fn play(mut player: Player, speed: f64, steer: &Receiver<Steer>, out:
                 continue;
             }
         };
-        let to_ms = match wish {
-            Steer::Pace {
+        let to_ms = match command {
+            ReplayControl::Speed {
                 speed: wanted,
                 is_paused: is_wanted,
             } => {
                 (speed, is_paused, since) = (wanted, is_wanted, Instant::now());
                 continue;
             }
-            Steer::Step => {
-                while let Some((at_ms, news)) = next.take() {
-                    let is_look = matches!(news, News::Polled(_));
+            ReplayControl::Step => {
+                while let Some((at_ms, update)) = next.take() {
+                    let is_poll = matches!(update, Update::Polled(_));
                     now_ms = at_ms;
-                    hand_on(out, at_ms, news);
+                    send_update(out, at_ms, update);
                     next = player.next();
-                    if is_look {
+                    if is_poll {
                         break;
                     }
                 }
                 continue;
             }
-            Steer::Back => now_ms.saturating_sub(1),
-            Steer::By(ms) => now_ms.saturating_add_signed(ms),
-            Steer::End => u64::MAX,
+            ReplayControl::Back => now_ms.saturating_sub(1),
+            ReplayControl::By(ms) => now_ms.saturating_add_signed(ms),
+            ReplayControl::End => u64::MAX,
         };
-        _ = out.blocking_send(Event::Rewound);
-        let told = player.seek(to_ms, |at_ms, news| {
+        _ = out.blocking_send(Event::Seeked);
+        let emitted = player.seek(to_ms, |at_ms, update| {
             now_ms = at_ms;
-            hand_on(out, at_ms, news);
+            send_update(out, at_ms, update);
         });
         next = player.next();
         since = Instant::now();
-        match told {
+        match emitted {
             Ok(()) if next.is_some() => {}
             Ok(()) => ended(out),
             Err(error) => {
@@ -285,9 +290,9 @@ pub(super) fn play(mut player: Player, speed: f64, steer: &Receiver<Steer>, out:
 }
 
 /// The view may have been closed; the next read of the control channel detects that.
-fn hand_on(out: &Sender<Event>, at_ms: u64, news: News) {
+fn send_update(out: &Sender<Event>, at_ms: u64, update: Update) {
     _ = out.blocking_send(Event::Tick(at_ms));
-    _ = out.blocking_send(Event::News(news));
+    _ = out.blocking_send(Event::Update(update));
 }
 
 fn ended(out: &Sender<Event>) {
@@ -338,22 +343,22 @@ mod tests {
         file.get_ref().metadata().unwrap().len()
     }
 
-    fn seek(player: &mut Player, to_ms: u64) -> Vec<(u64, News)> {
-        let mut told = Vec::new();
+    fn seek(player: &mut Player, to_ms: u64) -> Vec<(u64, Update)> {
+        let mut emitted = Vec::new();
         player
-            .seek(to_ms, |at_ms, news| told.push((at_ms, news)))
+            .seek(to_ms, |at_ms, update| emitted.push((at_ms, update)))
             .unwrap();
-        told
+        emitted
     }
 
-    fn looks(told: &[(u64, News)]) -> Vec<u64> {
-        let looks = told.iter();
-        let looks = looks.filter(|(_, news)| matches!(news, News::Polled(_)));
-        looks.map(|(at_ms, _)| at_ms / 1_000).collect()
+    fn poll_times(emitted: &[(u64, Update)]) -> Vec<u64> {
+        let poll_times = emitted.iter();
+        let poll_times = poll_times.filter(|(_, update)| matches!(update, Update::Polled(_)));
+        poll_times.map(|(at_ms, _)| at_ms / 1_000).collect()
     }
 
     #[test]
-    fn a_day_is_sought_through_with_an_index_of_its_minutes_and_one_line_in_memory() {
+    fn seeking_through_a_day_uses_bounded_memory() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("day.jsonl");
         let length = a_day(&path);
@@ -362,48 +367,48 @@ mod tests {
         assert_eq!(player.next().unwrap().0, 0);
         assert!(player.index.reached < length / 1_000);
         let noon = 12 * 3_600;
-        let told = seek(&mut player, (noon + 25) * 1_000);
+        let emitted = seek(&mut player, (noon + 25) * 1_000);
         let expected =
             [-60, -50, -40, -30, -20, -10, 0, 10, 20].map(|by| noon.wrapping_add_signed(by));
-        assert_eq!(looks(&told), expected);
+        assert_eq!(poll_times(&emitted), expected);
         // The events of all earlier hours are included.
-        assert_eq!(told.len() - expected.len(), 12);
+        assert_eq!(emitted.len() - expected.len(), 12);
         // The rest of the file was not scanned.
         assert!(player.index.reached < length * 51 / 100);
         assert_eq!(player.next().unwrap().0, (noon + 30) * 1_000);
-        let told = seek(&mut player, (noon + 29) * 1_000);
-        assert_eq!(looks(&told).last(), Some(&(noon + 20)));
+        let emitted = seek(&mut player, (noon + 29) * 1_000);
+        assert_eq!(poll_times(&emitted).last(), Some(&(noon + 20)));
         let early = seek(&mut player, 3_600_000);
-        assert_eq!(looks(&early).last(), Some(&3_600));
+        assert_eq!(poll_times(&early).last(), Some(&3_600));
         let end = seek(&mut player, u64::MAX);
-        assert_eq!(looks(&end).last(), Some(&(MINUTES * 60 - 10)));
+        assert_eq!(poll_times(&end).last(), Some(&(MINUTES * 60 - 10)));
         assert_eq!(player.next(), None);
-        assert_eq!(looks(&seek(&mut player, 0)), [0]);
+        assert_eq!(poll_times(&seek(&mut player, 0)), [0]);
 
         // Memory is bounded: one index entry per minute and per hour, and a reused line buffer.
         let index = &player.index;
-        assert_eq!(index.wholes.len() as u64, MINUTES);
-        assert_eq!(index.happened.len() as u64, MINUTES / 60);
+        assert_eq!(index.full_states.len() as u64, MINUTES);
+        assert_eq!(index.events.len() as u64, MINUTES / 60);
         assert_eq!(index.reached, length);
         assert!(player.line.capacity() < 4 * PADDING);
     }
 
     #[test]
-    fn the_head_of_a_line_says_what_it_is() {
+    fn lines_are_classified_by_their_prefix() {
         let head = |line: &str| head_of(line.as_bytes());
         let whole = r#"{"at_ms":12,"news":{"polled":{"#;
-        assert_eq!(head(whole), Some((12, Head::Whole)));
+        assert_eq!(head(whole), Some((12, Head::FullState)));
         let difference = r#"{"at_ms":12,"is_difference":true,"news":{"polled":{"#;
         assert_eq!(head(difference), Some((12, Head::Other)));
-        let happened = r#"{"at_ms":7,"news":{"happened":["#;
-        assert_eq!(head(happened), Some((7, Head::Happened)));
+        let events = r#"{"at_ms":7,"news":{"happened":["#;
+        assert_eq!(head(events), Some((7, Head::Events)));
         for other in ["", "{", r#"{"at_ms":"#, r#"{"at_ms":x"#, "\u{fffd}"] {
             assert_eq!(head(other), None);
         }
     }
 
     #[test]
-    fn a_torn_or_foreign_file_ends_early() {
+    fn a_truncated_or_foreign_file_ends_the_replay() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("torn.jsonl");
         std::fs::write(
@@ -412,7 +417,7 @@ mod tests {
         )
         .unwrap();
         let mut player = Player::open(&path).unwrap();
-        assert_eq!(player.next(), Some((5, News::Failed("x".to_owned()))));
+        assert_eq!(player.next(), Some((5, Update::Failed("x".to_owned()))));
         assert_eq!(player.next(), None);
         assert_eq!(seek(&mut player, 7), []);
         std::fs::write(&path, b"\xff\xfe\n\n{}\n").unwrap();

@@ -11,14 +11,14 @@ use tokio::sync::mpsc::Sender;
 use super::state::Event;
 use crate::clock;
 use crate::exit::Failure;
-use crate::output::hush;
+use crate::output::mute_notes;
 
 pub(super) struct Terminal {
     inner: DefaultTerminal,
 }
 
 /// Interval at which the key reader checks whether the view is still open.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Terminal {
     /// Takes over the terminal; a panic restores it first.
@@ -27,29 +27,31 @@ impl Terminal {
             return Err(Failure::declined("the dashboard needs a terminal")
                 .hint("chronikctl tui --snapshot prints one frame"));
         }
-        let inner = ratatui::try_init().map_err(|error| broken(&error))?;
-        hush(true);
+        let inner = ratatui::try_init().map_err(|error| terminal_error(&error))?;
+        mute_notes(true);
         Ok(Terminal { inner })
     }
 
     pub(super) fn draw(&mut self, draw: impl FnOnce(&mut Frame<'_>)) -> Result<(), Failure> {
-        self.inner.draw(draw).map_err(|error| broken(&error))?;
+        self.inner
+            .draw(draw)
+            .map_err(|error| terminal_error(&error))?;
         Ok(())
     }
 
     /// Restores the terminal and suspends until the program is brought to the foreground again.
     pub(super) fn suspend(&mut self) -> Result<(), Failure> {
         ratatui::restore();
-        kill_process(getpid(), Signal::TSTP).map_err(|error| broken(&error.into()))?;
-        self.inner = ratatui::try_init().map_err(|error| broken(&error))?;
-        self.inner.clear().map_err(|error| broken(&error))
+        kill_process(getpid(), Signal::TSTP).map_err(|error| terminal_error(&error.into()))?;
+        self.inner = ratatui::try_init().map_err(|error| terminal_error(&error))?;
+        self.inner.clear().map_err(|error| terminal_error(&error))
     }
 }
 
 impl Drop for Terminal {
     fn drop(&mut self) {
         ratatui::restore();
-        hush(false);
+        mute_notes(false);
     }
 }
 
@@ -57,7 +59,7 @@ impl Drop for Terminal {
 pub(super) fn read_keys(out: Sender<Event>) {
     std::thread::spawn(move || {
         while !out.is_closed() {
-            let event = match event::poll(LOOK_AGAIN) {
+            let event = match event::poll(KEY_POLL_INTERVAL) {
                 Ok(true) => event::read(),
                 Ok(false) => continue,
                 Err(_) => return,
@@ -76,7 +78,7 @@ pub(super) fn read_keys(out: Sender<Event>) {
     });
 }
 
-fn broken(error: &std::io::Error) -> Failure {
+fn terminal_error(error: &std::io::Error) -> Failure {
     Failure::new(
         chronik_admin::Code::Internal,
         format!("terminal error: {error}"),

@@ -24,7 +24,7 @@ pub(crate) enum Screen {
     Partitions,
     Topics,
     Groups,
-    Moves,
+    Reassign,
     Events,
     Metrics,
     /// One node; reached from a row.
@@ -32,10 +32,10 @@ pub(crate) enum Screen {
     Node,
     /// One Raft group with its replicas; reached from a row.
     #[value(skip)]
-    Group,
+    RaftGroup,
     /// One consumer group with its committed offsets; reached from a row.
     #[value(skip)]
-    Consumer,
+    ConsumerGroup,
 }
 
 impl Screen {
@@ -46,7 +46,7 @@ impl Screen {
         Screen::Partitions,
         Screen::Topics,
         Screen::Groups,
-        Screen::Moves,
+        Screen::Reassign,
         Screen::Events,
         Screen::Metrics,
     ];
@@ -58,12 +58,12 @@ impl Screen {
             Screen::Partitions => "Partitions",
             Screen::Topics => "Topics",
             Screen::Groups => "Groups",
-            Screen::Moves => "Reassign",
+            Screen::Reassign => "Reassign",
             Screen::Events => "Events",
             Screen::Metrics => "Metrics",
             Screen::Node => "Node",
-            Screen::Group => "Partition",
-            Screen::Consumer => "Group",
+            Screen::RaftGroup => "Partition",
+            Screen::ConsumerGroup => "Group",
         }
     }
 }
@@ -77,12 +77,12 @@ pub(crate) fn grid(state: &State, screen: Screen, scope: Option<&Scope>) -> Grid
         Screen::Partitions => partitions(data, scope),
         Screen::Topics => topics(data),
         Screen::Groups => groups(state),
-        Screen::Moves => reassignments(data),
-        Screen::Events => happened(state, scope),
+        Screen::Reassign => reassignments(data),
+        Screen::Events => event_rows(state, scope),
         Screen::Metrics => metrics::grid(state),
         Screen::Node => scope.map(|scope| node(data, scope)).unwrap_or_default(),
-        Screen::Group => scope.map(|scope| replicas(data, scope)).unwrap_or_default(),
-        Screen::Consumer => scope
+        Screen::RaftGroup => scope.map(|scope| replicas(data, scope)).unwrap_or_default(),
+        Screen::ConsumerGroup => scope
             .map(|scope| positions(state, scope))
             .unwrap_or_default(),
     }
@@ -123,14 +123,14 @@ fn node_row(state: &State, row: &NodeRow) -> Row {
     let id = format!("node {}", row.node_id);
     let Some(status) = &row.status else {
         let seen = state.seen.get(&row.node_id);
-        let told = seen.map(|seen| {
+        let note = seen.map(|seen| {
             let since = duration_ms(state.shown_ms().saturating_sub(*seen));
             format!("{}, last seen {since} ago", row.kafka_address)
         });
         let state = Cell::text("UNREACHABLE").toned(Tone::Bad);
         let mut cells = vec![Cell::number(row.node_id), state];
         cells.resize_with(8, Cell::none);
-        cells.push(Cell::text(told.as_ref().unwrap_or(&row.kafka_address)));
+        cells.push(Cell::text(note.as_ref().unwrap_or(&row.kafka_address)));
         return Row {
             is_problem: true,
             ..Row::new(id, cells)
@@ -147,7 +147,7 @@ fn node_row(state: &State, row: &NodeRow) -> Row {
         },
         Cell::number(status.leaders),
         Cell::number(status.followers),
-        alarming(status.leaderless),
+        problem_count(status.leaderless),
         Cell::measured(f64::from(full), format!("{full} %")).toned(if full > 90 {
             Tone::Bad
         } else {
@@ -177,7 +177,7 @@ fn raft(data: &Data) -> Grid {
     let mut grid = Grid::new(&columns);
     for group in &data.raft.groups {
         let mut cells = vec![Cell::text(&group.name), known(group.term)];
-        cells.extend(ids.iter().map(|id| place(group, *id)));
+        cells.extend(ids.iter().map(|id| role_cell(group, *id)));
         cells.extend([lag(group), since(group), problems(group)]);
         grid.rows.push(group_row(group, cells));
     }
@@ -185,7 +185,7 @@ fn raft(data: &Data) -> Grid {
 }
 
 /// A node's role in a Raft group: `L`eader, `f`ollower with its lag, `l`earner, `c`andidate, `x` for unreachable.
-fn place(group: &RaftGroup, node: u64) -> Cell {
+fn role_cell(group: &RaftGroup, node: u64) -> Cell {
     let Some(view) = group.views.iter().find(|view| view.node_id == node) else {
         return Cell::text(".").toned(Tone::Dim);
     };
@@ -194,8 +194,8 @@ fn place(group: &RaftGroup, node: u64) -> Cell {
     }
     let progress = leader(group).into_iter().flat_map(|view| &view.progress);
     let progress = progress.into_iter().find(|peer| peer.node_id == node);
-    let lack = progress.map_or(0, |peer| peer.lag_entries);
-    let behind = match lack {
+    let lag_entries = progress.map_or(0, |peer| peer.lag_entries);
+    let behind = match lag_entries {
         0 => String::new(),
         entries => format!("-{entries}"),
     };
@@ -249,7 +249,7 @@ fn partition_cells(group: &RaftGroup) -> Vec<Cell> {
     };
     let progress = view.map_or(&[][..], |view| &view.progress);
     let in_sync = progress.iter().filter(|peer| peer.in_sync);
-    let is_whole = in_sync.clone().count() >= count;
+    let is_healthy = in_sync.clone().count() >= count;
     let in_sync = listed(in_sync.map(|peer| peer.node_id));
     vec![
         Cell::text(&group.name),
@@ -258,7 +258,7 @@ fn partition_cells(group: &RaftGroup) -> Vec<Cell> {
             None => Cell::text("NONE").toned(Tone::Bad),
         },
         Cell::text(replicas),
-        match (view, is_whole) {
+        match (view, is_healthy) {
             (None, _) => Cell::none(),
             (_, true) => Cell::text(in_sync),
             (_, false) => Cell::text(in_sync).toned(Tone::Warn),
@@ -273,13 +273,13 @@ fn partition_cells(group: &RaftGroup) -> Vec<Cell> {
 
 /// Topics, with their partitions' problems according to all nodes' views.
 fn topics(data: &Data) -> Grid {
-    let mut wrong: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    let mut unhealthy: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for group in &data.raft.groups {
         let has = |code: &str| u64::from(group.problems.iter().any(|known| known == code));
         if let Some((topic, _)) = group.name.rsplit_once('/') {
-            let (leaderless, thin) = wrong.entry(topic).or_default();
+            let (leaderless, under_replicated) = unhealthy.entry(topic).or_default();
             *leaderless += has("LEADERLESS");
-            *thin += has("UNDER_REPLICATED");
+            *under_replicated += has("UNDER_REPLICATED");
         }
     }
     let mut grid = Grid::new(&[
@@ -291,20 +291,23 @@ fn topics(data: &Data) -> Grid {
         "type",
     ]);
     let row = |topic: &TopicSummary| {
-        let (leaderless, thin) = wrong.get(topic.name.as_str()).copied().unwrap_or_default();
+        let (leaderless, under_replicated) = unhealthy
+            .get(topic.name.as_str())
+            .copied()
+            .unwrap_or_default();
         let cells = vec![
             Cell::text(&topic.name),
             Cell::number(topic.partitions.into()),
             Cell::number(topic.replication_factor.into()),
-            alarming(leaderless),
-            alarming(thin),
+            problem_count(leaderless),
+            problem_count(under_replicated),
             match topic.internal {
                 true => Cell::text("internal").toned(Tone::Dim),
                 false => Cell::text("user"),
             },
         ];
         Row {
-            is_problem: leaderless + thin > 0,
+            is_problem: leaderless + under_replicated > 0,
             ..Row::new(&topic.name, cells)
         }
     };
@@ -324,11 +327,11 @@ fn groups(state: &State) -> Grid {
         "coordinator#",
     ]);
     for group in state.groups() {
-        let pace = state.pace(&group.group);
-        let growth = pace.map_or(0.0, |pace| pace.growth_per_s);
-        let consumed = pace.map_or(0.0, |pace| pace.consumed_per_s);
+        let lag_trend = state.lag_trend(&group.group);
+        let growth = lag_trend.map_or(0.0, |lag_trend| lag_trend.growth_per_s);
+        let consumed = lag_trend.map_or(0.0, |lag_trend| lag_trend.consumed_per_s);
         let left = (growth < 0.0 && group.lag > 0).then(|| group.lag as f64 / -growth);
-        let is_stalled = group.lag > 0 && pace.is_some_and(|pace| pace.is_stalled());
+        let is_stalled = group.lag > 0 && lag_trend.is_some_and(|lag_trend| lag_trend.is_stalled());
         let cells = vec![
             Cell::text(&group.group),
             Cell::text(&group.state).toned(if is_stalled { Tone::Warn } else { Tone::Plain }),
@@ -360,19 +363,19 @@ fn groups(state: &State) -> Grid {
 
 fn positions(state: &State, scope: &Scope) -> Grid {
     let mut grid = Grid::new(&["partition", "committed#", "end#", "lag#", "note"]);
-    let Scope::Consumer(name) = scope else {
+    let Scope::ConsumerGroup(name) = scope else {
         return grid;
     };
     let group: Option<&GroupRow> = state.groups().iter().find(|group| group.group == *name);
     for position in group.into_iter().flat_map(|group| &group.partitions) {
-        let figure = |figure: Option<i64>| {
-            figure.map_or_else(Cell::none, |figure| Cell::measured(figure as f64, figure))
+        let number = |number: Option<i64>| {
+            number.map_or_else(Cell::none, |number| Cell::measured(number as f64, number))
         };
         let cells = vec![
             Cell::text(&position.partition),
-            figure(Some(position.committed)),
-            figure(position.end),
-            figure(position.lag),
+            number(Some(position.committed)),
+            number(position.end),
+            number(position.lag),
             match position.below_start {
                 true => Cell::text("records were deleted before being consumed").toned(Tone::Bad),
                 false => Cell::none(),
@@ -398,13 +401,14 @@ fn reassignments(data: &Data) -> Grid {
     ]);
     for operation in &data.operations.operations {
         for one in &operation.reassignments {
-            grid.rows.push(move_row(operation.operation_id, one));
+            grid.rows
+                .push(reassignment_row(operation.operation_id, one));
         }
     }
     grid
 }
 
-fn move_row(operation: u64, one: &ReassignmentProgress) -> Row {
+fn reassignment_row(operation: u64, one: &ReassignmentProgress) -> Row {
     let copied = one.entries_done.zip(one.entries_total);
     let share = copied.map(|(done, total)| done as f64 / total.max(1) as f64);
     let cells = vec![
@@ -427,10 +431,10 @@ fn move_row(operation: u64, one: &ReassignmentProgress) -> Row {
     }
 }
 
-fn happened(state: &State, scope: Option<&Scope>) -> Grid {
+fn event_rows(state: &State, scope: Option<&Scope>) -> Grid {
     let mut grid = Grid::new(&["time", "kind", "message"]);
     let is_wanted = |event: &&ClusterEvent| match scope {
-        Some(Scope::Group(name)) => event.group.as_deref() == Some(name),
+        Some(Scope::RaftGroup(name)) => event.group.as_deref() == Some(name),
         Some(Scope::Node(node)) => event.node_id == Some(*node),
         _ => true,
     };
@@ -456,69 +460,69 @@ fn happened(state: &State, scope: Option<&Scope>) -> Grid {
 fn node(data: &Data, scope: &Scope) -> Grid {
     let mut grid = Grid::new(&["property", "value"]);
     let Scope::Node(id) = scope else { return grid };
-    let mut tell = |name: &str, value: String| {
+    let mut add_row = |name: &str, value: String| {
         let cells = vec![Cell::text(name).toned(Tone::Dim), Cell::text(value)];
         grid.rows.push(Row::new(name, cells));
     };
     let Some(row) = data.node(*id) else {
-        tell("state", "removed from the cluster".to_owned());
+        add_row("state", "removed from the cluster".to_owned());
         return grid;
     };
     let Some(status) = &row.status else {
-        tell("state", "UNREACHABLE".to_owned());
-        tell("error", row.error.clone().unwrap_or_default());
-        tell(
+        add_row("state", "UNREACHABLE".to_owned());
+        add_row("error", row.error.clone().unwrap_or_default());
+        add_row(
             "unreachable for",
             row.unreachable_ms
                 .map_or_else(|| "-".to_owned(), duration_ms),
         );
-        tell("kafka", row.kafka_address.clone());
-        tell("peer", row.peer_address.clone());
+        add_row("kafka", row.kafka_address.clone());
+        add_row("peer", row.peer_address.clone());
         return grid;
     };
     let ready = if status.ready { "ready" } else { "NOT READY" };
-    tell(
+    add_row(
         "state",
         [&[ready.to_owned()], &status.reasons[..]]
             .concat()
             .join("; "),
     );
     if row.drained {
-        tell("replicas", "not assigned: the node is drained".to_owned());
+        add_row("replicas", "not assigned: the node is drained".to_owned());
     }
     if let Some(ms) = row.response_time_ms {
-        tell("response time", duration_ms(ms));
+        add_row("response time", duration_ms(ms));
     }
-    tell("incarnation", status.incarnation.to_string());
-    tell("version", status.version.clone());
-    tell("uptime", duration_ms(status.uptime_ms));
-    tell("metadata version", status.catalog_version.to_string());
-    tell("leaders", status.leaders.to_string());
-    tell("followers", status.followers.to_string());
-    tell("leaderless", status.leaderless.to_string());
-    tell("memory", bytes(status.resident_bytes));
+    add_row("incarnation", status.incarnation.to_string());
+    add_row("version", status.version.clone());
+    add_row("uptime", duration_ms(status.uptime_ms));
+    add_row("metadata version", status.catalog_version.to_string());
+    add_row("leaders", status.leaders.to_string());
+    add_row("followers", status.followers.to_string());
+    add_row("leaderless", status.leaderless.to_string());
+    add_row("memory", bytes(status.resident_bytes));
     if let Some(disk) = &status.disk {
         let free = bytes(disk.available_bytes);
         let line = format!("{} % used, {free} free, {}", disk.used_percent, disk.path);
-        tell("disk", line);
+        add_row("disk", line);
     }
-    tell(
+    add_row(
         "rack",
         status.rack.clone().unwrap_or_else(|| "-".to_owned()),
     );
-    tell("kafka", status.kafka_address.clone());
-    tell("peer", status.peer_address.clone());
-    tell("admin", status.admin_address.clone());
-    tell("log level", status.log_level.clone());
-    for sight in &status.peers {
-        let alive = if sight.alive {
+    add_row("kafka", status.kafka_address.clone());
+    add_row("peer", status.peer_address.clone());
+    add_row("admin", status.admin_address.clone());
+    add_row("log level", status.log_level.clone());
+    for peer in &status.peers {
+        let alive = if peer.alive {
             "reachable"
         } else {
             "UNREACHABLE"
         };
-        let since = sight.since_ms.map(duration_ms).unwrap_or_default();
-        tell(
-            &format!("peer {}", sight.node_id),
+        let since = peer.since_ms.map(duration_ms).unwrap_or_default();
+        add_row(
+            &format!("peer {}", peer.node_id),
             format!("{alive} for {since}"),
         );
     }
@@ -540,7 +544,7 @@ fn replicas(data: &Data, scope: &Scope) -> Grid {
         "in sync",
         "since#",
     ]);
-    let Scope::Group(name) = scope else {
+    let Scope::RaftGroup(name) = scope else {
         return grid;
     };
     let Some(group) = data.group(name) else {
@@ -565,13 +569,13 @@ fn replicas(data: &Data, scope: &Scope) -> Grid {
             known(view.last),
             known(view.commit),
             known(progress.map(|peer| peer.lag_entries)),
-            lasting(progress.map(|peer| peer.lag_ms)),
+            duration_cell(progress.map(|peer| peer.lag_ms)),
             match progress.map(|peer| peer.in_sync) {
                 Some(true) => Cell::text("yes"),
                 Some(false) => Cell::text("NO").toned(Tone::Warn),
                 None => Cell::none(),
             },
-            lasting(view.since_ms),
+            duration_cell(view.since_ms),
         ];
         grid.rows.push(Row {
             is_problem: !view.reachable,
@@ -595,14 +599,14 @@ fn lag(group: &RaftGroup) -> Cell {
 }
 
 fn since(group: &RaftGroup) -> Cell {
-    lasting(leader(group).and_then(|view| view.since_ms))
+    duration_cell(leader(group).and_then(|view| view.since_ms))
 }
 
 fn known(number: Option<u64>) -> Cell {
     number.map_or_else(Cell::none, Cell::number)
 }
 
-fn lasting(ms: Option<u64>) -> Cell {
+fn duration_cell(ms: Option<u64>) -> Cell {
     ms.map_or_else(Cell::none, |ms| Cell::measured(ms as f64, duration_ms(ms)))
 }
 
@@ -613,7 +617,7 @@ fn problems(group: &RaftGroup) -> Cell {
     }
 }
 
-fn alarming(count: u64) -> Cell {
+fn problem_count(count: u64) -> Cell {
     let tone = if count > 0 { Tone::Bad } else { Tone::Plain };
     Cell::number(count).toned(tone)
 }

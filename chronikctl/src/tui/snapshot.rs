@@ -6,7 +6,7 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use tokio::time::{Duration, sleep, timeout};
 
-use super::data::News;
+use super::data::Update;
 use super::replay::Player;
 use super::screens::Screen;
 use super::state::{Event, State};
@@ -30,20 +30,20 @@ pub(super) async fn print(
         // Show the final state of the recording.
         Some(file) => {
             let mut player = Player::open(file)?;
-            let told = player.seek(u64::MAX, |at_ms, news| {
+            let result = player.seek(u64::MAX, |at_ms, update| {
                 state.update(Event::Tick(at_ms));
-                state.update(Event::News(news));
+                state.update(Event::Update(update));
             });
-            told.map_err(|error| record::wrong(file, &error))?;
+            result.map_err(|error| record::file_error(file, &error))?;
         }
-        None => look(session, state).await?,
+        None => poll_once(session, state).await?,
     }
     // A reader that closes the pipe early is not an error.
     _ = print_frame(state, args.size);
     Ok(Verdict::Yes)
 }
 
-fn print_frame(state: &State, size: (u16, u16)) -> Result<(), output::ReaderGone> {
+fn print_frame(state: &State, size: (u16, u16)) -> Result<(), output::BrokenPipe> {
     let area = Rect::new(0, 0, size.0, size.1);
     let mut buffer = Buffer::empty(area);
     view::render(&mut buffer, area, state, Palette::default());
@@ -60,31 +60,31 @@ pub(super) fn text(buffer: &Buffer) -> String {
     (0..area.height).map(line).collect()
 }
 
-async fn look(session: &Session, state: &mut State) -> Result<(), Failure> {
+async fn poll_once(session: &Session, state: &mut State) -> Result<(), Failure> {
     let (_, data) = conn::connect(session).await?;
     state.update(Event::Tick(data.at_ms));
-    state.update(Event::News(News::Polled(Box::new(data))));
+    state.update(Event::Update(Update::Polled(Box::new(data))));
     let within_ms = conn::EVENTS_WITHIN.as_millis();
     let request = EventsRequest {
         within_ms: u64::try_from(within_ms).unwrap_or(u64::MAX),
         after_ms: 0,
     };
     let mut stream = events::open(session, request).await?;
-    let mut happened = Vec::new();
+    let mut recent = Vec::new();
     while let Ok(Some(Ok(event))) = timeout(EVENTS_WITHIN, stream.next()).await {
-        happened.push(event);
+        recent.push(event);
     }
-    state.update(Event::News(News::Happened(happened)));
+    state.update(Event::Update(Update::Events(recent)));
     if state.page().screen == Screen::Metrics {
         // A rate needs two polls.
         sleep(state.interval).await;
-        let news = conn::poll(session, &mut None).await;
+        let update = conn::poll(session, &mut None).await;
         state.update(Event::Tick(clock::wall_ms()));
-        state.update(Event::News(news));
+        state.update(Event::Update(update));
     }
     if state.page().screen == Screen::Groups {
         let groups = conn::groups(session).await?;
-        state.update(Event::News(News::Groups(groups)));
+        state.update(Event::Update(Update::Groups(groups)));
     }
     Ok(())
 }

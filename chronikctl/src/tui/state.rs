@@ -9,21 +9,21 @@ use chronik_admin::v1::ClusterEvent;
 use ratatui::crossterm::event::KeyEvent;
 
 use super::action::Action;
-use super::data::{Data, GroupRow, News};
+use super::data::{Data, GroupRow, Update};
 use super::grid::{Filter, Grid};
-use super::keys::Wish;
+use super::keys::KeyCommand;
 use super::overlay::Overlay;
-use super::replay::Steer;
+use super::replay::ReplayControl;
 use super::screens::{self, Screen};
 use super::series::History;
 use super::trend::Trend;
-use crate::commands::rebalance::pace::Pace;
 use crate::commands::rebalance::status;
+use crate::commands::rebalance::tracker::RateTracker;
 use crate::output::Tone;
 
 /// Settings that are fixed while the view runs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct About {
+pub(crate) struct Options {
     pub(crate) context: String,
     pub(crate) is_protected: bool,
     pub(crate) is_read_only: bool,
@@ -33,7 +33,7 @@ pub(crate) struct About {
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    pub(crate) about: About,
+    pub(crate) options: Options,
     pub(crate) interval: Duration,
     pub(crate) now_ms: u64,
     live: Data,
@@ -43,7 +43,7 @@ pub(crate) struct State {
     trends: BTreeMap<String, Trend>,
     history: History,
     /// Progress rate of each operation.
-    paces: BTreeMap<u64, Pace>,
+    trackers: BTreeMap<u64, RateTracker>,
     /// When each node last responded.
     pub(crate) seen: BTreeMap<u64, u64>,
     /// Why the newest poll failed.
@@ -51,35 +51,35 @@ pub(crate) struct State {
     pages: Vec<Page>,
     pub(crate) overlay: Option<Overlay>,
     /// The outcome of the last action.
-    pub(crate) told: Option<(Tone, String)>,
+    pub(crate) status_line: Option<(Tone, String)>,
     /// Whether an action is running; it is journaled only when it ends.
     pub(super) is_acting: bool,
     /// Index of the last visited problem in the problem strip.
     problem: Option<usize>,
     /// Replay settings.
-    pub(crate) play: Play,
+    pub(crate) play: Playback,
     /// A page's rows, cached until the next update: key presses are more frequent than updates.
-    kept: RefCell<Option<Kept>>,
+    cached: RefCell<Option<CachedGrid>>,
 }
 
 /// Replay speed, as a multiple of real time.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Play {
+pub(crate) struct Playback {
     pub(crate) speed: f64,
     pub(crate) is_paused: bool,
 }
 
 /// Cached rows, and the screen and scope that they were built for.
 #[derive(Debug)]
-struct Kept {
+struct CachedGrid {
     screen: Screen,
     scope: Option<Scope>,
     grid: Rc<Grid>,
 }
 
-impl Default for Play {
-    fn default() -> Play {
-        Play {
+impl Default for Playback {
+    fn default() -> Playback {
+        Playback {
             speed: 1.0,
             is_paused: false,
         }
@@ -112,15 +112,15 @@ pub(crate) struct Page {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     Topic(String),
-    Group(String),
+    RaftGroup(String),
     Node(u64),
-    Consumer(String),
+    ConsumerGroup(String),
 }
 
 /// Everything that changes the view.
 #[derive(Debug)]
 pub(crate) enum Event {
-    News(News),
+    Update(Update),
     Key(KeyEvent),
     /// Time has advanced, or the screen was resized.
     Tick(u64),
@@ -129,7 +129,7 @@ pub(crate) enum Event {
     /// An action's outcome.
     Done(Result<String, String>),
     /// The replay has seeked: the following updates come from the new position.
-    Rewound,
+    Seeked,
 }
 
 /// I/O that the caller must perform.
@@ -142,7 +142,7 @@ pub(crate) enum Effect {
     Plan(Action),
     /// Execute a confirmed action, with the plan as it was shown.
     Act(Action, Vec<(Tone, String)>),
-    Steer(Steer),
+    ReplayControl(ReplayControl),
 }
 
 const MAX_EVENTS: usize = 10_000;
@@ -152,9 +152,9 @@ const SLOWEST: f64 = 0.125;
 const INTERVALS_MS: [u64; 8] = [250, 500, 1000, 2000, 5000, 10_000, 20_000, 30_000];
 
 impl State {
-    pub(crate) fn new(about: About, screen: Screen, interval: Duration) -> State {
+    pub(crate) fn new(options: Options, screen: Screen, interval: Duration) -> State {
         State {
-            about,
+            options,
             interval,
             pages: vec![Page::new(screen, None)],
             ..State::default()
@@ -167,11 +167,11 @@ impl State {
             Event::Tick(now_ms) => {
                 self.now_ms = now_ms;
                 // Between polls, only the ages of unreachable nodes change.
-                let has_ages = |kept: &Kept| kept.screen == Screen::Overview;
-                self.kept.get_mut().take_if(|kept| has_ages(kept));
+                let has_ages = |cached: &CachedGrid| cached.screen == Screen::Overview;
+                self.cached.get_mut().take_if(|cached| has_ages(cached));
             }
-            Event::News(news) => self.learn(news),
-            Event::Rewound => self.forget(),
+            Event::Update(update) => self.apply_update(update),
+            Event::Seeked => self.clear_data(),
             Event::Key(key) => return self.press(key),
             // Ignore the plan if the user has moved on to something else.
             Event::Planned(action, plan) if self.awaits(&action) => {
@@ -180,7 +180,7 @@ impl State {
             Event::Planned(..) => {}
             Event::Done(done) => {
                 self.is_acting = false;
-                self.told = Some(match done {
+                self.status_line = Some(match done {
                     Ok(line) => (Tone::Good, line),
                     Err(line) => (Tone::Bad, line),
                 });
@@ -193,40 +193,42 @@ impl State {
         matches!(&self.overlay, Some(Overlay::Waiting(wanted)) if wanted == action)
     }
 
-    fn learn(&mut self, news: News) {
-        let concerns: fn(Screen) -> bool = match news {
-            News::Polled(_) | News::Failed(_) => |_| true,
-            News::Groups(_) => |screen| matches!(screen, Screen::Groups | Screen::Consumer),
-            News::Happened(_) => |screen| screen == Screen::Events,
+    fn apply_update(&mut self, update: Update) {
+        let concerns: fn(Screen) -> bool = match update {
+            Update::Polled(_) | Update::Failed(_) => |_| true,
+            Update::Groups(_) => |screen| matches!(screen, Screen::Groups | Screen::ConsumerGroup),
+            Update::Events(_) => |screen| screen == Screen::Events,
         };
         if self.frozen.is_none() {
-            self.kept.get_mut().take_if(|kept| concerns(kept.screen));
+            self.cached
+                .get_mut()
+                .take_if(|cached| concerns(cached.screen));
         }
-        match news {
-            News::Polled(data) => {
+        match update {
+            Update::Polled(data) => {
                 let rows = data.cluster.nodes.iter().filter(|row| row.reachable);
                 self.seen.extend(rows.map(|row| (row.node_id, data.at_ms)));
                 self.now_ms = self.now_ms.max(data.at_ms);
                 self.follow_operations(&data);
-                self.history.note(&data);
+                self.history.record(&data);
                 self.live = *data;
                 self.failure = None;
             }
-            News::Failed(why) => self.failure = Some(why),
-            News::Groups(groups) => {
+            Update::Failed(why) => self.failure = Some(why),
+            Update::Groups(groups) => {
                 for group in &groups {
                     let trend = self.trends.entry(group.group.clone()).or_default();
-                    trend.note(self.now_ms, group.committed, group.lag);
+                    trend.record(self.now_ms, group.committed, group.lag);
                 }
                 self.groups = groups;
             }
-            News::Happened(events) => {
+            Update::Events(events) => {
                 self.events.extend(events);
                 let surplus = self.events.len().saturating_sub(MAX_EVENTS);
                 self.events.drain(..surplus);
             }
         }
-        if !self.about.is_replay {
+        if !self.options.is_replay {
             // Build the rows now, so that the next key press need not wait for them.
             self.grid();
         }
@@ -234,8 +236,8 @@ impl State {
     }
 
     /// Discards all collected data, but keeps the pages and their settings.
-    fn forget(&mut self) {
-        *self.kept.get_mut() = None;
+    fn clear_data(&mut self) {
+        *self.cached.get_mut() = None;
         self.frozen = None;
         self.now_ms = 0;
         self.failure = None;
@@ -244,16 +246,16 @@ impl State {
         self.events.clear();
         self.groups.clear();
         self.trends.clear();
-        self.paces.clear();
+        self.trackers.clear();
     }
 
     fn follow_operations(&mut self, data: &Data) {
         let operations = &data.operations.operations;
         let is_there = |id: &u64| operations.iter().any(|known| known.operation_id == *id);
-        self.paces.retain(|id, _| is_there(id));
+        self.trackers.retain(|id, _| is_there(id));
         for operation in operations {
-            let pace = self.paces.entry(operation.operation_id).or_default();
-            pace.note(Duration::from_millis(data.at_ms), operation);
+            let tracker = self.trackers.entry(operation.operation_id).or_default();
+            tracker.record(Duration::from_millis(data.at_ms), operation);
         }
     }
 
@@ -261,12 +263,12 @@ impl State {
     pub(crate) fn operations(&self) -> Vec<(Tone, String)> {
         let list = &self.data().operations;
         let lines = list.operations.iter().filter_map(|operation| {
-            let pace = self.paces.get(&operation.operation_id)?;
-            let tone = match operation.paused || pace.stalled().is_some() {
+            let tracker = self.trackers.get(&operation.operation_id)?;
+            let tone = match operation.paused || tracker.stalled().is_some() {
                 true => Tone::Warn,
                 false => Tone::Plain,
             };
-            Some((tone, pace.line(operation)))
+            Some((tone, tracker.line(operation)))
         });
         lines.chain(status::speed(list)).collect()
     }
@@ -305,7 +307,7 @@ impl State {
             .map_or(&self.history, |frozen| &frozen.history)
     }
 
-    pub(crate) fn pace(&self, group: &str) -> Option<&Trend> {
+    pub(crate) fn lag_trend(&self, group: &str) -> Option<&Trend> {
         self.trends.get(group)
     }
 
@@ -333,12 +335,13 @@ impl State {
     /// All rows of the page.
     pub(crate) fn grid(&self) -> Rc<Grid> {
         let page = self.page();
-        let is_it = |kept: &&Kept| kept.screen == page.screen && kept.scope == page.scope;
-        if let Some(kept) = self.kept.borrow().as_ref().filter(is_it) {
-            return kept.grid.clone();
+        let is_match =
+            |cached: &&CachedGrid| cached.screen == page.screen && cached.scope == page.scope;
+        if let Some(cached) = self.cached.borrow().as_ref().filter(is_match) {
+            return cached.grid.clone();
         }
         let grid = Rc::new(screens::grid(self, page.screen, page.scope.as_ref()));
-        *self.kept.borrow_mut() = Some(Kept {
+        *self.cached.borrow_mut() = Some(CachedGrid {
             screen: page.screen,
             scope: page.scope.clone(),
             grid: grid.clone(),
@@ -351,35 +354,35 @@ impl State {
         let page = self.page();
         let grid = self.grid();
         let filter = Filter::parse(&page.filter);
-        let places = grid.arranged(&filter, page.only_problems, page.order);
-        (grid, places)
+        let indices = grid.arranged(&filter, page.only_problems, page.order);
+        (grid, indices)
     }
 
     /// Where the selection is among the rows that are shown.
-    pub(crate) fn selected(&self, grid: &Grid, places: &[usize]) -> Option<usize> {
-        let last = places.len().checked_sub(1)?;
+    pub(crate) fn selected(&self, grid: &Grid, indices: &[usize]) -> Option<usize> {
+        let last = indices.len().checked_sub(1)?;
         let Some((id, was)) = &self.page().selected else {
             return Some(0);
         };
-        let found = places.iter().position(|place| grid.rows[*place].id == *id);
+        let found = indices.iter().position(|index| grid.rows[*index].id == *id);
         Some(found.unwrap_or(*was).min(last))
     }
 
     /// The selected row's identity.
     pub(crate) fn selected_id(&self) -> Option<String> {
-        let (grid, places) = self.rows();
-        let at = self.selected(&grid, &places)?;
-        Some(grid.rows[places[at]].id.to_string())
+        let (grid, indices) = self.rows();
+        let at = self.selected(&grid, &indices)?;
+        Some(grid.rows[indices[at]].id.to_string())
     }
 
     pub(super) fn select(&mut self, choose: impl Fn(usize, usize) -> usize) {
-        let (grid, places) = self.rows();
-        let Some(at) = self.selected(&grid, &places) else {
+        let (grid, indices) = self.rows();
+        let Some(at) = self.selected(&grid, &indices) else {
             return;
         };
-        let last = places.len() - 1;
-        let next = choose(at, last).min(last);
-        let id = grid.rows[places[next]].id.clone();
+        let last = indices.len() - 1;
+        let next = on_actions_key(at, last).min(last);
+        let id = grid.rows[indices[next]].id.clone();
         self.page_mut().selected = Some((id.to_string(), next));
     }
 
@@ -410,7 +413,7 @@ impl State {
     }
 
     pub(super) fn freeze(&mut self) {
-        *self.kept.get_mut() = None;
+        *self.cached.get_mut() = None;
         self.frozen = match self.frozen.take() {
             Some(_) => None,
             None => Some(Frozen {
@@ -430,19 +433,19 @@ impl State {
         }
         self.is_acting = false;
         let line = "an action is running: press q again to quit without journaling it";
-        self.told = Some((Tone::Warn, line.to_owned()));
+        self.status_line = Some((Tone::Warn, line.to_owned()));
         Vec::new()
     }
 
     /// Steps to the next shorter or longer poll interval.
-    pub(super) fn pace_up(&mut self, is_faster: bool) -> Vec<Effect> {
-        if self.about.is_replay {
-            let wish = if is_faster {
-                Wish::Faster
+    pub(super) fn change_speed(&mut self, is_faster: bool) -> Vec<Effect> {
+        if self.options.is_replay {
+            let command = if is_faster {
+                KeyCommand::Faster
             } else {
-                Wish::Slower
+                KeyCommand::Slower
             };
-            return self.steer(wish);
+            return self.on_replay_key(command);
         }
         let now = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
         let steps = INTERVALS_MS.iter();
@@ -469,7 +472,7 @@ impl State {
     pub(super) fn visit_next(&mut self, is_forwards: bool) {
         let count = self.problems().len();
         if count == 0 {
-            self.told = Some((Tone::Good, "no problems found".to_owned()));
+            self.status_line = Some((Tone::Good, "no problems found".to_owned()));
             return;
         }
         let at = match (self.problem, is_forwards) {
@@ -494,35 +497,38 @@ impl State {
         };
         self.problem = Some(at);
         let line = format!("problem {} of {}: {code} {item}", at + 1, problems.len());
-        self.told = Some((Tone::Warn, line));
+        self.status_line = Some((Tone::Warn, line));
         self.go_to(screen);
         self.page_mut().selected = Some((id, 0));
     }
 
     /// Handles a replay control key.
-    pub(super) fn steer(&mut self, wish: Wish) -> Vec<Effect> {
-        if !self.about.is_replay {
+    pub(super) fn on_replay_key(&mut self, command: KeyCommand) -> Vec<Effect> {
+        if !self.options.is_replay {
             let line = "this key works only in a replay";
-            self.told = Some((Tone::Plain, line.to_owned()));
+            self.status_line = Some((Tone::Plain, line.to_owned()));
             return Vec::new();
         }
-        self.told = None;
+        self.status_line = None;
         let was = self.play;
         let mut effects = Vec::new();
-        match wish {
-            Wish::Pause => self.play.is_paused ^= true,
-            Wish::Faster => self.play.speed = (was.speed * 2.0).min(FASTEST),
-            Wish::Slower => self.play.speed = (was.speed / 2.0).max(SLOWEST),
-            Wish::Steer(steer) => {
+        match command {
+            KeyCommand::Pause => self.play.is_paused ^= true,
+            KeyCommand::Faster => self.play.speed = (was.speed * 2.0).min(FASTEST),
+            KeyCommand::Slower => self.play.speed = (was.speed / 2.0).max(SLOWEST),
+            KeyCommand::ReplayControl(control) => {
                 // Stepping by single polls pauses the replay, so that each stays visible.
-                self.play.is_paused |= matches!(steer, Steer::Step | Steer::Back);
-                effects.push(Effect::Steer(steer));
+                self.play.is_paused |= matches!(control, ReplayControl::Step | ReplayControl::Back);
+                effects.push(Effect::ReplayControl(control));
             }
             _ => {}
         }
         if self.play != was {
-            let Play { speed, is_paused } = self.play;
-            effects.insert(0, Effect::Steer(Steer::Pace { speed, is_paused }));
+            let Playback { speed, is_paused } = self.play;
+            effects.insert(
+                0,
+                Effect::ReplayControl(ReplayControl::Speed { speed, is_paused }),
+            );
         }
         effects
     }
@@ -545,8 +551,8 @@ impl Page {
         match &self.scope {
             None => self.screen.title().to_owned(),
             Some(Scope::Topic(name)) => format!("{} of topic {name}", self.screen.title()),
-            Some(Scope::Group(name)) if name == "meta" => "Metadata Raft group".to_owned(),
-            Some(Scope::Group(name) | Scope::Consumer(name)) => {
+            Some(Scope::RaftGroup(name)) if name == "meta" => "Metadata Raft group".to_owned(),
+            Some(Scope::RaftGroup(name) | Scope::ConsumerGroup(name)) => {
                 format!("{} {name}", self.screen.title())
             }
             Some(Scope::Node(id)) => format!("Node {id}"),

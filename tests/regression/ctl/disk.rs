@@ -11,7 +11,7 @@ use crate::storage::small_disk;
 use crate::support::{Broker, test_dir};
 
 #[test]
-fn a_disk_that_is_nearly_full_is_a_reason_until_there_is_room_again() {
+fn a_nearly_full_disk_is_unhealthy_until_space_is_freed() {
     let dir = test_dir();
     let data = dir.path().join("data");
     let options = ChronikOptions::new(small_disk(&data), dir.path())
@@ -43,12 +43,12 @@ fn a_disk_that_is_nearly_full_is_a_reason_until_there_is_room_again() {
         files.find(|path| path.extension().is_some_and(|end| end == "spare"))
     });
     spare.unwrap();
-    let room = statvfs(disk.as_str()).expect("a file system");
-    let leave = room.f_blocks * room.f_frsize / 20;
-    let fill = (room.f_bavail * room.f_frsize).saturating_sub(leave);
+    let fs_stats = statvfs(disk.as_str()).expect("a file system");
+    let leave = fs_stats.f_blocks * fs_stats.f_frsize / 20;
+    let fill = (fs_stats.f_bavail * fs_stats.f_frsize).saturating_sub(leave);
     let file = OpenOptions::new().create(true).append(true).open(&filler);
     let file = file.expect("a file on the small disk");
-    fallocate(&file, FallocateFlags::empty(), 0, fill).expect("room for the filler");
+    fallocate(&file, FallocateFlags::empty(), 0, fill).expect("space for the filler");
     assert_eq!(reasons(), (10, vec!["DISK_FULL".to_owned()]));
     let check = ctl(&["check", "disk"]);
     assert_eq!(check.code, 2, "{check:?}");
@@ -66,10 +66,15 @@ fn a_disk_that_is_nearly_full_is_a_reason_until_there_is_room_again() {
     let explained = ctl(&["explain", "node", "1", "-o", "json"]);
     assert_eq!(explained.data()["causes"][0]["code"], "DISK_FULL");
     drop(file);
-    fs::remove_file(&filler).expect("the filler goes");
-    let healthy = wait::until("room again", CHANGE_BOUND, || {
+    fs::remove_file(&filler).expect("the filler is removed");
+    let healthy = wait::until("free space", CHANGE_BOUND, || {
         (reasons().0 == 0).then_some(())
     });
-    healthy.unwrap_or_else(|late| panic!("a disk with room is no reason: {late}: {:?}", reasons()));
+    healthy.unwrap_or_else(|late| {
+        panic!(
+            "still unhealthy after freeing space: {late}: {:?}",
+            reasons()
+        )
+    });
     broker.finish();
 }

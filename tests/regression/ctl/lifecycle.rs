@@ -54,10 +54,10 @@ fn a_leaderless_partition_is_reported_and_makes_no_node_unready() {
     three.cluster.node_mut(2).kill().unwrap();
     // Node 3 has no replica, and the former leader is still alive.
     for id in [1, 3] {
-        let told = three
+        let found = three
             .cluster
             .await_metadata(id, "no leader", |metadata| !metadata.all_have_leaders());
-        told.unwrap();
+        found.unwrap();
     }
     wait::until("the warning", CHANGE_BOUND, || {
         let log = log_of(three.cluster.node(1));
@@ -94,7 +94,7 @@ fn a_wiped_node_is_not_ready_while_a_reassignment_still_counts_on_its_lost_repli
 }
 
 #[test]
-fn a_second_process_with_a_live_node_id_is_refused() {
+fn a_second_process_with_a_live_node_id_is_rejected() {
     let mut three = Three::with_topic(TOPIC);
     let copy = three.dir.path().join("copy");
     fs::create_dir(&copy).unwrap();
@@ -204,15 +204,15 @@ fn lose_two_disks(three: &mut Three) {
 
 /// Asserts that the diagnosis is the same whichever node is queried.
 fn assert_doctor_protects_node_3(three: &Three) {
-    for asked in [1, 3] {
-        let told = wait::until("the diagnosis", CHANGE_BOUND, || {
-            let told = three.ask(&[asked], &["doctor"]).stdout;
+    for queried in [1, 3] {
+        let found = wait::until("the diagnosis", CHANGE_BOUND, || {
+            let found = three.run_on(&[queried], &["doctor"]).stdout;
             let finding = "1. CRITICAL ONLY_COPY: node 3 holds the only copy";
-            told.contains(finding).then_some(told)
+            found.contains(finding).then_some(found)
         });
-        let told = told.unwrap();
-        assert!(told.contains("do not wipe node 3"), "{told}");
-        assert!(!told.contains("OTHER_CLUSTER"), "{told}");
+        let found = found.unwrap();
+        assert!(found.contains("do not wipe node 3"), "{found}");
+        assert!(!found.contains("OTHER_CLUSTER"), "{found}");
     }
 }
 

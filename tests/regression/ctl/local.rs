@@ -16,23 +16,23 @@ use crate::support::{server, test_dir};
 static PORTS: Mutex<()> = Mutex::new(());
 
 #[test]
-fn a_cluster_of_this_machine_is_looked_at_and_emptied() {
+fn a_local_cluster_shows_its_logs_and_is_reset() {
     let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = test_dir();
     let ctl = |line: &[&str]| run(command(&dir).args(line), &dir);
     let up = ctl(&["cluster", "up", "--nodes", "1"]);
     let id = ctl(&["status", "-o", "json"]).json()["cluster_id"].clone();
     let log = ctl(&["cluster", "logs", "1", "-n", "1000", "-o", "jsonl"]);
-    let stranger = ctl(&["cluster", "logs", "9", "-o", "jsonl"]);
-    let trial = ctl(&["cluster", "reset", "--dry-run", "-o", "json"]);
-    let unasked = ctl(&["cluster", "reset", "-o", "json"]);
+    let unknown_node = ctl(&["cluster", "logs", "9", "-o", "jsonl"]);
+    let dry_run = ctl(&["cluster", "reset", "--dry-run", "-o", "json"]);
+    let unconfirmed = ctl(&["cluster", "reset", "-o", "json"]);
     let still = ctl(&["status", "-o", "json"]).json()["cluster_id"].clone();
     let reset = ctl(&["cluster", "reset", "--yes", "-o", "json"]);
     let again = ctl(&["cluster", "up", "--nodes", "1"]);
     let fresh = ctl(&["status", "-o", "json"]).json()["cluster_id"].clone();
     let down = ctl(&["cluster", "down"]);
     // Assert only after cleanup, so that a failure leaves nothing behind.
-    for ended in [&up, &log, &trial, &reset, &again, &down] {
+    for ended in [&up, &log, &dry_run, &reset, &again, &down] {
         assert_eq!(ended.code, 0, "{ended:?}");
     }
     for line in log.stdout.lines() {
@@ -43,23 +43,23 @@ fn a_cluster_of_this_machine_is_looked_at_and_emptied() {
         );
     }
     assert!(log.stdout.contains("listening"));
-    assert_eq!(stranger.refusal(), (1, "NOT_FOUND".to_owned()));
-    assert_eq!(trial.json()["kind"], "Plan");
-    assert_eq!(unasked.code, 4, "{unasked:?}");
+    assert_eq!(unknown_node.error_code(), (1, "NOT_FOUND".to_owned()));
+    assert_eq!(dry_run.json()["kind"], "Plan");
+    assert_eq!(unconfirmed.code, 4, "{unconfirmed:?}");
     assert!(id.is_string() && still == id && fresh.is_string() && fresh != id);
     assert!(up.stdout.contains("chronikctl -c local status"), "{up:?}");
     assert!(down.stdout.contains("data is kept in"), "{down:?}");
     for name in ["down", "reset", "logs"] {
         let missing = ctl(&["cluster", name, "--name", "nothing", "-o", "jsonl"]);
-        assert_eq!(missing.refusal(), (1, "NOT_FOUND".to_owned()));
+        assert_eq!(missing.error_code(), (1, "NOT_FOUND".to_owned()));
     }
-    for answer in [&reset, &trial] {
-        fits_its_schema(answer, &ctl);
+    for output in [&reset, &dry_run] {
+        assert_matches_schema(output, &ctl);
     }
 }
 
 #[test]
-fn a_newcomer_has_a_cluster_in_one_line_and_a_second_one_changes_nothing() {
+fn cluster_up_starts_three_nodes_and_is_idempotent() {
     let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = test_dir();
     let ctl = |line: &[&str]| run(command(&dir).args(line), &dir);
@@ -76,8 +76,8 @@ fn a_newcomer_has_a_cluster_in_one_line_and_a_second_one_changes_nothing() {
     let status = ctl(&["status", "-o", "json"]);
     let other = ctl(&["cluster", "up", "--nodes", "2"]);
     let down = ctl(&["cluster", "down", "-o", "json"]);
-    for answer in [&up, &down] {
-        fits_its_schema(answer, &ctl);
+    for output in [&up, &down] {
+        assert_matches_schema(output, &ctl);
     }
     // Assert only after cleanup, so that a failure leaves nothing behind.
     assert_eq!((code, down.code), (0, 0), "{up:?} {down:?}");
@@ -92,7 +92,7 @@ fn a_newcomer_has_a_cluster_in_one_line_and_a_second_one_changes_nothing() {
 }
 
 #[test]
-fn the_last_line_of_up_stops_its_nodes_wherever_they_are_and_whatever_they_are_called() {
+fn the_down_command_printed_by_up_works_with_any_directory_and_binary_name() {
     let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = test_dir();
     symlink(server(), dir.path().join("candidate")).unwrap();
@@ -115,12 +115,12 @@ fn the_last_line_of_up_stops_its_nodes_wherever_they_are_and_whatever_they_are_c
     assert_eq!(down.code, 0, "{down:?}");
 }
 
-fn fits_its_schema(ended: &Ended, ctl: &impl Fn(&[&str]) -> Ended) {
-    let answer = ended.json();
-    let kind = answer["kind"].as_str().expect("a kind");
+fn assert_matches_schema(ended: &Ended, ctl: &impl Fn(&[&str]) -> Ended) {
+    let output = ended.json();
+    let kind = output["kind"].as_str().expect("a kind");
     let schema = ctl(&["schema", kind]).json();
     let validator = jsonschema::validator_for(&schema).expect("a schema");
-    let errors = validator.iter_errors(&answer);
+    let errors = validator.iter_errors(&output);
     let errors: Vec<String> = errors.map(|error| error.to_string()).collect();
     assert!(errors.is_empty(), "{kind}: {errors:?}");
 }

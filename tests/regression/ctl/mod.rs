@@ -1,18 +1,18 @@
 //! The operator CLI against real clusters: its output, its effects, and its exit codes.
 
 mod contract;
+mod dashboard;
 mod disk;
+mod explain;
+mod http_api;
 mod lifecycle;
 mod local;
-mod mirror;
-mod moves;
+mod operations;
+mod output;
 mod raft;
-mod reasons;
+mod reassignments;
 mod records;
 mod snapshots;
-mod steer;
-mod view;
-mod words;
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
@@ -79,7 +79,7 @@ impl Three {
         let created = self.run(&["topic", "create", name, "-p", "1", "-r", "3", "--yes"]);
         assert_eq!(created.code, 0, "{created:?}");
         let settled = self.cluster.await_preferred_leaders(&ALL, name);
-        settled.expect("leaders that stay");
+        settled.expect("stable leaders");
     }
 
     /// Runs the tool against the first running node, so that successive calls use the same node and see their earlier
@@ -89,13 +89,13 @@ impl Three {
             .into_iter()
             .find(|id| self.cluster.node(*id).pid().is_some());
         match running {
-            Some(id) => self.ask(&[id], arguments),
-            None => self.ask(&ALL, arguments),
+            Some(id) => self.run_on(&[id], arguments),
+            None => self.run_on(&ALL, arguments),
         }
     }
 
     /// Runs the tool against these nodes.
-    fn ask(&self, nodes: &[usize], arguments: &[&str]) -> Ended {
+    fn run_on(&self, nodes: &[usize], arguments: &[&str]) -> Ended {
         let admin = nodes.iter().map(|id| self.admin(*id)).collect::<Vec<_>>();
         let mut command = self.command();
         command.args(["--admin", &admin.join(",")]);
@@ -120,7 +120,7 @@ impl Three {
 
     /// Shuts down gracefully and fails on unexpected error log lines.
     fn finish(mut self) {
-        self.cluster.stop().expect("an orderly end");
+        self.cluster.stop().expect("a graceful shutdown");
         let offences = self.cluster.unexpected_errors(&[]).expect("readable logs");
         assert!(offences.is_empty(), "{}", offences.join("\n"));
     }
@@ -138,7 +138,7 @@ impl Ended {
     }
 
     /// Returns the exit code and the JSON error code.
-    fn refusal(&self) -> (i32, String) {
+    fn error_code(&self) -> (i32, String) {
         let code = self.json()["error"]["code"].clone();
         (self.code, code.as_str().expect("a code").to_owned())
     }
@@ -160,22 +160,22 @@ pub(crate) fn command(dir: &TestDir) -> Command {
 
 /// Runs the command to completion, and fails on a timeout.
 pub(crate) fn run(command: &mut Command, dir: &TestDir) -> Ended {
-    let said = TempDir::new_in(dir.path()).expect("a folder for what is said");
-    let (out, err) = (said.path().join("out"), said.path().join("err"));
+    let output_dir = TempDir::new_in(dir.path()).expect("a directory for the output");
+    let (out, err) = (output_dir.path().join("out"), output_dir.path().join("err"));
     let begun = Instant::now();
     let mut child = command
         .stdout(File::create(&out).expect("a file"))
         .stderr(File::create(&err).expect("a file"))
         .spawn()
-        .expect("the tool starts");
-    let ended = wait::until("the end of the tool", RUN_BOUND, || {
-        child.try_wait().expect("a child of ours")
+        .expect("chronikctl starts");
+    let ended = wait::until("chronikctl to exit", RUN_BOUND, || {
+        child.try_wait().expect("the child's status")
     });
     if ended.is_err() {
         _ = child.kill();
     }
     let took = begun.elapsed();
-    let read = |path| String::from_utf8(fs::read(path).expect("what was said")).expect("text");
+    let read = |path| String::from_utf8(fs::read(path).expect("the output file")).expect("text");
     let (stdout, stderr) = (read(out), read(err));
     let status = ended.unwrap_or_else(|late| panic!("{late}: {stdout}{stderr}"));
     Ended {

@@ -13,20 +13,20 @@ use crate::storage::{load_into, small_disk};
 use crate::support::{drive, server, test_dir};
 
 /// Upper bound for a read-only command, whichever nodes are unreachable.
-const HANGS: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lag in entries at which a leadership transfer to a replica is rejected, plus a margin.
 const LAG: usize = 1_200;
 /// Number of 1 KiB records, more than fit on a disk of 64 MiB.
 const MORE_THAN_FITS: usize = 160_000;
 
 #[test]
-fn leaders_step_down_and_every_node_says_so_itself() {
+fn leaders_step_down_and_every_node_reports_the_new_leader() {
     let mut three = Three::with_topic("orders");
     wait::until("the first node to lead", CHANGE_BOUND, || {
         (group_of(&three, "meta")["leader"] == 1).then_some(())
     })
     .unwrap();
-    let mut events = mirror::events(&three.admin(2));
+    let mut events = http_api::events(&three.admin(2));
     for group in ["meta", "orders/0"] {
         let before = group_of(&three, group);
         let planned = three.data(&[
@@ -49,29 +49,29 @@ fn leaders_step_down_and_every_node_says_so_itself() {
             "{moved}"
         );
         assert_eq!(moved["verified"], true, "{moved}");
-        let mut told = Vec::new();
-        let is_told = |event: Value| {
+        let mut reported = Vec::new();
+        let is_reported = |event: Value| {
             let about = (&event["kind"], &event["group"], &event["node_id"]);
             let is_it = about == (&json!("LEADER_CHANGED"), &json!(group), &moved["to"]);
-            told.push(event);
+            reported.push(event);
             is_it
         };
-        let is_told = events.any(is_told);
-        assert!(is_told, "{moved} is not among {told:?}");
+        let is_reported = events.any(is_reported);
+        assert!(is_reported, "{moved} is not among {reported:?}");
         let elected = &group_of(&three, group)["last_election"];
         assert_eq!(
             (&elected["leader"], &elected["term"], &elected["cause"]),
             (&moved["to"], &moved["new_term"], &json!("operator")),
             "{elected}"
         );
-        for asked in ALL {
-            let views = three.ask(
-                &[asked],
+        for queried in ALL {
+            let views = three.run_on(
+                &[queried],
                 &["raft", "status", "--group", group, "-o", "json"],
             );
             let views = views.data()["groups"][0]["views"].clone();
             let mut views = views.as_array().expect("views").iter();
-            let own = views.find(|view| view["node_id"] == asked);
+            let own = views.find(|view| view["node_id"] == queried);
             let own = own.expect("a view of its own");
             assert_eq!(
                 (&own["leader"], &own["term"]),
@@ -99,7 +99,7 @@ fn leaders_step_down_and_every_node_says_so_itself() {
         .kill()
         .unwrap();
     let line = ["raft", "history", "--group", "orders/0", "-o", "json"];
-    let history = three.ask(&[*other], &line).data();
+    let history = three.run_on(&[*other], &line).data();
     let changes = history["changes"].as_array().expect("changes");
     let taken = changes
         .iter()
@@ -110,7 +110,7 @@ fn leaders_step_down_and_every_node_says_so_itself() {
 }
 
 #[test]
-fn transfers_that_cannot_be_are_refused_with_a_reason() {
+fn invalid_transfers_are_rejected_with_a_reason() {
     let mut three = Three::with_topic("orders");
     let group = group_of(&three, "orders/0");
     let leader = group["leader"].as_u64().expect("a leader");
@@ -120,25 +120,25 @@ fn transfers_that_cannot_be_are_refused_with_a_reason() {
         ];
         three.run(&[&line, more].concat())
     };
-    let told = |ended: &super::Ended, check: &str| {
+    let reported = |ended: &super::Ended, check: &str| {
         let message = ended.json()["error"]["message"].to_string();
         assert!(message.contains(check), "{message}");
-        ended.refusal()
+        ended.error_code()
     };
     let blocked = (11, "BLOCKED".to_owned());
     let unknown = transfer(&three, "9", &["--yes"]);
-    assert_eq!(told(&unknown, "NOT_A_VOTER"), blocked);
+    assert_eq!(error_with(&unknown, "NOT_A_VOTER"), blocked);
     let leads = transfer(&three, &leader.to_string(), &["--yes"]);
-    assert_eq!(told(&leads, "ALREADY_LEADER"), blocked);
+    assert_eq!(error_with(&leads, "ALREADY_LEADER"), blocked);
     let other = leader % 3 + 1;
     let stale = transfer(
         &three,
         &other.to_string(),
         &["--yes", "--expect-term", "99"],
     );
-    assert_eq!(stale.refusal(), (12, "STALE".to_owned()));
-    let unasked = transfer(&three, &other.to_string(), &[]);
-    assert_eq!(unasked.code, 4, "{unasked:?}");
+    assert_eq!(stale.error_code(), (12, "STALE".to_owned()));
+    let unconfirmed = transfer(&three, &other.to_string(), &[]);
+    assert_eq!(unconfirmed.code, 4, "{unconfirmed:?}");
     let missing = three.run(&[
         "raft",
         "step-down",
@@ -148,25 +148,25 @@ fn transfers_that_cannot_be_are_refused_with_a_reason() {
         "-o",
         "json",
     ]);
-    assert_eq!(missing.refusal(), (1, "NOT_FOUND".to_owned()));
+    assert_eq!(missing.error_code(), (1, "NOT_FOUND".to_owned()));
     three
         .cluster
         .node_mut(usize::try_from(other).unwrap())
         .kill()
         .unwrap();
     wait::until("a suspected node", CHANGE_BOUND, || {
-        let refused = transfer(&three, &other.to_string(), &["--yes"]);
-        let message = refused.json()["error"]["message"].to_string();
+        let rejected = transfer(&three, &other.to_string(), &["--yes"]);
+        let message = rejected.json()["error"]["message"].to_string();
         message
             .contains("TARGET_UNREACHABLE")
-            .then(|| assert_eq!(refused.code, 11))
+            .then(|| assert_eq!(rejected.code, 11))
     })
     .unwrap();
     assert_eq!(group_of(&three, "orders/0")["leader"], group["leader"]);
 }
 
 #[test]
-fn nothing_is_handed_to_a_replica_that_lags() {
+fn a_transfer_to_a_lagging_replica_is_rejected() {
     let dir = test_dir();
     // A frozen node counts as alive for this long, and misses what the others write meanwhile.
     let cluster = ChronikOptions::new(server(), dir.path())
@@ -174,25 +174,25 @@ fn nothing_is_handed_to_a_replica_that_lags() {
         .cluster(ALL.len());
     let three = Three::of(cluster.expect("three nodes"), dir);
     three.create_topic("orders");
-    let hand_to = |node| {
+    let transfer_to = |node| {
         three.run(&[
             "raft", "transfer", "--group", "orders/0", "--to", node, "-y",
         ])
     };
-    let led = hand_to("1");
+    let led = transfer_to("1");
     assert!(
         led.code == 0 || led.stderr.contains("ALREADY_LEADER"),
         "{led:?}"
     );
     three.cluster.node(3).pause().expect("a running node");
     write(&three, LAG);
-    let refused = hand_to("3");
-    assert_eq!(refused.code, 11, "{refused:?}");
-    let told = "TARGET_LAGGING: node 3 lacks ";
-    assert!(refused.stderr.contains(told), "{refused:?}");
+    let rejected = transfer_to("3");
+    assert_eq!(rejected.code, 11, "{rejected:?}");
+    let reported = "TARGET_LAGGING: node 3 lacks ";
+    assert!(rejected.stderr.contains(reported), "{rejected:?}");
     three.cluster.node(3).resume().expect("a frozen node");
     wait::until("a replica that has caught up", CHANGE_BOUND, || {
-        let moved = hand_to("3");
+        let moved = transfer_to("3");
         let is_late = moved.stderr.contains("TARGET_LAGGING");
         assert!(is_late || moved.code == 0, "{moved:?}");
         (!is_late).then_some(())
@@ -202,16 +202,12 @@ fn nothing_is_handed_to_a_replica_that_lags() {
 }
 
 #[test]
-fn a_dead_node_is_a_reason_and_stays_a_row() {
+fn a_dead_node_is_reported_and_stays_listed() {
     let mut three = Three::with_topic("orders");
-    wait::until(
-        "a cluster without a complaint about nodes",
-        CHANGE_BOUND,
-        || {
-            let codes = reasons(&three);
-            (!codes.iter().any(|code| code.starts_with("NODE"))).then_some(())
-        },
-    )
+    wait::until("no node problems", CHANGE_BOUND, || {
+        let codes = reasons(&three);
+        (!codes.iter().any(|code| code.starts_with("NODE"))).then_some(())
+    })
     .unwrap();
     // Give the node a leadership to lose; a transfer to the current leader is rejected.
     let line = [
@@ -231,21 +227,23 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
     .unwrap();
     three.cluster.node_mut(2).kill().unwrap();
     wait::until("another leader", CHANGE_BOUND, || {
-        is_steered_without(&three, 2).then_some(())
+        has_leader_without(&three, 2).then_some(())
     })
     .unwrap();
     let health = wait::until("an unhealthy cluster", CHANGE_BOUND, || {
         let health = three.run(&["health", "-o", "json"]);
-        let told = reasons_of(&health.json());
+        let reported = reasons_of(&health.json());
         // A Raft group that has no leader yet is not reported as under-replicated.
         let all = ["NODE_UNREACHABLE", "UNDER_REPLICATED"];
-        let is_told = all.iter().all(|code| told.iter().any(|one| one == code));
-        is_told.then_some(health)
+        let is_reported = all
+            .iter()
+            .all(|code| reported.iter().any(|one| one == code));
+        is_reported.then_some(health)
     })
     .unwrap();
     assert_eq!(health.code, 10);
     // A node that responds late also counts as unreachable.
-    wait::until("a check that misses one node", CHANGE_BOUND, || {
+    wait::until("one unreachable node", CHANGE_BOUND, || {
         let check = three.run(&["check", "nodes"]);
         assert_eq!(check.code, 2, "{check:?}");
         let one = "CHRONIK CRITICAL - 1 of 3 nodes are unreachable | nodes=1;1;1";
@@ -257,11 +255,11 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
     assert_eq!(row(&status.json(), 2)["reachable"], false);
     assert_eq!(status.json()["warnings"][0]["code"], "NODE_UNREACHABLE");
     let described = three.run(&["node", "describe", "2", "-o", "json"]);
-    assert_eq!(described.refusal(), (3, "UNREACHABLE".to_owned()));
-    let people = three.run(&["status"]);
+    assert_eq!(described.error_code(), (3, "UNREACHABLE".to_owned()));
+    let table = three.run(&["status"]);
     assert!(
-        people.stdout.contains("UNREACHABLE") && people.stdout.contains("UNHEALTHY"),
-        "{people:?}"
+        table.stdout.contains("UNREACHABLE") && table.stdout.contains("UNHEALTHY"),
+        "{table:?}"
     );
     group_of(&three, "orders/0");
     // The other nodes share its partitions; how evenly depends on which of them was running at that moment.
@@ -271,10 +269,10 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
         "{led:?}"
     );
     let history = three.data(&["raft", "history", "--count", "1000", "-o", "json"]);
-    let put_down_to_it =
+    let is_caused_by_it =
         |change: &Value| change["cause"] == "suspected" && change["cause_node"] == 2;
     let changes = history["changes"].as_array().expect("changes").clone();
-    assert!(changes.iter().any(put_down_to_it), "{history}");
+    assert!(changes.iter().any(is_caused_by_it), "{history}");
     three.cluster.node_mut(2).start().unwrap();
     let waited = three.run(&[
         "health",
@@ -293,13 +291,13 @@ fn a_dead_node_is_a_reason_and_stays_a_row() {
 }
 
 #[test]
-fn nothing_hangs_while_two_of_three_nodes_are_away() {
+fn no_command_hangs_while_two_of_three_nodes_are_unreachable() {
     let mut three = Three::with_topic("orders");
     three.cluster.node_mut(1).kill().unwrap();
     // A paused node accepts connections but never responds.
     three.cluster.node(2).pause().unwrap();
     let leaderless = wait::until("groups without a leader", CHANGE_BOUND, || {
-        let status = three.ask(&ALL, &["raft", "status", "-o", "json"]);
+        let status = three.run_on(&ALL, &["raft", "status", "-o", "json"]);
         assert_eq!(status.code, 0, "{status:?}");
         let groups = status.json()["data"]["groups"].clone();
         let groups = groups.as_array().expect("groups").clone();
@@ -311,11 +309,11 @@ fn nothing_hangs_while_two_of_three_nodes_are_away() {
         assert_eq!(group["views"].as_array().map(Vec::len), Some(3), "{group}");
         assert_eq!(group["leader"], Value::Null);
     }
-    let status = three.ask(&ALL, &["status", "-o", "json"]);
+    let status = three.run_on(&ALL, &["status", "-o", "json"]);
     assert_eq!(status.code, 0);
     assert_eq!(row(&status.json(), 1)["reachable"], false);
     assert_eq!(row(&status.json(), 2)["reachable"], false);
-    assert_eq!(three.ask(&ALL, &["health"]).code, 10);
+    assert_eq!(three.run_on(&ALL, &["health"]).code, 10);
     let step_down = [
         "raft",
         "step-down",
@@ -325,17 +323,17 @@ fn nothing_hangs_while_two_of_three_nodes_are_away() {
         "-o",
         "json",
     ];
-    let refused = three.ask(&ALL, &step_down);
-    assert_eq!(refused.refusal(), (3, "NO_LEADER".to_owned()));
+    let rejected = three.run_on(&ALL, &step_down);
+    assert_eq!(rejected.error_code(), (3, "NO_LEADER".to_owned()));
     for line in [
         &["status"][..],
         &["raft", "status", "--all"],
         &["node", "list"],
         &["topic", "describe", "orders"],
     ] {
-        let ended = three.ask(&ALL, line);
+        let ended = three.run_on(&ALL, line);
         println!("{line:?}: exit {} after {:?}", ended.code, ended.took);
-        assert!(ended.took < HANGS, "{ended:?}");
+        assert!(ended.took < COMMAND_TIMEOUT, "{ended:?}");
     }
     three.cluster.node(2).resume().unwrap();
     three.cluster.node_mut(1).start().unwrap();
@@ -352,7 +350,7 @@ fn nothing_hangs_while_two_of_three_nodes_are_away() {
 }
 
 #[test]
-fn nobody_to_ask_is_an_exit_code_of_its_own() {
+fn an_unreachable_cluster_exits_with_3() {
     let mut three = Three::start();
     for id in ALL {
         three.cluster.node_mut(id).kill().unwrap();
@@ -364,13 +362,13 @@ fn nobody_to_ask_is_an_exit_code_of_its_own() {
         &["topic", "list"],
     ] {
         let ended = three.run(&[line, &["-o", "json"]].concat());
-        assert_eq!(ended.refusal(), (3, "UNREACHABLE".to_owned()));
+        assert_eq!(ended.error_code(), (3, "UNREACHABLE".to_owned()));
         assert_ne!(ended.json()["error"]["hint"], "", "{ended:?}");
     }
-    let people = three.run(&["status"]);
+    let table = three.run(&["status"]);
     assert!(
-        people.stdout.is_empty() && people.stderr.starts_with("error: "),
-        "{people:?}"
+        table.stdout.is_empty() && table.stderr.starts_with("error: "),
+        "{table:?}"
     );
 }
 
@@ -397,7 +395,7 @@ fn group_of(three: &Three, name: &str) -> Value {
 }
 
 #[test]
-fn a_node_with_a_full_disk_leads_nothing_that_others_could() {
+fn a_node_with_a_full_disk_gives_up_leadership() {
     let dir = test_dir();
     // Each node has its own small disk at that path, and only the first node keeps its data on it.
     let program = small_disk(&dir.path().join("node-1/data"));
@@ -408,7 +406,7 @@ fn a_node_with_a_full_disk_leads_nothing_that_others_could() {
     let create = ["topic", "create", "orders", "-p", "3", "-r", "3", "--yes"];
     assert_eq!(three.run(&create).code, 0);
     let settled = three.cluster.await_preferred_leaders(&ALL, "orders");
-    settled.expect("leaders that stay");
+    settled.expect("stable leaders");
     assert_eq!(leaders_of(&three, "orders")[&1], 1);
     let bootstrap = three.cluster.bootstrap();
     let loaded = load_into(
@@ -418,12 +416,12 @@ fn a_node_with_a_full_disk_leads_nothing_that_others_could() {
         MORE_THAN_FITS,
         60_000,
     );
-    loaded.expect("two of three nodes have room");
+    loaded.expect("two of three nodes have disk space");
     assert_eq!(leaders_of(&three, "orders").get(&1), None);
     let history = three.data(&["raft", "history", "-o", "json"]);
-    let is_told = |change: &Value| change["cause"] == "storage" && change["cause_node"] == 1;
+    let is_reported = |change: &Value| change["cause"] == "storage" && change["cause_node"] == 1;
     let mut changes = history["changes"].as_array().expect("changes").iter();
-    assert!(changes.any(is_told), "{history}");
+    assert!(changes.any(is_reported), "{history}");
     three.finish();
 }
 
@@ -443,7 +441,7 @@ fn leaders_of(three: &Three, topic: &str) -> BTreeMap<u64, usize> {
 }
 
 /// Whether `orders/0` has a leader again. Meanwhile every command gets a response, which includes the dead node.
-fn is_steered_without(three: &Three, dead: u64) -> bool {
+fn has_leader_without(three: &Three, dead: u64) -> bool {
     let step_down = [
         "raft",
         "step-down",
@@ -453,20 +451,20 @@ fn is_steered_without(three: &Three, dead: u64) -> bool {
         "-o",
         "json",
     ];
-    let refused = three.run(&step_down);
-    assert!([0, 3, 11, 12].contains(&refused.code), "{refused:?}");
+    let rejected = three.run(&step_down);
+    assert!([0, 3, 11, 12].contains(&rejected.code), "{rejected:?}");
     let topic = three.run(&["topic", "describe", "orders"]);
     let status = three.run(&["status", "-o", "json"]);
     let groups = three.run(&["raft", "status", "--group", "orders/0", "-o", "json"]);
-    for ended in [&refused, &topic, &status, &groups] {
-        assert!(ended.took < HANGS, "{ended:?}");
+    for ended in [&rejected, &topic, &status, &groups] {
+        assert!(ended.took < COMMAND_TIMEOUT, "{ended:?}");
     }
     assert_eq!((topic.code, status.code), (0, 0), "{topic:?} {status:?}");
     assert_eq!(row(&status.json(), dead)["reachable"], false, "{status:?}");
     let group = groups.data()["groups"][0].clone();
     let views = group["views"].as_array().expect("views").iter();
-    let silent = views.filter(|view| view["node_id"] == dead);
-    for view in silent {
+    let unreachable = views.filter(|view| view["node_id"] == dead);
+    for view in unreachable {
         assert_eq!(
             (&view["reachable"], &view["term"], &view["commit"]),
             (&json!(false), &Value::Null, &Value::Null)

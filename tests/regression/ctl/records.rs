@@ -11,7 +11,7 @@ use chronik_local::KafkaOptions;
 use crate::support::{drive, is_kafka_the_target, python, test_dir};
 
 #[test]
-fn topics_are_made_changed_described_and_deleted() {
+fn topics_are_created_altered_described_and_deleted() {
     let three = Three::start();
     let created = three.data(&[
         "topic",
@@ -39,8 +39,8 @@ fn topics_are_made_changed_described_and_deleted() {
         (1, &json!(false), &json!(true)),
         "{items}"
     );
-    let refused = three.run(&["topic", "create", "a", "-y", "-o", "json"]);
-    assert_eq!(refused.refusal(), (1, "ALREADY_EXISTS".to_owned()));
+    let rejected = three.run(&["topic", "create", "a", "-y", "-o", "json"]);
+    assert_eq!(rejected.error_code(), (1, "ALREADY_EXISTS".to_owned()));
     let set = three.data(&[
         "topic",
         "alter",
@@ -74,7 +74,7 @@ fn topics_are_made_changed_described_and_deleted() {
         "-o",
         "json",
     ]);
-    assert_eq!(wrong.refusal(), (2, "INVALID_ARGUMENT".to_owned()));
+    assert_eq!(wrong.error_code(), (2, "INVALID_ARGUMENT".to_owned()));
     let described = three.data(&["topic", "describe", "a", "-o", "json"]);
     assert_eq!(described["partitions"].as_array().map(Vec::len), Some(2));
     assert_eq!(described["configs"], json!({"retention.ms": "1000000"}));
@@ -102,7 +102,7 @@ fn topics_are_made_changed_described_and_deleted() {
     assert_eq!(
         three
             .run(&["topic", "describe", "a", "-o", "json"])
-            .refusal(),
+            .error_code(),
         (1, "NOT_FOUND".to_owned())
     );
     let none = three.run(&["topic", "list"]);
@@ -111,7 +111,7 @@ fn topics_are_made_changed_described_and_deleted() {
 }
 
 #[test]
-fn what_is_produced_is_consumed_also_by_foreign_clients_words() {
+fn produced_records_are_consumed() {
     let three = Three::with_topic("orders");
     let lines = three.dir.path().join("lines");
     let many: String = (0..2500)
@@ -143,11 +143,16 @@ fn what_is_produced_is_consumed_also_by_foreign_clients_words() {
         ""
     );
     assert_eq!(
-        three.run(&["consume", "orders", "-o", "json"]).refusal().0,
+        three
+            .run(&["consume", "orders", "-o", "json"])
+            .error_code()
+            .0,
         2
     );
     assert_eq!(
-        three.run(&["consume", "nothing", "-o", "jsonl"]).refusal(),
+        three
+            .run(&["consume", "nothing", "-o", "jsonl"])
+            .error_code(),
         (1, "NOT_FOUND".to_owned())
     );
     // Automatic topic creation applies to producers only.
@@ -164,7 +169,7 @@ fn what_is_produced_is_consumed_also_by_foreign_clients_words() {
 }
 
 #[test]
-fn folded_records_of_foreign_clients_are_unfolded() {
+fn compressed_records_of_other_clients_are_decompressed() {
     let three = Three::with_topic("folded");
     let mut producer = python("produce_folded.py");
     drive(
@@ -181,7 +186,7 @@ fn folded_records_of_foreign_clients_are_unfolded() {
 }
 
 #[test]
-fn groups_show_how_far_they_are_behind() {
+fn consumer_groups_show_lag_and_are_reset_and_deleted() {
     let three = Three::with_topic("orders");
     let lines = three.dir.path().join("lines");
     fs::write(&lines, "one\ntwo\nthree\n").unwrap();
@@ -216,12 +221,12 @@ fn groups_show_how_far_they_are_behind() {
         json!([])
     );
     let missing = three.run(&["group", "describe", "no-such-group", "-o", "json"]);
-    assert_eq!(missing.refusal(), (1, "NOT_FOUND".to_owned()));
+    assert_eq!(missing.error_code(), (1, "NOT_FOUND".to_owned()));
     three.finish();
 }
 
 #[test]
-fn leaders_and_replicas_go_where_they_are_told() {
+fn partitions_are_reassigned_and_preferred_leaders_elected() {
     let three = Three::start();
     let created = ["topic", "create", "orders", "-p", "1", "-r", "2", "--yes"];
     assert_eq!(three.run(&created).code, 0);
@@ -247,7 +252,7 @@ fn leaders_and_replicas_go_where_they_are_told() {
         "-o",
         "json",
     ]);
-    assert_eq!(unknown.refusal(), (11, "BLOCKED".to_owned()));
+    assert_eq!(unknown.error_code(), (11, "BLOCKED".to_owned()));
     let moved = three.data(&[
         "partition",
         "reassign",
@@ -278,7 +283,7 @@ fn leaders_and_replicas_go_where_they_are_told() {
 }
 
 #[test]
-fn a_bundle_has_what_is_on_its_list_and_says_what_is_missing() {
+fn a_bundle_contains_the_allowlist_and_reports_missing_files() {
     let mut three = Three::with_topic("orders");
     let file = three.dir.path().join("bundle.tar.gz");
     let to = file.display().to_string();
@@ -362,5 +367,5 @@ fn contexts_of_type_kafka_work_with_apache_kafka() {
     done(&["leaders", "balance", "--yes"]);
     done(&["topic", "delete", "orders", "--yes"]);
     assert_eq!(ctl(&["raft", "status"]).code, 2);
-    kafka.stop().expect("an orderly end");
+    kafka.stop().expect("a graceful shutdown");
 }

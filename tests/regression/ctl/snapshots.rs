@@ -27,14 +27,14 @@ impl Three {
     }
 
     /// Returns the raw body of a response of the HTTP API.
-    fn download(&self, asked: usize, path: &str) -> Vec<u8> {
-        let mut stream = TcpStream::connect(self.admin(asked)).expect("the port is open");
+    fn download(&self, queried: usize, path: &str) -> Vec<u8> {
+        let mut stream = TcpStream::connect(self.admin(queried)).expect("the port is open");
         // An HTTP/1.0 response is not chunked.
-        write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("it is asked");
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).expect("an answer");
-        let head = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n");
-        answer.split_off(head.expect("a head") + 4)
+        write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("the request is sent");
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).expect("a response");
+        let head = response.windows(4).position(|bytes| bytes == b"\r\n\r\n");
+        response.split_off(head.expect("a head") + 4)
     }
 
     fn peers(&self) -> String {
@@ -66,17 +66,17 @@ impl Three {
         consumed.stdout
     }
 
-    fn await_keeping_up(&self) {
+    fn await_caught_up(&self) {
         let caught_up = self.run(&["wait", "caught-up", "--within", "60s"]);
         assert_eq!(caught_up.code, 0, "{caught_up:?}");
         let healthy = self.run(&["wait", "healthy", "--within", "60s"]);
         assert_eq!(healthy.code, 0, "{healthy:?}");
     }
 
-    fn life_of(&self, id: usize) -> u64 {
+    fn incarnation_of(&self, id: usize) -> u64 {
         let node = self.data(&["node", "describe", &id.to_string(), "-o", "json"]);
-        let life = node["status"]["incarnation"].as_u64();
-        life.expect("a number")
+        let incarnation = node["status"]["incarnation"].as_u64();
+        incarnation.expect("a number")
     }
 
     fn log(&self, id: usize) -> String {
@@ -85,7 +85,7 @@ impl Three {
 }
 
 #[test]
-fn nodes_and_clusters_come_back_from_snapshots() {
+fn nodes_and_clusters_are_restored_from_snapshots() {
     let mut three = Three::with_topic("orders");
     let lines = three.dir.path().join("lines");
     fs::write(&lines, "one\ntwo\nthree\n").unwrap();
@@ -97,7 +97,7 @@ fn nodes_and_clusters_come_back_from_snapshots() {
     assert_eq!(three.run(&seek).code, 0);
 
     // Every replica catches up before each node takes its snapshot.
-    three.await_keeping_up();
+    three.await_caught_up();
     let planned = three.data(&["snapshot", "create", "--dry-run", "-o", "json"]);
     assert_eq!(planned["changes"].as_array().map(Vec::len), Some(4));
     assert_eq!(
@@ -142,7 +142,7 @@ fn nodes_and_clusters_come_back_from_snapshots() {
     let by_http = format!("/v1/snapshots/download?node_id={node}&snapshot_id={id}");
     assert_eq!(three.download(1, &by_http), fs::read(&copy).unwrap());
     let again = three.run(&["snapshot", "download", name, "--to", &copy, "-o", "json"]);
-    assert_eq!(again.refusal(), (1, "ALREADY_EXISTS".to_owned()));
+    assert_eq!(again.error_code(), (1, "ALREADY_EXISTS".to_owned()));
 
     let (third, _) = &made[2];
     damage(&three, 3, third);
@@ -155,32 +155,32 @@ fn nodes_and_clusters_come_back_from_snapshots() {
     assert_eq!(listed[0].1["state"], "damaged");
     assert_eq!(three.run(&["snapshot", "delete", third, "--yes"]).code, 0);
     let gone = three.run(&["snapshot", "delete", third, "--yes", "-o", "json"]);
-    assert_eq!(gone.refusal(), (1, "NOT_FOUND".to_owned()));
+    assert_eq!(gone.error_code(), (1, "NOT_FOUND".to_owned()));
 
-    a_wiped_node_comes_back(&mut three, &copy);
-    a_lost_cluster_comes_back(&mut three, &copy);
+    restore_wiped_node(&mut three, &copy);
+    restore_lost_cluster(&mut three, &copy);
     three.finish();
 }
 
-fn a_wiped_node_comes_back(three: &mut Three, copy: &str) {
+fn restore_wiped_node(three: &mut Three, copy: &str) {
     let peers = three.peers();
     let before = three.records();
-    let life = three.life_of(2);
+    let incarnation = three.incarnation_of(2);
     let used = three.restore(2, copy, &peers, &["--yes", "-o", "json"]);
-    assert_eq!(used.refusal(), (11, "BLOCKED".to_owned()));
+    assert_eq!(used.error_code(), (11, "BLOCKED".to_owned()));
     assert!(used.stdout.contains("IN_USE"), "{used:?}");
     three.wipe(2);
     // Changes made meanwhile are not in the snapshot.
     assert_eq!(
         three
-            .ask(&[1, 3], &["topic", "create", "later", "-r", "3", "--yes"])
+            .run_on(&[1, 3], &["topic", "create", "later", "-r", "3", "--yes"])
             .code,
         0
     );
-    let silent = three.ask(&[1, 3], &["snapshot", "list"]);
+    let partial = three.run_on(&[1, 3], &["snapshot", "list"]);
     assert!(
-        silent.code == 0 && silent.stdout.contains("UNREACHABLE"),
-        "{silent:?}"
+        partial.code == 0 && partial.stdout.contains("UNREACHABLE"),
+        "{partial:?}"
     );
     let planned = three
         .restore(2, copy, &peers, &["--dry-run", "-o", "json"])
@@ -193,14 +193,18 @@ fn a_wiped_node_comes_back(three: &mut Three, copy: &str) {
         .restore(2, copy, &peers, &["--yes", "-o", "json"])
         .data();
     assert_eq!(restored["groups"], 10);
-    three.cluster.node_mut(2).start().expect("it comes back");
-    three.await_keeping_up();
+    three
+        .cluster
+        .node_mut(2)
+        .start()
+        .expect("the node restarts");
+    three.await_caught_up();
     assert!(
         three
             .log(2)
             .contains("the node begins with the state of a snapshot")
     );
-    assert_eq!(three.life_of(2), life + 1);
+    assert_eq!(three.incarnation_of(2), incarnation + 1);
     // Make it the leader, so that reads return its data.
     let transfer = [
         "raft", "transfer", "--group", "orders/0", "--to", "2", "--yes",
@@ -214,7 +218,7 @@ fn a_wiped_node_comes_back(three: &mut Three, copy: &str) {
     assert_eq!(three.records(), before);
 }
 
-fn a_lost_cluster_comes_back(three: &mut Three, copy: &str) {
+fn restore_lost_cluster(three: &mut Three, copy: &str) {
     let (peers, old) = (three.peers(), three.data(&["status", "-o", "json"]));
     ALL.into_iter().for_each(|id| three.wipe(id));
     let flags = ["--new-cluster", "--yes", "-o", "json"];
@@ -228,7 +232,7 @@ fn a_lost_cluster_comes_back(three: &mut Three, copy: &str) {
         three.cluster.node_mut(1).spawn().unwrap();
         three.cluster.node_mut(1).await_listening().unwrap();
         let is_registered = || {
-            let status = three.ask(&[1], &["status", "-o", "json"]);
+            let status = three.run_on(&[1], &["status", "-o", "json"]);
             let status = (status.code == 0).then(|| status.data())?;
             (status["nodes"][0]["status"]["incarnation"] == 1).then_some(status)
         };
@@ -255,7 +259,7 @@ fn a_lost_cluster_comes_back(three: &mut Three, copy: &str) {
     );
     three.cluster.spawn(&[2, 3]).unwrap();
     three.cluster.await_ready(&ALL).unwrap();
-    three.await_keeping_up();
+    three.await_caught_up();
     assert_eq!(three.records(), "");
     let group = three.data(&["group", "describe", "billing", "-o", "json"]);
     assert_eq!(group["partitions"][0]["committed"], 2, "{group}");

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::archive;
 use crate::commands::doctor::{self, Evidence};
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -14,7 +14,7 @@ pub(crate) struct Args {
     file: PathBuf,
 }
 
-pub(super) fn run(args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(args: &Args) -> Result<Report, Failure> {
     let path = args.file.display();
     let hint = "chronikctl bundle create";
     let files = archive::read(&args.file)
@@ -23,5 +23,5 @@ pub(super) fn run(args: &Args) -> Result<Answer, Failure> {
         let message = format!("{path} is not a support bundle: it has no manifest");
         return Err(Failure::usage(message).hint(hint));
     }
-    Ok(doctor::told(&path.to_string(), &Evidence::read(&files)))
+    Ok(doctor::render(&path.to_string(), &Evidence::read(&files)))
 }

@@ -25,7 +25,7 @@ pub(crate) struct Collected {
 }
 
 /// What a bundle never contains.
-pub(super) const WITHHELD: [&str; 4] = [
+pub(super) const EXCLUDED: [&str; 4] = [
     "records",
     "metadata and assignments of consumer groups",
     "the configuration files and the environment of the nodes",
@@ -33,15 +33,15 @@ pub(super) const WITHHELD: [&str; 4] = [
 ];
 
 /// Retained events arrive immediately; waiting longer would only wait for new ones.
-const EVENTS_PAUSE: Duration = Duration::from_millis(300);
+const EVENTS_IDLE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Default for how far back to collect.
-const SINCE: Duration = Duration::from_secs(24 * 60 * 60);
+const DEFAULT_SINCE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Name of the events file.
 const EVENTS: &str = "events.jsonl";
 
 /// Returns the file name and route of each cluster-wide request.
-fn of_the_cluster(since_ms: u64) -> Vec<(&'static str, String)> {
+fn cluster_routes(since_ms: u64) -> Vec<(&'static str, String)> {
     let routes = [
         ("cluster-view.json", "/v1/cluster/view"),
         ("cluster-health.json", "/v1/cluster/health"),
@@ -64,7 +64,7 @@ fn of_the_cluster(since_ms: u64) -> Vec<(&'static str, String)> {
 }
 
 /// Returns the requests that are sent directly to each node.
-fn of_a_node(since_ms: u64) -> [(&'static str, String); 6] {
+fn node_routes(since_ms: u64) -> [(&'static str, String); 6] {
     let digest = format!("/v1/node/log-digest?within_ms={since_ms}");
     [
         ("status.json", "/v1/node/status".to_owned()),
@@ -83,27 +83,27 @@ pub(crate) async fn collect(
 ) -> Result<Collected, Failure> {
     let (client, view) = node::view(session).await?;
     let taken_at = clock::now();
-    let since = since.unwrap_or(SINCE).as_millis();
+    let since = since.unwrap_or(DEFAULT_SINCE).as_millis();
     let since_ms = u64::try_from(since).unwrap_or(u64::MAX);
     let steps = Steps::default();
-    let of_the_cluster = of_the_cluster(since_ms);
+    let cluster_routes = cluster_routes(since_ms);
     // Two more steps: the events, and whether the nodes are reachable from this machine.
-    let count = of_the_cluster.len() + 2 + view.nodes.len() * of_a_node(since_ms).len();
-    let ask = async {
+    let count = cluster_routes.len() + 2 + view.nodes.len() * node_routes(since_ms).len();
+    let work = async {
         let mut files = Vec::new();
-        for (name, route) in of_the_cluster {
+        for (name, route) in cluster_routes {
             let content = steps.step(name, fetch(&client, &route)).await;
             files.push((name.to_owned(), content));
         }
-        let events = steps.step(EVENTS, happened(session, since_ms)).await;
+        let events = steps.step(EVENTS, collect_events(session, since_ms)).await;
         files.push((EVENTS.to_owned(), events));
         let nodes = view.nodes.iter();
-        let nodes = nodes.map(|row| of_node(session, &steps, row, since_ms));
+        let nodes = nodes.map(|row| collect_node(session, &steps, row, since_ms));
         files.extend(join_all(nodes).await.into_iter().flatten());
-        let look = status::look_directly(session, &client, &view);
-        (files, steps.step("direct node probes", look).await)
+        let probe = status::probe_unreachable_nodes(session, &client, &view);
+        (files, steps.step("direct node probes", probe).await)
     };
-    let (files, warnings) = steps.with_progress(count, ask).await;
+    let (files, warnings) = steps.with_progress(count, work).await;
     Ok(Collected {
         view,
         files,
@@ -113,7 +113,7 @@ pub(crate) async fn collect(
 }
 
 /// Collects the files of one node's folder.
-async fn of_node(
+async fn collect_node(
     session: &Session,
     steps: &Steps,
     node: &NodeRow,
@@ -127,21 +127,21 @@ async fn of_node(
         }
     };
     let mut files = Vec::new();
-    for (name, route) in of_a_node(since_ms) {
+    for (name, route) in node_routes(since_ms) {
         let name = format!("node-{}/{name}", node.node_id);
-        let ask = async {
+        let work = async {
             let client = client.as_ref().map_err(String::clone)?;
             fetch(client, &route).await
         };
-        let content = steps.step(&name, ask).await;
+        let content = steps.step(&name, work).await;
         files.push((name, content));
     }
     files
 }
 
 async fn fetch(client: &Client, route: &str) -> Result<Vec<u8>, String> {
-    let answer = client.http("GET", route, String::new()).await;
-    let (status, body) = answer.map_err(|error| error.message)?;
+    let response = client.http("GET", route, String::new()).await;
+    let (status, body) = response.map_err(|error| error.message)?;
     // A node that is not ready responds with 503, which is still a useful response.
     match status {
         200 | 503 => Ok(body.to_vec()),
@@ -153,7 +153,7 @@ async fn fetch(client: &Client, route: &str) -> Result<Vec<u8>, String> {
 }
 
 /// Returns the events that the responding node has retained.
-async fn happened(session: &Session, since_ms: u64) -> Result<Vec<u8>, String> {
+async fn collect_events(session: &Session, since_ms: u64) -> Result<Vec<u8>, String> {
     let request = EventsRequest {
         within_ms: since_ms,
         after_ms: 0,
@@ -161,7 +161,7 @@ async fn happened(session: &Session, since_ms: u64) -> Result<Vec<u8>, String> {
     let stream = events::open(session, request).await;
     let mut stream = stream.map_err(|failure| failure.error.message)?;
     let mut lines = String::new();
-    while let Ok(Some(Ok(event))) = timeout(EVENTS_PAUSE, stream.next()).await {
+    while let Ok(Some(Ok(event))) = timeout(EVENTS_IDLE_TIMEOUT, stream.next()).await {
         lines.push_str(&format!("{}\n", json!(event)));
     }
     Ok(lines.into_bytes())

@@ -9,11 +9,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
-use super::collect::{self, WITHHELD};
+use super::collect::{self, EXCLUDED};
 use super::{Collected, archive};
 use crate::args::duration;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, bytes};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -28,12 +28,12 @@ pub(crate) struct Args {
 
 /// A bundle that was written.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Written {
+pub(crate) struct BundleSummary {
     path: PathBuf,
     bytes: u64,
     files: Vec<Entry>,
     /// What a bundle never contains.
-    withheld: Vec<String>,
+    excluded: Vec<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -44,11 +44,11 @@ struct Entry {
     error: Option<String>,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let collected = collect::collect(session, args.since).await?;
     let name = collected.taken_at.replace([':', '.'], "-");
-    let usual = || PathBuf::from(format!("chronik-bundle-{name}.tar.gz"));
-    let path = args.to.clone().unwrap_or_else(usual);
+    let default_path = || PathBuf::from(format!("chronik-bundle-{name}.tar.gz"));
+    let path = args.to.clone().unwrap_or_else(default_path);
     let Collected {
         view,
         files,
@@ -60,9 +60,9 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         bytes: content.as_ref().map_or(0, |content| content.len() as u64),
         error: content.as_ref().err().cloned(),
     });
-    let mut written = Written {
+    let mut summary = BundleSummary {
         files: entries.collect(),
-        withheld: WITHHELD.map(str::to_owned).to_vec(),
+        excluded: EXCLUDED.map(str::to_owned).to_vec(),
         bytes: 0,
         path: path.clone(),
     };
@@ -72,32 +72,32 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         "cluster_id": view.cluster_id,
         "chronikctl": env!("CARGO_PKG_VERSION"),
         "queried_node": view.queried_node,
-        "files": written.files,
-        "excluded": written.withheld,
+        "files": summary.files,
+        "excluded": summary.excluded,
     });
     let manifest = format!("{manifest:#}\n").into_bytes();
-    let there = files
+    let available = files
         .into_iter()
         .filter_map(|(name, content)| Some((name, content.ok()?)));
     let manifest = ("manifest.json".to_owned(), manifest);
-    let contents: Vec<(String, Vec<u8>)> = std::iter::once(manifest).chain(there).collect();
-    written.bytes = archive::write(&path, &contents).map_err(|error| {
+    let contents: Vec<(String, Vec<u8>)> = std::iter::once(manifest).chain(available).collect();
+    summary.bytes = archive::write(&path, &contents).map_err(|error| {
         let message = format!("cannot write {}: {error}", path.display());
         Failure::new(Code::Internal, message).hint("chronikctl bundle create --to FILE")
     })?;
-    let mut answer = told(&view.cluster_id, &written);
-    answer.warnings = warnings;
-    Ok(answer)
+    let mut report = render(&view.cluster_id, &summary);
+    report.warnings = warnings;
+    Ok(report)
 }
 
-fn told(cluster_id: &str, written: &Written) -> Answer {
+fn render(cluster_id: &str, summary: &BundleSummary) -> Report {
     let columns = [
         Column::text("file"),
         Column::text("size"),
         Column::text("note"),
     ];
     let mut table = Table::new(&columns);
-    for entry in &written.files {
+    for entry in &summary.files {
         let (size, note) = match &entry.error {
             None => (bytes(entry.bytes).into(), Cell::default()),
             Some(error) => (
@@ -107,19 +107,19 @@ fn told(cluster_id: &str, written: &Written) -> Answer {
         };
         table.row(vec![entry.name.as_str().into(), size, note]);
     }
-    let mut answer = Answer::of("Bundle", cluster_id, written);
-    answer.rows = Rows::Of("files");
-    let (path, size) = (written.path.display(), bytes(written.bytes));
-    answer
+    let mut report = Report::of("Bundle", cluster_id, summary);
+    report.rows = Rows::Field("files");
+    let (path, size) = (summary.path.display(), bytes(summary.bytes));
+    report
         .headlines
         .push((Tone::Good, format!("wrote {path} ({size})")));
-    let withheld = format!("never included: {}", written.withheld.join("; "));
+    let excluded = format!("never included: {}", summary.excluded.join("; "));
     let next = format!("chronikctl bundle analyze {path}");
-    answer.footers = vec![(Tone::Plain, withheld), (Tone::Dim, next)];
-    answer.tables.push(table);
-    let has_gap = written.files.iter().any(|entry| entry.error.is_some());
+    report.footers = vec![(Tone::Plain, excluded), (Tone::Dim, next)];
+    report.tables.push(table);
+    let has_gap = summary.files.iter().any(|entry| entry.error.is_some());
     if has_gap {
-        answer.verdict = Verdict::SomeFailed;
+        report.verdict = Verdict::SomeFailed;
     }
-    answer
+    report
 }

@@ -8,11 +8,11 @@ mod create;
 use clap::Subcommand;
 
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 pub(crate) use collect::{Collected, collect};
-pub(crate) use create::Written;
+pub(crate) use create::BundleSummary;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bundle {
@@ -28,7 +28,7 @@ pub(crate) enum Bundle {
     Analyze(analyze::Args),
 }
 
-pub(crate) async fn run(session: &Session, bundle: &Bundle) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, bundle: &Bundle) -> Result<Report, Failure> {
     match bundle {
         Bundle::Create(args) => create::run(session, args).await,
         Bundle::Analyze(args) => analyze::run(args),

@@ -11,14 +11,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Table, Tone};
+use crate::output::{Cell, Column, Report, Table, Tone};
 use crate::session::Session;
 
 /// The directory and name of a local cluster.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Place {
+pub(crate) struct ClusterArgs {
     /// Name of the cluster and of its context
-    #[arg(long, value_name = "NAME", default_value = USUAL_NAME)]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_NAME)]
     pub(super) name: String,
     /// Directory for the cluster's data, instead of the user's data folder
     #[arg(long, value_name = "DIR")]
@@ -52,9 +52,9 @@ pub(super) struct LocalNode {
 }
 
 /// The default cluster name.
-const USUAL_NAME: &str = "local";
+const DEFAULT_NAME: &str = "local";
 /// Longer than the server's own drain timeout.
-const STOP_BOUND: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Stops these processes gracefully, all at once: stopped one by one, the last would look for other nodes to transfer
 /// leadership to.
@@ -62,7 +62,7 @@ pub(super) fn stop(pids: &[u32]) -> Result<(), Failure> {
     let outcomes: Vec<_> = std::thread::scope(|scope| {
         let end = |pid: &u32| {
             let pid = *pid;
-            scope.spawn(move || terminate(pid, STOP_BOUND))
+            scope.spawn(move || terminate(pid, STOP_TIMEOUT))
         };
         let ends: Vec<_> = pids.iter().map(end).collect();
         let joined = ends.into_iter().map(|end| end.join());
@@ -98,7 +98,7 @@ pub(crate) fn server_program(session: &Session, named: Option<&Path>) -> Result<
     })
 }
 
-impl Place {
+impl ClusterArgs {
     pub(super) fn directory(&self, session: &Session) -> PathBuf {
         let named = || session.settings.paths.clusters.join(&self.name);
         self.dir.clone().unwrap_or_else(named)
@@ -107,7 +107,7 @@ impl Place {
     /// Returns the command line that runs `verb` on this cluster.
     pub(super) fn command(&self, verb: &str) -> String {
         let mut words = vec![format!("chronikctl cluster {verb}")];
-        if self.name != USUAL_NAME {
+        if self.name != DEFAULT_NAME {
             words.push(format!("--name {}", quoted(&self.name)));
         }
         if let Some(dir) = &self.dir {
@@ -163,7 +163,7 @@ impl LocalCluster {
         })
     }
 
-    pub(super) fn answer(&self) -> Answer {
+    pub(super) fn report(&self) -> Report {
         let columns = [
             Column::number("node"),
             Column::text("state"),
@@ -187,9 +187,9 @@ impl LocalCluster {
                 node.log.display().into(),
             ]);
         }
-        let mut answer = Answer::of("LocalCluster", "", self);
-        answer.tables.push(table);
-        answer
+        let mut report = Report::of("LocalCluster", "", self);
+        report.tables.push(table);
+        report
     }
 }
 

@@ -9,9 +9,9 @@ use chronik_admin::Code;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::local::Place;
+use super::local::ClusterArgs;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Format, ReaderGone, print};
+use crate::output::{BrokenPipe, Format, print};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -25,7 +25,7 @@ pub(crate) struct Args {
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20)]
     count: usize,
     #[command(flatten)]
-    place: Place,
+    target: ClusterArgs,
 }
 
 /// One node's log and the position read so far.
@@ -37,7 +37,7 @@ struct Log {
     rest: String,
 }
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Only this many bytes at the end of a longer log are read.
 const MAX_TAIL_BYTES: u64 = 4 << 20;
 
@@ -47,7 +47,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         let message = "logs are a stream, which -o json and -o yaml cannot represent";
         return Err(Failure::usage(message).hint("-o jsonl"));
     }
-    let cluster = args.place.cluster(session)?;
+    let cluster = args.target.cluster(session)?;
     let nodes = cluster.nodes.iter();
     let wanted = nodes.filter(|node| args.node.is_none_or(|wanted| wanted == node.node_id));
     let mut logs: Vec<Log> = wanted
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         .collect();
     if let (Some(node), true) = (args.node, logs.is_empty()) {
         let message = format!("cluster {} has no node {node}", cluster.name);
-        let hint = args.place.command("up");
+        let hint = args.target.command("up");
         return Err(Failure::new(Code::NotFound, message).hint(hint));
     }
     for log in &mut logs {
@@ -75,7 +75,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         return Ok(Verdict::Yes);
     }
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         for log in &mut logs {
             let lines = log.lines().map_err(|error| log.unreadable(&error))?;
             if show(format, log.node, &lines).is_err() {
@@ -117,11 +117,11 @@ impl Log {
     }
 }
 
-fn show(format: Format, node: usize, lines: &[String]) -> Result<(), ReaderGone> {
+fn show(format: Format, node: usize, lines: &[String]) -> Result<(), BrokenPipe> {
     let line = |line: &String| match format {
         Format::Jsonl => {
-            let said: Value = serde_json::from_str(line).unwrap_or_else(|_| line.as_str().into());
-            format!("{}\n", json!({ "node": node, "line": said }))
+            let parsed: Value = serde_json::from_str(line).unwrap_or_else(|_| line.as_str().into());
+            format!("{}\n", json!({ "node": node, "line": parsed }))
         }
         Format::Tsv => format!("{node}\t{line}\n"),
         _ => format!("node {node} | {line}\n"),
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_come_once_and_whole() {
+    fn each_complete_line_is_returned_once() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         let mut log = Log {
             node: 1,

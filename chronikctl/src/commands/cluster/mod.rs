@@ -8,7 +8,7 @@ mod up;
 
 use clap::Subcommand;
 
-use crate::commands::{Said, health, status};
+use crate::commands::{CommandOutput, health, status};
 use crate::exit::Failure;
 use crate::session::Session;
 
@@ -44,14 +44,14 @@ pub(crate) enum Cluster {
     Logs(logs::Args),
 }
 
-pub(crate) async fn run(session: &Session, cluster: &Cluster) -> Result<Said, Failure> {
-    let answer = match cluster {
+pub(crate) async fn run(session: &Session, cluster: &Cluster) -> Result<CommandOutput, Failure> {
+    let report = match cluster {
         Cluster::Status(args) => status::run(session, args).await,
         Cluster::Health(args) => health::run(session, args).await,
         Cluster::Up(args) => up::run(session, args).await,
         Cluster::Down(args) => down::run(session, args),
         Cluster::Reset(args) => reset::run(session, args).await,
-        Cluster::Logs(args) => return logs::run(session, args).await.map(Said::Printed),
+        Cluster::Logs(args) => return logs::run(session, args).await.map(CommandOutput::Printed),
     };
-    answer.map(Said::from)
+    report.map(CommandOutput::from)
 }

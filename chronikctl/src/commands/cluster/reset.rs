@@ -4,25 +4,25 @@ use std::fs;
 
 use chronik_admin::Code;
 
-use super::local::{self, Place};
+use super::local::{self, ClusterArgs};
 use crate::args::Consent;
 use crate::config;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Tone, plural};
+use crate::output::{Report, Tone, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: Place,
+    target: ClusterArgs,
     #[command(flatten)]
     consent: Consent,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut cluster = args.place.cluster(session)?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut cluster = args.target.cluster(session)?;
     // The target is this cluster, regardless of the current context, so its own protection settings apply.
     let mut settings = session.settings.clone();
     let mut known = config::read_contexts(&settings.paths.contexts)?;
@@ -33,8 +33,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let own = Session::new(settings);
     let running: Vec<u32> = cluster.nodes.iter().filter_map(|node| node.pid).collect();
     let mut plan = Plan::new(&own, "", format!("reset cluster {}", cluster.name));
-    let up = args.place.command("up");
-    plan.look_with.clone_from(&up);
+    let up = args.target.command("up");
+    plan.status_command.clone_from(&up);
     plan.change(format!("stop {}", plural(running.len() as u64, "node")));
     for node in &cluster.nodes {
         let data = node.data();
@@ -48,26 +48,26 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         for node in &mut cluster.nodes {
             node.pid = None;
             let data = node.data();
-            forget(&data).map_err(|error| {
+            remove_dir_if_exists(&data).map_err(|error| {
                 let message = format!("cannot delete {}: {error}", data.display());
                 Failure::new(Code::Internal, message)
             })?;
         }
         cluster.write()?;
         unpin(session, &cluster.name)?;
-        let mut answer = cluster.answer();
+        let mut report = cluster.report();
         let line = format!(
             "cluster {} was reset; start a new one with: {up}",
             cluster.name
         );
-        answer.headlines.push((Tone::Good, line));
-        Ok(answer)
+        report.headlines.push((Tone::Good, line));
+        Ok(report)
     };
-    mutate::carry_out(&own, &args.consent, plan, act).await
+    mutate::execute(&own, &args.consent, plan, act).await
 }
 
 /// Removes a folder; a missing one is not an error.
-fn forget(folder: &std::path::Path) -> std::io::Result<()> {
+fn remove_dir_if_exists(folder: &std::path::Path) -> std::io::Result<()> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         outcome => outcome,

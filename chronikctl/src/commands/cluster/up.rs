@@ -11,12 +11,12 @@ use chronik_local::{ChronikOptions, Launch, Listeners, LocalError, probe, proces
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
-use super::local::{self, LocalCluster, LocalNode, Place};
+use super::local::{self, ClusterArgs, LocalCluster, LocalNode};
 use crate::args::duration;
 use crate::config;
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::output::{Answer, Tone, note, plural};
+use crate::output::{Report, Tone, note, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -25,7 +25,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
     #[command(flatten)]
-    place: Place,
+    place: ClusterArgs,
     /// Server binary, instead of the one next to this program or on the PATH
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -39,14 +39,14 @@ const KAFKA_PORT: u16 = 9092;
 const PEER_PORT: u16 = 9192;
 const ADMIN_PORT: u16 = 9292;
 /// Polling interval while a node starts.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let directory = args.place.directory(session);
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let directory = args.target.directory(session);
     let known = LocalCluster::read(&directory);
     let nodes = usize::from(args.nodes);
     if let Some(known) = known.as_ref().filter(|known| known.nodes.len() != nodes) {
-        let (name, count) = (&args.place.name, known.nodes.len());
+        let (name, count) = (&args.target.name, known.nodes.len());
         let message =
             format!("cluster {name} has {count} nodes, and cannot be started with {nodes}");
         return Err(Failure::new(Code::AlreadyExists, message).hint(format!(
@@ -60,16 +60,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         .map_err(|error| failed(format!("cannot find {}: {error}", directory.display())))?;
     let listeners = match &known {
         Some(known) => known.nodes.iter().map(LocalNode::listeners).collect(),
-        None => free_doors(args.nodes)?,
+        None => free_listeners(args.nodes)?,
     };
     let program = local::server_program(session, args.program.as_deref())?;
     let options = ChronikOptions::new(program, &directory);
     let launches = match listeners.as_slice() {
-        [one] => vec![options.launch(*one).map_err(unstarted)?],
-        several => options.launches(several).map_err(unstarted)?,
+        [one] => vec![options.launch(*one).map_err(start_failure)?],
+        several => options.launches(several).map_err(start_failure)?,
     };
-    let mut cluster = described(
-        &args.place.name,
+    let mut cluster = describe_cluster(
+        &args.target.name,
         &directory,
         &launches,
         &listeners,
@@ -81,7 +81,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let mut started = Vec::new();
     for (node, launch) in launches.iter().enumerate() {
         if cluster.nodes[node].pid.is_none() {
-            let pid = launch.spawn_detached().map_err(unstarted)?;
+            let pid = launch.spawn_detached().map_err(start_failure)?;
             cluster.nodes[node].pid = Some(pid);
             started.push(pid);
         }
@@ -91,16 +91,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     tokio::select! {
         biased;
         _ = interrupts.recv() => {
-            return Err(give_up(&mut cluster, &started)?.hint(args.place.command("up")));
+            return Err(roll_back_start(&mut cluster, &started)?.hint(args.target.command("up")));
         }
         ready = await_all(&cluster, &launches, args) => ready?,
     }
-    remember(session, &cluster)?;
-    Ok(told(&cluster, &args.place, started.len()))
+    save_context(session, &cluster)?;
+    Ok(render(&cluster, &args.target, started.len()))
 }
 
 /// Rolls back an interrupted start: stops the nodes that it started, and leaves those that were already running.
-fn give_up(cluster: &mut LocalCluster, started: &[u32]) -> Result<Failure, Failure> {
+fn roll_back_start(cluster: &mut LocalCluster, started: &[u32]) -> Result<Failure, Failure> {
     note("interrupted: stopping the nodes that this command started");
     local::stop(started)?;
     for node in &mut cluster.nodes {
@@ -123,12 +123,12 @@ async fn await_all(
     let deadline = Instant::now() + args.within;
     for (node, launch) in cluster.nodes.iter().zip(launches) {
         let ready = await_ready(node, launch, deadline).await;
-        ready.map_err(|failure| failure.hint(args.place.command("down")))?;
+        ready.map_err(|failure| failure.hint(args.target.command("down")))?;
     }
     Ok(())
 }
 
-fn described(
+fn describe_cluster(
     name: &str,
     directory: &Path,
     launches: &[Launch],
@@ -161,8 +161,8 @@ fn described(
 }
 
 /// Returns the default ports if all are free, and other ports otherwise.
-fn free_doors(nodes: u16) -> Result<Vec<Listeners>, Failure> {
-    let usual = |position: u16| {
+fn free_listeners(nodes: u16) -> Result<Vec<Listeners>, Failure> {
+    let defaults = |position: u16| {
         let address = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port + position));
         Listeners {
             kafka: address(KAFKA_PORT),
@@ -170,17 +170,17 @@ fn free_doors(nodes: u16) -> Result<Vec<Listeners>, Failure> {
             admin: address(ADMIN_PORT),
         }
     };
-    let usual: Vec<Listeners> = (0..nodes).map(usual).collect();
+    let defaults: Vec<Listeners> = (0..nodes).map(defaults).collect();
     let is_free = |address: SocketAddr| TcpListener::bind(address).is_ok();
-    let mut taken = usual.iter().flat_map(Listeners::all);
+    let mut taken = defaults.iter().flat_map(Listeners::all);
     match taken.find(|address| !is_free(*address)) {
-        None => Ok(usual),
+        None => Ok(defaults),
         Some(address) => {
             note(&format!(
                 "{address} is already in use: this cluster will use other ports from now on"
             ));
             (0..nodes)
-                .map(|_| Listeners::free().map_err(unstarted))
+                .map(|_| Listeners::free().map_err(start_failure))
                 .collect()
         }
     }
@@ -199,7 +199,7 @@ async fn await_ready(node: &LocalNode, launch: &Launch, until: Instant) -> Resul
         if Instant::now() >= until {
             break format!("{name} did not become ready in time");
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     };
     Err(failed(format!(
         "{why}; last log lines:\n{}",
@@ -208,14 +208,14 @@ async fn await_ready(node: &LocalNode, launch: &Launch, until: Instant) -> Resul
 }
 
 /// Creates a context for the cluster; one that the user wrote is left alone.
-fn remember(session: &Session, cluster: &LocalCluster) -> Result<(), Failure> {
+fn save_context(session: &Session, cluster: &LocalCluster) -> Result<(), Failure> {
     let file = &session.settings.paths.contexts;
     let mut known = config::read_contexts(file)?;
     let name = &cluster.name;
     let present = known.contexts.get(name).cloned().unwrap_or_default();
     // The ports of local clusters change occasionally.
-    let is_here = |address: &String| address.starts_with("127.0.0.1:");
-    if !present.admin.iter().all(is_here) {
+    let is_local = |address: &String| address.starts_with("127.0.0.1:");
+    if !present.admin.iter().all(is_local) {
         let message =
             format!("warning: context {name} points to another cluster and was not changed");
         note(&message);
@@ -234,7 +234,7 @@ fn remember(session: &Session, cluster: &LocalCluster) -> Result<(), Failure> {
     known.write(file)
 }
 
-fn told(cluster: &LocalCluster, place: &Place, started: usize) -> Answer {
+fn render(cluster: &LocalCluster, place: &ClusterArgs, started: usize) -> Report {
     let name = &cluster.name;
     let headline = match started {
         0 => format!("cluster {name} is already up"),
@@ -243,8 +243,8 @@ fn told(cluster: &LocalCluster, place: &Place, started: usize) -> Answer {
             cluster.nodes.len()
         ),
     };
-    let mut answer = cluster.answer();
-    answer.headlines.push((Tone::Good, headline));
+    let mut report = cluster.report();
+    report.headlines.push((Tone::Good, headline));
     let next = [
         format!("bootstrap.servers={}", cluster.bootstrap),
         format!("chronikctl -c {name} status"),
@@ -252,11 +252,11 @@ fn told(cluster: &LocalCluster, place: &Place, started: usize) -> Answer {
         format!("chronikctl -c {name} consume greetings"),
         place.command("down"),
     ];
-    answer.footers = next.into_iter().map(|line| (Tone::Plain, line)).collect();
-    answer
+    report.footers = next.into_iter().map(|line| (Tone::Plain, line)).collect();
+    report
 }
 
-fn unstarted(error: LocalError) -> Failure {
+fn start_failure(error: LocalError) -> Failure {
     let mut text = error.to_string();
     if let Some(cause) = std::error::Error::source(&error) {
         text = format!("{text}: {cause}");

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_admin::client::Client;
 use chronik_admin::v1::{ConfigDiff, ConfigDiffRequest, SettingDiff};
 
-use super::get::of_broker;
+use super::get::broker_settings;
 use crate::context::Kind;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, Warning, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -19,7 +19,7 @@ pub(crate) struct Args {
 }
 
 /// Settings that are specific to each node.
-const OWN: [&str; 5] = [
+const PER_NODE_SETTINGS: [&str; 5] = [
     "advertised.listeners",
     "broker.id",
     "broker.rack",
@@ -29,87 +29,88 @@ const OWN: [&str; 5] = [
 
 type Values = BTreeMap<String, String>;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let diff = match session.settings.context.kind {
         Kind::Chronik => by_admin(session, args.all).await?,
         Kind::Kafka => by_kafka(session, args.all).await?,
     };
-    let silent = diff.unreachable_nodes.iter();
-    let warnings = silent.map(|node| Warning {
+    let unreachable = diff.unreachable_nodes.iter();
+    let warnings = unreachable.map(|node| Warning {
         code: "NODE_UNREACHABLE".to_owned(),
         message: format!("node {node} is unreachable: its settings are missing"),
     });
     let warnings: Vec<Warning> = warnings.collect();
     let differs = diff.settings.iter().filter(|setting| setting.differs);
     let differs = differs.count();
-    let mut answer = told(&diff, differs);
+    let mut report = render(&diff, differs);
     if differs > 0 {
-        answer.verdict = Verdict::No;
+        report.verdict = Verdict::No;
     } else if !warnings.is_empty() {
-        answer.verdict = Verdict::SomeFailed;
+        report.verdict = Verdict::SomeFailed;
     }
-    answer.warnings = warnings;
-    Ok(answer)
+    report.warnings = warnings;
+    Ok(report)
 }
 
 async fn by_admin(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
-    let question = |client: Client| async move {
+    let call = |client: Client| async move {
         let mut configs = client.configs();
         client
             .bounded(configs.diff(ConfigDiffRequest { all }))
             .await
     };
-    let (_, diff) = session.ask(question).await?;
+    let (_, diff) = session.query(call).await?;
     session.check_cluster(&diff.cluster_id)?;
     Ok(diff)
 }
 
 /// Compares the settings that the Kafka protocol exposes.
 async fn by_kafka(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
-    let mut kafka = session.own_kafka().await?;
-    let mut answers: BTreeMap<u64, Values> = BTreeMap::new();
+    let mut kafka = session.verified_kafka().await?;
+    let mut responses: BTreeMap<u64, Values> = BTreeMap::new();
     let mut unreachable_nodes = Vec::new();
     for broker in kafka.nodes() {
         let node = u64::try_from(broker).unwrap_or_default();
-        match of_broker(&mut kafka, broker).await {
+        match broker_settings(&mut kafka, broker).await {
             Ok(settings) => {
                 let pairs = settings.into_iter();
                 let pairs = pairs.map(|setting| (setting.name, setting.value));
-                answers.insert(node, pairs.collect());
+                responses.insert(node, pairs.collect());
             }
             Err(_) => unreachable_nodes.push(node),
         }
     }
-    let mut settings = compare(&answers);
+    let mut settings = compare(&responses);
     settings.retain(|setting| all || setting.differs);
     Ok(ConfigDiff {
         cluster_id: kafka.cluster_id,
-        nodes: answers.keys().copied().collect(),
+        nodes: responses.keys().copied().collect(),
         unreachable_nodes,
         settings,
     })
 }
 
-fn compare(answers: &BTreeMap<u64, Values>) -> Vec<SettingDiff> {
-    let names: BTreeSet<&String> = answers.values().flat_map(Values::keys).collect();
+fn compare(responses: &BTreeMap<u64, Values>) -> Vec<SettingDiff> {
+    let names: BTreeSet<&String> = responses.values().flat_map(Values::keys).collect();
     let setting = |name: &String| {
-        let values = answers.iter().filter_map(|(node, values)| {
+        let values = responses.iter().filter_map(|(node, values)| {
             let value = values.get(name)?;
             Some((*node, value.clone()))
         });
         let values: BTreeMap<u64, String> = values.collect();
         let distinct: BTreeSet<_> = values.values().collect();
-        let is_everywhere = values.len() == answers.len();
+        let is_everywhere = values.len() == responses.len();
         SettingDiff {
             name: name.clone(),
-            differs: !OWN.contains(&name.as_str()) && (distinct.len() > 1 || !is_everywhere),
+            differs: !PER_NODE_SETTINGS.contains(&name.as_str())
+                && (distinct.len() > 1 || !is_everywhere),
             values,
         }
     };
     names.into_iter().map(setting).collect()
 }
 
-fn told(diff: &ConfigDiff, differs: usize) -> Answer {
+fn render(diff: &ConfigDiff, differs: usize) -> Report {
     let columns = [
         Column::text("setting"),
         Column::number("node"),
@@ -138,13 +139,13 @@ fn told(diff: &ConfigDiff, differs: usize) -> Answer {
             (Tone::Bad, format!("{settings} DIFFER between {nodes}"))
         }
     };
-    let mut answer = Answer::of("ConfigDiff", &diff.cluster_id, diff);
-    answer.rows = Rows::Of("settings");
-    answer.headlines.push(headline);
+    let mut report = Report::of("ConfigDiff", &diff.cluster_id, diff);
+    report.rows = Rows::Field("settings");
+    report.headlines.push(headline);
     if !diff.settings.is_empty() {
-        answer.tables.push(table);
+        report.tables.push(table);
     }
-    answer
+    report
 }
 
 #[cfg(test)]
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_node_has_for_itself_alone_is_no_difference() {
+    fn per_node_settings_are_not_differences() {
         let values = |node: &str, partitions: &str| {
             let pairs = [("node.id", node), ("num.partitions", partitions)];
             let owned = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));

@@ -10,17 +10,17 @@ use kafka_protocol::messages::describe_configs_response::DescribeConfigsResource
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::Whose;
+use super::ResourceArgs;
 use crate::context::Kind;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, text};
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, note};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    whose: Whose,
+    resource: ResourceArgs,
     /// Only these settings
     #[arg(value_name = "SETTING")]
     names: Vec<String>,
@@ -38,7 +38,7 @@ pub(crate) struct Settings {
 }
 
 /// The topic or node that the settings belong to.
-pub(crate) enum Of<'a> {
+pub(crate) enum Resource<'a> {
     Topic(&'a str),
     Node(u64),
 }
@@ -48,21 +48,21 @@ const DESCRIBE_CONFIGS: i16 = 2;
 const TOPIC: i8 = 2;
 pub(super) const NODE: i8 = 4;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let of = args.whose.of();
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let of = args.resource.of();
     let (cluster_id, settings) = match of {
-        Of::Topic(topic) => {
-            let mut kafka = session.own_kafka().await?;
-            let settings = of_topic(&mut kafka, topic).await?;
+        Resource::Topic(topic) => {
+            let mut kafka = session.verified_kafka().await?;
+            let settings = topic_settings(&mut kafka, topic).await?;
             (kafka.cluster_id, settings)
         }
-        Of::Node(node) => of_node(session, node).await?,
+        Resource::Node(node) => node_settings(session, node).await?,
     };
     let chosen = chosen(settings, args)?;
     if chosen.is_empty() {
         note("all settings have their default values");
     }
-    Ok(told(&cluster_id, &of, chosen))
+    Ok(render(&cluster_id, &of, chosen))
 }
 
 fn chosen(settings: Vec<Setting>, args: &Args) -> Result<Vec<Setting>, Failure> {
@@ -81,51 +81,54 @@ fn chosen(settings: Vec<Setting>, args: &Args) -> Result<Vec<Setting>, Failure> 
 }
 
 /// Returns a topic's effective settings from any broker.
-pub(crate) async fn of_topic(kafka: &mut Kafka, topic: &str) -> Result<Vec<Setting>, Failure> {
+pub(crate) async fn topic_settings(
+    kafka: &mut Kafka,
+    topic: &str,
+) -> Result<Vec<Setting>, Failure> {
     let request = request(TOPIC, topic);
-    let answer = kafka.any(DESCRIBE_CONFIGS, &request).await?;
-    read(answer.results, "topic", topic)
+    let response = kafka.any(DESCRIBE_CONFIGS, &request).await?;
+    read(response.results, "topic", topic)
 }
 
 /// The same, from a specific broker.
-pub(crate) async fn of_topic_at(
+pub(crate) async fn topic_settings_at(
     kafka: &mut Kafka,
     broker: i32,
     topic: &str,
 ) -> Result<Vec<Setting>, Failure> {
     let request = request(TOPIC, topic);
-    let answer = kafka.ask(broker, DESCRIBE_CONFIGS, &request).await?;
-    read(answer.results, "topic", topic)
+    let response = kafka.ask(broker, DESCRIBE_CONFIGS, &request).await?;
+    read(response.results, "topic", topic)
 }
 
 /// Returns a node's configuration: all of it through the admin API, or without that API, what the Kafka protocol
 /// exposes.
-async fn of_node(session: &Session, node: u64) -> Result<(String, Vec<Setting>), Failure> {
+async fn node_settings(session: &Session, node: u64) -> Result<(String, Vec<Setting>), Failure> {
     if session.settings.context.kind == Kind::Kafka {
-        let mut kafka = session.own_kafka().await?;
+        let mut kafka = session.verified_kafka().await?;
         let broker = i32::try_from(node).unwrap_or(i32::MAX);
-        let settings = of_broker(&mut kafka, broker).await?;
+        let settings = broker_settings(&mut kafka, broker).await?;
         return Ok((kafka.cluster_id, settings));
     }
     let (_, view) = crate::commands::node::view(session).await?;
     crate::commands::node::find(&view, node)?;
-    let question = |client: Client| async move {
+    let call = |client: Client| async move {
         let request = NodeConfigRequest {
             node_id: Some(node),
         };
         client.bounded(client.node().config(request)).await
     };
-    let (_, config) = session.ask(question).await?;
+    let (_, config) = session.query(call).await?;
     Ok((view.cluster_id, config.settings))
 }
 
 /// Returns a broker's own settings through the Kafka protocol.
-pub(super) async fn of_broker(kafka: &mut Kafka, node: i32) -> Result<Vec<Setting>, Failure> {
+pub(super) async fn broker_settings(kafka: &mut Kafka, node: i32) -> Result<Vec<Setting>, Failure> {
     let name = node.to_string();
-    let answer = kafka
+    let response = kafka
         .ask(node, DESCRIBE_CONFIGS, &request(NODE, &name))
         .await?;
-    read(answer.results, "node", &name)
+    read(response.results, "node", &name)
 }
 
 fn request(kind: i8, name: &str) -> DescribeConfigsRequest {
@@ -182,7 +185,7 @@ fn setting(config: DescribeConfigsResourceResult) -> Setting {
 }
 
 /// Formats settings for human and machine-readable output.
-pub(crate) fn told(cluster_id: &str, of: &Of<'_>, settings: Vec<Setting>) -> Answer {
+pub(crate) fn render(cluster_id: &str, of: &Resource<'_>, settings: Vec<Setting>) -> Report {
     let columns = [
         Column::text("setting"),
         Column::text("value"),
@@ -211,17 +214,17 @@ pub(crate) fn told(cluster_id: &str, of: &Of<'_>, settings: Vec<Setting>) -> Ans
         resource: of.to_string(),
         settings,
     };
-    let mut answer = Answer::of("Settings", cluster_id, &settings);
-    answer.rows = Rows::Of("settings");
-    answer.tables.push(table);
-    answer
+    let mut report = Report::of("Settings", cluster_id, &settings);
+    report.rows = Rows::Field("settings");
+    report.tables.push(table);
+    report
 }
 
-impl fmt::Display for Of<'_> {
+impl fmt::Display for Resource<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Of::Topic(topic) => write!(formatter, "topic {topic}"),
-            Of::Node(node) => write!(formatter, "node {node}"),
+            Resource::Topic(topic) => write!(formatter, "topic {topic}"),
+            Resource::Node(node) => write!(formatter, "node {node}"),
         }
     }
 }

@@ -7,10 +7,10 @@ mod set;
 use clap::Subcommand;
 
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use get::{Of, Settings, of_topic, of_topic_at, told};
+pub(crate) use get::{Resource, Settings, render, topic_settings, topic_settings_at};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {
@@ -34,7 +34,7 @@ pub(crate) enum Config {
 /// Selects the topic or node.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-pub(crate) struct Whose {
+pub(crate) struct ResourceArgs {
     /// Settings of this topic
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
@@ -43,17 +43,17 @@ pub(crate) struct Whose {
     node: Option<u64>,
 }
 
-impl Whose {
-    fn of(&self) -> Of<'_> {
+impl ResourceArgs {
+    fn of(&self) -> Resource<'_> {
         match &self.topic {
-            Some(topic) => Of::Topic(topic),
+            Some(topic) => Resource::Topic(topic),
             // The argument group guarantees that one of the two is set.
-            None => Of::Node(self.node.unwrap_or_default()),
+            None => Resource::Node(self.node.unwrap_or_default()),
         }
     }
 }
 
-pub(crate) async fn run(session: &Session, config: &Config) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, config: &Config) -> Result<Report, Failure> {
     match config {
         Config::Get(args) => get::run(session, args).await,
         Config::Set(args) => set::run(session, args).await,

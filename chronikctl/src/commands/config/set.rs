@@ -2,19 +2,19 @@
 
 use chronik_admin::Code;
 
-use super::{Of, Whose};
+use super::{Resource, ResourceArgs};
 use crate::args::Consent;
 use crate::commands::node::log_level;
-use crate::commands::topic::alter::{self, Wanted};
+use crate::commands::topic::alter::{self, Changes};
 use crate::commands::topic::setting;
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    whose: Whose,
+    resource: ResourceArgs,
     /// Settings to apply
     #[arg(value_name = "NAME=VALUE", value_parser = setting, required_unless_present = "reset")]
     set: Vec<(String, String)>,
@@ -28,16 +28,16 @@ pub(crate) struct Args {
 /// The only node setting that takes effect immediately; all others are read at startup.
 const LOG_LEVEL: &str = "log.level";
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let node = match args.whose.of() {
-        Of::Node(node) => node,
-        Of::Topic(topic) => {
-            let wanted = Wanted {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let node = match args.resource.of() {
+        Resource::Node(node) => node,
+        Resource::Topic(topic) => {
+            let changes = Changes {
                 topic,
                 set: &args.set,
                 reset: &args.reset,
             };
-            return alter::change(session, &wanted, &args.consent).await;
+            return alter::change(session, &changes, &args.consent).await;
         }
     };
     match args.set.as_slice() {

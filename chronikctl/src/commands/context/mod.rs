@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::config;
 use crate::context::{self, Kind, Sources};
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, note};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
 use crate::session::Session;
 
 pub(crate) use validate::ContextCheck;
@@ -71,7 +71,7 @@ pub(crate) struct Add {
 
 /// A context with its name.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Described {
+pub(crate) struct NamedContext {
     name: String,
     /// Used when no other is chosen.
     current: bool,
@@ -83,7 +83,7 @@ pub(crate) struct Described {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ContextList {
-    contexts: Vec<Described>,
+    contexts: Vec<NamedContext>,
 }
 
 const COLUMNS: [Column; 6] = [
@@ -95,39 +95,39 @@ const COLUMNS: [Column; 6] = [
     Column::text("protection"),
 ];
 
-pub(crate) async fn run(session: &Session, command: &Context) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, command: &Context) -> Result<Report, Failure> {
     match command {
         Context::List => list(session),
-        Context::Show { explain: true, .. } => explained(session),
+        Context::Show { explain: true, .. } => show_sources(session),
         Context::Show { name, .. } => show(session, name.as_deref()),
-        Context::Add(add) => written(session, add),
-        Context::Use { name } => choose(session, name),
+        Context::Add(add) => add_context(session, add),
+        Context::Use { name } => use_context(session, name),
         Context::Validate => Ok(validate::run(session).await),
         Context::Prompt => Ok(prompt(session)),
     }
 }
 
-fn list(session: &Session) -> Result<Answer, Failure> {
+fn list(session: &Session) -> Result<Report, Failure> {
     let known = config::read_contexts(&session.settings.paths.contexts)?;
-    let described = known.contexts.iter().map(|(name, context)| Described {
+    let described = known.contexts.iter().map(|(name, context)| NamedContext {
         name: name.clone(),
         current: known.current.as_ref() == Some(name),
         context: context.clone(),
         sources: None,
     });
-    let contexts: Vec<Described> = described.collect();
+    let contexts: Vec<NamedContext> = described.collect();
     let mut table = Table::new(&COLUMNS);
     contexts.iter().for_each(|one| table.row(row(one)));
     if contexts.is_empty() {
         note("no contexts yet; commands use 127.0.0.1:9292");
     }
-    let mut answer = Answer::of("ContextList", "", &ContextList { contexts });
-    answer.rows = Rows::Of("contexts");
-    answer.tables.push(table);
-    Ok(answer)
+    let mut report = Report::of("ContextList", "", &ContextList { contexts });
+    report.rows = Rows::Field("contexts");
+    report.tables.push(table);
+    Ok(report)
 }
 
-fn show(session: &Session, name: Option<&str>) -> Result<Answer, Failure> {
+fn show(session: &Session, name: Option<&str>) -> Result<Report, Failure> {
     let known = config::read_contexts(&session.settings.paths.contexts)?;
     let context = match name {
         None => session.settings.context.clone(),
@@ -142,11 +142,11 @@ fn show(session: &Session, name: Option<&str>) -> Result<Answer, Failure> {
 }
 
 /// Shows the context that commands would use now, with the source of each value.
-fn explained(session: &Session) -> Result<Answer, Failure> {
+fn show_sources(session: &Session) -> Result<Report, Failure> {
     let known = config::read_contexts(&session.settings.paths.contexts)?;
     let (context, sources) = (&session.settings.context, &session.settings.sources);
-    let mut answer = described(context.clone(), &known);
-    answer.data["sources"] = serde_json::to_value(sources).expect("text serializes to JSON");
+    let mut report = described(context.clone(), &known);
+    report.data["sources"] = serde_json::to_value(sources).expect("text serializes to JSON");
     let mut table = Table::new(&[
         Column::text("property"),
         Column::text("value"),
@@ -160,8 +160,8 @@ fn explained(session: &Session) -> Result<Answer, Failure> {
     ] {
         table.row(vec![what.into(), some(&value), some(from)]);
     }
-    answer.tables = vec![table];
-    Ok(answer)
+    report.tables = vec![table];
+    Ok(report)
 }
 
 fn some(text: &str) -> Cell {
@@ -169,20 +169,20 @@ fn some(text: &str) -> Cell {
 }
 
 /// Makes no network request: a shell runs this before every prompt.
-fn prompt(session: &Session) -> Answer {
+fn prompt(session: &Session) -> Report {
     let context = &session.settings.context;
-    let (tone, care) = match (context.read_only, context.protect) {
+    let (tone, protection) = match (context.read_only, context.protect) {
         (true, _) => (Tone::Warn, "(ro)"),
         (false, true) => (Tone::Warn, "!"),
         (false, false) => (Tone::Plain, ""),
     };
-    let mut answer = described(context.clone(), &context::ContextFile::default());
-    answer.tables.clear();
-    answer.headlines = vec![(tone, format!("{}{care}", context.name))];
-    answer
+    let mut report = described(context.clone(), &context::ContextFile::default());
+    report.tables.clear();
+    report.headlines = vec![(tone, format!("{}{protection}", context.name))];
+    report
 }
 
-fn written(session: &Session, add: &Add) -> Result<Answer, Failure> {
+fn add_context(session: &Session, add: &Add) -> Result<Report, Failure> {
     let file = &session.settings.paths.contexts;
     let mut known = config::read_contexts(file)?;
     let given = &session.settings.context;
@@ -191,7 +191,7 @@ fn written(session: &Session, add: &Add) -> Result<Answer, Failure> {
     } else {
         Kind::Chronik
     };
-    if !given.is_given {
+    if !given.is_ad_hoc {
         return Err(Failure::usage("a context needs addresses")
             .hint("add --admin HOST:PORT, or --kafka --server HOST:PORT"));
     }
@@ -213,7 +213,7 @@ fn written(session: &Session, add: &Add) -> Result<Answer, Failure> {
     Ok(described(context, &known))
 }
 
-fn choose(session: &Session, name: &str) -> Result<Answer, Failure> {
+fn use_context(session: &Session, name: &str) -> Result<Report, Failure> {
     let file = &session.settings.paths.contexts;
     let mut known = config::read_contexts(file)?;
     let mut context = known
@@ -227,8 +227,8 @@ fn choose(session: &Session, name: &str) -> Result<Answer, Failure> {
     Ok(described(context, &known))
 }
 
-fn described(context: context::Context, known: &context::ContextFile) -> Answer {
-    let one = Described {
+fn described(context: context::Context, known: &context::ContextFile) -> Report {
+    let one = NamedContext {
         name: context.name.clone(),
         current: known.current.as_ref() == Some(&context.name),
         context,
@@ -236,12 +236,12 @@ fn described(context: context::Context, known: &context::ContextFile) -> Answer 
     };
     let mut table = Table::new(&COLUMNS);
     table.row(row(&one));
-    let mut answer = Answer::of("Context", "", &one);
-    answer.tables.push(table);
-    answer
+    let mut report = Report::of("Context", "", &one);
+    report.tables.push(table);
+    report
 }
 
-fn row(one: &Described) -> Vec<Cell> {
+fn row(one: &NamedContext) -> Vec<Cell> {
     let context = &one.context;
     let name = match one.current {
         true => Cell::toned(Tone::Good, format!("{} *", one.name)),
@@ -255,7 +255,7 @@ fn row(one: &Described) -> Vec<Cell> {
         Kind::Chronik => "chronik",
         Kind::Kafka => "kafka",
     };
-    let care = match (context.protect, context.read_only) {
+    let protection = match (context.protect, context.read_only) {
         (_, true) => Cell::toned(Tone::Warn, "read-only"),
         (true, false) => Cell::toned(Tone::Warn, "PROTECTED"),
         (false, false) => Cell::none(),
@@ -266,7 +266,7 @@ fn row(one: &Described) -> Vec<Cell> {
         list(&context.admin),
         list(&context.bootstrap),
         Cell::maybe(context.cluster_id.as_ref()),
-        care,
+        protection,
     ]
 }
 

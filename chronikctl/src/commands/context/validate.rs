@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::context::Kind;
 use crate::exit::Verdict;
 use crate::kafka::Kafka;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone};
 use crate::session::Session;
 
 /// Every address of a context, and the result of probing it.
@@ -32,7 +32,7 @@ struct Address {
     error: Option<String>,
 }
 
-pub(super) async fn run(session: &Session) -> Answer {
+pub(super) async fn run(session: &Session) -> Report {
     let context = &session.settings.context;
     let admin = join_all(context.admin.iter().map(|address| admin(session, address))).await;
     let kafka = join_all(
@@ -57,17 +57,17 @@ pub(super) async fn run(session: &Session) -> Answer {
         cluster_id,
         addresses,
     };
-    told(&checked, context.kind)
+    render(&checked, context.kind)
 }
 
 async fn admin(session: &Session, address: &str) -> Address {
-    let ask = async {
+    let probe = async {
         let client = Client::connect(address, session.settings.bounds).await?;
         client
             .bounded(client.node().status(NodeStatusRequest {}))
             .await
     };
-    let (cluster_id, error) = match ask.await {
+    let (cluster_id, error) = match probe.await {
         Ok(status) if status.cluster_id.is_empty() => (
             None,
             Some("the node has not joined a cluster yet".to_owned()),
@@ -84,8 +84,8 @@ async fn admin(session: &Session, address: &str) -> Address {
 }
 
 async fn kafka(session: &Session, address: &str) -> Address {
-    let asked = [address.to_owned()];
-    let (cluster_id, error) = match Kafka::connect(&asked, session.settings.bounds).await {
+    let addresses = [address.to_owned()];
+    let (cluster_id, error) = match Kafka::connect(&addresses, session.settings.bounds).await {
         Ok(kafka) => (Some(kafka.cluster_id), None),
         Err(failure) => (None, Some(failure.error.message)),
     };
@@ -97,7 +97,7 @@ async fn kafka(session: &Session, address: &str) -> Address {
     }
 }
 
-fn told(checked: &ContextCheck, kind: Kind) -> Answer {
+fn render(checked: &ContextCheck, kind: Kind) -> Report {
     let columns = [
         Column::text("listener"),
         Column::text("address"),
@@ -118,8 +118,8 @@ fn told(checked: &ContextCheck, kind: Kind) -> Answer {
         ]);
     }
     let name = &checked.context;
-    let wrong = checked.addresses.iter().filter(|one| one.error.is_some());
-    let (tone, line) = match (wrong.count(), checked.addresses.len()) {
+    let failed = checked.addresses.iter().filter(|one| one.error.is_some());
+    let (tone, line) = match (failed.count(), checked.addresses.len()) {
         (_, 0) => (Tone::Bad, format!("context {name} has NO ADDRESSES")),
         (0, count) => (
             Tone::Good,
@@ -128,23 +128,23 @@ fn told(checked: &ContextCheck, kind: Kind) -> Answer {
                 _ => format!("context {name}: {count} addresses ok"),
             },
         ),
-        (wrong, count) => (
+        (failed, count) => (
             Tone::Bad,
-            format!("context {name}: {wrong} of {count} addresses FAILED"),
+            format!("context {name}: {failed} of {count} addresses FAILED"),
         ),
     };
     let cluster_id = checked.cluster_id.as_deref().unwrap_or_default();
-    let mut answer = Answer::of("ContextCheck", cluster_id, checked);
-    answer.rows = Rows::Of("addresses");
+    let mut report = Report::of("ContextCheck", cluster_id, checked);
+    report.rows = Rows::Field("addresses");
     if tone == Tone::Bad {
-        answer.verdict = Verdict::No;
+        report.verdict = Verdict::No;
     }
-    answer.headlines.push((tone, line));
+    report.headlines.push((tone, line));
     if kind == Kind::Kafka {
         let line =
             "this context has no admin API: only topic, group, produce and consume work".to_owned();
-        answer.footers.push((Tone::Dim, line));
+        report.footers.push((Tone::Dim, line));
     }
-    answer.tables.push(table);
-    answer
+    report.tables.push(table);
+    report
 }

@@ -24,13 +24,13 @@ pub(crate) struct Evidence {
     pub(super) configs: ConfigDiff,
     pub(super) operations: OperationList,
     pub(super) lags: GroupLags,
-    pub(super) nodes: BTreeMap<u64, OfNode>,
+    pub(super) nodes: BTreeMap<u64, NodeEvidence>,
     pub(super) gaps: Vec<Gap>,
 }
 
 /// The data that one node reported about itself.
 #[derive(Default)]
-pub(super) struct OfNode {
+pub(super) struct NodeEvidence {
     pub(super) system: System,
     pub(super) digest: LogDigest,
     pub(super) metrics: String,
@@ -55,7 +55,7 @@ impl Evidence {
         reader.json("operations.json", &mut evidence.operations);
         reader.json("groups-lag.json", &mut evidence.lags);
         for row in &evidence.view.nodes {
-            let mut node = OfNode::default();
+            let mut node = NodeEvidence::default();
             let name = |file: &str| format!("node-{}/{file}", row.node_id);
             reader.json(&name("system.json"), &mut node.system);
             reader.json(&name("log-digest.json"), &mut node.digest);
@@ -72,13 +72,13 @@ impl Evidence {
     }
 }
 
-impl OfNode {
+impl NodeEvidence {
     /// The sum of all series of a metric.
     pub(super) fn metric(&self, name: &str) -> f64 {
         let lines = self.metrics.lines().filter_map(|line| {
             let rest = line.strip_prefix(name)?;
-            let is_it = rest.starts_with(['{', ' ']);
-            is_it.then(|| rest.rsplit_once(' '))?
+            let is_match = rest.starts_with(['{', ' ']);
+            is_match.then(|| rest.rsplit_once(' '))?
         });
         let values = lines.filter_map(|(_, value)| value.parse::<f64>().ok());
         values.sum()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::v1::{RaftGroup, RaftView};
 
-use super::evidence::{Evidence, OfNode};
+use super::evidence::{Evidence, NodeEvidence};
 use crate::clock;
 use crate::commands::check;
 use crate::commands::explain::{self, Cause};
@@ -12,16 +12,16 @@ use crate::commands::raft::{evidence, leader};
 use crate::output::{bytes, duration_ms, plural};
 
 /// Maximum number of examples per finding.
-const MOST_EXAMPLES: usize = 5;
+const MAX_EXAMPLES: usize = 5;
 /// Time within which a new term should have reached all replicas.
-const TERM_SPREADS_WITHIN_MS: u64 = 10_000;
+const TERM_PROPAGATION_MS: u64 = 10_000;
 /// This many leader changes in the window are more than operators and restarts cause.
 const MANY_ELECTIONS: usize = 5;
 const ELECTIONS_WITHIN_MS: u64 = 10 * 60 * 1000;
 /// A larger clock skew disturbs log comparison and time-based retention.
-const CLOCKS_APART_MS: u64 = 500;
+const MAX_CLOCK_SKEW_MS: u64 = 500;
 /// Disk usage beyond this deserves attention.
-const DISK_FILLS_PERCENT: u32 = 80;
+const DISK_WARNING_PERCENT: u32 = 80;
 const FILES_NEAR_LIMIT_PERCENT: u64 = 80;
 const MEMORY_LOW_PERCENT: u64 = 5;
 /// A disk that occasionally takes longer noticeably delays produce acknowledgements.
@@ -31,24 +31,24 @@ const WRITES_MIN: f64 = 200.0;
 
 /// Returns all problems and informational findings.
 pub(super) fn examine(evidence: &Evidence) -> Vec<Cause> {
-    let looks: [fn(&Evidence) -> Vec<Cause>; 11] = [
-        about_nodes,
-        about_groups,
+    let checks: [fn(&Evidence) -> Vec<Cause>; 11] = [
+        check_nodes,
+        check_raft_groups,
         find_two_replica_partitions,
-        contradictions,
-        about_elections,
-        about_clocks,
-        about_configs,
-        about_versions,
-        about_moves,
-        about_consumers,
-        about_processes,
+        check_invariants,
+        check_elections,
+        check_clocks,
+        check_configs,
+        check_versions,
+        check_reassignments,
+        check_consumer_groups,
+        check_processes,
     ];
-    looks.iter().flat_map(|look| look(evidence)).collect()
+    checks.iter().flat_map(|check| check(evidence)).collect()
 }
 
 /// Reports the same causes as `explain node`, except those that the Raft groups report themselves.
-fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
+fn check_nodes(evidence: &Evidence) -> Vec<Cause> {
     let view = &evidence.view;
     let mut causes = Vec::new();
     let reasons = view.health.iter().flat_map(|health| &health.reasons);
@@ -73,7 +73,7 @@ fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
         causes.extend(named.filter(|cause| cause.code != "LEADERLESS"));
         let disk = row.status.as_ref().and_then(|status| status.disk.as_ref());
         let fills = disk.filter(|disk| {
-            (DISK_FILLS_PERCENT + 1..=explain::DISK_FULL_PERCENT).contains(&disk.used_percent)
+            (DISK_WARNING_PERCENT + 1..=explain::DISK_FULL_PERCENT).contains(&disk.used_percent)
         });
         causes.extend(fills.map(|disk| {
             let free = bytes(disk.available_bytes);
@@ -86,8 +86,8 @@ fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
     let ids = view.nodes.iter().filter_map(|row| row.status.as_ref());
     // Without a cluster id, a node cannot tell which cluster is the foreign one.
     let ids = ids.filter(|status| !status.cluster_id.is_empty() && !view.cluster_id.is_empty());
-    let strangers = ids.filter(|status| status.cluster_id != view.cluster_id);
-    causes.extend(strangers.map(|status| {
+    let foreign = ids.filter(|status| status.cluster_id != view.cluster_id);
+    causes.extend(foreign.map(|status| {
         let message = format!("node {} belongs to another cluster", status.node_id);
         Cause::new("OTHER_CLUSTER", message)
             .with([format!(
@@ -100,7 +100,7 @@ fn about_nodes(evidence: &Evidence) -> Vec<Cause> {
 }
 
 /// Returns one finding per kind of problem, regardless of the number of groups.
-fn about_groups(of: &Evidence) -> Vec<Cause> {
+fn check_raft_groups(of: &Evidence) -> Vec<Cause> {
     let mut by_problem: BTreeMap<&str, Vec<&RaftGroup>> = BTreeMap::new();
     for group in &of.raft.groups {
         for problem in &group.problems {
@@ -117,7 +117,7 @@ fn about_groups(of: &Evidence) -> Vec<Cause> {
             _ => "with a problem",
         };
         let count = count_raft_groups(groups.iter().map(|group| group.name.as_str()));
-        let shown = groups.iter().take(MOST_EXAMPLES).flat_map(|group| {
+        let shown = groups.iter().take(MAX_EXAMPLES).flat_map(|group| {
             let lines = evidence(problem, group).into_iter();
             lines.map(move |line| format!("{}: {line}", group.name))
         });
@@ -140,7 +140,7 @@ fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
     let count = plural(found.len() as u64, "partition");
     let message =
         format!("{count} with 2 replicas: under Raft, 2 replicas tolerate no node failure");
-    let examples = found.iter().take(MOST_EXAMPLES).map(|group| {
+    let examples = found.iter().take(MAX_EXAMPLES).map(|group| {
         let (one, other) = (group.views[0].node_id, group.views[1].node_id);
         format!("{}: on nodes {one} and {other}", group.name)
     });
@@ -153,7 +153,7 @@ fn find_two_replica_partitions(of: &Evidence) -> Vec<Cause> {
 }
 
 /// Finds states that are inconsistent, whichever node is right.
-fn contradictions(of: &Evidence) -> Vec<Cause> {
+fn check_invariants(of: &Evidence) -> Vec<Cause> {
     let later: BTreeMap<u64, &RaftGroup> = of
         .later
         .groups
@@ -165,22 +165,22 @@ fn contradictions(of: &Evidence) -> Vec<Cause> {
         let Some(view) = leader(group) else {
             continue;
         };
-        causes.extend(terms_apart(group, view));
+        causes.extend(find_stale_term(group, view));
         causes.extend(
             later
                 .get(&group.group_id)
-                .and_then(|now| beyond(group, now)),
+                .and_then(|now| find_commit_beyond_leader(group, now)),
         );
-        causes.extend(unknown_lives(of, group, view));
+        causes.extend(find_stale_incarnation(of, group, view));
     }
-    causes.truncate(MOST_EXAMPLES);
+    causes.truncate(MAX_EXAMPLES);
     causes
 }
 
 /// Finds a reachable replica that has not seen a term that began long ago.
-fn terms_apart(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
+fn find_stale_term(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
     let (since_ms, newest_term) = leader.since_ms.zip(leader.term)?;
-    if since_ms < TERM_SPREADS_WITHIN_MS {
+    if since_ms < TERM_PROPAGATION_MS {
         return None;
     }
     let is_behind = |view: &&RaftView| {
@@ -202,7 +202,7 @@ fn terms_apart(group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
 }
 
 /// Checks that entries committed in the first sample are in the leader's log in the second, if the leader is unchanged.
-fn beyond(before: &RaftGroup, now: &RaftGroup) -> Option<Cause> {
+fn find_commit_beyond_leader(before: &RaftGroup, now: &RaftGroup) -> Option<Cause> {
     let (old, new) = (leader(before)?, leader(now)?);
     if (old.node_id, old.term) != (new.node_id, new.term) {
         return None;
@@ -214,42 +214,46 @@ fn beyond(before: &RaftGroup, now: &RaftGroup) -> Option<Cause> {
     let name = &before.name;
     let message =
         format!("{name}: a follower has committed entries that are not in the leader's log");
-    let said = format!("node {node} has committed up to {commit}");
+    let detail = format!("node {node} has committed up to {commit}");
     let has = format!(
         "node {} is leader in term {term} and its log ends at {last}",
         new.node_id
     );
-    let cause = Cause::new("COMMIT_BEYOND_LEADER", message).with([said, has]);
+    let cause = Cause::new("COMMIT_BEYOND_LEADER", message).with([detail, has]);
     Some(cause.next("chronikctl bundle create, and attach the bundle to a bug report"))
 }
 
 /// Finds a leader that still counts a stale incarnation of a node as a member.
-fn unknown_lives(of: &Evidence, group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
-    let lives = of.view.nodes.iter().filter_map(|row| row.status.as_ref());
-    let lives: BTreeMap<u64, u64> = lives
+fn find_stale_incarnation(of: &Evidence, group: &RaftGroup, leader: &RaftView) -> Option<Cause> {
+    let incarnations = of.view.nodes.iter().filter_map(|row| row.status.as_ref());
+    let incarnations: BTreeMap<u64, u64> = incarnations
         .map(|status| (status.node_id, status.incarnation))
         .collect();
-    let is_ended = |node: u64, life: u64| lives.get(&node).is_some_and(|now| life < *now);
+    let is_stale = |node: u64, incarnation: u64| {
+        incarnations
+            .get(&node)
+            .is_some_and(|now| incarnation < *now)
+    };
     let mut peers = leader.progress.iter();
-    let ended = peers.find(|peer| is_ended(peer.node_id, peer.incarnation))?;
-    let (name, node) = (&group.name, ended.node_id);
+    let stale = peers.find(|peer| is_stale(peer.node_id, peer.incarnation))?;
+    let (name, node) = (&group.name, stale.node_id);
     let message = format!("{name} still has a replica from a previous incarnation of node {node}");
-    let said = format!(
+    let detail = format!(
         "the replica belongs to incarnation {} of node {node}, which is now at incarnation {}",
-        ended.incarnation, lives[&node]
+        stale.incarnation, incarnations[&node]
     );
-    let cause = Cause::new("STALE_INCARNATION", message).with([said]);
+    let cause = Cause::new("STALE_INCARNATION", message).with([detail]);
     Some(cause.next(format!("chronikctl wait caught-up {name}")))
 }
 
-fn about_elections(of: &Evidence) -> Vec<Cause> {
+fn check_elections(of: &Evidence) -> Vec<Cause> {
     let changes = &of.history.changes;
     let newest = changes.iter().map(|change| change.at_ms).max().unwrap_or(0);
     let since = newest.saturating_sub(ELECTIONS_WITHIN_MS);
     let mut by_group: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    let lately = changes.iter().filter(|change| change.at_ms >= since);
+    let recent = changes.iter().filter(|change| change.at_ms >= since);
     // Changes requested by an operator are not a problem.
-    for change in lately.filter(|change| change.leader.is_some() && change.cause != "operator") {
+    for change in recent.filter(|change| change.leader.is_some() && change.cause != "operator") {
         by_group
             .entry(&change.group)
             .or_default()
@@ -261,7 +265,7 @@ fn about_elections(of: &Evidence) -> Vec<Cause> {
     };
     let count = count_raft_groups(by_group.keys().copied());
     let message = format!("{count} changed leader repeatedly within ten minutes");
-    let shown = by_group.iter().take(MOST_EXAMPLES).map(|(group, times)| {
+    let shown = by_group.iter().take(MAX_EXAMPLES).map(|(group, times)| {
         let last = times.iter().max().copied().unwrap_or_default();
         format!(
             "{group}: {} times, the last at {}",
@@ -274,23 +278,23 @@ fn about_elections(of: &Evidence) -> Vec<Cause> {
     vec![cause.next(format!("chronikctl raft history --group {first}"))]
 }
 
-fn about_clocks(of: &Evidence) -> Vec<Cause> {
-    let (apart_ms, message) = check::apart(&of.clocks);
-    if apart_ms < CLOCKS_APART_MS {
+fn check_clocks(of: &Evidence) -> Vec<Cause> {
+    let (skew_ms, message) = check::max_clock_skew(&of.clocks);
+    if skew_ms < MAX_CLOCK_SKEW_MS {
         return Vec::new();
     }
     let cause = Cause::new("CLOCK_SKEW", message);
     vec![cause.next("check NTP on both machines; chronikctl check clock")]
 }
 
-fn about_configs(of: &Evidence) -> Vec<Cause> {
+fn check_configs(of: &Evidence) -> Vec<Cause> {
     let differs = of.configs.settings.iter().filter(|setting| setting.differs);
     let differs: Vec<_> = differs.collect();
     if differs.is_empty() {
         return Vec::new();
     }
     let count = plural(differs.len() as u64, "setting");
-    let shown = differs.iter().take(MOST_EXAMPLES).map(|setting| {
+    let shown = differs.iter().take(MAX_EXAMPLES).map(|setting| {
         let values = setting.values.iter();
         let values: Vec<String> = values
             .map(|(node, value)| format!("{value:?} on node {node}"))
@@ -304,7 +308,7 @@ fn about_configs(of: &Evidence) -> Vec<Cause> {
     vec![cause.with(shown).next("chronikctl config diff")]
 }
 
-fn about_versions(of: &Evidence) -> Vec<Cause> {
+fn check_versions(of: &Evidence) -> Vec<Cause> {
     let statuses = of.view.nodes.iter().filter_map(|row| row.status.as_ref());
     let versions: BTreeMap<u64, &str> = statuses
         .map(|status| (status.node_id, status.version.as_str()))
@@ -323,7 +327,7 @@ fn about_versions(of: &Evidence) -> Vec<Cause> {
     ]
 }
 
-fn about_moves(of: &Evidence) -> Vec<Cause> {
+fn check_reassignments(of: &Evidence) -> Vec<Cause> {
     let mut causes = Vec::new();
     for operation in &of.operations.operations {
         let id = operation.operation_id;
@@ -339,7 +343,7 @@ fn about_moves(of: &Evidence) -> Vec<Cause> {
             causes.push(cause.next(format!("chronikctl rebalance wait {id}")));
             continue;
         }
-        let shown = stuck.iter().take(MOST_EXAMPLES);
+        let shown = stuck.iter().take(MAX_EXAMPLES);
         let shown = shown.map(|one| format!("{}: {}", one.group, one.waiting_for));
         let message = format!(
             "{} of operation {id} stalled",
@@ -351,7 +355,7 @@ fn about_moves(of: &Evidence) -> Vec<Cause> {
     causes
 }
 
-fn about_consumers(of: &Evidence) -> Vec<Cause> {
+fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
     let mut causes = Vec::new();
     for group in &of.lags.groups {
         let name = &group.group;
@@ -375,14 +379,14 @@ fn about_consumers(of: &Evidence) -> Vec<Cause> {
 }
 
 /// Checks the processes and their machines, using their own metrics and logs.
-fn about_processes(of: &Evidence) -> Vec<Cause> {
+fn check_processes(of: &Evidence) -> Vec<Cause> {
     let nodes = of.nodes.iter();
     nodes
-        .flat_map(|(node, own)| about_process(*node, own))
+        .flat_map(|(node, own)| check_process(*node, own))
         .collect()
 }
 
-fn about_process(node: u64, own: &OfNode) -> Vec<Cause> {
+fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
     let mut causes = Vec::new();
     let system = &own.system;
     if own.metric("chronik_wal_disk_full") > 0.0 {
@@ -427,9 +431,9 @@ fn about_process(node: u64, own: &OfNode) -> Vec<Cause> {
             continue;
         }
         let lines: u64 = summaries.iter().map(|one| one.count).sum();
-        let places = plural(summaries.len() as u64, "kind");
-        let message = format!("node {node} logged {lines} {level} lines of {places}");
-        let shown = summaries.iter().take(MOST_EXAMPLES).map(|one| {
+        let kinds = plural(summaries.len() as u64, "kind");
+        let message = format!("node {node} logged {lines} {level} lines of {kinds}");
+        let shown = summaries.iter().take(MAX_EXAMPLES).map(|one| {
             let last = clock::rfc3339(one.last_at_ms);
             format!(
                 "{}x, last {last}: {} {}",
@@ -524,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_cluster_has_nothing() {
+    fn a_healthy_cluster_has_no_findings() {
         let mut evidence = healthy();
         evidence.raft.groups = vec![led(90, 100)];
         evidence.later.groups = vec![led(120, 130)];
@@ -532,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_found() {
+    fn invariant_violations_are_found() {
         let mut evidence = healthy();
         evidence.raft.groups = vec![led(150, 100)];
         // If the leader has the entry in the second sample, it merely responded earlier than its follower.
@@ -541,14 +545,14 @@ mod tests {
         evidence.later.groups = vec![led(150, 140)];
         assert_eq!(codes(&evidence), ["COMMIT_BEYOND_LEADER"]);
 
-        let mut apart = led(0, 0);
-        apart.views[1].term = Some(6);
-        apart.views[0].progress = vec![Progress {
+        let mut stale_group = led(0, 0);
+        stale_group.views[1].term = Some(6);
+        stale_group.views[0].progress = vec![Progress {
             node_id: 2,
             incarnation: 1,
             ..Progress::default()
         }];
-        evidence.raft.groups = vec![apart];
+        evidence.raft.groups = vec![stale_group];
         evidence.view.nodes[1].status.as_mut().unwrap().cluster_id = "c-2".to_owned();
         assert_eq!(
             codes(&evidence),
@@ -557,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn elections_clocks_settings_and_logs_are_looked_at() {
+    fn elections_clocks_settings_and_logs_are_checked() {
         let mut evidence = healthy();
         let change = |at_ms, reason: &str| LeaderChanged {
             at_ms,
@@ -583,7 +587,7 @@ mod tests {
             values: [(1, "250ms".to_owned()), (2, "1s".to_owned())].into(),
         }];
         evidence.view.nodes[1].status.as_mut().unwrap().version = "1.1.0".to_owned();
-        let own = OfNode {
+        let own = NodeEvidence {
             system: System {
                 open_files: 900,
                 open_files_limit: 1024,

@@ -16,7 +16,7 @@ use crate::args::duration;
 use crate::commands::bundle;
 use crate::commands::explain::Cause;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Answer, Rows, Tone, plural};
+use crate::output::{Report, Rows, Tone, plural};
 use crate::session::Session;
 
 pub(crate) use evidence::Evidence;
@@ -66,7 +66,7 @@ enum Severity {
     Note,
 }
 
-pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let collected = bundle::collect(session, args.since).await?;
     let mut files = BTreeMap::new();
     let mut gaps = Vec::new();
@@ -79,13 +79,13 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let mut evidence = Evidence::read(&files);
     evidence.taken_at = collected.taken_at;
     evidence.gaps.extend(gaps);
-    let mut answer = told("live", &evidence);
-    answer.warnings = collected.warnings;
-    Ok(answer)
+    let mut report = render("live", &evidence);
+    report.warnings = collected.warnings;
+    Ok(report)
 }
 
 /// Builds the diagnosis from the collected evidence.
-pub(crate) fn told(source: &str, evidence: &Evidence) -> Answer {
+pub(crate) fn render(source: &str, evidence: &Evidence) -> Report {
     let mut causes = examine::examine(evidence);
     causes.sort_by_key(|cause| severity(&cause.code));
     let numbered = causes.into_iter().zip(1..);
@@ -100,8 +100,8 @@ pub(crate) fn told(source: &str, evidence: &Evidence) -> Answer {
         findings: findings.collect(),
         gaps: evidence.gaps.clone(),
     };
-    let mut answer = Answer::of("Diagnosis", &evidence.cluster_id(), &diagnosis);
-    answer.rows = Rows::Of("findings");
+    let mut report = Report::of("Diagnosis", &evidence.cluster_id(), &diagnosis);
+    report.rows = Rows::Field("findings");
     let counts = diagnosis.findings.iter();
     let serious = counts.filter(|finding| finding.severity < Severity::Note);
     let (tone, verdict) = match serious.count() {
@@ -113,16 +113,16 @@ pub(crate) fn told(source: &str, evidence: &Evidence) -> Answer {
         count => plural(count, "finding"),
     };
     let headline = format!("{found} ({source}, {})", diagnosis.taken_at);
-    answer.headlines.push((tone, headline));
+    report.headlines.push((tone, headline));
     for finding in &diagnosis.findings {
-        answer.footers.extend(lines(finding));
+        report.footers.extend(lines(finding));
     }
     for gap in &diagnosis.gaps {
         let line = format!("not checked: {} ({})", gap.file, gap.reason);
-        answer.footers.push((Tone::Dim, line));
+        report.footers.push((Tone::Dim, line));
     }
-    answer.verdict = verdict;
-    answer
+    report.verdict = verdict;
+    report
 }
 
 fn lines(finding: &Finding) -> Vec<(Tone, String)> {

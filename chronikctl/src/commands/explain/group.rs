@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{Cause, Explanation, told};
-use crate::commands::group::describe::{self, GroupDescription, Position};
+use super::{Cause, Explanation, render};
+use crate::commands::group::describe::{self, GroupDescription, PartitionOffset};
 use crate::exit::Failure;
-use crate::output::{Answer, plural};
+use crate::output::{Report, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -21,10 +21,10 @@ pub(crate) struct Args {
 }
 
 /// Maximum number of partitions named as examples.
-const MOST_EXAMPLES: usize = 5;
+const MAX_EXAMPLES: usize = 5;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let before = describe::read(&mut kafka, &args.group).await?;
     sleep(args.between).await;
     let after = describe::read(&mut kafka, &args.group).await?;
@@ -38,15 +38,15 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         ),
         causes: causes(&before, &after),
     };
-    Ok(told(&kafka.cluster_id, &explanation))
+    Ok(render(&kafka.cluster_id, &explanation))
 }
 
 fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
     let mut causes = Vec::new();
-    let lacking = |position: &&Position| position.lag.is_some_and(|lag| lag > 0);
-    let lacking: Vec<&Position> = after.partitions.iter().filter(lacking).collect();
-    let name = |position: &Position| format!("{}/{}", position.topic, position.partition);
-    if after.members.is_empty() && !lacking.is_empty() {
+    let lagging = |position: &&PartitionOffset| position.lag.is_some_and(|lag| lag > 0);
+    let lagging: Vec<&PartitionOffset> = after.partitions.iter().filter(lagging).collect();
+    let name = |position: &PartitionOffset| format!("{}/{}", position.topic, position.partition);
+    if after.members.is_empty() && !lagging.is_empty() {
         let records = plural(after.total_lag.unsigned_abs(), "record");
         causes.push(
             Cause::new(
@@ -56,14 +56,14 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
             .next("start its consumers"),
         );
     }
-    let leaderless = after.partitions.iter().filter(|it| it.end.is_none());
+    let leaderless = after.partitions.iter().filter(|item| item.end.is_none());
     causes.extend(leaderless.map(|position| {
         let name = name(position);
         Cause::new("LEADERLESS", format!("{name} has no leader to read from"))
             .next(format!("chronikctl explain partition {name}"))
     }));
-    let gone = after.partitions.iter().filter(|it| it.below_start);
-    causes.extend(gone.map(|position| {
+    let removed = after.partitions.iter().filter(|item| item.below_start);
+    causes.extend(removed.map(|position| {
         let message = format!(
             "records of {} were deleted before they were consumed",
             name(position)
@@ -83,17 +83,17 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
         .iter()
         .map(|position| (name(position), position.committed))
         .collect();
-    let stands = lacking.iter().filter(|position| {
+    let stalled = lagging.iter().filter(|position| {
         let was = known.get(&name(position));
         was.is_some_and(|was| *was == position.committed)
     });
-    let stands: Vec<_> = stands.collect();
-    if !stands.is_empty() {
-        let evidence = stands.iter().take(MOST_EXAMPLES).map(|position| {
+    let stalled: Vec<_> = stalled.collect();
+    if !stalled.is_empty() {
+        let evidence = stalled.iter().take(MAX_EXAMPLES).map(|position| {
             let (at, lag) = (position.committed, position.lag.unwrap_or_default());
             format!("{}: committed offset {at}, lag {lag}", name(position))
         });
-        let partitions = plural(stands.len() as u64, "partition");
+        let partitions = plural(stalled.len() as u64, "partition");
         let message =
             format!("committed offsets in {partitions} did not advance between two samples");
         let cause = Cause::new("CONSUMER_STALLED", message).with(evidence);

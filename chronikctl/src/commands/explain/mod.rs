@@ -11,10 +11,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::exit::Failure;
-use crate::output::{Answer, Tone, plural};
+use crate::output::{Report, Tone, plural};
 use crate::session::Session;
 
-pub(crate) use node::{DISK_FULL_PERCENT, of_itself as node_causes};
+pub(crate) use node::{DISK_FULL_PERCENT, node_causes};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Explain {
@@ -53,7 +53,7 @@ pub(crate) struct Cause {
     pub(crate) next: String,
 }
 
-pub(crate) async fn run(session: &Session, explain: &Explain) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, explain: &Explain) -> Result<Report, Failure> {
     match explain {
         Explain::Partition(args) => partition::run(session, args).await,
         Explain::Node(args) => node::run(session, args).await,
@@ -83,29 +83,29 @@ impl Cause {
     }
 }
 
-fn told(cluster_id: &str, explanation: &Explanation) -> Answer {
+fn render(cluster_id: &str, explanation: &Explanation) -> Report {
     let Explanation {
         subject,
         state,
         causes,
     } = explanation;
-    let mut answer = Answer::of("Explanation", cluster_id, explanation);
+    let mut report = Report::of("Explanation", cluster_id, explanation);
     let (tone, verdict) = match causes.len() as u64 {
         0 => (Tone::Good, "no problems found".to_owned()),
         count => (Tone::Strong, plural(count, "finding")),
     };
     let headline = format!("{subject}: {state}: {verdict}");
-    answer.headlines.push((tone, headline));
+    report.headlines.push((tone, headline));
     for cause in causes {
         let first = format!("! {}  {}", cause.code, cause.message);
-        answer.footers.push((Tone::Bad, first));
+        report.footers.push((Tone::Bad, first));
         let evidence = cause.evidence.iter();
         let lines = evidence.map(|line| (Tone::Plain, format!("    {line}")));
-        answer.footers.extend(lines);
+        report.footers.extend(lines);
         if !cause.next.is_empty() {
             let next = format!("    ->  {}", cause.next);
-            answer.footers.push((Tone::Dim, next));
+            report.footers.push((Tone::Dim, next));
         }
     }
-    answer
+    report
 }

@@ -2,11 +2,11 @@
 
 use chronik_admin::v1::{ClusterView, NodeRow, NodeStatus, RaftStatus};
 
-use super::{Cause, Explanation, told};
+use super::{Cause, Explanation, render};
 use crate::commands::node;
 use crate::commands::raft::{leader, status};
 use crate::exit::Failure;
-use crate::output::{Answer, bytes, duration_ms, plural};
+use crate::output::{Report, bytes, duration_ms, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -18,12 +18,12 @@ pub(crate) struct Args {
 /// The same threshold as in the health check.
 pub(crate) const DISK_FULL_PERCENT: u32 = 90;
 /// Maximum number of Raft groups named as examples.
-const MOST_EXAMPLES: usize = 5;
+const MAX_EXAMPLES: usize = 5;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (_, view) = node::view(session).await?;
     let row = node::find(&view, args.node)?;
-    let (_, groups) = status::ask(session, "", false).await?;
+    let (_, groups) = status::fetch(session, "", false).await?;
     let state = match &row.status {
         Some(status) => format!(
             "reachable, leader of {}",
@@ -36,20 +36,20 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         state,
         causes: causes(row, &view, &groups),
     };
-    Ok(told(&view.cluster_id, &explanation))
+    Ok(render(&view.cluster_id, &explanation))
 }
 
 fn causes(row: &NodeRow, view: &ClusterView, groups: &RaftStatus) -> Vec<Cause> {
-    let mut causes = of_itself(row, view);
-    causes.extend(behind(row, groups));
+    let mut causes = node_causes(row, view);
+    causes.extend(out_of_sync(row, groups));
     causes
 }
 
 /// Returns the causes that concern the node itself, independent of its Raft groups.
-pub(crate) fn of_itself(row: &NodeRow, view: &ClusterView) -> Vec<Cause> {
+pub(crate) fn node_causes(row: &NodeRow, view: &ClusterView) -> Vec<Cause> {
     let mut causes = match &row.status {
-        None => vec![silent(row, view)],
-        Some(status) => own_words(status, view),
+        None => vec![unreachable_cause(row, view)],
+        Some(status) => self_reported_causes(status, view),
     };
     if row.drained {
         let cause = Cause::new("DRAINED", "it is drained and is assigned no replicas");
@@ -58,7 +58,7 @@ pub(crate) fn of_itself(row: &NodeRow, view: &ClusterView) -> Vec<Cause> {
     causes
 }
 
-fn silent(row: &NodeRow, view: &ClusterView) -> Cause {
+fn unreachable_cause(row: &NodeRow, view: &ClusterView) -> Cause {
     let node = row.node_id;
     let why = row.error.clone().into_iter();
     let since = row.unreachable_ms.map(duration_ms);
@@ -70,8 +70,8 @@ fn silent(row: &NodeRow, view: &ClusterView) -> Cause {
     });
     let statuses = view.nodes.iter().filter_map(|row| row.status.as_ref());
     let others = statuses.flat_map(|status| {
-        let peers = status.peers.iter().filter(|sight| sight.node_id == node);
-        peers.map(|sight| match sight.alive {
+        let peers = status.peers.iter().filter(|peer| peer.node_id == node);
+        peers.map(|peer| match peer.alive {
             true => format!(
                 "node {} can reach it, which suggests a network partition",
                 status.node_id
@@ -86,7 +86,7 @@ fn silent(row: &NodeRow, view: &ClusterView) -> Cause {
     cause.next(format!("check the process and the log of node {node}"))
 }
 
-fn own_words(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
+fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
     let node = status.node_id;
     let mut causes = Vec::new();
     if !status.ready {
@@ -112,36 +112,36 @@ fn own_words(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
             .next(format!("chronikctl node drain {node} --dry-run"))
     }));
     // For a node that is unreachable anyway, it adds nothing that this node cannot reach it.
-    let is_silent = |node: u64| {
-        let mut silent = view.nodes.iter().filter(|row| !row.reachable);
-        silent.any(|row| row.node_id == node)
+    let is_unreachable = |node: u64| {
+        let mut unreachable = view.nodes.iter().filter(|row| !row.reachable);
+        unreachable.any(|row| row.node_id == node)
     };
-    let deaf = status.peers.iter();
-    let deaf = deaf.filter(|sight| !sight.alive && !is_silent(sight.node_id));
-    causes.extend(deaf.map(|sight| {
-        let other = sight.node_id;
+    let cut_off = status.peers.iter();
+    let cut_off = cut_off.filter(|peer| !peer.alive && !is_unreachable(peer.node_id));
+    causes.extend(cut_off.map(|peer| {
+        let other = peer.node_id;
         Cause::new("PEER_UNREACHABLE", format!("it cannot reach node {other}"))
-            .with(sight.since_ms.map(|ms| format!("for {}", duration_ms(ms))))
+            .with(peer.since_ms.map(|ms| format!("for {}", duration_ms(ms))))
             .next(format!("chronikctl explain node {other}"))
     }));
     causes
 }
 
 /// Reports the Raft groups whose leaders see this node as out of sync.
-fn behind(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
-    let lacks = groups.groups.iter().filter_map(|group| {
+fn out_of_sync(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
+    let lagging = groups.groups.iter().filter_map(|group| {
         let progress = leader(group)?.progress.iter();
         let mut own = progress.filter(|peer| peer.node_id == row.node_id && !peer.in_sync);
         Some((group, own.next()?.lag_entries))
     });
-    let lacks: Vec<_> = lacks.collect();
-    let first = lacks.first()?;
-    let examples = lacks.iter().take(MOST_EXAMPLES);
+    let lagging: Vec<_> = lagging.collect();
+    let first = lagging.first()?;
+    let examples = lagging.iter().take(MAX_EXAMPLES);
     let evidence = examples.map(|(group, entries)| {
         let name = &group.name;
         format!("its replica of {name} is {entries} entries behind")
     });
-    let count = plural(lacks.len() as u64, "replica");
+    let count = plural(lagging.len() as u64, "replica");
     let cause = Cause::new("OUT_OF_SYNC", format!("it has {count} out of sync")).with(evidence);
     Some(cause.next(format!("chronikctl explain partition {}", first.0.name)))
 }
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_node_is_told_by_those_that_answer() {
+    fn an_unreachable_node_is_explained_from_its_peers_reports() {
         let peers = |node_id, alive| NodeRow {
             node_id,
             reachable: true,
@@ -169,7 +169,7 @@ mod tests {
             }),
             ..NodeRow::default()
         };
-        let gone = NodeRow {
+        let removed = NodeRow {
             node_id: 3,
             error: Some("it is not connected".to_owned()),
             unreachable_ms: Some(900),
@@ -178,7 +178,7 @@ mod tests {
         };
         let view = ClusterView {
             queried_node: 1,
-            nodes: vec![peers(1, false), peers(2, true), gone.clone()],
+            nodes: vec![peers(1, false), peers(2, true), removed.clone()],
             ..ClusterView::default()
         };
         let groups = RaftStatus {
@@ -198,22 +198,22 @@ mod tests {
             }],
             ..RaftStatus::default()
         };
-        let found = causes(&gone, &view, &groups);
+        let found = causes(&removed, &view, &groups);
         let codes: Vec<&str> = found.iter().map(|cause| cause.code.as_str()).collect();
         assert_eq!(codes, ["NODE_UNREACHABLE", "DRAINED", "OUT_OF_SYNC"]);
-        let told = [
+        let render = [
             "it is not connected",
             "node 1 has received no heartbeat for 900ms",
             "node 2 can reach it, which suggests a network partition",
         ];
-        assert_eq!(found[0].evidence, told);
-        let deaf = |view: &ClusterView| causes(&view.nodes[0], view, &RaftStatus::default());
+        assert_eq!(found[0].evidence, render);
+        let cut_off = |view: &ClusterView| causes(&view.nodes[0], view, &RaftStatus::default());
         assert!(
-            deaf(&view).is_empty(),
+            cut_off(&view).is_empty(),
             "the outage is reported for node 3 only"
         );
-        let mut heard_by_others = view;
-        heard_by_others.nodes[2].reachable = true;
-        assert_eq!(deaf(&heard_by_others)[0].code, "PEER_UNREACHABLE");
+        let mut reachable_for_others = view;
+        reachable_for_others.nodes[2].reachable = true;
+        assert_eq!(cut_off(&reachable_for_others)[0].code, "PEER_UNREACHABLE");
     }
 }

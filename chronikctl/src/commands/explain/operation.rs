@@ -2,10 +2,10 @@
 
 use chronik_admin::v1::ReassignmentProgress;
 
-use super::{Cause, Explanation, told};
+use super::{Cause, Explanation, render};
 use crate::commands::rebalance::{self, listed};
 use crate::exit::Failure;
-use crate::output::{Answer, plural};
+use crate::output::{Report, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -14,7 +14,7 @@ pub(crate) struct Args {
     operation: u64,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let id = args.operation;
     let list = rebalance::status::operations(session, Some(id)).await?;
     let operation = list.operations.first().cloned().unwrap_or_default();
@@ -28,14 +28,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         causes: operation
             .reassignments
             .iter()
-            .map(|one| moving(id, one))
+            .map(|one| reassignment_cause(id, one))
             .collect(),
     };
-    Ok(told(&list.cluster_id, &explanation))
+    Ok(render(&list.cluster_id, &explanation))
 }
 
 /// Explains why a partition's reassignment is still in progress.
-pub(super) fn moving(operation: u64, one: &ReassignmentProgress) -> Cause {
+pub(super) fn reassignment_cause(operation: u64, one: &ReassignmentProgress) -> Cause {
     let (from, to) = (listed(&one.from), listed(&one.to));
     let mut evidence = Vec::new();
     let copied = one.entries_done.zip(one.entries_total);

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use chronik_admin::Code;
 use chronik_admin::v1::{ClusterView, Operation, RaftGroup};
 
-use super::{Cause, Explanation, operation, told};
+use super::{Cause, Explanation, operation, render};
 use crate::commands::raft::{self, in_term, status};
 use crate::commands::{node, rebalance};
 use crate::exit::Failure;
-use crate::output::{Answer, duration_ms};
+use crate::output::{Report, duration_ms};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -19,9 +19,9 @@ pub(crate) struct Args {
     partition: String,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let name = &args.partition;
-    let (_, status) = status::ask(session, name, true).await?;
+    let (_, status) = status::fetch(session, name, true).await?;
     session.check_cluster(&status.cluster_id)?;
     let group = status.groups.first().ok_or_else(|| {
         Failure::new(Code::NotFound, format!("there is no partition {name}"))
@@ -38,7 +38,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         state: format!("{leader}{}", in_term(group.term)),
         causes: causes(group, &view, &list.operations),
     };
-    Ok(told(&status.cluster_id, &explanation))
+    Ok(render(&status.cluster_id, &explanation))
 }
 
 fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Vec<Cause> {
@@ -47,7 +47,7 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
         _ => "chronikctl raft status --group",
     };
     let problems = group.problems.iter().map(|problem| {
-        let cause = Cause::new(problem, sentence(problem, group));
+        let cause = Cause::new(problem, describe_problem(problem, group));
         let evidence = raft::evidence(problem, group);
         let next = match problem.as_str() {
             "DAMAGED" => remedy_for_damage(group),
@@ -76,16 +76,16 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
             .reassignments
             .iter()
             .filter(|one| one.group == group.name);
-        own.map(|one| operation::moving(operation.operation_id, one))
+        own.map(|one| operation::reassignment_cause(operation.operation_id, one))
     });
     problems.chain(silent).chain(reassignments).collect()
 }
 
 /// A damaged replica is replaced only while an undamaged one leads: otherwise it may be the best copy there is.
 fn remedy_for_damage(group: &RaftGroup) -> String {
-    let is_leader_sound = raft::leader(group).is_some_and(|view| view.damage.is_none());
+    let is_leader_undamaged = raft::leader(group).is_some_and(|view| view.damage.is_none());
     let damaged = group.views.iter().find(|view| view.damage.is_some());
-    match damaged.filter(|_| is_leader_sound) {
+    match damaged.filter(|_| is_leader_undamaged) {
         Some(view) => format!(
             "replace the replica on node {}; see docs/damaged-data.md",
             view.node_id
@@ -97,25 +97,25 @@ fn remedy_for_damage(group: &RaftGroup) -> String {
     }
 }
 
-fn sentence(problem: &str, group: &RaftGroup) -> String {
+fn describe_problem(problem: &str, group: &RaftGroup) -> String {
     let voters: BTreeSet<u64> = group
         .views
         .iter()
         .flat_map(|view| view.voters.iter().copied())
         .collect();
-    let answers = group
+    let responses = group
         .views
         .iter()
         .filter(|view| view.reachable && voters.contains(&view.node_id));
-    let (answer, all) = (answers.count(), voters.len());
+    let (reachable_count, all) = (responses.count(), voters.len());
     match problem {
-        "LEADERLESS" if answer > all / 2 => {
+        "LEADERLESS" if reachable_count > all / 2 => {
             format!(
-                "no leader, although {answer} of {all} voters are reachable: an election should follow"
+                "no leader, although {reachable_count} of {all} voters are reachable: an election should follow"
             )
         }
         "LEADERLESS" => format!(
-            "no quorum: {} of {all} voters are needed, {answer} reachable",
+            "no quorum: {} of {all} voters are needed, {reachable_count} reachable",
             all / 2 + 1
         ),
         "UNDER_REPLICATED" => "a replica is out of sync or unreachable".to_owned(),
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_without_a_quorum_says_who_is_missing() {
+    fn a_partition_without_a_quorum_names_the_unreachable_voters() {
         let view = |node_id, reachable| RaftView {
             node_id,
             reachable,

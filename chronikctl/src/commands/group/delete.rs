@@ -9,9 +9,9 @@ use crate::commands::topic::{Item, items};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, refusal, text};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, plural};
+use crate::output::{Report, plural};
 use crate::session::Session;
-use crate::verify::{self, WITHIN};
+use crate::verify::{self, VERIFY_TIMEOUT};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -23,8 +23,8 @@ pub(crate) struct Args {
 
 const DELETE_GROUPS: i16 = 1;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
     let group = &args.group;
     let coordinator = coordinator(&mut kafka, group).await?;
@@ -47,13 +47,13 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     ));
     let act = async {
         let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text(group))]);
-        let answer = kafka.ask(coordinator, DELETE_GROUPS, &request).await?;
-        for result in answer.results {
+        let response = kafka.ask(coordinator, DELETE_GROUPS, &request).await?;
+        for result in response.results {
             check(result.error_code, &format!("group {group}"), None)?;
         }
-        let late = verify::by_brokers(
+        let late = verify::poll_brokers(
             &mut kafka,
-            WITHIN,
+            VERIFY_TIMEOUT,
             async |kafka: &mut Kafka, broker: i32| {
                 let known = list::of_broker(kafka, broker).await?;
                 let left = known.into_iter().filter(|known| known.group == *group);
@@ -62,8 +62,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
                     .collect())
             },
         );
-        let item = Item::seen(group, late.await?.remove(group));
+        let item = Item::accepted(group, late.await?.remove(group));
         Ok(items(&cluster_id, "group", "deleted", vec![item]))
     };
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }

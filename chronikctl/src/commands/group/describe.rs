@@ -11,10 +11,10 @@ use kafka_protocol::protocol::Decodable;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::commands::topic::edges;
+use crate::commands::topic::offset_bounds;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, refusal, text};
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -31,7 +31,7 @@ pub(crate) struct GroupDescription {
     pub(crate) protocol: String,
     pub(crate) coordinator: i32,
     pub(crate) members: Vec<Member>,
-    pub(crate) partitions: Vec<Position>,
+    pub(crate) partitions: Vec<PartitionOffset>,
     /// Summed over all partitions whose end offset is known.
     pub(crate) total_lag: i64,
 }
@@ -46,7 +46,7 @@ pub(crate) struct Member {
 }
 
 #[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct Position {
+pub(crate) struct PartitionOffset {
     pub(crate) topic: String,
     pub(crate) partition: i32,
     pub(crate) committed: i64,
@@ -73,10 +73,10 @@ const PARTITIONS: [Column; 7] = [
     Column::text("note"),
 ];
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let group = read(&mut kafka, &args.group).await?;
-    Ok(answer(&kafka.cluster_id, &group))
+    Ok(report(&kafka.cluster_id, &group))
 }
 
 /// Fetches the full description of one consumer group.
@@ -90,14 +90,14 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
     }
     let mut partitions = Vec::new();
     for (topic, offsets) in committed {
-        let (start, end) = edges(kafka, &topic).await;
+        let (start, end) = offset_bounds(kafka, &topic).await;
         for (partition, committed) in offsets {
             let name = format!("{topic}/{partition}");
             let owner = members
                 .iter()
                 .find(|member| member.assigned.contains(&name));
             let (start, end) = (start.get(&partition).copied(), end.get(&partition).copied());
-            partitions.push(Position {
+            partitions.push(PartitionOffset {
                 topic: topic.clone(),
                 partition,
                 committed,
@@ -124,17 +124,17 @@ pub(super) async fn coordinator(kafka: &mut Kafka, group: &str) -> Result<i32, F
     let request = FindCoordinatorRequest::default()
         .with_key(text(group))
         .with_key_type(0);
-    let answer = kafka.any(FIND_COORDINATOR, &request).await?;
-    let message = answer
+    let response = kafka.any(FIND_COORDINATOR, &request).await?;
+    let message = response
         .error_message
         .as_ref()
         .map(|message| message.to_string());
     check(
-        answer.error_code,
+        response.error_code,
         &format!("the coordinator of {group}"),
         message.as_deref(),
     )?;
-    Ok(answer.node_id.0)
+    Ok(response.node_id.0)
 }
 
 pub(super) async fn describe(
@@ -143,8 +143,8 @@ pub(super) async fn describe(
     group: &str,
 ) -> Result<DescribedGroup, Failure> {
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
-    let answer = kafka.ask(coordinator, DESCRIBE_GROUPS, &request).await?;
-    let described = answer.groups.into_iter().next();
+    let response = kafka.ask(coordinator, DESCRIBE_GROUPS, &request).await?;
+    let described = response.groups.into_iter().next();
     let described = described.ok_or_else(|| refusal(69, &format!("group {group}"), None))?;
     check(described.error_code, &format!("group {group}"), None)?;
     Ok(described)
@@ -159,10 +159,10 @@ pub(super) async fn committed(
     let request = OffsetFetchRequest::default()
         .with_group_id(GroupId(text(group)))
         .with_topics(None);
-    let answer = kafka.ask(coordinator, OFFSET_FETCH, &request).await?;
-    check(answer.error_code, &format!("offsets of {group}"), None)?;
+    let response = kafka.ask(coordinator, OFFSET_FETCH, &request).await?;
+    check(response.error_code, &format!("offsets of {group}"), None)?;
     let mut topics = BTreeMap::new();
-    for topic in answer.topics {
+    for topic in response.topics {
         let known = topic.partitions.into_iter();
         let known =
             known.filter(|partition| partition.error_code == 0 && partition.committed_offset >= 0);
@@ -202,9 +202,9 @@ fn member(
     }
 }
 
-fn answer(cluster_id: &str, group: &GroupDescription) -> Answer {
-    let mut answer = Answer::of("Group", cluster_id, group);
-    answer.rows = Rows::Of("partitions");
+fn report(cluster_id: &str, group: &GroupDescription) -> Report {
+    let mut report = Report::of("Group", cluster_id, group);
+    report.rows = Rows::Field("partitions");
     let line = format!(
         "group {}: {}, {} members, lag {}, coordinator node {}",
         group.group,
@@ -213,7 +213,7 @@ fn answer(cluster_id: &str, group: &GroupDescription) -> Answer {
         group.total_lag,
         group.coordinator
     );
-    answer.headlines.push((Tone::Strong, line));
+    report.headlines.push((Tone::Strong, line));
     let mut table = Table::new(&PARTITIONS);
     for position in &group.partitions {
         table.row(vec![
@@ -229,7 +229,7 @@ fn answer(cluster_id: &str, group: &GroupDescription) -> Answer {
             },
         ]);
     }
-    answer.tables.push(table);
+    report.tables.push(table);
     if !group.members.is_empty() {
         let columns = [
             Column::text("member"),
@@ -246,7 +246,7 @@ fn answer(cluster_id: &str, group: &GroupDescription) -> Answer {
                 member.assigned.join(" ").into(),
             ]);
         }
-        answer.tables.push(members);
+        report.tables.push(members);
     }
-    answer
+    report
 }

@@ -8,11 +8,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::describe::Position;
+use super::describe::PartitionOffset;
 use super::{GroupDescription, describe, list};
 use crate::args::duration;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, duration_ms, note};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, duration_ms, note};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -39,18 +39,18 @@ struct GroupLag {
     /// Summed over all partitions whose end offset is known.
     lag: i64,
     /// The partition with the largest lag, and that lag.
-    worst: Option<String>,
-    worst_lag: i64,
+    max_lag_partition: Option<String>,
+    max_lag: i64,
     /// Number of partitions in which unconsumed records have been deleted.
     below_start: u64,
     /// Only present when sampling twice.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pace: Option<Pace>,
+    rates: Option<Rates>,
 }
 
 /// The change between two samples.
 #[derive(Debug, PartialEq, Serialize, JsonSchema)]
-struct Pace {
+struct Rates {
     /// Rates of records produced and consumed.
     produced_per_second: f64,
     consumed_per_second: f64,
@@ -84,14 +84,17 @@ const COLUMNS: [Column; 12] = [
     Column::text("eta"),
 ];
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let (names, warnings) = match &args.group {
         Some(name) => (vec![name.clone()], Vec::new()),
         None => {
-            let (known, warnings) = list::read(&mut kafka).await;
+            let (previous, warnings) = list::read(&mut kafka).await;
             (
-                known.into_iter().map(|known| known.group).collect(),
+                previous
+                    .into_iter()
+                    .map(|previous| previous.group)
+                    .collect(),
                 warnings,
             )
         }
@@ -105,16 +108,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         None => groups.into_iter().map(|(_, group)| lag(group)).collect(),
         Some(between) => {
             sleep(between).await;
-            let mut paced = Vec::new();
+            let mut with_rates = Vec::new();
             for (read_at, before) in &groups {
                 let after = describe::read(&mut kafka, &before.group).await?;
-                let pace = pace(before, &after, read_at.elapsed());
-                paced.push(GroupLag {
-                    pace: Some(pace),
+                let rates = rates(before, &after, read_at.elapsed());
+                with_rates.push(GroupLag {
+                    rates: Some(rates),
                     ..lag(after)
                 });
             }
-            paced
+            with_rates
         }
     };
     if groups.is_empty() {
@@ -131,49 +134,56 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         cells.truncate(columns.len());
         table.row(cells);
     }
-    let mut answer = Answer::of("GroupLagList", &kafka.cluster_id, &GroupLagList { groups });
-    answer.rows = Rows::Of("groups");
-    answer.tables.push(table);
+    let mut report = Report::of("GroupLagList", &kafka.cluster_id, &GroupLagList { groups });
+    report.rows = Rows::Field("groups");
+    report.tables.push(table);
     if !warnings.is_empty() {
-        answer.verdict = Verdict::SomeFailed;
+        report.verdict = Verdict::SomeFailed;
     }
-    answer.warnings = warnings;
-    Ok(answer)
+    report.warnings = warnings;
+    Ok(report)
 }
 
 fn lag(group: GroupDescription) -> GroupLag {
     let positions = group.partitions.iter();
-    let worst = positions.clone().max_by_key(|position| position.lag);
+    let max_lag_partition = positions.clone().max_by_key(|position| position.lag);
     GroupLag {
         members: group.members.len() as u64,
         partitions: group.partitions.len() as u64,
         lag: group.total_lag,
-        worst: worst.map(|worst| format!("{}/{}", worst.topic, worst.partition)),
-        worst_lag: worst.and_then(|worst| worst.lag).unwrap_or(0),
+        max_lag_partition: max_lag_partition.map(|max_lag_partition| {
+            format!(
+                "{}/{}",
+                max_lag_partition.topic, max_lag_partition.partition
+            )
+        }),
+        max_lag: max_lag_partition
+            .and_then(|max_lag_partition| max_lag_partition.lag)
+            .unwrap_or(0),
         below_start: positions.filter(|position| position.below_start).count() as u64,
         group: group.group,
         state: group.state,
-        pace: None,
+        rates: None,
     }
 }
 
 /// Computes the change between two samples of a consumer group.
-fn pace(before: &GroupDescription, after: &GroupDescription, between: Duration) -> Pace {
+fn rates(before: &GroupDescription, after: &GroupDescription, between: Duration) -> Rates {
     let seconds = between.as_secs_f64();
-    let place = |position: &Position| (position.topic.clone(), position.partition);
-    let known: BTreeMap<_, _> = before
+    let key = |position: &PartitionOffset| (position.topic.clone(), position.partition);
+    let previous: BTreeMap<_, _> = before
         .partitions
         .iter()
-        .map(|position| (place(position), position))
+        .map(|position| (key(position), position))
         .collect();
     let (mut produced, mut consumed, mut stalled) = (0, 0, 0);
     for now in &after.partitions {
-        let Some(was) = known.get(&place(now)) else {
+        let Some(was) = previous.get(&key(now)) else {
             continue;
         };
-        let came = was.end.zip(now.end).map_or(0, |(was, now)| now - was);
+        let appended = was.end.zip(now.end).map_or(0, |(was, now)| now - was);
         let read = now.committed - was.committed;
-        produced += came.max(0);
+        produced += appended.max(0);
         consumed += read.max(0);
         stalled += u64::from(read == 0 && now.lag.is_some_and(|lag| lag > 0));
     }
@@ -183,13 +193,13 @@ fn pace(before: &GroupDescription, after: &GroupDescription, between: Duration) 
         Ordering::Greater => Trend::Growing,
         Ordering::Less => Trend::Shrinking,
     };
-    let gain = (consumed - produced) as f64 / seconds;
+    let net_rate = (consumed - produced) as f64 / seconds;
     let eta_ms = match left {
         ..=0 => Some(0),
-        left if gain > 0.0 => Some((left as f64 / gain * 1000.0) as u64),
+        left if net_rate > 0.0 => Some((left as f64 / net_rate * 1000.0) as u64),
         _ => None,
     };
-    Pace {
+    Rates {
         produced_per_second: produced as f64 / seconds,
         consumed_per_second: consumed as f64 / seconds,
         trend,
@@ -199,11 +209,16 @@ fn pace(before: &GroupDescription, after: &GroupDescription, between: Duration) 
 }
 
 fn row(group: &GroupLag) -> Vec<Cell> {
-    let rate = |of: fn(&Pace) -> f64| group.pace.as_ref().map(|pace| format!("{:.0}", of(pace)));
+    let rate = |of: fn(&Rates) -> f64| {
+        group
+            .rates
+            .as_ref()
+            .map(|rates| format!("{:.0}", of(rates)))
+    };
     let eta = group
-        .pace
+        .rates
         .as_ref()
-        .and_then(|pace| pace.eta_ms)
+        .and_then(|rates| rates.eta_ms)
         .map(duration_ms);
     vec![
         group.group.as_str().into(),
@@ -211,21 +226,21 @@ fn row(group: &GroupLag) -> Vec<Cell> {
         group.members.into(),
         group.partitions.into(),
         group.lag.into(),
-        Cell::maybe(group.worst.as_ref()),
-        group.worst_lag.into(),
+        Cell::maybe(group.max_lag_partition.as_ref()),
+        group.max_lag.into(),
         match group.below_start {
             0 => Cell::from(0),
             count => Cell::toned(Tone::Bad, count),
         },
-        Cell::maybe(rate(|pace| pace.produced_per_second)),
-        Cell::maybe(rate(|pace| pace.consumed_per_second)),
-        group.pace.as_ref().map_or_else(Cell::none, trend),
+        Cell::maybe(rate(|rates| rates.produced_per_second)),
+        Cell::maybe(rate(|rates| rates.consumed_per_second)),
+        group.rates.as_ref().map_or_else(Cell::none, trend),
         Cell::maybe(eta),
     ]
 }
 
-fn trend(pace: &Pace) -> Cell {
-    match (pace.trend, pace.stalled) {
+fn trend(rates: &Rates) -> Cell {
+    match (rates.trend, rates.stalled) {
         (_, 1..) => Cell::toned(Tone::Bad, "STALLED"),
         (Trend::Growing, _) => Cell::toned(Tone::Warn, "growing"),
         (Trend::Shrinking, _) => Cell::toned(Tone::Good, "shrinking"),
@@ -239,27 +254,27 @@ mod tests {
 
     fn group(positions: &[(i64, i64)]) -> GroupDescription {
         let positions = positions.iter().zip(0..);
-        let partitions = positions.map(|((committed, end), partition)| Position {
+        let partitions = positions.map(|((committed, end), partition)| PartitionOffset {
             topic: "orders".to_owned(),
             partition,
             committed: *committed,
             end: Some(*end),
             lag: Some(end - committed),
-            ..Position::default()
+            ..PartitionOffset::default()
         });
-        let partitions: Vec<Position> = partitions.collect();
+        let partitions: Vec<PartitionOffset> = partitions.collect();
         GroupDescription {
-            total_lag: partitions.iter().filter_map(|it| it.lag).sum(),
+            total_lag: partitions.iter().filter_map(|item| item.lag).sum(),
             partitions,
             ..GroupDescription::default()
         }
     }
 
     #[test]
-    fn two_looks_make_rates_a_trend_and_an_end() {
+    fn two_samples_give_rates_a_trend_and_an_eta() {
         let second = Duration::from_secs(2);
-        let shrinks = pace(&group(&[(0, 100)]), &group(&[(60, 120)]), second);
-        let expected = Pace {
+        let shrinks = rates(&group(&[(0, 100)]), &group(&[(60, 120)]), second);
+        let expected = Rates {
             produced_per_second: 10.0,
             consumed_per_second: 30.0,
             trend: Trend::Shrinking,
@@ -267,7 +282,7 @@ mod tests {
             stalled: 0,
         };
         assert_eq!(shrinks, expected);
-        let stalls = pace(
+        let stalls = rates(
             &group(&[(0, 100), (5, 5)]),
             &group(&[(0, 100), (5, 9)]),
             second,
@@ -276,7 +291,7 @@ mod tests {
             (stalls.trend, stalls.eta_ms, stalls.stalled),
             (Trend::Growing, None, 2)
         );
-        let done = pace(&group(&[(9, 9)]), &group(&[(9, 9)]), second);
+        let done = rates(&group(&[(9, 9)]), &group(&[(9, 9)]), second);
         assert_eq!(
             (done.trend, done.eta_ms, done.stalled),
             (Trend::Steady, Some(0), 0)

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, check};
-use crate::output::{Answer, Column, Rows, Table, Warning, note};
+use crate::output::{Column, Report, Rows, Table, Warning, note};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -35,8 +35,8 @@ const COLUMNS: [Column; 4] = [
     Column::number("coordinator"),
 ];
 
-pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let (groups, warnings) = read(&mut kafka).await;
     let mut table = Table::new(&COLUMNS);
     for group in &groups {
@@ -50,14 +50,14 @@ pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
     if groups.is_empty() {
         note("no consumer groups");
     }
-    let mut answer = Answer::of("GroupList", &kafka.cluster_id, &GroupList { groups });
-    answer.rows = Rows::Of("groups");
-    answer.tables.push(table);
+    let mut report = Report::of("GroupList", &kafka.cluster_id, &GroupList { groups });
+    report.rows = Rows::Field("groups");
+    report.tables.push(table);
     if !warnings.is_empty() {
-        answer.verdict = Verdict::SomeFailed;
+        report.verdict = Verdict::SomeFailed;
     }
-    answer.warnings = warnings;
-    Ok(answer)
+    report.warnings = warnings;
+    Ok(report)
 }
 
 /// Returns all consumer groups, and a warning for each broker whose groups are missing.
@@ -82,11 +82,11 @@ pub(crate) async fn read(kafka: &mut Kafka) -> (Vec<GroupSummary>, Vec<Warning>)
 
 /// The groups that a broker coordinates.
 pub(super) async fn of_broker(kafka: &mut Kafka, node: i32) -> Result<Vec<GroupSummary>, Failure> {
-    let answer = kafka
+    let response = kafka
         .ask(node, LIST_GROUPS, &ListGroupsRequest::default())
         .await?;
-    check(answer.error_code, &format!("broker {node}"), None)?;
-    let groups = answer.groups.into_iter().map(|group| GroupSummary {
+    check(response.error_code, &format!("broker {node}"), None)?;
+    let groups = response.groups.into_iter().map(|group| GroupSummary {
         group: group.group_id.to_string(),
         state: group.group_state.to_string(),
         protocol_type: group.protocol_type.to_string(),

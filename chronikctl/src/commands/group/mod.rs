@@ -9,7 +9,7 @@ mod seek;
 use clap::Subcommand;
 
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 pub(crate) use describe::GroupDescription;
@@ -52,7 +52,7 @@ fn describe_members(group: &str, members: usize) -> String {
     }
 }
 
-pub(crate) async fn run(session: &Session, group: &Group) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, group: &Group) -> Result<Report, Failure> {
     match group {
         Group::List(_) => list::run(session).await,
         Group::Describe(args) => describe::run(session, args).await,

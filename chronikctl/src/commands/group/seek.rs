@@ -9,12 +9,12 @@ use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
 
 use super::describe::{committed, coordinator, describe};
 use crate::args::Consent;
-use crate::commands::place::Place;
+use crate::commands::position::LogPosition;
 use crate::commands::topic::{Item, Offsets, items};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, text, topic_name};
 use crate::mutate::{self, Plan};
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -28,21 +28,21 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NUMBER", requires = "topic")]
     partition: Option<i32>,
     /// Target: start, end, an offset, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
-    #[arg(long, value_name = "POSITION", value_parser = Place::parse)]
-    to: Place,
+    #[arg(long, value_name = "POSITION", value_parser = LogPosition::parse)]
+    to: LogPosition,
     #[command(flatten)]
     consent: Consent,
 }
 
 /// New offsets, by topic and partition.
-type Positions = BTreeMap<String, Offsets>;
+type TopicOffsets = BTreeMap<String, Offsets>;
 
 const OFFSET_COMMIT: i16 = 7;
 /// The generation id of a commit made from outside the group.
 const NO_GENERATION: i32 = -1;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
     let coordinator = coordinator(&mut kafka, &args.group).await?;
     let described = describe(&mut kafka, coordinator, &args.group).await?;
@@ -71,7 +71,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         let after = committed(&mut kafka, coordinator, &args.group).await?;
         Ok(verified(&cluster_id, &wanted, &after))
     };
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
 /// Returns the group's target offsets, within the offset bounds of each log.
@@ -79,7 +79,7 @@ async fn wanted(
     kafka: &mut Kafka,
     args: &Args,
     before: &BTreeMap<String, BTreeMap<i32, i64>>,
-) -> Result<Positions, Failure> {
+) -> Result<TopicOffsets, Failure> {
     let topics: Vec<String> = match &args.topic {
         Some(topic) => vec![topic.clone()],
         None => before.keys().cloned().collect(),
@@ -88,12 +88,12 @@ async fn wanted(
         let message = format!("group {} has no committed offsets", args.group);
         return Err(Failure::usage(message).hint("name a topic with --topic"));
     }
-    let mut positions = Positions::new();
+    let mut positions = TopicOffsets::new();
     for topic in topics {
-        let places = args.to.find(kafka, &topic, args.partition).await?;
-        let places = places.into_iter();
-        let places = places.map(|(partition, found)| (partition, found.at));
-        positions.insert(topic, places.collect());
+        let positions = args.to.find(kafka, &topic, args.partition).await?;
+        let positions = positions.into_iter();
+        let positions = positions.map(|(partition, found)| (partition, found.at));
+        positions.insert(topic, positions.collect());
     }
     Ok(positions)
 }
@@ -102,7 +102,7 @@ async fn commit(
     kafka: &mut Kafka,
     coordinator: i32,
     group: &str,
-    wanted: &Positions,
+    wanted: &TopicOffsets,
 ) -> Result<(), Failure> {
     let topic = |(topic, offsets): (&String, &Offsets)| {
         let partition = |(partition, offset): (&i32, &i64)| {
@@ -119,8 +119,8 @@ async fn commit(
         .with_group_id(GroupId(text(group)))
         .with_generation_id_or_member_epoch(NO_GENERATION)
         .with_topics(wanted.iter().map(topic).collect());
-    let answer = kafka.ask(coordinator, OFFSET_COMMIT, &request).await?;
-    for topic in answer.topics {
+    let response = kafka.ask(coordinator, OFFSET_COMMIT, &request).await?;
+    for topic in response.topics {
         for partition in topic.partitions {
             let what = format!("{}/{}", *topic.name, partition.partition_index);
             check(partition.error_code, &what, None)?;
@@ -131,9 +131,9 @@ async fn commit(
 
 fn verified(
     cluster_id: &str,
-    wanted: &Positions,
+    wanted: &TopicOffsets,
     after: &BTreeMap<String, BTreeMap<i32, i64>>,
-) -> Answer {
+) -> Report {
     let mut outcomes = Vec::new();
     for (topic, offsets) in wanted {
         for (partition, to) in offsets {
@@ -141,7 +141,7 @@ fn verified(
             let place = now.map_or("none".to_owned(), i64::to_string);
             let otherwise =
                 (now != Some(to)).then(|| format!("committed offset is {place}, expected {to}"));
-            outcomes.push(Item::seen(&format!("{topic}/{partition}"), otherwise));
+            outcomes.push(Item::accepted(&format!("{topic}/{partition}"), otherwise));
         }
     }
     items(cluster_id, "partition", "reset", outcomes)

@@ -11,7 +11,7 @@ use crate::commands::topic::{Item, items};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, note, plural};
+use crate::output::{Report, note, plural};
 use crate::session::Session;
 use crate::verify;
 
@@ -25,14 +25,14 @@ pub(crate) struct Args {
 }
 
 /// A partition that is not led by its preferred leader.
-struct Displaced {
+struct ElectionTarget {
     topic: String,
     partition: i32,
     leader: i32,
     preferred: i32,
 }
 
-impl Displaced {
+impl ElectionTarget {
     fn name(&self) -> String {
         format!("{}/{}", self.topic, self.partition)
     }
@@ -44,50 +44,51 @@ const PREFERRED: i8 = 0;
 /// Kafka's error code for a partition that already has its preferred leader.
 const NOT_NEEDED: i16 = 84;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
     let metadata = kafka.metadata(None).await?;
     // A preferred leader that is not in the ISR would only lose leadership again.
-    let (able, unable): (Vec<Displaced>, Vec<Displaced>) = displaced(&metadata)
-        .into_iter()
-        .partition(|moved| is_in_sync(&metadata, moved));
-    for moved in &unable {
+    let (eligible, ineligible): (Vec<ElectionTarget>, Vec<ElectionTarget>) =
+        not_preferred(&metadata)
+            .into_iter()
+            .partition(|target| is_in_sync(&metadata, target));
+    for target in &ineligible {
         note(&format!(
             "skipping {}/{}: its preferred leader, node {}, is not in the ISR",
-            moved.topic, moved.partition, moved.preferred
+            target.topic, target.partition, target.preferred
         ));
     }
-    if able.is_empty() {
+    if eligible.is_empty() {
         note("no preferred leader election is needed");
         return Ok(items(&cluster_id, "partition", "elected", Vec::new()));
     }
     let action = format!(
         "elect the preferred leader of {}",
-        plural(able.len() as u64, "partition")
+        plural(eligible.len() as u64, "partition")
     );
     let mut plan = Plan::new(session, &cluster_id, action);
-    plan.look_with = "chronikctl leaders show".to_owned();
-    for moved in &able {
-        let Displaced {
+    plan.status_command = "chronikctl leaders show".to_owned();
+    for target in &eligible {
+        let ElectionTarget {
             topic,
             partition,
             leader,
             preferred,
-        } = moved;
+        } = target;
         plan.change(format!(
             "{topic}/{partition}: leader node {leader} -> node {preferred}"
         ));
     }
     let act = async {
-        let refused = elect(&mut kafka, &able).await?;
-        let outcomes = verified(&mut kafka, args, &able, &refused).await?;
+        let errors = elect(&mut kafka, &eligible).await?;
+        let outcomes = verified(&mut kafka, args, &eligible, &errors).await?;
         Ok(items(&cluster_id, "partition", "elected", outcomes))
     };
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
-fn displaced(metadata: &MetadataResponse) -> Vec<Displaced> {
+fn not_preferred(metadata: &MetadataResponse) -> Vec<ElectionTarget> {
     let mut found = Vec::new();
     for topic in &metadata.topics {
         let name = topic
@@ -98,9 +99,9 @@ fn displaced(metadata: &MetadataResponse) -> Vec<Displaced> {
         for partition in &topic.partitions {
             let (leader, preferred) = (partition.leader_id, partition.replica_nodes.first());
             // A leaderless partition has no leader to transfer leadership from.
-            let is_displaced = |preferred: &&_| leader.0 >= 0 && **preferred != leader;
-            if let Some(preferred) = preferred.filter(is_displaced) {
-                found.push(Displaced {
+            let is_not_preferred = |preferred: &&_| leader.0 >= 0 && **preferred != leader;
+            if let Some(preferred) = preferred.filter(is_not_preferred) {
+                found.push(ElectionTarget {
                     topic: name.clone(),
                     partition: partition.partition_index,
                     leader: leader.0,
@@ -113,34 +114,34 @@ fn displaced(metadata: &MetadataResponse) -> Vec<Displaced> {
     found
 }
 
-fn is_in_sync(metadata: &MetadataResponse, moved: &Displaced) -> bool {
+fn is_in_sync(metadata: &MetadataResponse, target: &ElectionTarget) -> bool {
     let mut topics = metadata.topics.iter();
     let topic = topics.find(|topic| {
         topic
             .name
             .as_ref()
-            .is_some_and(|name| **name == *moved.topic)
+            .is_some_and(|name| **name == *target.topic)
     });
     let mut partitions = topic.into_iter().flat_map(|topic| &topic.partitions);
-    let partition = partitions.find(|partition| partition.partition_index == moved.partition);
+    let partition = partitions.find(|partition| partition.partition_index == target.partition);
     partition.is_some_and(|partition| {
         partition
             .isr_nodes
             .iter()
-            .any(|node| node.0 == moved.preferred)
+            .any(|node| node.0 == target.preferred)
     })
 }
 
 /// Errors by partition.
-type Refused = BTreeMap<String, String>;
+type Errors = BTreeMap<String, String>;
 
-async fn elect(kafka: &mut Kafka, wanted: &[Displaced]) -> Result<Refused, Failure> {
+async fn elect(kafka: &mut Kafka, wanted: &[ElectionTarget]) -> Result<Errors, Failure> {
     let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    for moved in wanted {
+    for target in wanted {
         by_topic
-            .entry(&moved.topic)
+            .entry(&target.topic)
             .or_default()
-            .push(moved.partition);
+            .push(target.partition);
     }
     let topics = by_topic.into_iter().map(|(topic, partitions)| {
         TopicPartitions::default()
@@ -151,10 +152,10 @@ async fn elect(kafka: &mut Kafka, wanted: &[Displaced]) -> Result<Refused, Failu
         .with_election_type(PREFERRED)
         .with_topic_partitions(Some(topics.collect()))
         .with_timeout_ms(kafka.timeout_ms());
-    let answer = kafka.steer(ELECT_LEADERS, &request).await?;
-    check(answer.error_code, "preferred leader election", None)?;
-    let mut refused = Refused::new();
-    for topic in answer.replica_election_results {
+    let response = kafka.steer(ELECT_LEADERS, &request).await?;
+    check(response.error_code, "preferred leader election", None)?;
+    let mut errors = Errors::new();
+    for topic in response.replica_election_results {
         let name = topic.topic.to_string();
         for result in topic.partition_result {
             let message = result
@@ -164,41 +165,41 @@ async fn elect(kafka: &mut Kafka, wanted: &[Displaced]) -> Result<Refused, Failu
             let what = format!("{name}/{}", result.partition_id);
             match check(result.error_code, &what, message.as_deref()) {
                 Err(failure) if result.error_code != NOT_NEEDED => {
-                    refused.insert(what, failure.error.message);
+                    errors.insert(what, failure.error.message);
                 }
                 _ => {}
             }
         }
     }
-    Ok(refused)
+    Ok(errors)
 }
 
 /// Waits until every node reports the preferred leader for every partition that was not rejected.
 async fn verified(
     kafka: &mut Kafka,
     args: &Args,
-    wanted: &[Displaced],
-    refused: &Refused,
+    wanted: &[ElectionTarget],
+    errors: &Errors,
 ) -> Result<Vec<Item>, Failure> {
-    let taken = |moved: &&Displaced| !refused.contains_key(&moved.name());
-    let ask = async |kafka: &mut Kafka, broker: i32| {
-        let still = displaced(&kafka.metadata_of(broker, None).await?);
-        let of_ours = still.iter().filter(|late| {
-            let mut taken = wanted.iter().filter(taken);
-            taken.any(|moved| moved.name() == late.name())
+    let accepted = |target: &&ElectionTarget| !errors.contains_key(&target.name());
+    let find_pending = async |kafka: &mut Kafka, broker: i32| {
+        let still = not_preferred(&kafka.metadata_of(broker, None).await?);
+        let requested = still.iter().filter(|pending| {
+            let mut accepted = wanted.iter().filter(accepted);
+            accepted.any(|target| target.name() == pending.name())
         });
-        let late = of_ours.map(|late| {
+        let pending = requested.map(|pending| {
             (
-                late.name(),
-                format!("the leader is still node {}", late.leader),
+                pending.name(),
+                format!("the leader is still node {}", pending.leader),
             )
         });
-        Ok(late.collect())
+        Ok(pending.collect())
     };
-    let late = verify::by_brokers(kafka, args.within, ask).await?;
-    let outcome = |moved: &Displaced| {
-        let name = moved.name();
-        Item::refused(&name, refused.get(&name).cloned()).held_against(&late)
+    let pending = verify::poll_brokers(kafka, args.within, find_pending).await?;
+    let outcome = |target: &ElectionTarget| {
+        let name = target.name();
+        Item::new(&name, errors.get(&name).cloned()).verified_against(&pending)
     };
     Ok(wanted.iter().map(outcome).collect())
 }

@@ -6,10 +6,10 @@ mod show;
 use clap::Subcommand;
 
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use show::LeaderShares;
+pub(crate) use show::LeaderDistribution;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Leaders {
@@ -23,7 +23,7 @@ pub(crate) enum Leaders {
     Balance(balance::Args),
 }
 
-pub(crate) async fn run(session: &Session, leaders: &Leaders) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, leaders: &Leaders) -> Result<Report, Failure> {
     match leaders {
         Leaders::Show => show::run(session).await,
         Leaders::Balance(args) => balance::run(session, args).await,

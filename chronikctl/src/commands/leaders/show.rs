@@ -6,20 +6,20 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
 
 /// Leader counts per node.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct LeaderShares {
-    nodes: Vec<Share>,
+pub(crate) struct LeaderDistribution {
+    nodes: Vec<NodeLeaders>,
     /// Number of partitions not led by their preferred leader.
-    displaced: usize,
+    not_preferred: usize,
     leaderless: usize,
 }
 
 #[derive(Default, Serialize, JsonSchema)]
-struct Share {
+struct NodeLeaders {
     node_id: i32,
     leaders: usize,
     /// Number of partitions for which this node is the preferred leader.
@@ -35,11 +35,11 @@ const COLUMNS: [Column; 5] = [
     Column::number("replicas"),
 ];
 
-pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let metadata = kafka.metadata(None).await?;
-    let mut shares: BTreeMap<i32, Share> = BTreeMap::new();
-    let mut displaced = 0;
+    let mut shares: BTreeMap<i32, NodeLeaders> = BTreeMap::new();
+    let mut not_preferred = 0;
     let mut leaderless = 0;
     for node in kafka.nodes() {
         shares.entry(node).or_default();
@@ -52,7 +52,7 @@ pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
         }
         if let Some(preferred) = partition.replica_nodes.first() {
             shares.entry(preferred.0).or_default().preferred += 1;
-            displaced += usize::from(leader >= 0 && leader != preferred.0);
+            not_preferred += usize::from(leader >= 0 && leader != preferred.0);
         }
         for replica in &partition.replica_nodes {
             shares.entry(replica.0).or_default().replicas += 1;
@@ -60,16 +60,16 @@ pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
     }
     let nodes = shares
         .into_iter()
-        .map(|(node_id, share)| Share { node_id, ..share });
-    let shares = LeaderShares {
+        .map(|(node_id, share)| NodeLeaders { node_id, ..share });
+    let shares = LeaderDistribution {
         nodes: nodes.collect(),
-        displaced,
+        not_preferred,
         leaderless,
     };
-    Ok(answer(&kafka.cluster_id, &shares))
+    Ok(report(&kafka.cluster_id, &shares))
 }
 
-fn answer(cluster_id: &str, shares: &LeaderShares) -> Answer {
+fn report(cluster_id: &str, shares: &LeaderDistribution) -> Report {
     let mut table = Table::new(&COLUMNS);
     for share in &shares.nodes {
         let off = share.leaders as i64 - share.preferred as i64;
@@ -82,19 +82,19 @@ fn answer(cluster_id: &str, shares: &LeaderShares) -> Answer {
             share.replicas.into(),
         ]);
     }
-    let (displaced, leaderless) = (shares.displaced, shares.leaderless);
+    let (not_preferred, leaderless) = (shares.not_preferred, shares.leaderless);
     let line = format!(
         "{} not on the preferred leader, {leaderless} leaderless",
-        plural(displaced as u64, "partition")
+        plural(not_preferred as u64, "partition")
     );
-    let tone = match (displaced, leaderless) {
+    let tone = match (not_preferred, leaderless) {
         (0, 0) => Tone::Good,
         (_, 0) => Tone::Warn,
         _ => Tone::Bad,
     };
-    let mut answer = Answer::of("LeaderDistribution", cluster_id, shares);
-    answer.rows = Rows::Of("nodes");
-    answer.headlines.push((tone, line));
-    answer.tables.push(table);
-    answer
+    let mut report = Report::of("LeaderDistribution", cluster_id, shares);
+    report.rows = Rows::Field("nodes");
+    report.headlines.push((tone, line));
+    report.tables.push(table);
+    report
 }

@@ -6,12 +6,12 @@ use chronik_admin::v1::{ClusterView, Expect, NodeRemoved, RaftStatus, RemoveNode
 use super::list;
 use crate::args::Consent;
 use crate::commands::raft::status;
-use crate::commands::rebalance::{fetch, known};
+use crate::commands::rebalance::{fetch, propagation};
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Tone};
+use crate::output::{Report, Tone};
 use crate::session::Session;
-use crate::verify::{WITHIN, look_until};
+use crate::verify::{VERIFY_TIMEOUT, poll_until};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -21,20 +21,20 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let node = args.node;
     let (client, view) = list::view(session).await?;
     list::find(&view, node)?;
     let (_, shares) = fetch(session, "balance", None).await?;
     let mut held = shares.nodes.iter().filter(|share| share.node_id == node);
-    let holds = held.next().map_or(0, |share| share.replicas_before);
+    let replicas = held.next().map_or(0, |share| share.replicas_before);
     let cluster_id = &view.cluster_id;
     let mut plan = Plan::new(session, cluster_id, format!("decommission node {node}"));
-    plan.look_with = "chronikctl node list".to_owned();
+    plan.status_command = "chronikctl node list".to_owned();
     plan.check(
         "NODE_HAS_REPLICAS",
-        holds == 0,
-        match holds {
+        replicas == 0,
+        match replicas {
             0 => "the node has no replicas".to_owned(),
             count => {
                 format!("the node has {count} replicas; run chronikctl node drain {node} first")
@@ -64,7 +64,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     };
     let others = without(session, &view, node);
     let act = act(&others, &client, request, cluster_id);
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
 /// Returns a session that excludes the leaving node, which is the last to learn of its removal. If only that node's
@@ -80,9 +80,9 @@ fn without(session: &Session, view: &ClusterView, node: u64) -> Session {
         };
         addresses.extend(row.status.iter().map(|status| &status.admin_address));
     }
-    let known = settings.context.admin.iter();
-    let mut others: Vec<String> = known
-        .filter(|known| !leaves.contains(known))
+    let propagation = settings.context.admin.iter();
+    let mut others: Vec<String> = propagation
+        .filter(|propagation| !leaves.contains(propagation))
         .cloned()
         .collect();
     if others.is_empty() {
@@ -99,22 +99,22 @@ async fn act(
     client: &Client,
     request: RemoveNodeRequest,
     cluster_id: &str,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     let node = request.node_id;
     let remove = async |to: &Client| {
         to.bounded(to.placement().remove_node(request.clone()))
             .await
     };
     let removed: NodeRemoved = client.order(remove).await?;
-    let mut answer = Answer::of("NodeRemoved", cluster_id, &removed);
+    let mut report = Report::of("NodeRemoved", cluster_id, &removed);
     let is_gone = |view: &ClusterView| view.nodes.iter().all(|row| row.node_id != node);
-    let look = async || Ok(list::view(session).await?.1);
-    let view = look_until(WITHIN, is_gone, look).await?;
+    let fetch = async || Ok(list::view(session).await?.1);
+    let view = poll_until(VERIFY_TIMEOUT, is_gone, fetch).await?;
     if !is_gone(&view) {
-        let told = format!("node {node} is still listed");
-        answer.headlines.push((Tone::Bad, told));
-        answer.verdict = Verdict::No;
-        return Ok(answer);
+        let message = format!("node {node} is still listed");
+        report.headlines.push((Tone::Bad, message));
+        report.verdict = Verdict::No;
+        return Ok(report);
     }
     // Until then the cluster may need the node's vote, the last time to commit its removal.
     let votes = |status: &RaftStatus| {
@@ -125,17 +125,17 @@ async fn act(
             members.any(|member| *member == node)
         })
     };
-    let look = async || Ok(status::ask(session, "meta", true).await?.1);
-    let status = look_until(WITHIN, |status| !votes(status), look).await?;
+    let fetch = async || Ok(status::fetch(session, "meta", true).await?.1);
+    let status = poll_until(VERIFY_TIMEOUT, |status| !votes(status), fetch).await?;
     if votes(&status) {
-        let told = format!(
+        let message = format!(
             "node {node} is deregistered but is still a voter in the metadata quorum: keep it running, and check chronikctl raft status --group meta"
         );
-        answer.headlines.push((Tone::Bad, told));
-        answer.verdict = Verdict::No;
-        return Ok(answer);
+        report.headlines.push((Tone::Bad, message));
+        report.verdict = Verdict::No;
+        return Ok(report);
     }
-    let told = format!("node {node} is decommissioned: stop its process");
-    answer.headlines.push((Tone::Good, told));
-    known::everywhere(session, view.catalog_version, answer).await
+    let message = format!("node {node} is decommissioned: stop its process");
+    report.headlines.push((Tone::Good, message));
+    propagation::await_catalog_version(session, view.catalog_version, report).await
 }

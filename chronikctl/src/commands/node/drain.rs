@@ -4,10 +4,10 @@
 use chronik_admin::v1::{DrainMark, ReassignmentProgress};
 
 use crate::args::Consent;
-use crate::commands::rebalance::carry::{self, Order};
-use crate::commands::rebalance::{Speed, WaitOptions, fetch, status};
+use crate::commands::rebalance::execute::{self, Request};
+use crate::commands::rebalance::{ThrottleArgs, WaitOptions, fetch, status};
 use crate::exit::{Failure, Verdict};
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -15,7 +15,7 @@ pub(crate) struct Args {
     /// Node ID
     node: u64,
     #[command(flatten)]
-    speed: Speed,
+    speed: ThrottleArgs,
     #[command(flatten)]
     max_wait: WaitOptions,
     #[command(flatten)]
@@ -24,33 +24,33 @@ pub(crate) struct Args {
 
 impl Args {
     /// Arguments for the dashboard: submit the request without waiting.
-    pub(super) fn at_once(node: u64, consent: Consent) -> Args {
+    pub(super) fn without_waiting(node: u64, consent: Consent) -> Args {
         Args {
             node,
-            speed: Speed::default(),
+            speed: ThrottleArgs::default(),
             max_wait: WaitOptions::none(),
             consent,
         }
     }
 }
 
-pub(super) async fn drain(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn drain(session: &Session, args: &Args) -> Result<Report, Failure> {
     let action = format!("drain node {}", args.node);
-    carry_out(session, args, "drain", &action).await
+    execute(session, args, "drain", &action).await
 }
 
-pub(super) async fn fill(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn undrain(session: &Session, args: &Args) -> Result<Report, Failure> {
     let action = format!("undrain node {} and rebalance replicas onto it", args.node);
-    carry_out(session, args, "fill", &action).await
+    execute(session, args, "fill", &action).await
 }
 
 /// Submits the reassignments and the change of the drain mark as one request.
-async fn carry_out(
+async fn execute(
     session: &Session,
     args: &Args,
     goal: &str,
     action: &str,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     let (_, wanted) = fetch(session, goal, Some(args.node)).await?;
     let drained = goal == "drain";
     let mut shares = wanted.nodes.iter();
@@ -70,16 +70,16 @@ async fn carry_out(
             else {
                 break;
             };
-            let answer = carry::finish(session, operation, &args.max_wait).await?;
-            if args.max_wait.no_wait || answer.verdict != Verdict::Yes {
-                return Ok(answer);
+            let report = execute::wait_for_operation(session, operation, &args.max_wait).await?;
+            if args.max_wait.no_wait || report.verdict != Verdict::Yes {
+                return Ok(report);
             }
         }
     }
-    let ordered = Order {
+    let request = Request {
         wanted,
         mark: (!is_done).then_some(mark),
         throttle: args.speed.limit(),
     };
-    carry::out(session, ordered, action, &args.max_wait, &args.consent).await
+    execute::run(session, request, action, &args.max_wait, &args.consent).await
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::commands::status;
 use crate::exit::Failure;
-use crate::output::{Answer, Rows};
+use crate::output::{Report, Rows};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -20,14 +20,14 @@ pub(crate) struct NodeList<'a> {
     nodes: &'a [NodeRow],
 }
 
-pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
     let (client, view) = view(session).await?;
     let nodes = NodeList { nodes: &view.nodes };
-    let mut answer = Answer::of("NodeList", &view.cluster_id, &nodes);
-    answer.rows = Rows::Of("nodes");
-    answer.tables.push(status::nodes(&view.nodes));
-    answer.warnings = status::look_directly(session, &client, &view).await;
-    Ok(answer)
+    let mut report = Report::of("NodeList", &view.cluster_id, &nodes);
+    report.rows = Rows::Field("nodes");
+    report.tables.push(status::nodes(&view.nodes));
+    report.warnings = status::probe_unreachable_nodes(session, &client, &view).await;
+    Ok(report)
 }
 
 /// Returns a member's row, whether or not it is reachable.
@@ -44,7 +44,7 @@ pub(crate) async fn view(session: &Session) -> Result<(Client, ClusterView), Fai
         let mut cluster = client.cluster();
         client.bounded(cluster.view(ClusterViewRequest {})).await
     };
-    let (client, view) = session.ask(view).await?;
+    let (client, view) = session.query(view).await?;
     session.check_cluster(&view.cluster_id)?;
     Ok((client, view))
 }

@@ -8,7 +8,7 @@ use super::list;
 use crate::args::Consent;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Tone};
+use crate::output::{Report, Tone};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -21,7 +21,7 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     change(session, args.node, &args.level, &args.consent).await
 }
 
@@ -31,7 +31,7 @@ pub(crate) async fn change(
     node: u64,
     level: &str,
     consent: &Consent,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     let (client, view) = list::view(session).await?;
     let row = list::find(&view, node)?;
     let status = row.status.as_ref().ok_or_else(|| {
@@ -54,28 +54,28 @@ pub(crate) async fn change(
         dry_run: false,
         request_id: plan.request_id.clone(),
     };
-    let trial = SetLogLevelRequest {
+    let dry_run = SetLogLevelRequest {
         dry_run: true,
         ..request.clone()
     };
     // An invalid level is rejected before the confirmation prompt.
-    client.bounded(client.node().set_log_level(trial)).await?;
+    client.bounded(client.node().set_log_level(dry_run)).await?;
     let act = act(&client, request, &view.cluster_id);
-    mutate::carry_out(session, consent, plan, act).await
+    mutate::execute(session, consent, plan, act).await
 }
 
 async fn act(
     client: &Client,
     request: SetLogLevelRequest,
     cluster_id: &str,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     let set = async |to: &Client| to.bounded(to.node().set_log_level(request.clone())).await;
     let changed: LogLevel = client.order(set).await?;
-    let mut answer = Answer::of("LogLevel", cluster_id, &changed);
+    let mut report = Report::of("LogLevel", cluster_id, &changed);
     let line = format!(
         "node {}: log level {} -> {}",
         changed.node_id, changed.previous, changed.level
     );
-    answer.headlines.push((Tone::Good, line));
-    Ok(answer)
+    report.headlines.push((Tone::Good, line));
+    Ok(report)
 }

@@ -11,7 +11,7 @@ use clap::Subcommand;
 
 use crate::args::Consent;
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 pub(crate) use list::{NodeList, find, view};
@@ -58,26 +58,26 @@ pub(crate) async fn drain_now(
     session: &Session,
     node: u64,
     consent: Consent,
-) -> Result<Answer, Failure> {
-    drain::drain(session, &drain::Args::at_once(node, consent)).await
+) -> Result<Report, Failure> {
+    drain::drain(session, &drain::Args::without_waiting(node, consent)).await
 }
 
 /// `node undrain`, likewise.
-pub(crate) async fn fill_now(
+pub(crate) async fn undrain_now(
     session: &Session,
     node: u64,
     consent: Consent,
-) -> Result<Answer, Failure> {
-    drain::fill(session, &drain::Args::at_once(node, consent)).await
+) -> Result<Report, Failure> {
+    drain::undrain(session, &drain::Args::without_waiting(node, consent)).await
 }
 
-pub(crate) async fn run(session: &Session, node: &Node) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, node: &Node) -> Result<Report, Failure> {
     match node {
         Node::List(_) => list::run(session).await,
         Node::Describe(args) => describe::run(session, args).await,
         Node::LogLevel(args) => log_level::run(session, args).await,
         Node::Drain(args) => drain::drain(session, args).await,
-        Node::Undrain(args) => drain::fill(session, args).await,
+        Node::Undrain(args) => drain::undrain(session, args).await,
         Node::RestartCheck(args) => restart_check::run(session, args).await,
         Node::Decommission(args) => decommission::run(session, args).await,
     }

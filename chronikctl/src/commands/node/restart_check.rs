@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::list;
 use crate::commands::raft::{leader, status};
 use crate::exit::{Failure, Verdict};
-use crate::output::{Answer, Cell, Column, Table, Tone, plural};
+use crate::output::{Cell, Column, Report, Table, Tone, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -24,7 +24,7 @@ pub(crate) struct RestartCheck {
     node_id: u64,
     safe: bool,
     /// Number of Raft groups that the node leads; their leadership is transferred first.
-    leads: u64,
+    leader_count: u64,
     reasons: Vec<Reason>,
 }
 
@@ -41,26 +41,26 @@ struct Reason {
     next: String,
 }
 
-const MOST_EXAMPLES: usize = 5;
+const MAX_EXAMPLES: usize = 5;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (_, view) = list::view(session).await?;
     list::find(&view, args.node)?;
-    let (_, groups) = status::ask(session, "", true).await?;
+    let (_, groups) = status::fetch(session, "", true).await?;
     let checked = check(args.node, &view, &groups);
-    Ok(told(&view.cluster_id, &checked))
+    Ok(render(&view.cluster_id, &checked))
 }
 
 fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
     let mut found: BTreeMap<&'static str, Vec<(String, String)>> = BTreeMap::new();
     for group in &groups.groups {
-        if let Some((check, message)) = against(node, group) {
+        if let Some((check, message)) = find_risk(node, group) {
             let reasons = found.entry(check).or_default();
             reasons.push((group.name.clone(), message));
         }
     }
     let reasons = found.into_iter().map(|(check, found)| {
-        let examples = found.iter().take(MOST_EXAMPLES);
+        let examples = found.iter().take(MAX_EXAMPLES);
         Reason {
             check,
             count: found.len() as u64,
@@ -78,13 +78,13 @@ fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
     RestartCheck {
         node_id: node,
         safe: reasons.is_empty(),
-        leads: own.map_or(0, |status| status.leaders),
+        leader_count: own.map_or(0, |status| status.leaders),
         reasons,
     }
 }
 
 /// Returns the reason, if any, why stopping the node is unsafe for one Raft group.
-fn against(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
+fn find_risk(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
     let name = &group.name;
     let Some(leader) = leader(group) else {
         let mut voters = group.views.iter().flat_map(|view| &view.voters);
@@ -101,15 +101,15 @@ fn against(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
             format!("{name} has its only replica on this node"),
         ));
     }
-    let keeps_up = |voter: &u64| {
+    let is_in_sync = |voter: &u64| {
         let mut views = group.views.iter();
-        let answers = views.any(|view| view.node_id == *voter && view.reachable);
+        let responses = views.any(|view| view.node_id == *voter && view.reachable);
         let mut peers = leader.progress.iter();
         let in_sync = peers.any(|peer| peer.node_id == *voter && peer.in_sync);
-        answers && in_sync
+        responses && in_sync
     };
     let others = leader.voters.iter().filter(|voter| **voter != node);
-    let alive = others.filter(|voter| keeps_up(voter)).count();
+    let alive = others.filter(|voter| is_in_sync(voter)).count();
     let needed = leader.voters.len() / 2 + 1;
     (alive < needed).then(|| {
         let message =
@@ -118,15 +118,15 @@ fn against(node: u64, group: &RaftGroup) -> Option<(&'static str, String)> {
     })
 }
 
-fn told(cluster_id: &str, checked: &RestartCheck) -> Answer {
+fn render(cluster_id: &str, checked: &RestartCheck) -> Report {
     let node = checked.node_id;
     let (tone, line) = match checked.safe {
         true => {
-            let leads = plural(checked.leads, "Raft group");
+            let leader_count = plural(checked.leader_count, "Raft group");
             (
                 Tone::Good,
                 format!(
-                    "node {node} is safe to stop; leadership of {leads} will move to other nodes"
+                    "node {node} is safe to stop; leadership of {leader_count} will move to other nodes"
                 ),
             )
         }
@@ -149,13 +149,13 @@ fn told(cluster_id: &str, checked: &RestartCheck) -> Answer {
             reason.next.as_str().into(),
         ]);
     }
-    let mut answer = Answer::of("RestartCheck", cluster_id, checked);
-    answer.headlines.push((tone, line));
+    let mut report = Report::of("RestartCheck", cluster_id, checked);
+    report.headlines.push((tone, line));
     if !checked.safe {
-        answer.verdict = Verdict::Refused;
-        answer.tables.push(table);
+        report.verdict = Verdict::Blocked;
+        report.tables.push(table);
     }
-    answer
+    report
 }
 
 #[cfg(test)]
@@ -191,20 +191,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_go_while_the_others_are_enough() {
-        let whole = group("orders/0", &[(1, true), (2, true), (3, true)]);
-        assert_eq!(against(2, &whole), None);
-        assert_eq!(against(4, &whole), None);
-        let lame = group("orders/1", &[(1, true), (2, true), (3, false)]);
-        assert_eq!(against(3, &lame), None);
-        assert_eq!(against(2, &lame).unwrap().0, "WOULD_LOSE_QUORUM");
+    fn a_node_is_safe_to_stop_while_the_others_form_a_quorum() {
+        let healthy = group("orders/0", &[(1, true), (2, true), (3, true)]);
+        assert_eq!(find_risk(2, &healthy), None);
+        assert_eq!(find_risk(4, &healthy), None);
+        let degraded = group("orders/1", &[(1, true), (2, true), (3, false)]);
+        assert_eq!(find_risk(3, &degraded), None);
+        assert_eq!(find_risk(2, &degraded).unwrap().0, "WOULD_LOSE_QUORUM");
         let alone = group("orders/2", &[(2, true)]);
-        assert_eq!(against(2, &alone).unwrap().0, "LAST_REPLICA");
+        assert_eq!(find_risk(2, &alone).unwrap().0, "LAST_REPLICA");
         let mut leaderless = group("orders/3", &[(1, true), (2, true)]);
         leaderless.views[0].role = "candidate".to_owned();
-        assert_eq!(against(2, &leaderless).unwrap().0, "LEADERLESS");
+        assert_eq!(find_risk(2, &leaderless).unwrap().0, "LEADERLESS");
         let status = RaftStatus {
-            groups: vec![whole, lame, alone],
+            groups: vec![healthy, degraded, alone],
             ..RaftStatus::default()
         };
         let checked = check(2, &ClusterView::default(), &status);

@@ -5,17 +5,17 @@ use chronik_admin::v1::{RaftGroup, RaftView};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::relocate;
+use super::reassign;
 use crate::commands::raft::{in_term, status};
-use crate::commands::topic::edges;
+use crate::commands::topic::offset_bounds;
 use crate::exit::Failure;
-use crate::output::{Answer, Tone};
+use crate::output::{Report, Tone};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// As TOPIC/PARTITION
-    #[arg(value_name = "TOPIC/PARTITION", value_parser = relocate::partition)]
+    #[arg(value_name = "TOPIC/PARTITION", value_parser = reassign::partition)]
     partition: (String, i32),
 }
 
@@ -31,17 +31,17 @@ pub(crate) struct PartitionDescription {
     group: RaftGroup,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (topic, number) = &args.partition;
     let name = format!("{topic}/{number}");
-    let (_, status) = status::ask(session, &name, true).await?;
+    let (_, status) = status::fetch(session, &name, true).await?;
     session.check_cluster(&status.cluster_id)?;
     let group = status.groups.into_iter().next().ok_or_else(|| {
         Failure::new(Code::NotFound, format!("there is no partition {name}"))
             .hint("chronikctl partition list")
     })?;
     let (start, end) = match session.kafka().await {
-        Ok(mut kafka) => edges(&mut kafka, topic).await,
+        Ok(mut kafka) => offset_bounds(&mut kafka, topic).await,
         // The replicas' views are useful even without the offsets.
         Err(_) => Default::default(),
     };
@@ -52,11 +52,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         in_sync: in_sync(&group.views),
         group,
     };
-    let mut answer = Answer::of("Partition", &status.cluster_id, &described);
-    answer.headlines.push(headline(&described));
+    let mut report = Report::of("Partition", &status.cluster_id, &described);
+    report.headlines.push(headline(&described));
     let groups = std::slice::from_ref(&described.group);
-    answer.tables.push(status::groups(groups));
-    Ok(answer)
+    report.tables.push(status::groups(groups));
+    Ok(report)
 }
 
 fn in_sync(views: &[RaftView]) -> Vec<u64> {
@@ -66,7 +66,8 @@ fn in_sync(views: &[RaftView]) -> Vec<u64> {
 }
 
 fn headline(described: &PartitionDescription) -> (Tone, String) {
-    let known = |offset: Option<i64>| offset.map_or_else(|| "?".to_owned(), |it| it.to_string());
+    let known =
+        |offset: Option<i64>| offset.map_or_else(|| "?".to_owned(), |item| item.to_string());
     let in_sync: Vec<String> = described.in_sync.iter().map(u64::to_string).collect();
     let (tone, leader) = match described.group.leader {
         Some(node) => (Tone::Strong, format!("led by node {node}")),

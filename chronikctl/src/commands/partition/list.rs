@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::commands::raft::status;
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, note};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -56,8 +56,8 @@ const COLUMNS: [Column; 6] = [
     Column::text("isr"),
 ];
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let mut partitions = rows(&kafka.metadata(None).await?);
     partitions.retain(|row| is_wanted(args, row));
     if let Some(most) = args.lagging {
@@ -69,20 +69,20 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     if partitions.is_empty() {
         note("no matching partitions");
     }
-    let mut answer = Answer::of(
+    let mut report = Report::of(
         "PartitionList",
         &kafka.cluster_id,
         &PartitionList { partitions },
     );
-    answer.rows = Rows::Of("partitions");
-    answer.tables.push(table);
-    Ok(answer)
+    report.rows = Rows::Field("partitions");
+    report.tables.push(table);
+    Ok(report)
 }
 
 /// Returns the partitions with a replica that lags by more than `most` entries. Only leaders know the lag, and only the
 /// admin API exposes it.
 async fn lagging(session: &Session, most: u64) -> Result<BTreeSet<String>, Failure> {
-    let (_, status) = status::ask(session, "", true).await?;
+    let (_, status) = status::fetch(session, "", true).await?;
     let lags = |group: &&RaftGroup| {
         let views = group.views.iter().flat_map(|view| &view.progress);
         let mut behind = views.filter(|peer| peer.lag_entries > most);

@@ -2,18 +2,18 @@
 
 mod describe;
 mod list;
-mod moves;
-mod relocate;
+mod reassign;
+mod reassignments;
 
 use clap::Subcommand;
 
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 pub(crate) use describe::PartitionDescription;
 pub(crate) use list::PartitionList;
-pub(crate) use moves::MoveList;
+pub(crate) use reassignments::ReassignmentList;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Partition {
@@ -27,19 +27,19 @@ pub(crate) enum Partition {
     Describe(describe::Args),
     /// Lists reassignments in progress
     #[command(after_help = "Examples:\n  chronikctl partition reassignments -w")]
-    Moves,
+    Reassignments,
     /// Reassigns a partition to these nodes; the first is the preferred leader
     #[command(
         after_help = "Examples:\n  chronikctl partition reassign orders/3 --to 2,3,4 --dry-run\n  chronikctl partition reassign orders/3 --to 2,3,4 --yes"
     )]
-    Move(relocate::Args),
+    Reassign(reassign::Args),
 }
 
-pub(crate) async fn run(session: &Session, partition: &Partition) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, partition: &Partition) -> Result<Report, Failure> {
     match partition {
         Partition::List(args) => list::run(session, args).await,
         Partition::Describe(args) => describe::run(session, args).await,
-        Partition::Moves => moves::run(session).await,
-        Partition::Move(args) => relocate::run(session, args).await,
+        Partition::Reassignments => reassignments::run(session).await,
+        Partition::Reassign(args) => reassign::run(session, args).await,
     }
 }

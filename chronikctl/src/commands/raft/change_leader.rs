@@ -15,7 +15,7 @@ use super::status;
 use crate::args::{Consent, duration};
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Cell, Column, Table, Tone, duration_ms};
+use crate::output::{Cell, Column, Report, Table, Tone, duration_ms};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -24,7 +24,7 @@ pub(crate) struct StepDown {
     #[arg(short, long, value_name = "RAFT_GROUP")]
     group: String,
     #[command(flatten)]
-    watched: Watched,
+    options: TransferOptions,
 }
 
 #[derive(Debug, clap::Args)]
@@ -36,12 +36,12 @@ pub(crate) struct Transfer {
     #[arg(long, value_name = "NODE")]
     to: u64,
     #[command(flatten)]
-    watched: Watched,
+    options: TransferOptions,
 }
 
 /// Arguments common to both commands.
 #[derive(Debug, clap::Args)]
-struct Watched {
+struct TransferOptions {
     /// Fail if the Raft group is in a different term
     #[arg(long, value_name = "TERM")]
     expect_term: Option<u64>,
@@ -88,7 +88,7 @@ struct View {
 }
 
 /// The request, which can be resent as often as needed.
-struct Order {
+struct TransferSpec {
     group: String,
     to: Option<u64>,
     expect: Expect,
@@ -96,7 +96,7 @@ struct Order {
 }
 
 /// Interval between polls of the Raft group.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 const COLUMNS: [Column; 4] = [
     Column::number("node"),
@@ -105,41 +105,41 @@ const COLUMNS: [Column; 4] = [
     Column::number("leader"),
 ];
 
-pub(super) async fn step_down(session: &Session, args: &StepDown) -> Result<Answer, Failure> {
-    change(session, &args.group, None, &args.watched).await
+pub(super) async fn step_down(session: &Session, args: &StepDown) -> Result<Report, Failure> {
+    change(session, &args.group, None, &args.options).await
 }
 
-pub(super) async fn transfer(session: &Session, args: &Transfer) -> Result<Answer, Failure> {
-    change(session, &args.group, Some(args.to), &args.watched).await
+pub(super) async fn transfer(session: &Session, args: &Transfer) -> Result<Report, Failure> {
+    change(session, &args.group, Some(args.to), &args.options).await
 }
 
 /// Transfers leadership with default settings, for the dashboard.
-pub(crate) async fn hand_over(
+pub(crate) async fn transfer_leadership(
     session: &Session,
     group: &str,
     to: Option<u64>,
     consent: Consent,
-) -> Result<Answer, Failure> {
-    let watched = Watched {
+) -> Result<Report, Failure> {
+    let options = TransferOptions {
         expect_term: None,
         settle: Duration::from_secs(1),
         within: Duration::from_secs(30),
         consent,
     };
-    change(session, group, to, &watched).await
+    change(session, group, to, &options).await
 }
 
 async fn change(
     session: &Session,
     group: &str,
     to: Option<u64>,
-    watched: &Watched,
-) -> Result<Answer, Failure> {
-    let (client, status) = status::ask(session, group, true).await?;
+    options: &TransferOptions,
+) -> Result<Report, Failure> {
+    let (client, status) = status::fetch(session, group, true).await?;
     session.check_cluster(&status.cluster_id)?;
     let now = only(&status.groups, group)?;
-    let term = watched.expect_term.or(now.term);
-    let mut order = Order {
+    let term = options.expect_term.or(now.term);
+    let mut spec = TransferSpec {
         group: group.to_owned(),
         to,
         expect: Expect {
@@ -148,14 +148,14 @@ async fn change(
         },
         request_id: String::new(),
     };
-    let planned = send(&client, &order, true).await?;
+    let planned = send(&client, &spec, true).await?;
     let action = format!(
         "transfer leadership of {} from node {} to node {}",
         planned.group, planned.from, planned.to
     );
     let mut plan = Plan::new(session, &status.cluster_id, action);
-    plan.look_with = format!("chronikctl raft status --group {group}");
-    order.request_id.clone_from(&plan.request_id);
+    plan.status_command = format!("chronikctl raft status --group {group}");
+    spec.request_id.clone_from(&plan.request_id);
     let term = planned.term;
     plan.check(
         "STALE_TERM",
@@ -182,37 +182,37 @@ async fn change(
         "{}: leader node {} -> node {}, term {term} -> higher",
         planned.group, planned.from, planned.to
     ));
-    let act = act(session, &client, &order, watched, &planned);
-    mutate::carry_out(session, &watched.consent, plan, act).await
+    let act = act(session, &client, &spec, options, &planned);
+    mutate::execute(session, &options.consent, plan, act).await
 }
 
 async fn act(
     session: &Session,
     client: &Client,
-    order: &Order,
-    watched: &Watched,
+    spec: &TransferSpec,
+    options: &TransferOptions,
     planned: &v1::Transfer,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     let begun = Instant::now();
-    let sent = send(client, order, false).await?;
+    let sent = send(client, spec, false).await?;
     let has_moved = |group: &RaftGroup| group.term > Some(sent.term) && group.leader.is_some();
-    let deadline = begun + watched.within;
-    let mut group = look(session, &order.group).await?;
+    let deadline = begun + options.within;
+    let mut group = fetch_group(session, &spec.group).await?;
     while !has_moved(&group) && Instant::now() < deadline {
-        sleep(LOOK_EVERY).await;
-        group = look(session, &order.group).await?;
+        sleep(POLL_INTERVAL).await;
+        group = fetch_group(session, &spec.group).await?;
     }
     let took = begun.elapsed();
     // The followers learn of the new leader a moment later.
-    while !agree(&group) && Instant::now() < deadline {
-        sleep(LOOK_EVERY).await;
-        group = look(session, &order.group).await?;
+    while !replicas_agree(&group) && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+        group = fetch_group(session, &spec.group).await?;
     }
     let settled_term = group.term;
-    sleep(watched.settle).await;
-    let after = look(session, &order.group).await?;
-    let is_verified = has_moved(&after) && agree(&after);
-    let leaderless_ms = leaderless(client, &order.group, after.term).await;
+    sleep(options.settle).await;
+    let after = fetch_group(session, &spec.group).await?;
+    let is_verified = has_moved(&after) && replicas_agree(&after);
+    let leaderless_ms = leaderless(client, &spec.group, after.term).await;
     let outcome = LeaderChange {
         group: after.name.clone(),
         group_id: after.group_id,
@@ -229,21 +229,21 @@ async fn act(
             .map_or(0, |(now, then)| now.saturating_sub(then)),
         views: after.views.iter().map(view).collect(),
     };
-    let mut answer = Answer::of(
+    let mut report = Report::of(
         "LeaderChange",
-        order.expect.cluster_id.as_deref().unwrap_or_default(),
+        spec.expect.cluster_id.as_deref().unwrap_or_default(),
         &outcome,
     );
-    answer.headlines.push(headline(&outcome, planned.to));
-    answer.tables.push(table(&outcome));
-    let is_as_planned = match order.to {
+    report.headlines.push(headline(&outcome, planned.to));
+    report.tables.push(table(&outcome));
+    let is_as_planned = match spec.to {
         Some(to) => outcome.to == Some(to),
         None => outcome.to != Some(outcome.from),
     };
     if !is_verified || !is_as_planned {
-        answer.verdict = Verdict::No;
+        report.verdict = Verdict::No;
     }
-    Ok(answer)
+    Ok(report)
 }
 
 /// Returns how long the group was leaderless at the start of a term, from the nodes' history. Best effort.
@@ -260,7 +260,7 @@ async fn leaderless(client: &Client, group: &str, term: Option<u64>) -> Option<u
 }
 
 /// Whether all reachable replicas agree on the leader and term.
-fn agree(group: &RaftGroup) -> bool {
+fn replicas_agree(group: &RaftGroup) -> bool {
     let mut views = group
         .views
         .iter()
@@ -269,15 +269,19 @@ fn agree(group: &RaftGroup) -> bool {
         && views.all(|view| view.leader == group.leader && view.term == group.term)
 }
 
-async fn look(session: &Session, group: &str) -> Result<RaftGroup, Failure> {
-    let (_, status) = status::ask(session, group, true).await?;
+async fn fetch_group(session: &Session, group: &str) -> Result<RaftGroup, Failure> {
+    let (_, status) = status::fetch(session, group, true).await?;
     only(&status.groups, group).cloned()
 }
 
-async fn send(client: &Client, order: &Order, dry_run: bool) -> Result<v1::Transfer, Failure> {
-    let (group, request_id) = (order.group.clone(), order.request_id.clone());
-    let expect = Some(order.expect.clone());
-    let outcome = match order.to {
+async fn send(
+    client: &Client,
+    spec: &TransferSpec,
+    dry_run: bool,
+) -> Result<v1::Transfer, Failure> {
+    let (group, request_id) = (spec.group.clone(), spec.request_id.clone());
+    let expect = Some(spec.expect.clone());
+    let outcome = match spec.to {
         None => {
             let request = StepDownRequest {
                 group,

@@ -12,12 +12,12 @@ pub(crate) fn leader(group: &RaftGroup) -> Option<&RaftView> {
 
 /// Describes one problem of a Raft group, one sentence per line.
 pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
-    let silent = group.views.iter().filter(|view| !view.reachable);
-    let silent = silent.map(|view| format!("node {} is unreachable", view.node_id));
+    let unreachable = group.views.iter().filter(|view| !view.reachable);
+    let unreachable = unreachable.map(|view| format!("node {} is unreachable", view.node_id));
     let progress = leader(group).into_iter().flat_map(|view| &view.progress);
     match problem {
         "LEADERLESS" => {
-            let says = |view: &RaftView| match view.leader {
+            let describe = |view: &RaftView| match view.leader {
                 Some(leader) => format!("node {} considers node {leader} the leader", view.node_id),
                 None => format!(
                     "node {} is {}{}",
@@ -26,8 +26,12 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
                     in_term(view.term)
                 ),
             };
-            let views = group.views.iter().filter(|view| view.reachable).map(says);
-            silent.chain(views).collect()
+            let views = group
+                .views
+                .iter()
+                .filter(|view| view.reachable)
+                .map(describe);
+            unreachable.chain(views).collect()
         }
         "DAMAGED" => {
             let damage =
@@ -52,7 +56,7 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
                 let age = duration_ms(peer.lag_ms);
                 format!("node {node} is {entries} entries ({age}) behind{active}")
             });
-            silent.chain(behind).collect()
+            unreachable.chain(behind).collect()
         }
     }
 }

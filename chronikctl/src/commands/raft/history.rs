@@ -8,7 +8,7 @@ use chronik_admin::v1::{LeaderChanged, RaftHistory, RaftHistoryRequest};
 use crate::args::duration;
 use crate::clock;
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, Warning, duration_ms, note};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, duration_ms, note};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -34,7 +34,7 @@ const COLUMNS: [Column; 7] = [
     Column::number("reported by").wide(),
 ];
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let since = args.since.map_or(0, |since| since.as_millis());
     let request = RaftHistoryRequest {
         group: args.group.clone().unwrap_or_default(),
@@ -48,10 +48,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
             client.bounded(raft.history(request)).await
         }
     };
-    let (_, history): (_, RaftHistory) = session.ask(history).await?;
+    let (_, history): (_, RaftHistory) = session.query(history).await?;
     session.check_cluster(&history.cluster_id)?;
-    let mut answer = Answer::of("RaftHistory", &history.cluster_id, &history);
-    answer.rows = Rows::Of("changes");
+    let mut report = Report::of("RaftHistory", &history.cluster_id, &history);
+    report.rows = Rows::Field("changes");
     let mut table = Table::new(&COLUMNS);
     history
         .changes
@@ -60,10 +60,10 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     if history.changes.is_empty() {
         note("no leader changes");
     }
-    answer.tables.push(table);
-    let silent = history.unreachable_nodes.iter();
-    answer.warnings = silent.map(|node| warning(*node)).collect();
-    Ok(answer)
+    report.tables.push(table);
+    let unreachable = history.unreachable_nodes.iter();
+    report.warnings = unreachable.map(|node| warning(*node)).collect();
+    Ok(report)
 }
 
 fn warning(node: u64) -> Warning {
@@ -76,7 +76,7 @@ fn warning(node: u64) -> Warning {
 }
 
 /// Returns the cause of a leader change.
-pub(super) fn why(change: &LeaderChanged) -> Cell {
+pub(super) fn change_reason(change: &LeaderChanged) -> Cell {
     match (change.cause.as_str(), change.cause_node) {
         ("", _) => Cell::none(),
         ("operator", _) => "requested by an operator".into(),
@@ -100,7 +100,7 @@ fn row(change: &LeaderChanged) -> Vec<Cell> {
             None => Cell::toned(Tone::Warn, "NONE"),
         },
         Cell::maybe(change.leaderless_ms.map(duration_ms)),
-        why(change),
+        change_reason(change),
         change.observed_by.into(),
     ]
 }

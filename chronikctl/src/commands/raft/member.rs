@@ -12,10 +12,10 @@ use tokio::time::sleep;
 
 use super::{leader, status};
 use crate::args::Consent;
-use crate::commands::rebalance::{WaitOptions, carry, listed};
+use crate::commands::rebalance::{WaitOptions, execute, listed};
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Tone, note};
+use crate::output::{Report, Tone, note};
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
@@ -55,9 +55,9 @@ pub(crate) struct MemberChange {
     verified: bool,
 }
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn run(session: &Session, member: &Member) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, member: &Member) -> Result<Report, Failure> {
     match member {
         Member::Add(args) => change(session, "add", args).await,
         Member::Promote(args) => change(session, "promote", args).await,
@@ -65,13 +65,13 @@ pub(super) async fn run(session: &Session, member: &Member) -> Result<Answer, Fa
     }
 }
 
-async fn change(session: &Session, word: &str, args: &Args) -> Result<Answer, Failure> {
-    let (client, status) = status::ask(session, &args.group, true).await?;
+async fn change(session: &Session, verb: &str, args: &Args) -> Result<Report, Failure> {
+    let (client, status) = status::fetch(session, &args.group, true).await?;
     session.check_cluster(&status.cluster_id)?;
     let mut request = ChangeMemberRequest {
         group: args.group.clone(),
         node_id: args.node,
-        change: word.to_owned(),
+        change: verb.to_owned(),
         expect: Some(Expect {
             cluster_id: Some(status.cluster_id.clone()),
             term: None,
@@ -82,14 +82,14 @@ async fn change(session: &Session, word: &str, args: &Args) -> Result<Answer, Fa
     let planned = send(&client, request.clone()).await?;
     let before = planned.before.clone().unwrap_or_default();
     let after = planned.after.clone().unwrap_or_default();
-    let relation = match word {
+    let relation = match verb {
         "add" => "to",
         "remove" => "from",
         _ => "in",
     };
-    let action = format!("{word} node {} {relation} {}", args.node, planned.group);
+    let action = format!("{verb} node {} {relation} {}", args.node, planned.group);
     let mut plan = Plan::new(session, &status.cluster_id, action);
-    plan.look_with = format!("chronikctl raft status --group {}", planned.group);
+    plan.status_command = format!("chronikctl raft status --group {}", planned.group);
     let quorum = format!(
         "{} of {} voters are reachable, a quorum needs {}",
         after.alive,
@@ -97,7 +97,7 @@ async fn change(session: &Session, word: &str, args: &Args) -> Result<Answer, Fa
         after.needed
     );
     plan.check("NO_QUORUM", after.alive >= after.needed, quorum);
-    plan.change(arithmetic(&before, &after));
+    plan.change(describe_quorum_change(&before, &after));
     plan.change(format!(
         "voters of {}: nodes {} -> {}",
         planned.group,
@@ -107,7 +107,7 @@ async fn change(session: &Session, word: &str, args: &Args) -> Result<Answer, Fa
     request.dry_run = false;
     request.request_id.clone_from(&plan.request_id);
     let act = act(session, &client, request, &args.max_wait);
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
 async fn send(client: &Client, request: ChangeMemberRequest) -> Result<v1::MemberChange, Failure> {
@@ -120,28 +120,28 @@ async fn act(
     client: &Client,
     request: ChangeMemberRequest,
     max_wait: &WaitOptions,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     let cluster_id = request.expect.clone().and_then(|expect| expect.cluster_id);
     let cluster_id = cluster_id.unwrap_or_default();
     let change = send(client, request).await?;
-    let look = format!("chronikctl raft status --group {}", change.group);
+    let status_command = format!("chronikctl raft status --group {}", change.group);
     if max_wait.no_wait {
-        note(&look);
-        return Ok(told(&cluster_id, change, Outcome::NotAwaited));
+        note(&status_command);
+        return Ok(render(&cluster_id, change, Outcome::NotAwaited));
     }
     let wanted = change.after.clone().unwrap_or_default().voters;
     let deadline = Instant::now() + max_wait.within;
     loop {
-        let is_so = match is_over(session, &change, &wanted).await {
-            Ok(is_over) => is_over,
+        let is_satisfied = match is_complete(session, &change, &wanted).await {
+            Ok(is_complete) => is_complete,
             // Keep waiting while nodes are temporarily unreachable.
             Err(failure) if failure.error.retryable => false,
             Err(failure) => return Err(failure),
         };
-        match (is_so, Instant::now() >= deadline) {
-            (true, _) => return Ok(told(&cluster_id, change, Outcome::Verified)),
-            (false, true) => return Ok(told(&cluster_id, change, Outcome::Late)),
-            (false, false) => sleep(LOOK_EVERY).await,
+        match (is_satisfied, Instant::now() >= deadline) {
+            (true, _) => return Ok(render(&cluster_id, change, Outcome::Verified)),
+            (false, true) => return Ok(render(&cluster_id, change, Outcome::TimedOut)),
+            (false, false) => sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -149,26 +149,29 @@ async fn act(
 /// The outcome of a request.
 enum Outcome {
     Verified,
-    Late,
+    TimedOut,
     NotAwaited,
 }
 
 /// Whether a change is complete and the cluster will accept another one.
-async fn is_over(
+async fn is_complete(
     session: &Session,
     change: &v1::MemberChange,
     wanted: &[u64],
 ) -> Result<bool, Failure> {
-    let group = look_at(session, &change.group).await?;
-    match (consists_of(&group, wanted), change.operation_id) {
+    let group = fetch_group(session, &change.group).await?;
+    match (has_voters(&group, wanted), change.operation_id) {
         // The catalog is updated last.
-        (true, Some(id)) => Ok(carry::look(session, id).await?.reassignments.is_empty()),
-        (is_so, _) => Ok(is_so),
+        (true, Some(id)) => Ok(execute::fetch_operation(session, id)
+            .await?
+            .reassignments
+            .is_empty()),
+        (is_satisfied, _) => Ok(is_satisfied),
     }
 }
 
-async fn look_at(session: &Session, group: &str) -> Result<RaftGroup, Failure> {
-    let (_, mut status) = status::ask(session, group, true).await?;
+async fn fetch_group(session: &Session, group: &str) -> Result<RaftGroup, Failure> {
+    let (_, mut status) = status::fetch(session, group, true).await?;
     let missing = || {
         Failure::new(
             Code::NotFound,
@@ -179,7 +182,7 @@ async fn look_at(session: &Session, group: &str) -> Result<RaftGroup, Failure> {
 }
 
 /// Whether the leader and every reachable member report exactly these voters.
-fn consists_of(group: &RaftGroup, wanted: &[u64]) -> bool {
+fn has_voters(group: &RaftGroup, wanted: &[u64]) -> bool {
     let is_same = |voters: &[u64]| {
         voters.len() == wanted.len() && voters.iter().all(|voter| wanted.contains(voter))
     };
@@ -193,7 +196,7 @@ fn consists_of(group: &RaftGroup, wanted: &[u64]) -> bool {
     agree && leader(group).is_some_and(|leader| takes_part(leader.node_id))
 }
 
-fn arithmetic(before: &Quorum, after: &Quorum) -> String {
+fn describe_quorum_change(before: &Quorum, after: &Quorum) -> String {
     let failures = |quorum: &Quorum| match quorum.tolerates {
         1 => "1 failure".to_owned(),
         count => format!("{count} failures"),
@@ -209,7 +212,7 @@ fn arithmetic(before: &Quorum, after: &Quorum) -> String {
     )
 }
 
-fn told(cluster_id: &str, change: v1::MemberChange, outcome: Outcome) -> Answer {
+fn render(cluster_id: &str, change: v1::MemberChange, outcome: Outcome) -> Report {
     let after = change.after.clone().unwrap_or_default();
     let before = change.before.clone().unwrap_or_default();
     let group = &change.group;
@@ -219,7 +222,7 @@ fn told(cluster_id: &str, change: v1::MemberChange, outcome: Outcome) -> Answer 
             Tone::Good,
             format!("{group}: the voters are now nodes {voters}"),
         ),
-        Outcome::Late => (
+        Outcome::TimedOut => (
             Tone::Bad,
             format!("NOT VERIFIED: {group} is still changing its voters to nodes {voters}"),
         ),
@@ -232,15 +235,15 @@ fn told(cluster_id: &str, change: v1::MemberChange, outcome: Outcome) -> Answer 
         verified: matches!(outcome, Outcome::Verified),
         change: change.clone(),
     };
-    let mut answer = Answer::of("MemberChange", cluster_id, &changed);
-    answer.headlines.push((tone, line));
-    answer
+    let mut report = Report::of("MemberChange", cluster_id, &changed);
+    report.headlines.push((tone, line));
+    report
         .footers
-        .push((Tone::Plain, arithmetic(&before, &after)));
-    if matches!(outcome, Outcome::Late) {
-        answer.verdict = Verdict::No;
+        .push((Tone::Plain, describe_quorum_change(&before, &after)));
+    if matches!(outcome, Outcome::TimedOut) {
+        report.verdict = Verdict::No;
     }
-    answer
+    report
 }
 
 #[cfg(test)]
@@ -250,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_over_once_everybody_says_so() {
+    fn a_change_is_complete_once_all_reachable_members_report_it() {
         let view = |node_id, role: &str, voters: &[u64]| RaftView {
             node_id,
             reachable: true,
@@ -268,12 +271,12 @@ mod tests {
             ],
             ..RaftGroup::default()
         };
-        assert!(consists_of(&group, &[4, 1, 2]));
+        assert!(has_voters(&group, &[4, 1, 2]));
         group.views[1].voters = vec![1, 2, 3];
-        assert!(!consists_of(&group, &[1, 2, 4]));
+        assert!(!has_voters(&group, &[1, 2, 4]));
         group.views[1].reachable = false;
-        assert!(consists_of(&group, &[1, 2, 4]));
+        assert!(has_voters(&group, &[1, 2, 4]));
         group.views[0].outgoing = vec![3];
-        assert!(!consists_of(&group, &[1, 2, 4]));
+        assert!(!has_voters(&group, &[1, 2, 4]));
     }
 }

@@ -10,10 +10,10 @@ pub(crate) mod status;
 use clap::Subcommand;
 
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use change_leader::{LeaderChange, hand_over};
+pub(crate) use change_leader::{LeaderChange, transfer_leadership};
 pub(crate) use evidence::{evidence, in_term, leader};
 pub(crate) use member::MemberChange;
 
@@ -47,7 +47,7 @@ pub(crate) enum Raft {
     Snapshot(snapshot::Args),
 }
 
-pub(crate) async fn run(session: &Session, raft: &Raft) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, raft: &Raft) -> Result<Report, Failure> {
     match raft {
         Raft::Status(args) => status::run(session, args).await,
         Raft::History(args) => history::run(session, args).await,

@@ -2,7 +2,7 @@
 
 use crate::commands::snapshot::{self, WaitOptions};
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -17,6 +17,6 @@ pub(crate) struct Args {
     max_wait: WaitOptions,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     snapshot::create(session, args.node, Some(&args.group), &args.max_wait).await
 }

@@ -6,7 +6,7 @@ use chronik_admin::v1::{RaftGroup, RaftNode, RaftStatus, RaftStatusRequest, Raft
 use super::history;
 use crate::clock;
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, Warning, duration_ms};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, duration_ms};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -47,28 +47,28 @@ const NODES: [Column; 5] = [
     Column::number("leaderless"),
 ];
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let group = args.group.clone().unwrap_or_default();
-    let (_, status) = ask(session, &group, args.all).await?;
+    let (_, status) = fetch(session, &group, args.all).await?;
     session.check_cluster(&status.cluster_id)?;
-    Ok(told(&status))
+    Ok(render(&status))
 }
 
 /// Builds the output for the status of Raft groups.
-pub(crate) fn told(status: &RaftStatus) -> Answer {
-    let mut answer = Answer::of("RaftStatus", &status.cluster_id, status);
-    answer.rows = Rows::Of("groups");
-    answer.headlines.push(headline(status));
-    answer.warnings = silent(status);
+pub(crate) fn render(status: &RaftStatus) -> Report {
+    let mut report = Report::of("RaftStatus", &status.cluster_id, status);
+    report.rows = Rows::Field("groups");
+    report.headlines.push(headline(status));
+    report.warnings = unreachable_warnings(status);
     match status.groups.is_empty() {
-        true => answer.tables.push(nodes(&status.nodes)),
-        false => answer.tables.push(groups(&status.groups)),
+        true => report.tables.push(nodes(&status.nodes)),
+        false => report.tables.push(groups(&status.groups)),
     }
-    answer
+    report
 }
 
 /// Fetches all nodes' views of the Raft groups, and returns the client of the node that aggregated them.
-pub(crate) async fn ask(
+pub(crate) async fn fetch(
     session: &Session,
     group: &str,
     all: bool,
@@ -84,7 +84,7 @@ pub(crate) async fn ask(
             client.bounded(raft.status(request)).await
         }
     };
-    session.ask(status).await
+    session.query(status).await
 }
 
 fn headline(status: &RaftStatus) -> (Tone, String) {
@@ -102,9 +102,9 @@ fn headline(status: &RaftStatus) -> (Tone, String) {
     (tone, line)
 }
 
-fn silent(status: &RaftStatus) -> Vec<Warning> {
-    let silent = status.nodes.iter().filter(|node| !node.reachable);
-    silent
+fn unreachable_warnings(status: &RaftStatus) -> Vec<Warning> {
+    let unreachable = status.nodes.iter().filter(|node| !node.reachable);
+    unreachable
         .map(|node| Warning {
             code: "NODE_UNREACHABLE".to_owned(),
             message: format!(
@@ -192,7 +192,7 @@ fn row(group: &RaftGroup, view: &RaftView) -> Vec<Cell> {
         behind,
         Cell::maybe(view.since_ms.map(duration_ms)),
         Cell::maybe(election.map(|election| clock::rfc3339(election.at_ms))),
-        election.map_or_else(Cell::none, history::why),
+        election.map_or_else(Cell::none, history::change_reason),
         Cell::toned(Tone::Bad, group.problems.join(" ")),
     ]
 }

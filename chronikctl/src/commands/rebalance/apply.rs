@@ -3,11 +3,11 @@
 
 use std::path::PathBuf;
 
-use super::carry::{self, Order};
-use super::{Speed, WaitOptions, file};
+use super::execute::{self, Request};
+use super::{ThrottleArgs, WaitOptions, file};
 use crate::args::Consent;
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -15,19 +15,19 @@ pub(crate) struct Args {
     /// A plan written by `rebalance plan --save` or `-o json`
     file: PathBuf,
     #[command(flatten)]
-    speed: Speed,
+    speed: ThrottleArgs,
     #[command(flatten)]
     max_wait: WaitOptions,
     #[command(flatten)]
     consent: Consent,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let action = format!("apply {}", args.file.display());
-    let ordered = Order {
+    let request = Request {
         wanted: file::read(session, &args.file)?,
         mark: None,
         throttle: args.speed.limit(),
     };
-    carry::out(session, ordered, &action, &args.max_wait, &args.consent).await
+    execute::run(session, request, &action, &args.max_wait, &args.consent).await
 }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::plan::listed;
 use super::{fetch, file, verify};
 use crate::exit::{Failure, Verdict};
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, Warning, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -23,10 +23,10 @@ pub(crate) struct Args {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct PlanDiff {
     /// The catalog version that the plan was made for, and the one it was compared with.
-    made_for: u64,
+    planned_catalog_version: u64,
     catalog_version: u64,
     /// Whether the plan can be applied: every partition is still where the plan found it.
-    fits: bool,
+    applicable: bool,
     differences: Vec<Difference>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Difference {
     from: Vec<u64>,
     to: Vec<u64>,
     /// Current replicas, or the target of a reassignment in progress.
-    present: Vec<u64>,
+    current: Vec<u64>,
     /// Human-readable description.
     message: String,
 }
@@ -50,9 +50,9 @@ enum Kind {
     /// The partition is no longer where the plan found it.
     Moved,
     /// A fresh plan would not move the partition.
-    Needless,
+    Unnecessary,
     /// A fresh plan would move the partition elsewhere.
-    Elsewhere,
+    Different,
     /// A fresh plan would also move this partition.
     Missing,
 }
@@ -66,7 +66,7 @@ const COLUMNS: [Column; 6] = [
     Column::text("detail"),
 ];
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let plan = file::read(session, &args.file)?;
     let found = verify::fetch(session, &plan).await?;
     let again = fetch(session, &plan.goal, plan.node_id).await;
@@ -76,35 +76,35 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         Err(failure) if !failure.error.retryable => (None, Some(failure.error.message)),
         Err(failure) => return Err(failure),
     };
-    let mut answer = told(&plan, &found, fresh.as_ref());
-    answer.warnings.extend(warning.map(|why| Warning {
+    let mut report = render(&plan, &found, fresh.as_ref());
+    report.warnings.extend(warning.map(|why| Warning {
         code: "NO_FRESH_PLAN".to_owned(),
         message: format!("cannot compute a fresh plan for comparison: {why}"),
     }));
-    Ok(answer)
+    Ok(report)
 }
 
-pub(crate) fn told(
+pub(crate) fn render(
     plan: &PlacementPlan,
     found: &Verification,
     fresh: Option<&PlacementPlan>,
-) -> Answer {
+) -> Report {
     let mut differences: Vec<Difference> = found.reassignments.iter().filter_map(moved).collect();
-    let fits = differences.is_empty();
+    let applicable = differences.is_empty();
     // If partitions have moved, the layout differs, and a fresh plan would say nothing about this one.
-    if let Some(fresh) = fresh.filter(|_| fits) {
-        differences.extend(against(plan, fresh));
+    if let Some(fresh) = fresh.filter(|_| applicable) {
+        differences.extend(compare_plans(plan, fresh));
     }
     let diff = PlanDiff {
-        made_for: plan.catalog_version,
+        planned_catalog_version: plan.catalog_version,
         catalog_version: found.catalog_version,
-        fits,
+        applicable,
         differences,
     };
-    let mut answer = Answer::of("PlanDiff", &plan.cluster_id, &diff);
-    answer.rows = Rows::Of("differences");
+    let mut report = Report::of("PlanDiff", &plan.cluster_id, &diff);
+    report.rows = Rows::Field("differences");
     let count = plural(diff.differences.len() as u64, "difference");
-    let (tone, line) = match (fits, diff.differences.is_empty()) {
+    let (tone, line) = match (applicable, diff.differences.is_empty()) {
         (true, true) => (
             Tone::Good,
             "the plan is applicable and up to date".to_owned(),
@@ -115,31 +115,31 @@ pub(crate) fn told(
         ),
         (false, _) => (Tone::Bad, format!("the plan is stale: {count}")),
     };
-    answer.headlines.push((tone, line));
+    report.headlines.push((tone, line));
     if !diff.differences.is_empty() {
         let mut table = Table::new(&COLUMNS);
         diff.differences.iter().for_each(|one| table.row(row(one)));
-        answer.tables.push(table);
-        answer.verdict = Verdict::No;
+        report.tables.push(table);
+        report.verdict = Verdict::No;
     }
-    answer
+    report
 }
 
 /// Returns a difference if the partition is not where the plan found it.
 fn moved(one: &ReassignmentCheck) -> Option<Difference> {
-    let is_there = one.current == one.from && one.operation_id.is_none();
-    (!is_there).then(|| Difference {
+    let is_unchanged = one.current == one.from && one.operation_id.is_none();
+    (!is_unchanged).then(|| Difference {
         group: one.group.clone(),
         kind: Kind::Moved,
         from: one.from.clone(),
         to: one.to.clone(),
-        present: one.current.clone(),
+        current: one.current.clone(),
         message: one.message.clone(),
     })
 }
 
 /// Returns the differences between two plans for the same layout.
-fn against(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference> {
+fn compare_plans(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference> {
     let by_name = |plan: &'_ PlacementPlan| -> BTreeMap<String, Reassignment> {
         let reassignments = plan.reassignments.iter();
         reassignments
@@ -152,17 +152,17 @@ fn against(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference> {
         kind,
         from: one.from.clone(),
         to: one.to.clone(),
-        present: one.from.clone(),
+        current: one.from.clone(),
         message,
     };
     let kept = old.values().filter_map(|one| match new.get(&one.group) {
         None => {
             let message = "a fresh plan would not reassign it".to_owned();
-            Some(differs(Kind::Needless, one, message))
+            Some(differs(Kind::Unnecessary, one, message))
         }
         Some(other) if other.to != one.to => {
             let message = format!("a fresh plan would reassign it to {}", listed(&other.to));
-            Some(differs(Kind::Elsewhere, one, message))
+            Some(differs(Kind::Different, one, message))
         }
         Some(_) => None,
     });
@@ -182,8 +182,8 @@ fn against(plan: &PlacementPlan, fresh: &PlacementPlan) -> Vec<Difference> {
 fn row(one: &Difference) -> Vec<Cell> {
     let kind = match one.kind {
         Kind::Moved => Cell::toned(Tone::Bad, "moved"),
-        Kind::Needless => Cell::toned(Tone::Warn, "unnecessary"),
-        Kind::Elsewhere => Cell::toned(Tone::Warn, "different"),
+        Kind::Unnecessary => Cell::toned(Tone::Warn, "unnecessary"),
+        Kind::Different => Cell::toned(Tone::Warn, "different"),
         Kind::Missing => Cell::toned(Tone::Warn, "missing"),
     };
     vec![
@@ -191,7 +191,7 @@ fn row(one: &Difference) -> Vec<Cell> {
         kind,
         listed(&one.from).into(),
         listed(&one.to).into(),
-        listed(&one.present).into(),
+        listed(&one.current).into(),
         one.message.as_str().into(),
     ]
 }

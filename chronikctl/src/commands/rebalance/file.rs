@@ -11,18 +11,18 @@ use crate::session::Session;
 
 /// Reads a plan and checks that it is for the context's cluster.
 pub(super) fn read(session: &Session, file: &Path) -> Result<PlacementPlan, Failure> {
-    let wrong = |why: String| {
+    let invalid = |why: String| {
         Failure::usage(format!("{}: {why}", file.display()))
             .hint("chronikctl rebalance plan --save FILE")
     };
-    let text = fs::read_to_string(file).map_err(|error| wrong(error.to_string()))?;
+    let text = fs::read_to_string(file).map_err(|error| invalid(error.to_string()))?;
     let mut envelope: Value =
-        serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+        serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
     if envelope["kind"] != "PlacementPlan" || envelope["v"] != 1 {
-        return Err(wrong("not a version 1 plan file".to_owned()));
+        return Err(invalid("not a version 1 plan file".to_owned()));
     }
     let plan: PlacementPlan = serde_json::from_value(envelope["data"].take())
-        .map_err(|error| wrong(error.to_string()))?;
+        .map_err(|error| invalid(error.to_string()))?;
     session.check_cluster(&plan.cluster_id)?;
     Ok(plan)
 }

@@ -2,16 +2,16 @@
 
 mod apply;
 mod cancel;
-pub(crate) mod carry;
 pub(crate) mod diff;
+pub(crate) mod execute;
 mod file;
-pub(crate) mod known;
-pub(crate) mod pace;
 mod pause;
 mod plan;
+pub(crate) mod propagation;
 mod rollback;
 pub(crate) mod status;
 pub(crate) mod throttle;
+pub(crate) mod tracker;
 pub(crate) mod verify;
 pub(crate) mod wait;
 
@@ -23,10 +23,10 @@ use clap::Subcommand;
 use crate::args::{Consent, Rate, duration, rate};
 use crate::exit::Failure;
 use crate::mutate::Plan;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use plan::{fetch, listed, told};
+pub(crate) use plan::{fetch, listed, render};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Rebalance {
@@ -61,12 +61,12 @@ pub(crate) enum Rebalance {
     Resume(pause::Args),
     /// Reverts the reassignments that an operation has not completed yet
     #[command(after_help = "Examples:\n  chronikctl rebalance cancel 4711 --yes")]
-    Cancel(GoBack),
+    Cancel(RevertArgs),
     /// Reverts all reassignments of an operation, completed or not
     #[command(
         after_help = "Examples:\n  chronikctl rebalance rollback 4711 --dry-run\n  chronikctl rebalance rollback 4711 --yes --no-wait"
     )]
-    Rollback(GoBack),
+    Rollback(RevertArgs),
     /// Checks that all replicas are where a plan put them; exits 10 if not
     #[command(after_help = "Examples:\n  chronikctl rebalance verify plan.json")]
     Verify(verify::Args),
@@ -98,7 +98,7 @@ impl WaitOptions {
 
 /// An operation to revert, in part or in full.
 #[derive(Debug, clap::Args)]
-pub(crate) struct GoBack {
+pub(crate) struct RevertArgs {
     /// Operation ID
     operation: u64,
     #[command(flatten)]
@@ -107,9 +107,9 @@ pub(crate) struct GoBack {
     consent: Consent,
 }
 
-impl GoBack {
-    fn at_once(operation: u64, consent: Consent) -> GoBack {
-        GoBack {
+impl RevertArgs {
+    fn without_waiting(operation: u64, consent: Consent) -> RevertArgs {
+        RevertArgs {
             operation,
             max_wait: WaitOptions::none(),
             consent,
@@ -119,13 +119,13 @@ impl GoBack {
 
 /// Throttle for the reassignments that a command starts.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub(crate) struct Speed {
+pub(crate) struct ThrottleArgs {
     /// Maximum bytes per second that each node sends, such as 50MiB/s, or none; unchanged if not given
     #[arg(long, value_name = "RATE", value_parser = rate)]
     throttle: Option<Rate>,
 }
 
-impl Speed {
+impl ThrottleArgs {
     /// The throttle to set together with the reassignments.
     pub(crate) fn limit(self) -> Option<Limit> {
         self.throttle
@@ -134,15 +134,15 @@ impl Speed {
 }
 
 /// Plans and applies in one step, for the dashboard, which shows the plan before asking for confirmation.
-pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<Answer, Failure> {
+pub(crate) async fn balance_now(session: &Session, consent: Consent) -> Result<Report, Failure> {
     let (_, wanted) = fetch(session, "balance", None).await?;
-    let ordered = carry::Order {
+    let request = execute::Request {
         wanted,
         mark: None,
         throttle: None,
     };
     let action = "rebalance replicas and leaders";
-    carry::out(session, ordered, action, &WaitOptions::none(), &consent).await
+    execute::run(session, request, action, &WaitOptions::none(), &consent).await
 }
 
 /// The operation commands for the dashboard, which shows reassignment progress itself.
@@ -150,7 +150,7 @@ pub(crate) async fn throttle_now(
     session: &Session,
     rate: Rate,
     consent: Consent,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     throttle::run(session, &throttle::Args::new(rate, consent)).await
 }
 
@@ -158,7 +158,7 @@ pub(crate) async fn pause_now(
     session: &Session,
     operation: u64,
     consent: Consent,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     pause::pause(session, &pause::Args::new(operation, consent)).await
 }
 
@@ -166,7 +166,7 @@ pub(crate) async fn resume_now(
     session: &Session,
     operation: u64,
     consent: Consent,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     pause::resume(session, &pause::Args::new(operation, consent)).await
 }
 
@@ -174,20 +174,20 @@ pub(crate) async fn cancel_now(
     session: &Session,
     operation: u64,
     consent: Consent,
-) -> Result<Answer, Failure> {
-    cancel::run(session, &GoBack::at_once(operation, consent)).await
+) -> Result<Report, Failure> {
+    cancel::run(session, &RevertArgs::without_waiting(operation, consent)).await
 }
 
 pub(crate) async fn roll_back_now(
     session: &Session,
     operation: u64,
     consent: Consent,
-) -> Result<Answer, Failure> {
-    rollback::run(session, &GoBack::at_once(operation, consent)).await
+) -> Result<Report, Failure> {
+    rollback::run(session, &RevertArgs::without_waiting(operation, consent)).await
 }
 
 /// Builds the request for a plan that acts on an operation.
-fn order_about(operation_id: u64, plan: &Plan) -> OperationRequest {
+fn operation_request(operation_id: u64, plan: &Plan) -> OperationRequest {
     OperationRequest {
         operation_id,
         expect: Some(Expect {
@@ -199,7 +199,7 @@ fn order_about(operation_id: u64, plan: &Plan) -> OperationRequest {
     }
 }
 
-pub(crate) async fn run(session: &Session, rebalance: &Rebalance) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, rebalance: &Rebalance) -> Result<Report, Failure> {
     match rebalance {
         Rebalance::Plan(args) => plan::run(session, args).await,
         Rebalance::Apply(args) => apply::run(session, args).await,

@@ -3,12 +3,12 @@
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Operation, OperationRequest};
 
-use super::{carry, known, order_about, status};
+use super::{execute, operation_request, propagation, status};
 use crate::args::Consent;
 use crate::commands::node;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -26,22 +26,22 @@ impl Args {
     }
 }
 
-pub(super) async fn pause(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn pause(session: &Session, args: &Args) -> Result<Report, Failure> {
     let action = format!("pause operation {}", args.operation);
     let changes = ["no data is copied and no reassignment starts or completes until it is resumed"];
-    set(session, args, action, &changes, Wanted::Paused).await
+    set(session, args, action, &changes, TargetState::Paused).await
 }
 
-pub(super) async fn resume(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn resume(session: &Session, args: &Args) -> Result<Report, Failure> {
     let action = format!("resume operation {}", args.operation);
     let changes = ["its reassignments continue where they stopped"];
-    set(session, args, action, &changes, Wanted::GoingOn).await
+    set(session, args, action, &changes, TargetState::Running).await
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wanted {
+enum TargetState {
     Paused,
-    GoingOn,
+    Running,
 }
 
 async fn set(
@@ -49,35 +49,35 @@ async fn set(
     args: &Args,
     action: String,
     changes: &[&str],
-    wanted: Wanted,
-) -> Result<Answer, Failure> {
+    wanted: TargetState,
+) -> Result<Report, Failure> {
     let (client, view) = node::view(session).await?;
-    let present = carry::look(session, args.operation).await?;
+    let present = execute::fetch_operation(session, args.operation).await?;
     let mut plan = Plan::new(session, &view.cluster_id, action);
-    plan.look_with = "chronikctl rebalance status".to_owned();
-    carry::check_under_way(&mut plan, &present);
+    plan.status_command = "chronikctl rebalance status".to_owned();
+    execute::check_in_progress(&mut plan, &present);
     changes.iter().for_each(|change| plan.change(*change));
-    if present.paused == (wanted == Wanted::Paused) {
+    if present.paused == (wanted == TargetState::Paused) {
         plan.change("the operation is already in this state");
     }
-    let request = order_about(args.operation, &plan);
+    let request = operation_request(args.operation, &plan);
     let act = async {
-        let set = order(&client, request, wanted).await?;
+        let set = submit(&client, request, wanted).await?;
         let version = set.catalog_version;
-        let answer = status::only(session, vec![set]).await?;
-        known::everywhere(session, version, answer).await
+        let report = status::only(session, vec![set]).await?;
+        propagation::await_catalog_version(session, version, report).await
     };
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
-async fn order(
+async fn submit(
     client: &Client,
     request: OperationRequest,
-    wanted: Wanted,
+    wanted: TargetState,
 ) -> Result<Operation, Failure> {
     let set = async |to: &Client| match wanted {
-        Wanted::Paused => to.bounded(to.placement().pause(request.clone())).await,
-        Wanted::GoingOn => to.bounded(to.placement().resume(request.clone())).await,
+        TargetState::Paused => to.bounded(to.placement().pause(request.clone())).await,
+        TargetState::Running => to.bounded(to.placement().resume(request.clone())).await,
     };
-    Ok(client.order(set).await?)
+    Ok(client.submit(set).await?)
 }

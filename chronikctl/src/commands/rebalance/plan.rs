@@ -8,7 +8,7 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{NodeAssignment, PlacementPlan, PlanRequest, Reassignment};
 
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, note, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, note, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -27,7 +27,7 @@ pub(crate) struct Args {
     save: Option<PathBuf>,
 }
 
-const SHARES: [Column; 6] = [
+const NODE_COLUMNS: [Column; 6] = [
     Column::number("node"),
     Column::text("rack"),
     Column::text("state"),
@@ -36,7 +36,7 @@ const SHARES: [Column; 6] = [
     Column::number("change"),
 ];
 
-const MOVES: [Column; 4] = [
+const REASSIGNMENT_COLUMNS: [Column; 4] = [
     Column::text("partition"),
     Column::text("from"),
     Column::text("to"),
@@ -44,23 +44,23 @@ const MOVES: [Column; 4] = [
 ];
 
 /// Maximum number of reassignment rows in human-readable output; a file or another output format has them all.
-const MOST_ROWS: usize = 20;
+const MAX_ROWS: usize = 20;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (goal, node) = match (args.drain, args.fill) {
         (Some(node), _) => ("drain", Some(node)),
         (None, Some(node)) => ("fill", Some(node)),
         (None, None) => (args.goal.as_str(), None),
     };
     let (_, plan) = fetch(session, goal, node).await?;
-    let answer = told(&plan, session.settings.printer.is_for_people());
+    let report = render(&plan, session.settings.printer.is_human_readable());
     if let Some(file) = &args.save {
-        let text = answer.json();
+        let text = report.json();
         fs::write(file, text)
             .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
         note(&format!("chronikctl rebalance apply {}", file.display()));
     }
-    Ok(answer)
+    Ok(report)
 }
 
 /// Asks the cluster for a plan.
@@ -80,19 +80,19 @@ pub(crate) async fn fetch(
             client.bounded(placement.plan(request)).await
         }
     };
-    let (client, plan) = session.ask(plan).await?;
+    let (client, plan) = session.query(plan).await?;
     session.check_cluster(&plan.cluster_id)?;
     Ok((client, plan))
 }
 
 /// Renders a plan as text and tables.
-pub(crate) fn told(plan: &PlacementPlan, is_for_people: bool) -> Answer {
-    let mut answer = Answer::of("PlacementPlan", &plan.cluster_id, plan);
-    answer.rows = Rows::Of("reassignments");
-    answer.headlines.push((Tone::Strong, summary(plan)));
-    let mut reassignments = Table::new(&MOVES);
-    let shown = match is_for_people {
-        true => MOST_ROWS,
+pub(crate) fn render(plan: &PlacementPlan, is_human_readable: bool) -> Report {
+    let mut report = Report::of("PlacementPlan", &plan.cluster_id, plan);
+    report.rows = Rows::Field("reassignments");
+    report.headlines.push((Tone::Strong, summary(plan)));
+    let mut reassignments = Table::new(&REASSIGNMENT_COLUMNS);
+    let shown = match is_human_readable {
+        true => MAX_ROWS,
         false => usize::MAX,
     };
     plan.reassignments
@@ -100,22 +100,22 @@ pub(crate) fn told(plan: &PlacementPlan, is_for_people: bool) -> Answer {
         .take(shown)
         .for_each(|one| reassignments.row(row(one)));
     if !plan.reassignments.is_empty() {
-        answer.tables.push(reassignments);
+        report.tables.push(reassignments);
     }
-    let mut shares = Table::new(&SHARES);
+    let mut shares = Table::new(&NODE_COLUMNS);
     plan.nodes
         .iter()
         .for_each(|share| shares.row(share_row(share)));
-    answer.tables.push(shares);
+    report.tables.push(shares);
     if plan.reassignments.len() > shown {
         let more = plan.reassignments.len() - shown;
         let line = format!(
             "and {} more: -o tsv lists all",
             plural(more as u64, "reassignment")
         );
-        answer.footers.push((Tone::Dim, line));
+        report.footers.push((Tone::Dim, line));
     }
-    answer
+    report
 }
 
 /// Summarizes a plan in one sentence.

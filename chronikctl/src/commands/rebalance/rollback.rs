@@ -4,49 +4,49 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{Operation, OperationRequest};
 
 use super::plan::listed;
-use super::{GoBack, carry, order_about};
+use super::{RevertArgs, execute, operation_request};
 use crate::commands::node;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, plural};
+use crate::output::{Report, plural};
 use crate::session::Session;
 
-pub(super) async fn run(session: &Session, args: &GoBack) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, Failure> {
     let (client, view) = node::view(session).await?;
     let action = format!("roll back operation {}", args.operation);
     let mut plan = Plan::new(session, &view.cluster_id, action);
-    plan.look_with = "chronikctl rebalance status".to_owned();
-    let request = order_about(args.operation, &plan);
+    plan.status_command = "chronikctl rebalance status".to_owned();
+    let request = operation_request(args.operation, &plan);
     let dry = OperationRequest {
         dry_run: true,
         ..request.clone()
     };
     // The cluster knows the previous placement, and rejects the request before the confirmation prompt.
-    let wanted = order(&client, dry).await?;
-    let gets = wanted.reassignments.iter();
-    let gets = gets.flat_map(|one| one.to.iter().filter(|node| !one.from.contains(node)));
-    let mut gets: Vec<u64> = gets.copied().collect();
-    gets.sort_unstable();
-    gets.dedup();
-    carry::check_targets(&mut plan, &gets, &view);
+    let wanted = submit(&client, dry).await?;
+    let targets = wanted.reassignments.iter();
+    let targets = targets.flat_map(|one| one.to.iter().filter(|node| !one.from.contains(node)));
+    let mut targets: Vec<u64> = targets.copied().collect();
+    targets.sort_unstable();
+    targets.dedup();
+    execute::check_targets(&mut plan, &targets, &view);
     let count = plural(wanted.partitions, "partition");
     plan.change(format!("restore the previous replicas of {count}"));
     let pairs = wanted.reassignments.iter();
-    carry::list(&mut plan, pairs.map(|one| (&one.group, &one.from, &one.to)));
+    execute::list(&mut plan, pairs.map(|one| (&one.group, &one.from, &one.to)));
     if let Some(mark) = wanted.mark {
-        plan.changes.push(carry::marked(mark, &view));
+        plan.changes.push(execute::describe_mark(mark, &view));
     }
-    if !gets.is_empty() {
-        plan.change(format!("node {} gets replicas back", listed(&gets)));
+    if !targets.is_empty() {
+        plan.change(format!("node {} gets replicas back", listed(&targets)));
     }
     let act = async {
-        let back = order(&client, request).await?;
-        carry::finish(session, back, &args.max_wait).await
+        let back = submit(&client, request).await?;
+        execute::wait_for_operation(session, back, &args.max_wait).await
     };
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
-async fn order(client: &Client, request: OperationRequest) -> Result<Operation, Failure> {
+async fn submit(client: &Client, request: OperationRequest) -> Result<Operation, Failure> {
     let roll_back = async |to: &Client| to.bounded(to.placement().rollback(request.clone())).await;
-    Ok(client.order(roll_back).await?)
+    Ok(client.submit(roll_back).await?)
 }

@@ -4,9 +4,9 @@ use chronik_admin::client::Client;
 use chronik_admin::v1::{Operation, OperationList, OperationsRequest, ReassignmentProgress};
 
 use super::plan::listed;
-use super::throttle::in_words;
+use super::throttle::format_limit;
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, bytes, duration_ms, note, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, bytes, duration_ms, note, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -26,12 +26,12 @@ const COLUMNS: [Column; 7] = [
     Column::text("waiting for"),
 ];
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let list = operations(session, args.operation).await?;
     if list.operations.is_empty() {
         note("no reassignments in progress");
     }
-    Ok(told(&list))
+    Ok(render(&list))
 }
 
 /// Fetches operations.
@@ -48,29 +48,29 @@ pub(super) async fn fetch(
     session: &Session,
     operation_id: Option<u64>,
 ) -> Result<(Client, OperationList), Failure> {
-    let question = |client: Client| async move {
+    let call = |client: Client| async move {
         let mut placement = client.placement();
         let request = OperationsRequest { operation_id };
         client.bounded(placement.operations(request)).await
     };
-    let (client, list) = session.ask(question).await?;
+    let (client, list) = session.query(call).await?;
     session.check_cluster(&list.cluster_id)?;
     Ok((client, list))
 }
 
 /// Builds the output for only these operations, possibly none, plus the state common to all reassignments.
-pub(super) async fn only(session: &Session, wanted: Vec<Operation>) -> Result<Answer, Failure> {
+pub(super) async fn only(session: &Session, wanted: Vec<Operation>) -> Result<Report, Failure> {
     let all = operations(session, None).await?;
-    Ok(told(&OperationList {
+    Ok(render(&OperationList {
         operations: wanted,
         ..all
     }))
 }
 
-pub(crate) fn told(list: &OperationList) -> Answer {
-    let mut answer = Answer::of("OperationList", &list.cluster_id, list);
-    answer.rows = Rows::Of("operations");
-    answer.headlines.extend(speed(list));
+pub(crate) fn render(list: &OperationList) -> Report {
+    let mut report = Report::of("OperationList", &list.cluster_id, list);
+    report.rows = Rows::Field("operations");
+    report.headlines.extend(speed(list));
     let mut table = Table::new(&COLUMNS);
     for operation in &list.operations {
         let id = operation.operation_id;
@@ -82,23 +82,23 @@ pub(crate) fn told(list: &OperationList) -> Answer {
         let count = plural(operation.partitions, "partition");
         let mut line = format!("operation {id}: {state}, {}/{count}", operation.done);
         if !operation.reassignments.is_empty() {
-            line.push_str(&format!(", {}", pace(operation)));
+            line.push_str(&format!(", {}", copy_progress(operation)));
         }
-        answer.headlines.push((tone, line));
+        report.headlines.push((tone, line));
         operation
             .reassignments
             .iter()
             .for_each(|one| table.row(row(id, one)));
     }
-    answer.tables.push(table);
+    report.tables.push(table);
     if list
         .operations
         .iter()
         .all(|operation| operation.reassignments.is_empty())
     {
-        answer.tables.clear();
+        report.tables.clear();
     }
-    answer
+    report
 }
 
 /// Formats the throttle and the rate of each sending node.
@@ -107,7 +107,7 @@ pub(crate) fn speed(list: &OperationList) -> Option<(Tone, String)> {
     if limit.is_none() && list.senders.is_empty() {
         return None;
     }
-    let mut line = format!("throttle: {}", in_words(limit));
+    let mut line = format!("throttle: {}", format_limit(limit));
     for sender in &list.senders {
         let (node, rate) = (sender.node_id, bytes(sender.bytes_per_second));
         line.push_str(&format!("   node {node} sends {rate}/s"));
@@ -116,7 +116,7 @@ pub(crate) fn speed(list: &OperationList) -> Option<(Tone, String)> {
 }
 
 /// Formats the bytes copied, the rate and the remaining time.
-fn pace(operation: &Operation) -> String {
+fn copy_progress(operation: &Operation) -> String {
     let (done, total) = (bytes(operation.bytes_done), bytes(operation.bytes_total));
     let mut line = format!("{done} of {total} copied");
     if let Some(left) = operation.remaining_ms {

@@ -3,11 +3,11 @@
 use chronik_admin::client::Client;
 use chronik_admin::v1::{Expect, Limit, Throttle, ThrottleRequest};
 
-use super::{known, status};
+use super::{propagation, status};
 use crate::args::{Consent, Rate, rate};
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Tone, bytes};
+use crate::output::{Report, Tone, bytes};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -26,13 +26,17 @@ impl Args {
     }
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (client, list) = status::fetch(session, None).await?;
     let (present, wanted) = (list.throttle_bytes_per_second, args.rate.0);
-    let action = format!("set the reassignment throttle to {}", in_words(wanted));
+    let action = format!("set the reassignment throttle to {}", format_limit(wanted));
     let mut plan = Plan::new(session, &list.cluster_id, action);
-    plan.look_with = "chronikctl rebalance status".to_owned();
-    plan.change(format!("{} -> {}", in_words(present), in_words(wanted)));
+    plan.status_command = "chronikctl rebalance status".to_owned();
+    plan.change(format!(
+        "{} -> {}",
+        format_limit(present),
+        format_limit(wanted)
+    ));
     plan.change("it applies to all reassignments until it is changed again");
     let request = |dry_run: bool| ThrottleRequest {
         bytes_per_second: wanted,
@@ -50,13 +54,16 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     set(&client, request(true)).await?;
     let act = async {
         let set = set(&client, request(false)).await?;
-        let mut answer = Answer::of("Throttle", &list.cluster_id, &set);
-        let line = format!("reassignment throttle: {}", in_words(set.bytes_per_second));
-        answer.headlines.push((Tone::Strong, line));
-        known::everywhere(session, set.catalog_version, answer).await
+        let mut report = Report::of("Throttle", &list.cluster_id, &set);
+        let line = format!(
+            "reassignment throttle: {}",
+            format_limit(set.bytes_per_second)
+        );
+        report.headlines.push((Tone::Strong, line));
+        propagation::await_catalog_version(session, set.catalog_version, report).await
     };
     let consent = &args.consent;
-    mutate::carry_out(session, consent, plan.clone(), act).await
+    mutate::execute(session, consent, plan.clone(), act).await
 }
 
 async fn set(client: &Client, request: ThrottleRequest) -> Result<Throttle, Failure> {
@@ -65,7 +72,7 @@ async fn set(client: &Client, request: ThrottleRequest) -> Result<Throttle, Fail
 }
 
 /// Formats a limit for display.
-pub(crate) fn in_words(limit: Option<u64>) -> String {
+pub(crate) fn format_limit(limit: Option<u64>) -> String {
     match limit {
         Some(rate) => format!("{}/s from each node", bytes(rate)),
         None => "no limit".to_owned(),

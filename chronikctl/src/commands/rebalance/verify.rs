@@ -8,7 +8,7 @@ use chronik_admin::v1::{PlacementPlan, ReassignmentCheck, Verification, VerifyRe
 use super::file;
 use super::plan::listed;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -26,10 +26,10 @@ const COLUMNS: [Column; 6] = [
     Column::text("detail"),
 ];
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let plan = file::read(session, &args.file)?;
     let found = fetch(session, &plan).await?;
-    Ok(told(&found))
+    Ok(render(&found))
 }
 
 /// Fetches the current placement of a plan's partitions.
@@ -37,21 +37,21 @@ pub(super) async fn fetch(
     session: &Session,
     plan: &PlacementPlan,
 ) -> Result<Verification, Failure> {
-    let question = |client: Client| async move {
+    let call = |client: Client| async move {
         let mut placement = client.placement();
         let reassignments = plan.reassignments.clone();
         client
             .bounded(placement.verify(VerifyRequest { reassignments }))
             .await
     };
-    let (_, found) = session.ask(question).await?;
+    let (_, found) = session.query(call).await?;
     session.check_cluster(&found.cluster_id)?;
     Ok(found)
 }
 
-pub(crate) fn told(found: &Verification) -> Answer {
-    let mut answer = Answer::of("Verification", &found.cluster_id, found);
-    answer.rows = Rows::Of("reassignments");
+pub(crate) fn render(found: &Verification) -> Report {
+    let mut report = Report::of("Verification", &found.cluster_id, found);
+    report.rows = Rows::Field("reassignments");
     let count = |state: &str| {
         let reassignments = found.reassignments.iter();
         reassignments.filter(|one| one.state == state).count()
@@ -61,19 +61,19 @@ pub(crate) fn told(found: &Verification) -> Answer {
     let is_done = done == found.reassignments.len();
     let tone = if is_done { Tone::Good } else { Tone::Warn };
     let line = format!("{done}/{total} done, {pending} pending, {differs} differ");
-    answer.headlines.push((tone, line));
+    report.headlines.push((tone, line));
     let mut table = Table::new(&COLUMNS);
     found
         .reassignments
         .iter()
         .for_each(|one| table.row(row(one)));
     if !found.reassignments.is_empty() {
-        answer.tables.push(table);
+        report.tables.push(table);
     }
     if !is_done {
-        answer.verdict = Verdict::No;
+        report.verdict = Verdict::No;
     }
-    answer
+    report
 }
 
 fn row(one: &ReassignmentCheck) -> Vec<Cell> {

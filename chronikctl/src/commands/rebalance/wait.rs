@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::{WaitOptions, carry};
+use super::{WaitOptions, execute};
 use crate::args::duration;
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -17,11 +17,11 @@ pub(crate) struct Args {
     within: Duration,
 }
 
-pub(crate) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let operation = carry::look(session, args.operation).await?;
+pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let operation = execute::fetch_operation(session, args.operation).await?;
     let max_wait = WaitOptions {
         within: args.within,
         no_wait: false,
     };
-    carry::finish(session, operation, &max_wait).await
+    execute::wait_for_operation(session, operation, &max_wait).await
 }

@@ -12,7 +12,7 @@ use crate::args::{Consent, duration};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Progress, Tone, bytes, plural};
+use crate::output::{Progress, Report, Tone, bytes, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -40,9 +40,9 @@ pub(crate) struct WaitOptions {
     consent: Consent,
 }
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     create(session, args.node, args.group.as_deref(), &args.max_wait).await
 }
 
@@ -63,7 +63,7 @@ pub(crate) async fn create(
     node: Option<u64>,
     group: Option<&str>,
     max_wait: &WaitOptions,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     let mut request = SnapshotCreateRequest {
         node_id: node,
         group: group.unwrap_or_default().to_owned(),
@@ -72,18 +72,19 @@ pub(crate) async fn create(
     };
     let planned = |client: Client| {
         let request = request.clone();
-        async move { order(&client, request).await }
+        async move { submit(&client, request).await }
     };
-    let (client, makers) = session.ask(planned).await?;
-    let cluster_id = makers.cluster_id.clone();
+    let (client, planned_nodes) = session.query(planned).await?;
+    let cluster_id = planned_nodes.cluster_id.clone();
     session.check_cluster(&cluster_id)?;
     let of = group.map_or_else(
         || "the state of each node".to_owned(),
         |group| format!("Raft group {group}"),
     );
     let mut plan = Plan::new(session, &cluster_id, format!("create a snapshot of {of}"));
-    plan.look_with = "chronikctl snapshot list".to_owned();
-    plan.changes.extend(makers.nodes.iter().map(will_make));
+    plan.status_command = "chronikctl snapshot list".to_owned();
+    plan.changes
+        .extend(planned_nodes.nodes.iter().map(describe_node_action));
     plan.change("records are not included: a restored node replicates them from the other nodes");
     request.dry_run = false;
     request.request_id.clone_from(&plan.request_id);
@@ -92,10 +93,10 @@ pub(crate) async fn create(
         term: None,
     });
     let act = act(session, &client, request, max_wait);
-    mutate::carry_out(session, &max_wait.consent, plan, act).await
+    mutate::execute(session, &max_wait.consent, plan, act).await
 }
 
-fn will_make(node: &SnapshotNode) -> String {
+fn describe_node_action(node: &SnapshotNode) -> String {
     let id = node.node_id;
     match node.reachable {
         true => format!(
@@ -105,12 +106,12 @@ fn will_make(node: &SnapshotNode) -> String {
     }
 }
 
-async fn order(
+async fn submit(
     client: &Client,
     request: SnapshotCreateRequest,
 ) -> Result<SnapshotList, chronik_admin::AdminError> {
     let create = async |to: &Client| to.bounded(to.snapshots().create(request.clone())).await;
-    client.order(create).await
+    client.submit(create).await
 }
 
 async fn act(
@@ -118,21 +119,21 @@ async fn act(
     client: &Client,
     request: SnapshotCreateRequest,
     max_wait: &WaitOptions,
-) -> Result<Answer, Failure> {
-    let begun = order(client, request).await?;
+) -> Result<Report, Failure> {
+    let begun = submit(client, request).await?;
     let outcome = match max_wait.no_wait {
         true => begun,
         false => watch(session, begun, max_wait.within).await?,
     };
-    let mut answer = list::told(&outcome, clock::wall_ms());
-    answer.headlines.push(headline(&outcome));
-    if !max_wait.no_wait && !is_whole(&outcome) {
-        answer.verdict = match is_under_way(&outcome) {
+    let mut report = list::render(&outcome, clock::wall_ms());
+    report.headlines.push(headline(&outcome));
+    if !max_wait.no_wait && !is_successful(&outcome) {
+        report.verdict = match is_in_progress(&outcome) {
             true => Verdict::No,
             false => Verdict::SomeFailed,
         };
     }
-    Ok(answer)
+    Ok(report)
 }
 
 /// Polls until no snapshot is still being created.
@@ -145,14 +146,14 @@ async fn watch(
     let mut progress = Progress::new();
 
     let mut cause = None;
-    while is_under_way(&newest) && begun.elapsed() < within {
+    while is_in_progress(&newest) && begun.elapsed() < within {
         let (done, total) = groups(&newest);
         progress.show_count(done, total, "Raft group", cause.as_deref());
-        sleep(LOOK_EVERY).await;
-        cause = match list::ask(session, None).await {
+        sleep(POLL_INTERVAL).await;
+        cause = match list::fetch(session, None).await {
             Ok((_, now)) => {
                 update(&mut newest, &now);
-                in_the_way(&newest, &now)
+                stall_cause(&newest, &now)
             }
             Err(failure) if failure.error.retryable => Some(failure.error.message),
             Err(failure) => return Err(failure),
@@ -199,24 +200,25 @@ fn groups(list: &SnapshotList) -> (u64, u64) {
     (done, files(list).map(total).sum())
 }
 
-fn is_under_way(list: &SnapshotList) -> bool {
+fn is_in_progress(list: &SnapshotList) -> bool {
     files(list).any(|file| file.state == "creating")
 }
 
-fn is_whole(list: &SnapshotList) -> bool {
+fn is_successful(list: &SnapshotList) -> bool {
     let is_complete = |file: &SnapshotFile| file.state == "complete";
     list.nodes.iter().all(|node| node.reachable) && files(list).all(is_complete)
 }
 
 /// Describes the node that is holding up completion, and why it is not writing.
-fn in_the_way(newest: &SnapshotList, now: &SnapshotList) -> Option<String> {
-    let is_making = |node: &&SnapshotNode| node.snapshots.iter().any(|it| it.state == "creating");
-    let late = newest.nodes.iter().find(is_making)?.node_id;
+fn stall_cause(newest: &SnapshotList, now: &SnapshotList) -> Option<String> {
+    let is_creating =
+        |node: &&SnapshotNode| node.snapshots.iter().any(|item| item.state == "creating");
+    let late = newest.nodes.iter().find(is_creating)?.node_id;
     let row = now.nodes.iter().find(|row| row.node_id == late);
-    let look = format!("chronikctl explain node {late}");
+    let hint = format!("chronikctl explain node {late}");
     Some(match row.filter(|row| row.reachable) {
-        Some(_) => format!("node {late} is reachable but makes no progress: {look}"),
-        None => format!("node {late} is unreachable: {look}"),
+        Some(_) => format!("node {late} is reachable but makes no progress: {hint}"),
+        None => format!("node {late} is unreachable: {hint}"),
     })
 }
 
@@ -227,7 +229,7 @@ fn headline(list: &SnapshotList) -> (Tone, String) {
     let size: u64 = complete.iter().map(|file| file.bytes).sum();
     let wanted = list.nodes.len() as u64;
     let count = complete.len() as u64;
-    match (is_under_way(list), is_whole(list)) {
+    match (is_in_progress(list), is_successful(list)) {
         (true, _) => (
             Tone::Warn,
             "in progress in the background; see chronikctl snapshot list".to_owned(),

@@ -12,15 +12,15 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use super::name::{self, Kept, Name};
+use super::name::{self, Name, Stored};
 use crate::exit::Failure;
-use crate::output::{Answer, Tone, bytes};
+use crate::output::{Report, Tone, bytes};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// NODE/ID as in `snapshot list`
-    #[arg(value_parser = name::parse_kept)]
+    #[arg(value_parser = name::parse_stored)]
     snapshot: Name,
     /// Output file; by default one named after the snapshot in the current directory
     #[arg(long, value_name = "FILE")]
@@ -37,12 +37,12 @@ pub(crate) struct Downloaded {
     sha256: String,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let Name::Kept { node, id } = args.snapshot else {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let Name::Stored { node, id } = args.snapshot else {
         unreachable!("the argument parser rejects files")
     };
-    let kept = name::find(session, node, id).await?;
-    let own_name = || PathBuf::from(format!("chronik-{}-{id}.snap", kept.node));
+    let stored = name::find(session, node, id).await?;
+    let own_name = || PathBuf::from(format!("chronik-{}-{id}.snap", stored.node));
     let path = args.to.clone().unwrap_or_else(own_name);
     if path.exists() {
         let message = format!("{} already exists", path.display());
@@ -51,7 +51,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         );
     }
     let unfinished = path.with_added_extension("part");
-    let copied = copy(session, &kept, &unfinished).await;
+    let copied = copy(session, &stored, &unfinished).await;
     let copied = copied.and_then(|copied| {
         publish(&unfinished, &path).map_err(|error| failed(&path, &error))?;
         Ok(copied)
@@ -61,31 +61,31 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         _ = fs::remove_file(&unfinished);
     })?;
     let downloaded = Downloaded {
-        node_id: kept.node,
+        node_id: stored.node,
         snapshot_id: id,
         bytes: length,
         sha256,
         path,
     };
-    let mut answer = Answer::of("SnapshotDownloaded", &kept.cluster_id, &downloaded);
+    let mut report = Report::of("SnapshotDownloaded", &stored.cluster_id, &downloaded);
     let line = format!(
         "{}: {}, sha256 {}",
         downloaded.path.display(),
         bytes(length),
         downloaded.sha256
     );
-    answer.headlines.push((Tone::Good, line));
-    Ok(answer)
+    report.headlines.push((Tone::Good, line));
+    Ok(report)
 }
 
 /// Downloads the file and returns its length and checksum, which matches the one that the node reported.
-async fn copy(session: &Session, kept: &Kept, to: &Path) -> Result<(u64, String), Failure> {
+async fn copy(session: &Session, stored: &Stored, to: &Path) -> Result<(u64, String), Failure> {
     let request = SnapshotDownloadRequest {
-        node_id: kept.node,
-        snapshot_id: kept.file.snapshot_id,
+        node_id: stored.node,
+        snapshot_id: stored.file.snapshot_id,
     };
-    let mut snapshots = kept.client.snapshots();
-    let mut chunks = kept.client.bounded(snapshots.download(request)).await?;
+    let mut snapshots = stored.client.snapshots();
+    let mut chunks = stored.client.bounded(snapshots.download(request)).await?;
     let bound = session.settings.bounds.call;
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
@@ -106,13 +106,13 @@ async fn copy(session: &Session, kept: &Kept, to: &Path) -> Result<(u64, String)
     }
     file.sync_all().map_err(|error| failed(to, &error))?;
     let sha256 = hex(&hash.finalize());
-    if !kept.file.sha256.is_empty() && sha256 != kept.file.sha256 {
+    if !stored.file.sha256.is_empty() && sha256 != stored.file.sha256 {
         let message = format!(
             "checksum mismatch: the download of {} differs from the node's file",
-            kept.name()
+            stored.name()
         );
         return Err(Failure::new(Code::Internal, message)
-            .hint(format!("chronikctl snapshot verify {}", kept.name())));
+            .hint(format!("chronikctl snapshot verify {}", stored.name())));
     }
     Ok((length, sha256))
 }

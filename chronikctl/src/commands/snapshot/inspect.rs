@@ -3,10 +3,10 @@
 use chronik_admin::v1::{SnapshotContent, SnapshotInspectRequest};
 
 use super::name::{self, Name};
-use super::server::Anywhere;
+use super::server::SnapshotArgs;
 use crate::clock;
 use crate::exit::Failure;
-use crate::output::{Answer, Column, Table, Tone, bytes, plural};
+use crate::output::{Column, Report, Table, Tone, bytes, plural};
 use crate::session::Session;
 
 const COLUMNS: [Column; 9] = [
@@ -21,24 +21,24 @@ const COLUMNS: [Column; 9] = [
     Column::number("id").wide(),
 ];
 
-pub(super) async fn run(session: &Session, args: &Anywhere) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &SnapshotArgs) -> Result<Report, Failure> {
     let content = match &args.snapshot {
         Name::File(file) => args.program.inspect(session, file).await?,
-        Name::Kept { node, id } => {
-            let kept = name::find(session, *node, *id).await?;
+        Name::Stored { node, id } => {
+            let stored = name::find(session, *node, *id).await?;
             let request = SnapshotInspectRequest {
-                node_id: kept.node,
+                node_id: stored.node,
                 snapshot_id: *id,
             };
-            let mut snapshots = kept.client.snapshots();
-            kept.client.bounded(snapshots.inspect(request)).await?
+            let mut snapshots = stored.client.snapshots();
+            stored.client.bounded(snapshots.inspect(request)).await?
         }
     };
-    Ok(told(&content))
+    Ok(render(&content))
 }
 
-fn told(content: &SnapshotContent) -> Answer {
-    let mut answer = Answer::of("SnapshotContent", &content.cluster_id, content);
+fn render(content: &SnapshotContent) -> Report {
+    let mut report = Report::of("SnapshotContent", &content.cluster_id, content);
     let file = content.file.clone().unwrap_or_default();
     let of = match &file.group {
         Some(group) => format!("Raft group {group}"),
@@ -50,7 +50,7 @@ fn told(content: &SnapshotContent) -> Answer {
             content.catalog_version
         ),
     };
-    answer.headlines.extend([
+    report.headlines.extend([
         (
             Tone::Strong,
             "state only: records are not included".to_owned(),
@@ -82,6 +82,6 @@ fn told(content: &SnapshotContent) -> Answer {
             group.group_id.into(),
         ]);
     }
-    answer.tables.push(table);
-    answer
+    report.tables.push(table);
+    report
 }

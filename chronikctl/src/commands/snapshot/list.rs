@@ -5,7 +5,7 @@ use chronik_admin::v1::{SnapshotFile, SnapshotList, SnapshotListRequest, Snapsho
 
 use crate::clock;
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, Warning, bytes, duration_ms};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, bytes, duration_ms};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -29,34 +29,34 @@ const COLUMNS: [Column; 11] = [
     Column::text("sha256").wide(),
 ];
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let (_, list) = ask(session, args.node).await?;
-    Ok(told(&list, clock::wall_ms()))
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let (_, list) = fetch(session, args.node).await?;
+    Ok(render(&list, clock::wall_ms()))
 }
 
-pub(super) async fn ask(
+pub(super) async fn fetch(
     session: &Session,
     node_id: Option<u64>,
 ) -> Result<(Client, SnapshotList), Failure> {
-    let question = |client: Client| async move {
+    let call = |client: Client| async move {
         let mut snapshots = client.snapshots();
         let request = SnapshotListRequest { node_id };
         client.bounded(snapshots.list(request)).await
     };
-    let (client, list) = session.ask(question).await?;
+    let (client, list) = session.query(call).await?;
     session.check_cluster(&list.cluster_id)?;
     Ok((client, list))
 }
 
 /// Renders a row for each snapshot, and one for each unreachable node.
-pub(crate) fn told(list: &SnapshotList, now_ms: u64) -> Answer {
-    let mut answer = Answer::of("SnapshotList", &list.cluster_id, list);
+pub(crate) fn render(list: &SnapshotList, now_ms: u64) -> Report {
+    let mut report = Report::of("SnapshotList", &list.cluster_id, list);
     let mut table = Table::new(&COLUMNS);
     let mut rows = Vec::new();
     for node in &list.nodes {
         if !node.reachable {
-            table.row(silent(node));
-            answer.warnings.push(Warning {
+            table.row(unreachable_row(node));
+            report.warnings.push(Warning {
                 code: "NODE_UNREACHABLE".to_owned(),
                 message: format!("node {} is unreachable", node.node_id),
             });
@@ -66,9 +66,9 @@ pub(crate) fn told(list: &SnapshotList, now_ms: u64) -> Answer {
             rows.push(json(node.node_id, file));
         }
     }
-    answer.rows = Rows::Made(rows);
-    answer.tables.push(table);
-    answer
+    report.rows = Rows::Custom(rows);
+    report.tables.push(table);
+    report
 }
 
 /// Returns a JSON row that includes the node ID.
@@ -78,7 +78,7 @@ fn json(node: u64, file: &SnapshotFile) -> serde_json::Value {
     value
 }
 
-fn silent(node: &SnapshotNode) -> Vec<Cell> {
+fn unreachable_row(node: &SnapshotNode) -> Vec<Cell> {
     let mut cells = vec![
         Cell::from(format!("{}/-", node.node_id)),
         Cell::toned(Tone::Bad, "UNREACHABLE"),
@@ -97,7 +97,7 @@ fn row(node: u64, file: &SnapshotFile, now_ms: u64) -> Vec<Cell> {
         }
     };
     let is_complete = file.state == "complete";
-    let figure = |value: u64| match is_complete {
+    let number = |value: u64| match is_complete {
         true => Cell::from(value),
         false => Cell::none(),
     };
@@ -108,9 +108,9 @@ fn row(node: u64, file: &SnapshotFile, now_ms: u64) -> Vec<Cell> {
         file.group.as_deref().unwrap_or("node").into(),
         file.cause.as_str().into(),
         duration_ms(now_ms.saturating_sub(id)).into(),
-        figure(file.groups),
-        figure(file.index),
-        figure(file.term),
+        number(file.groups),
+        number(file.index),
+        number(file.term),
         match is_complete {
             true => bytes(file.bytes).into(),
             false => Cell::none(),

@@ -13,13 +13,13 @@ mod verify;
 use clap::Subcommand;
 
 use crate::exit::Failure;
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
 
 pub(crate) use create::{WaitOptions, create};
 pub(crate) use download::Downloaded;
 #[cfg(test)]
-pub(crate) use list::told as listed;
+pub(crate) use list::render as listed;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
@@ -37,12 +37,12 @@ pub(crate) enum Snapshot {
     #[command(
         after_help = "Examples:\n  chronikctl snapshot inspect 2/1795287340123\n  chronikctl snapshot inspect ./chronik-2-1795287340123.snap"
     )]
-    Inspect(server::Anywhere),
+    Inspect(server::SnapshotArgs),
     /// Verifies the checksums and contents of a snapshot; exits 10 if it is damaged
     #[command(
         after_help = "Examples:\n  chronikctl snapshot verify 2/1795287340123\n  chronikctl snapshot verify ./chronik-2-1795287340123.snap"
     )]
-    Verify(server::Anywhere),
+    Verify(server::SnapshotArgs),
     /// Copies a snapshot to this machine
     #[command(
         after_help = "Examples:\n  chronikctl snapshot download 2/1795287340123\n  chronikctl snapshot download 2/1795287340123 --to backup.snap"
@@ -61,7 +61,7 @@ const RESTORE: &str = "Examples:
   chronikctl snapshot restore backup.snap --data-dir ./data --node 2 --peers 1@a:9192,2@b:9192,3@c:9192 --dry-run
   chronikctl snapshot restore one.snap two.snap --data-dir ./data --node 1 --new-cluster";
 
-pub(crate) async fn run(session: &Session, snapshot: &Snapshot) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, snapshot: &Snapshot) -> Result<Report, Failure> {
     match snapshot {
         Snapshot::Create(args) => create::run(session, args).await,
         Snapshot::List(args) => list::run(session, args).await,

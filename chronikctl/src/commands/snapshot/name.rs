@@ -13,12 +13,12 @@ use crate::session::Session;
 /// A reference to a snapshot, on a node or in a local file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Name {
-    Kept { node: Option<u64>, id: u64 },
+    Stored { node: Option<u64>, id: u64 },
     File(PathBuf),
 }
 
 /// A snapshot on a node, and a client that reaches it.
-pub(super) struct Kept {
+pub(super) struct Stored {
     pub(super) client: Client,
     pub(super) cluster_id: String,
     pub(super) node: u64,
@@ -32,32 +32,32 @@ pub(super) fn parse(text: &str) -> Result<Name, String> {
         None => (Ok(None), text),
     };
     Ok(match (node, id.parse()) {
-        (Ok(node), Ok(id)) => Name::Kept { node, id },
+        (Ok(node), Ok(id)) => Name::Stored { node, id },
         _ => Name::File(text.into()),
     })
 }
 
 /// Parser for commands that do not accept local files.
-pub(super) fn parse_kept(text: &str) -> Result<Name, String> {
+pub(super) fn parse_stored(text: &str) -> Result<Name, String> {
     match parse(text)? {
         Name::File(_) => Err(format!(
             "{text:?} is not a snapshot on a node; use NODE/ID as in `snapshot list`"
         )),
-        kept => Ok(kept),
+        stored => Ok(stored),
     }
 }
 
 /// Resolves a snapshot ID, with an optional node, to a snapshot.
-pub(super) async fn find(session: &Session, node: Option<u64>, id: u64) -> Result<Kept, Failure> {
-    let (client, list) = list::ask(session, node).await?;
-    let look = "chronikctl snapshot list";
+pub(super) async fn find(session: &Session, node: Option<u64>, id: u64) -> Result<Stored, Failure> {
+    let (client, list) = list::fetch(session, node).await?;
+    let hint = "chronikctl snapshot list";
     let mut found = Vec::new();
     for row in &list.nodes {
         let file = row.snapshots.iter().find(|file| file.snapshot_id == id);
         found.extend(file.map(|file| (row.node_id, file)));
     }
     match found.as_slice() {
-        [(node, file)] => Ok(Kept {
+        [(node, file)] => Ok(Stored {
             client,
             cluster_id: list.cluster_id.clone(),
             node: *node,
@@ -66,22 +66,22 @@ pub(super) async fn find(session: &Session, node: Option<u64>, id: u64) -> Resul
         [(one, _), ..] => {
             let message =
                 format!("several nodes have a snapshot {id}: specify the node, as in {one}/{id}");
-            Err(Failure::usage(message).hint(look))
+            Err(Failure::usage(message).hint(hint))
         }
         [] => match list.nodes.iter().find(|row| !row.reachable) {
-            Some(silent) if node.is_none_or(|node| node == silent.node_id) => {
+            Some(unreachable) if node.is_none_or(|node| node == unreachable.node_id) => {
                 let message = format!(
                     "node {} is unreachable, and no other node has a snapshot {id}",
-                    silent.node_id
+                    unreachable.node_id
                 );
-                Err(Failure::new(Code::Unreachable, message).hint(look))
+                Err(Failure::new(Code::Unreachable, message).hint(hint))
             }
-            _ => Err(Failure::new(Code::NotFound, format!("there is no snapshot {id}")).hint(look)),
+            _ => Err(Failure::new(Code::NotFound, format!("there is no snapshot {id}")).hint(hint)),
         },
     }
 }
 
-impl Kept {
+impl Stored {
     pub(super) fn name(&self) -> String {
         format!("{}/{}", self.node, self.file.snapshot_id)
     }
@@ -92,13 +92,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_snapshots_of_nodes_and_everything_else_is_a_file() {
-        let kept = |node, id| Ok(Name::Kept { node, id });
-        assert_eq!(parse("2/1795287340123"), kept(Some(2), 1_795_287_340_123));
-        assert_eq!(parse("1795287340123"), kept(None, 1_795_287_340_123));
+    fn ids_name_stored_snapshots_and_anything_else_names_a_file() {
+        let stored = |node, id| Ok(Name::Stored { node, id });
+        assert_eq!(parse("2/1795287340123"), stored(Some(2), 1_795_287_340_123));
+        assert_eq!(parse("1795287340123"), stored(None, 1_795_287_340_123));
         for file in ["backup.snap", "./2/17", "2/x", "a/7", "/7"] {
             assert_eq!(parse(file), Ok(Name::File(file.into())));
         }
-        assert!(parse_kept("backup.snap").unwrap_err().contains("NODE/ID"));
+        assert!(parse_stored("backup.snap").unwrap_err().contains("NODE/ID"));
     }
 }

@@ -9,7 +9,7 @@ use super::server;
 use crate::args::Consent;
 use crate::exit::Failure;
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Tone, bytes};
+use crate::output::{Report, Tone, bytes};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -38,7 +38,7 @@ pub(crate) struct Args {
     consent: Consent,
 }
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let planned = args.restore(session, Some("--dry-run")).await?;
     let directory = args.data_dir.display();
     let action = match args.new_cluster {
@@ -49,7 +49,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         ),
     };
     let mut plan = Plan::new(session, &planned.from_cluster_id, action);
-    plan.look_with = format!("ls {directory}");
+    plan.status_command = format!("ls {directory}");
     for file in &planned.files {
         let message = format!(
             "{} is valid ({}, created by node {})",
@@ -61,8 +61,8 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     }
     plan.check("DIRECTORY_NOT_EMPTY", true, format!("{directory} is empty"));
     plan.changes.extend(planned.changes.iter().cloned());
-    let act = async { Ok(told(&args.restore(session, None).await?)) };
-    mutate::carry_out(session, &args.consent, plan, act).await
+    let act = async { Ok(render(&args.restore(session, None).await?)) };
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
 impl Args {
@@ -93,12 +93,12 @@ impl Args {
         line.push("--".into());
         line.extend(self.files.iter().map(OsString::from));
         let restored = self.program.restore(session, line).await;
-        restored.map_err(|refused| match refused.error.message.starts_with("ALONE") {
+        restored.map_err(|failure| match failure.error.message.starts_with("ALONE") {
             // The server's message refers to its own configuration.
             true => {
-                refused.hint("name the nodes with --peers, or add --new-cluster if all are lost")
+                failure.hint("name the nodes with --peers, or add --new-cluster if all are lost")
             }
-            false => refused,
+            false => failure,
         })
     }
 
@@ -113,8 +113,8 @@ impl Args {
     }
 }
 
-fn told(done: &Restoration) -> Answer {
-    let mut answer = Answer::of("Restoration", &done.cluster_id, done);
+fn render(done: &Restoration) -> Report {
+    let mut report = Report::of("Restoration", &done.cluster_id, done);
     let line = match done.new_cluster {
         false => format!(
             "{} is ready: start node {} to rejoin cluster {}",
@@ -125,8 +125,8 @@ fn told(done: &Restoration) -> Answer {
             done.data_dir, done.node_id, done.cluster_id
         ),
     };
-    answer.headlines.push((Tone::Good, line));
+    report.headlines.push((Tone::Good, line));
     let lines = done.changes.iter().cloned();
-    answer.footers = lines.map(|line| (Tone::Plain, line)).collect();
-    answer
+    report.footers = lines.map(|line| (Tone::Plain, line)).collect();
+    report
 }

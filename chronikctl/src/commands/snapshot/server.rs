@@ -23,7 +23,7 @@ pub(crate) struct Program {
 
 /// A snapshot on a node, or in a file on this machine.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Anywhere {
+pub(crate) struct SnapshotArgs {
     /// NODE/ID as in `snapshot list`, or a file
     #[arg(value_parser = name::parse)]
     pub(super) snapshot: Name,
@@ -37,7 +37,7 @@ impl Program {
         session: &Session,
         file: &Path,
     ) -> Result<SnapshotContent, Failure> {
-        self.ask(session, ["snapshot".into(), "inspect".into(), file.into()])
+        self.run(session, ["snapshot".into(), "inspect".into(), file.into()])
             .await
     }
 
@@ -46,7 +46,7 @@ impl Program {
         session: &Session,
         file: &Path,
     ) -> Result<SnapshotVerification, Failure> {
-        self.ask(session, ["snapshot".into(), "verify".into(), file.into()])
+        self.run(session, ["snapshot".into(), "verify".into(), file.into()])
             .await
     }
 
@@ -55,12 +55,12 @@ impl Program {
         session: &Session,
         arguments: Vec<OsString>,
     ) -> Result<Restoration, Failure> {
-        self.ask(session, arguments).await
+        self.run(session, arguments).await
     }
 
     /// Runs the server binary and parses its output as a result or an error; any other output is passed on to the
     /// operator.
-    async fn ask<T: DeserializeOwned>(
+    async fn run<T: DeserializeOwned>(
         &self,
         session: &Session,
         arguments: impl IntoIterator<Item = OsString>,
@@ -69,17 +69,17 @@ impl Program {
         let mut command = Command::new(&program);
         command.args(arguments).stdin(Stdio::null());
         let ran = tokio::task::spawn_blocking(move || command.output()).await;
-        let said = ran
+        let output = ran
             .expect("the waiting thread does not panic")
             .map_err(|error| {
                 let message = format!("cannot run {}: {error}", program.display());
                 Failure::new(Code::Internal, message)
             })?;
-        if let Ok(refusal) = serde_json::from_slice::<AdminError>(&said.stdout) {
-            return Err(refusal.into());
+        if let Ok(error) = serde_json::from_slice::<AdminError>(&output.stdout) {
+            return Err(error.into());
         }
-        serde_json::from_slice(&said.stdout).map_err(|_| {
-            let why = String::from_utf8_lossy(&said.stderr);
+        serde_json::from_slice(&output.stdout).map_err(|_| {
+            let why = String::from_utf8_lossy(&output.stderr);
             let message = format!("{} failed: {}", program.display(), why.trim());
             // The command line or the configuration was invalid.
             Failure::new(Code::InvalidArgument, message)

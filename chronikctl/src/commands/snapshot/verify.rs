@@ -3,9 +3,9 @@
 use chronik_admin::v1::{SnapshotVerification, SnapshotVerifyRequest};
 
 use super::name::{self, Name};
-use super::server::Anywhere;
+use super::server::SnapshotArgs;
 use crate::exit::{Failure, Verdict};
-use crate::output::{Answer, Cell, Column, Table, Tone, bytes};
+use crate::output::{Cell, Column, Report, Table, Tone, bytes};
 use crate::session::Session;
 
 const COLUMNS: [Column; 3] = [
@@ -14,27 +14,27 @@ const COLUMNS: [Column; 3] = [
     Column::text("detail"),
 ];
 
-pub(super) async fn run(session: &Session, args: &Anywhere) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &SnapshotArgs) -> Result<Report, Failure> {
     match &args.snapshot {
         Name::File(file) => {
             let verification = args.program.verify(session, file).await?;
-            Ok(told("", &file.display().to_string(), &verification))
+            Ok(render("", &file.display().to_string(), &verification))
         }
-        Name::Kept { node, id } => {
-            let kept = name::find(session, *node, *id).await?;
+        Name::Stored { node, id } => {
+            let stored = name::find(session, *node, *id).await?;
             let request = SnapshotVerifyRequest {
-                node_id: kept.node,
+                node_id: stored.node,
                 snapshot_id: *id,
             };
-            let mut snapshots = kept.client.snapshots();
-            let verification = kept.client.bounded(snapshots.verify(request)).await?;
-            Ok(told(&kept.cluster_id, &kept.name(), &verification))
+            let mut snapshots = stored.client.snapshots();
+            let verification = stored.client.bounded(snapshots.verify(request)).await?;
+            Ok(render(&stored.cluster_id, &stored.name(), &verification))
         }
     }
 }
 
-fn told(cluster_id: &str, name: &str, verification: &SnapshotVerification) -> Answer {
-    let mut answer = Answer::of("SnapshotVerification", cluster_id, verification);
+fn render(cluster_id: &str, name: &str, verification: &SnapshotVerification) -> Report {
+    let mut report = Report::of("SnapshotVerification", cluster_id, verification);
     let mut table = Table::new(&COLUMNS);
     for check in &verification.checks {
         let result = match check.passed {
@@ -47,7 +47,7 @@ fn told(cluster_id: &str, name: &str, verification: &SnapshotVerification) -> An
             check.message.as_str().into(),
         ]);
     }
-    answer.tables.push(table);
+    report.tables.push(table);
     let (tone, line) = match verification.valid {
         true => (
             Tone::Good,
@@ -59,9 +59,9 @@ fn told(cluster_id: &str, name: &str, verification: &SnapshotVerification) -> An
         ),
         false => (Tone::Bad, format!("{name} FAILED verification")),
     };
-    answer.headlines.push((tone, line));
+    report.headlines.push((tone, line));
     if !verification.valid {
-        answer.verdict = Verdict::No;
+        report.verdict = Verdict::No;
     }
-    answer
+    report
 }

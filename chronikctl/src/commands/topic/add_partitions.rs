@@ -8,9 +8,9 @@ use crate::args::Consent;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, topic_name};
 use crate::mutate::{self, Plan};
-use crate::output::Answer;
+use crate::output::Report;
 use crate::session::Session;
-use crate::verify::what_is_missing;
+use crate::verify::topic_unready_reason;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -25,8 +25,8 @@ pub(crate) struct Args {
 
 const CREATE_PARTITIONS: i16 = 1;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
     let topic = describe::find(&mut kafka, &args.topic).await?;
     add(&mut kafka, args, true).await?;
@@ -40,12 +40,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     plan.change("records with the same key may go to another partition from then on");
     let act = async {
         add(&mut kafka, args, false).await?;
-        let ordered = vec![(name.clone(), Ok(()))];
-        let lacks = |topic: &_| what_is_missing(topic, Some(total));
-        let extended = verified(&mut kafka, ordered, lacks).await?;
+        let outcomes = vec![(name.clone(), Ok(()))];
+        let unready_reason = |topic: &_| topic_unready_reason(topic, Some(total));
+        let extended = verified(&mut kafka, outcomes, unready_reason).await?;
         Ok(items(&cluster_id, "topic", "extended", extended))
     };
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
 async fn add(kafka: &mut Kafka, args: &Args, is_dry_run: bool) -> Result<(), Failure> {
@@ -57,8 +57,8 @@ async fn add(kafka: &mut Kafka, args: &Args, is_dry_run: bool) -> Result<(), Fai
         .with_topics(vec![topic])
         .with_timeout_ms(kafka.timeout_ms())
         .with_validate_only(is_dry_run);
-    let answer = kafka.steer(CREATE_PARTITIONS, &request).await?;
-    let mut results = answer.results.iter();
+    let response = kafka.steer(CREATE_PARTITIONS, &request).await?;
+    let mut results = response.results.iter();
     results.try_for_each(|result| {
         let message = result.error_message.as_ref();
         outcome(result.error_code, "topic", &args.topic, message)

@@ -8,13 +8,13 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 
 use super::setting;
 use crate::args::Consent;
-use crate::commands::config::{Of, of_topic, of_topic_at, told};
+use crate::commands::config::{Resource, render, topic_settings, topic_settings_at};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, outcome, text};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Warning};
+use crate::output::{Report, Warning};
 use crate::session::Session;
-use crate::verify::{self, WITHIN};
+use crate::verify::{self, VERIFY_TIMEOUT};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -31,7 +31,7 @@ pub(crate) struct Args {
 }
 
 /// The requested changes.
-pub(crate) struct Wanted<'a> {
+pub(crate) struct Changes<'a> {
     pub(crate) topic: &'a str,
     pub(crate) set: &'a [(String, String)],
     pub(crate) reset: &'a [String],
@@ -43,78 +43,81 @@ const TOPIC: i8 = 2;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let wanted = Wanted {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let changes = Changes {
         topic: &args.topic,
         set: &args.set,
         reset: &args.reset,
     };
-    change(session, &wanted, &args.consent).await
+    change(session, &changes, &args.consent).await
 }
 
 /// Changes the settings; also used by `config set`.
 pub(crate) async fn change(
     session: &Session,
-    wanted: &Wanted<'_>,
+    changes: &Changes<'_>,
     consent: &Consent,
-) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
-    let topic = wanted.topic;
-    let before = of_topic(&mut kafka, topic).await?;
+) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
+    let topic = changes.topic;
+    let before = topic_settings(&mut kafka, topic).await?;
     let action = format!("change settings of topic {topic}");
     let mut plan = Plan::new(session, &kafka.cluster_id, action);
-    plan.look_with = format!("chronikctl config get --topic {topic}");
+    plan.status_command = format!("chronikctl config get --topic {topic}");
     let present = |name: &str| {
         let known = before.iter().find(|setting| setting.name == name);
         let value = known.map(|setting| setting.value.clone());
         value.unwrap_or_else(|| "-".to_owned())
     };
-    for (name, value) in wanted.set {
+    for (name, value) in changes.set {
         plan.change(format!("{name}: {} -> {value}", present(name)));
     }
-    for name in wanted.reset {
+    for name in changes.reset {
         plan.change(format!("{name}: {} -> its default", present(name)));
     }
-    alter(&mut kafka, wanted, true).await?;
+    alter(&mut kafka, changes, true).await?;
     let act = async {
-        alter(&mut kafka, wanted, false).await?;
-        verified(&mut kafka, wanted).await
+        alter(&mut kafka, changes, false).await?;
+        verified(&mut kafka, changes).await
     };
-    mutate::carry_out(session, consent, plan, act).await
+    mutate::execute(session, consent, plan, act).await
 }
 
 /// The change reaches the nodes at different times, so each is queried for its current settings.
-async fn verified(kafka: &mut Kafka, wanted: &Wanted<'_>) -> Result<Answer, Failure> {
-    let ask = async |kafka: &mut Kafka, broker: i32| {
-        let present = of_topic_at(kafka, broker, wanted.topic).await?;
-        let late = present.iter().filter(|setting| !wanted.is_so(setting));
-        let late = late.map(|setting| (setting.name.clone(), format!("still {}", setting.value)));
-        Ok(late.collect())
+async fn verified(kafka: &mut Kafka, changes: &Changes<'_>) -> Result<Report, Failure> {
+    let find_pending = async |kafka: &mut Kafka, broker: i32| {
+        let present = topic_settings_at(kafka, broker, changes.topic).await?;
+        let pending = present
+            .iter()
+            .filter(|setting| !changes.is_satisfied(setting));
+        let pending =
+            pending.map(|setting| (setting.name.clone(), format!("still {}", setting.value)));
+        Ok(pending.collect())
     };
-    let late = verify::by_brokers(kafka, WITHIN, ask).await?;
-    let mut after = of_topic(kafka, wanted.topic).await?;
-    after.retain(|setting| wanted.concerns(&setting.name));
-    let mut answer = told(&kafka.cluster_id, &Of::Topic(wanted.topic), after);
-    if !late.is_empty() {
-        answer.verdict = Verdict::No;
+    let pending = verify::poll_brokers(kafka, VERIFY_TIMEOUT, find_pending).await?;
+    let mut after = topic_settings(kafka, changes.topic).await?;
+    after.retain(|setting| changes.concerns(&setting.name));
+    let mut report = render(&kafka.cluster_id, &Resource::Topic(changes.topic), after);
+    if !pending.is_empty() {
+        report.verdict = Verdict::No;
     }
-    answer
+    report
         .warnings
-        .extend(late.iter().map(|(name, why)| Warning {
+        .extend(pending.iter().map(|(name, why)| Warning {
             code: "NOT_VERIFIED".to_owned(),
             message: format!("{name} has not reached all nodes: {why}"),
         }));
-    Ok(answer)
+    Ok(report)
 }
 
-impl Wanted<'_> {
+impl Changes<'_> {
     fn concerns(&self, name: &str) -> bool {
         let set = self.set.iter().map(|(set, _)| set);
-        set.chain(self.reset).any(|wanted| wanted == name)
+        set.chain(self.reset).any(|changes| changes == name)
     }
 
     /// Whether a setting has the requested value; true for settings that are not being changed.
-    fn is_so(&self, present: &Setting) -> bool {
+    fn is_satisfied(&self, present: &Setting) -> bool {
         let mut set = self.set.iter();
         let value = set.rfind(|(name, _)| *name == present.name);
         let is_reset = self.reset.contains(&present.name);
@@ -125,14 +128,14 @@ impl Wanted<'_> {
     }
 }
 
-async fn alter(kafka: &mut Kafka, wanted: &Wanted<'_>, is_dry_run: bool) -> Result<(), Failure> {
-    let set = wanted.set.iter().map(|(name, value)| {
+async fn alter(kafka: &mut Kafka, changes: &Changes<'_>, is_dry_run: bool) -> Result<(), Failure> {
+    let set = changes.set.iter().map(|(name, value)| {
         AlterableConfig::default()
             .with_name(text(name))
             .with_config_operation(SET)
             .with_value(Some(text(value)))
     });
-    let reset = wanted.reset.iter().map(|name| {
+    let reset = changes.reset.iter().map(|name| {
         AlterableConfig::default()
             .with_name(text(name))
             .with_config_operation(DELETE)
@@ -140,15 +143,15 @@ async fn alter(kafka: &mut Kafka, wanted: &Wanted<'_>, is_dry_run: bool) -> Resu
     });
     let resource = AlterConfigsResource::default()
         .with_resource_type(TOPIC)
-        .with_resource_name(text(wanted.topic))
+        .with_resource_name(text(changes.topic))
         .with_configs(set.chain(reset).collect());
     let request = IncrementalAlterConfigsRequest::default()
         .with_resources(vec![resource])
         .with_validate_only(is_dry_run);
-    let answer = kafka.steer(INCREMENTAL_ALTER_CONFIGS, &request).await?;
-    let mut results = answer.responses.iter();
+    let response = kafka.steer(INCREMENTAL_ALTER_CONFIGS, &request).await?;
+    let mut results = response.responses.iter();
     results.try_for_each(|result| {
         let message = result.error_message.as_ref();
-        outcome(result.error_code, "topic", wanted.topic, message)
+        outcome(result.error_code, "topic", changes.topic, message)
     })
 }

@@ -8,9 +8,9 @@ use crate::args::Consent;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, text, topic_name};
 use crate::mutate;
-use crate::output::{Answer, Tone, plural};
+use crate::output::{Report, Tone, plural};
 use crate::session::Session;
-use crate::verify::what_is_missing;
+use crate::verify::topic_unready_reason;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -32,32 +32,32 @@ pub(crate) struct Args {
 
 const CREATE_TOPICS: i16 = 5;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (mut kafka, mut plan) = begin(session, "create", &args.topics).await?;
     let cluster_id = plan.cluster_id.clone();
     let (planned, notices) = create(&mut kafka, args, true).await?;
     // A single rejected topic fails the command with the cluster's error; with several, each reports its own.
-    if let [(_, Err(refused))] = planned.as_slice() {
-        return Err(refused.clone());
+    if let [(_, Err(rejected))] = planned.as_slice() {
+        return Err(rejected.clone());
     }
     for (name, outcome) in &planned {
         plan.change(match outcome {
             Ok(()) => format!("topic {name}: {}", layout(args)),
-            Err(refused) => format!("skipped: {}", refused.error.message),
+            Err(rejected) => format!("skipped: {}", rejected.error.message),
         });
     }
     notices.into_iter().for_each(|notice| plan.change(notice));
     let act = async {
-        let (ordered, notices) = create(&mut kafka, args, false).await?;
-        let lacks = |topic: &_| what_is_missing(topic, args.partitions);
-        let created = verified(&mut kafka, ordered, lacks).await?;
-        let mut answer = items(&cluster_id, "topic", "created", created);
-        answer
+        let (outcomes, notices) = create(&mut kafka, args, false).await?;
+        let unready_reason = |topic: &_| topic_unready_reason(topic, args.partitions);
+        let created = verified(&mut kafka, outcomes, unready_reason).await?;
+        let mut report = items(&cluster_id, "topic", "created", created);
+        report
             .footers
             .extend(notices.into_iter().map(|notice| (Tone::Warn, notice)));
-        Ok(answer)
+        Ok(report)
     };
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
 /// Also returns a line for each topic that gets a different replication factor than requested.
@@ -67,8 +67,8 @@ async fn create(
     is_dry_run: bool,
 ) -> Result<(Outcomes, Vec<String>), Failure> {
     let request = request(kafka, args, is_dry_run);
-    let answer = kafka.steer(CREATE_TOPICS, &request).await?;
-    let accepted = answer.topics.iter().filter(|topic| topic.error_code == 0);
+    let response = kafka.steer(CREATE_TOPICS, &request).await?;
+    let accepted = response.topics.iter().filter(|topic| topic.error_code == 0);
     let notices = accepted.filter_map(|topic| {
         let notice = topic
             .error_message
@@ -77,7 +77,7 @@ async fn create(
         Some(format!("topic {}: {notice}", topic.name.as_str()))
     });
     let notices = notices.collect();
-    let items = answer.topics.into_iter().map(|topic| {
+    let items = response.topics.into_iter().map(|topic| {
         let name = topic.name.to_string();
         let message = topic.error_message.as_ref();
         let outcome = outcome(topic.error_code, "topic", &name, message);

@@ -11,7 +11,7 @@ use crate::args::Consent;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, outcome, topic_name};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, plural};
+use crate::output::{Report, plural};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -33,7 +33,7 @@ const DELETE_TOPICS: i16 = 4;
 /// Kafka's error code for a topic that does not exist.
 const UNKNOWN_TOPIC: i16 = 3;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let topics = match &args.regex {
         None => args.topics.clone(),
         Some(regex) => matching(session, regex).await?,
@@ -41,20 +41,20 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     let (mut kafka, mut plan) = begin(session, "delete", &topics).await?;
     let cluster_id = plan.cluster_id.clone();
     for name in &topics {
-        plan.change(loss(&mut kafka, name).await?);
+        plan.change(describe_loss(&mut kafka, name).await?);
     }
     if args.regex.is_some() {
         check_hash(args, &topics, &mut plan)?;
     }
     let act = async {
-        let ordered = delete(&mut kafka, &topics).await?;
-        let is_there = |topic: &MetadataResponseTopic| {
+        let outcomes = delete(&mut kafka, &topics).await?;
+        let still_exists = |topic: &MetadataResponseTopic| {
             (topic.error_code != UNKNOWN_TOPIC).then(|| "still exists".to_owned())
         };
-        let deleted = verified(&mut kafka, ordered, is_there).await?;
+        let deleted = verified(&mut kafka, outcomes, still_exists).await?;
         Ok(items(&cluster_id, "topic", "deleted", deleted))
     };
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
 /// Returns all matching topics, except internal ones.
@@ -62,7 +62,7 @@ async fn matching(session: &Session, regex: &str) -> Result<Vec<String>, Failure
     let matcher = Regex::new(regex).map_err(|error| {
         Failure::usage(format!("invalid regular expression {regex:?}: {error}"))
     })?;
-    let mut kafka = session.own_kafka().await?;
+    let mut kafka = session.verified_kafka().await?;
     let metadata = kafka.metadata(None).await?;
     let own = metadata.topics.iter().filter(|topic| !topic.is_internal);
     let names = own.map(name_of);
@@ -108,7 +108,7 @@ fn hash(topics: &[String]) -> String {
 }
 
 /// Describes the data that will be lost. Fails if the topic does not exist.
-async fn loss(kafka: &mut Kafka, name: &str) -> Result<String, Failure> {
+async fn describe_loss(kafka: &mut Kafka, name: &str) -> Result<String, Failure> {
     let topic = describe::find(kafka, name).await?;
     let leaders = describe::leaders(&topic);
     let start = describe::offsets(kafka, name, &leaders, EARLIEST).await;
@@ -116,14 +116,14 @@ async fn loss(kafka: &mut Kafka, name: &str) -> Result<String, Failure> {
     let records = end
         .iter()
         .map(|(partition, end)| end - start.get(partition).unwrap_or(&0));
-    let silent = topic.partitions.len().saturating_sub(end.len()) as u64;
+    let unavailable = topic.partitions.len().saturating_sub(end.len()) as u64;
     let partitions = plural(topic.partitions.len() as u64, "partition");
     let records = plural(records.sum::<i64>().unsigned_abs(), "record");
-    let unknown = match silent {
+    let unknown = match unavailable {
         0 => String::new(),
-        silent => format!(
+        unavailable => format!(
             ", plus the records of {} whose leader is unreachable",
-            plural(silent, "partition")
+            plural(unavailable, "partition")
         ),
     };
     Ok(format!(
@@ -135,8 +135,8 @@ async fn delete(kafka: &mut Kafka, topics: &[String]) -> Result<Outcomes, Failur
     let request = DeleteTopicsRequest::default()
         .with_topic_names(topics.iter().map(|name| topic_name(name)).collect())
         .with_timeout_ms(kafka.timeout_ms());
-    let answer = kafka.steer(DELETE_TOPICS, &request).await?;
-    let items = answer.responses.into_iter().map(|topic| {
+    let response = kafka.steer(DELETE_TOPICS, &request).await?;
+    let items = response.responses.into_iter().map(|topic| {
         let name = topic.name.map(|name| name.to_string()).unwrap_or_default();
         let outcome = outcome(topic.error_code, "topic", &name, None);
         (name, outcome)
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_lists_have_other_hashes() {
+    fn different_lists_have_different_hashes() {
         let list = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
         let known = hash(&list(&["a", "bc"]));
         assert_eq!(known, hash(&list(&["a", "bc"])));

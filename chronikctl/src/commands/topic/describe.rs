@@ -12,10 +12,10 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::lag;
-use crate::commands::config::of_topic;
+use crate::commands::config::topic_settings;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, duration_ms};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, duration_ms};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -58,7 +58,7 @@ pub(crate) const EARLIEST: i64 = -2;
 
 const LIST_OFFSETS: i16 = 5;
 /// Retry interval while a partition has no leader.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const COLUMNS: [Column; 10] = [
     Column::number("partition"),
@@ -76,13 +76,13 @@ const COLUMNS: [Column; 10] = [
 const LAG: &str = "lag";
 const BEHIND: &str = "lag time";
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let topic = find(&mut kafka, &args.topic).await?;
     let leaders = leaders(&topic);
     let start = offsets(&mut kafka, &args.topic, &leaders, EARLIEST).await;
     let end = offsets(&mut kafka, &args.topic, &leaders, LATEST).await;
-    let configs = of_topic(&mut kafka, &args.topic).await?;
+    let configs = topic_settings(&mut kafka, &args.topic).await?;
     let groups = lag::groups(session, &[LAG, BEHIND], true).await;
     let known = groups.as_ref().ok().and_then(Option::as_deref);
     let set = configs
@@ -113,12 +113,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     described
         .partitions
         .sort_by_key(|partition| partition.partition);
-    let mut answer = Answer::of("Topic", &kafka.cluster_id, &described);
-    answer.rows = Rows::Of("partitions");
-    answer.headlines = headlines(&described);
-    answer.tables.push(table(&described));
-    answer.warnings.extend(groups.err());
-    Ok(answer)
+    let mut report = Report::of("Topic", &kafka.cluster_id, &described);
+    report.rows = Rows::Field("partitions");
+    report.headlines = headlines(&described);
+    report.tables.push(table(&described));
+    report.warnings.extend(groups.err());
+    Ok(report)
 }
 
 /// Returns a topic's metadata, or an error if it does not exist.
@@ -153,36 +153,39 @@ pub(super) async fn offsets(
     }
     let mut offsets = Offsets::new();
     for (leader, partitions) in by_leader {
-        let asked = partitions.iter().map(|partition| {
+        let requested = partitions.iter().map(|partition| {
             ListOffsetsPartition::default()
                 .with_partition_index(*partition)
                 .with_current_leader_epoch(-1)
                 .with_timestamp(timestamp)
         });
-        let asked = ListOffsetsTopic::default()
+        let requested = ListOffsetsTopic::default()
             .with_name(topic_name(topic))
-            .with_partitions(asked.collect());
+            .with_partitions(requested.collect());
         let request = ListOffsetsRequest::default()
             .with_replica_id(BrokerId(-1))
-            .with_topics(vec![asked]);
-        let Ok(answer) = kafka.ask(leader, LIST_OFFSETS, &request).await else {
+            .with_topics(vec![requested]);
+        let Ok(response) = kafka.find_pending(leader, LIST_OFFSETS, &request).await else {
             continue;
         };
-        let answers = answer.topics.into_iter().flat_map(|topic| topic.partitions);
-        let known = answers.filter(|partition| partition.error_code == 0);
+        let responses = response
+            .topics
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
+        let known = responses.filter(|partition| partition.error_code == 0);
         offsets.extend(known.map(|partition| (partition.partition_index, partition.offset)));
     }
     offsets
 }
 
 /// Returns the offset of each of these partitions, or an error if one is missing.
-pub(crate) async fn every_offset(
+pub(crate) async fn require_offsets(
     kafka: &mut Kafka,
     topic: &str,
     partitions: &[i32],
     timestamp: i64,
 ) -> Result<Offsets, Failure> {
-    let found = patient_offsets(kafka, topic, partitions, timestamp).await?;
+    let found = offsets_with_retry(kafka, topic, partitions, timestamp).await?;
     match partitions.iter().find(|one| !found.contains_key(one)) {
         None => Ok(found),
         Some(missing) => {
@@ -195,7 +198,7 @@ pub(crate) async fn every_offset(
 
 /// Returns the offset of each of these partitions, waiting for leader changes in progress. Partitions still missing at
 /// the timeout have no reachable leader.
-pub(crate) async fn patient_offsets(
+pub(crate) async fn offsets_with_retry(
     kafka: &mut Kafka,
     topic: &str,
     partitions: &[i32],
@@ -211,7 +214,7 @@ pub(crate) async fn patient_offsets(
         if is_last || partitions.iter().all(|one| found.contains_key(one)) {
             return Ok(found);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) async fn groups(
     if !columns.iter().any(|column| printer.shows(column)) {
         return Ok(None);
     }
-    match status::ask(session, "", all).await {
+    match status::fetch(session, "", all).await {
         Ok((_, status)) => Ok(Some(status.groups)),
         Err(failure) => Err(Warning {
             code: "COLUMNS_EMPTY".to_owned(),

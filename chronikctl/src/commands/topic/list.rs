@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::{lag, name_of};
 use crate::exit::Failure;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone, note};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, note};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -46,8 +46,8 @@ const COLUMNS: [Column; 6] = [
 /// The column that only the admin API fills.
 const LAGGING: &str = "lagging";
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let metadata = kafka.metadata(None).await?;
     let topics = metadata.topics.iter();
     let topics = topics.filter(|topic| args.internal || !topic.is_internal);
@@ -77,11 +77,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
     if topics.is_empty() {
         note("no topics");
     }
-    let mut answer = Answer::of("TopicList", &kafka.cluster_id, &TopicList { topics });
-    answer.rows = Rows::Of("topics");
-    answer.tables.push(table);
-    answer.warnings.extend(groups.err());
-    Ok(answer)
+    let mut report = Report::of("TopicList", &kafka.cluster_id, &TopicList { topics });
+    report.rows = Rows::Field("topics");
+    report.tables.push(table);
+    report.warnings.extend(groups.err());
+    Ok(report)
 }
 
 /// Counts a topic's partitions with a lagging replica.

@@ -18,12 +18,12 @@ use serde::Serialize;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::Kafka;
 use crate::mutate::Plan;
-use crate::output::{Answer, Cell, Column, Rows, Table, Tone};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone};
 use crate::session::Session;
-use crate::verify::{self, Late};
+use crate::verify::{self, Pending};
 
 pub(crate) use describe::{
-    EARLIEST, LATEST, Offsets, TopicDescription, every_offset, find, leaders, patient_offsets,
+    EARLIEST, LATEST, Offsets, TopicDescription, find, leaders, offsets_with_retry, require_offsets,
 };
 pub(crate) use list::TopicList;
 pub(crate) use trim::Trimmed;
@@ -65,7 +65,7 @@ pub(crate) enum Topic {
     Trim(trim::Args),
 }
 
-pub(crate) async fn run(session: &Session, topic: &Topic) -> Result<Answer, Failure> {
+pub(crate) async fn run(session: &Session, topic: &Topic) -> Result<Report, Failure> {
     match topic {
         Topic::List(args) => list::run(session, args).await,
         Topic::Describe(args) => describe::run(session, args).await,
@@ -99,12 +99,12 @@ pub(crate) struct Item {
 
 impl Item {
     pub(crate) fn of(name: &str, outcome: Result<(), Failure>) -> Item {
-        let refusal = outcome.err().map(|failure| failure.error.message);
-        Item::refused(name, refusal)
+        let error = outcome.err().map(|failure| failure.error.message);
+        Item::new(name, error)
     }
 
     /// An item that was rejected if a reason is given, and is done otherwise.
-    pub(crate) fn refused(name: &str, why: Option<String>) -> Item {
+    pub(crate) fn new(name: &str, why: Option<String>) -> Item {
         Item {
             name: name.to_owned(),
             done: why.is_none(),
@@ -117,20 +117,20 @@ impl Item {
     }
 
     /// An accepted item, which is unverified if a node reports a different state.
-    pub(crate) fn seen(name: &str, otherwise: Option<String>) -> Item {
-        match otherwise {
-            None => Item::refused(name, None),
-            late => Item {
+    pub(crate) fn accepted(name: &str, mismatch: Option<String>) -> Item {
+        match mismatch {
+            None => Item::new(name, None),
+            pending => Item {
                 verdict: Verdict::No,
-                ..Item::refused(name, late)
+                ..Item::new(name, pending)
             },
         }
     }
 
     /// Marks an accepted item as unverified if a node does not reflect it yet.
-    pub(crate) fn held_against(self, late: &Late) -> Item {
-        match (self.done, late.get(&self.name)) {
-            (true, Some(otherwise)) => Item::seen(&self.name, Some(otherwise.clone())),
+    pub(crate) fn verified_against(self, pending: &Pending) -> Item {
+        match (self.done, pending.get(&self.name)) {
+            (true, Some(mismatch)) => Item::accepted(&self.name, Some(mismatch.clone())),
             _ => self,
         }
     }
@@ -138,30 +138,30 @@ impl Item {
 
 /// Renders one row per item. A single failed item fails the command, and one that has not propagated leaves it
 /// unverified.
-pub(crate) fn items(cluster_id: &str, noun: &'static str, done: &str, items: Vec<Item>) -> Answer {
+pub(crate) fn items(cluster_id: &str, noun: &'static str, done: &str, items: Vec<Item>) -> Report {
     let mut table = Table::new(&[Column::text(noun), Column::text("outcome")]);
     for item in &items {
         let outcome = outcome(item.verdict, done, item.error.as_ref());
         table.row(vec![item.name.as_str().into(), outcome]);
     }
     let verdict = worst(items.iter().map(|item| item.verdict));
-    let mut answer = Answer::of("ItemList", cluster_id, &ItemList { items });
-    answer.rows = Rows::Of("items");
-    answer.tables.push(table);
-    answer.verdict = verdict;
-    answer
+    let mut report = Report::of("ItemList", cluster_id, &ItemList { items });
+    report.rows = Rows::Field("items");
+    report.tables.push(table);
+    report.verdict = verdict;
+    report
 }
 
 /// Connects to the context's cluster and starts the plan for these topics.
 async fn begin(session: &Session, verb: &str, topics: &[String]) -> Result<(Kafka, Plan), Failure> {
-    let kafka = session.own_kafka().await?;
+    let kafka = session.verified_kafka().await?;
     let action = format!("{verb} {}", topics.join(", "));
     let plan = Plan::new(session, &kafka.cluster_id, action);
     Ok((kafka, plan))
 }
 
 /// Returns the start and end offsets of each partition of a topic whose leader responds.
-pub(crate) async fn edges(kafka: &mut Kafka, topic: &str) -> (Offsets, Offsets) {
+pub(crate) async fn offset_bounds(kafka: &mut Kafka, topic: &str) -> (Offsets, Offsets) {
     let Ok(found) = describe::find(kafka, topic).await else {
         return Default::default();
     };
@@ -175,7 +175,7 @@ pub(crate) async fn edges(kafka: &mut Kafka, topic: &str) -> (Offsets, Offsets) 
 fn outcome(verdict: Verdict, done: &str, error: Option<&String>) -> Cell {
     match (verdict, error) {
         (_, None) => Cell::toned(Tone::Good, done),
-        (Verdict::No, Some(late)) => Cell::toned(Tone::Bad, format!("NOT VERIFIED: {late}")),
+        (Verdict::No, Some(pending)) => Cell::toned(Tone::Bad, format!("NOT VERIFIED: {pending}")),
         (_, Some(error)) => Cell::toned(Tone::Bad, format!("FAILED: {error}")),
     }
 }
@@ -194,26 +194,26 @@ fn worst(verdicts: impl Iterator<Item = Verdict> + Clone) -> Verdict {
 async fn verified(
     kafka: &mut Kafka,
     outcomes: Outcomes,
-    lacks: impl Fn(&MetadataResponseTopic) -> Option<String>,
+    unready_reason: impl Fn(&MetadataResponseTopic) -> Option<String>,
 ) -> Result<Vec<Item>, Failure> {
     // After a timeout it is unknown whether the change was applied.
-    let is_refused = |outcome: &Result<(), Failure>| {
+    let is_rejected = |outcome: &Result<(), Failure>| {
         let failure = outcome.as_ref().err();
         failure.is_some_and(|failure| failure.error.code != Code::Deadline)
     };
-    let taken = outcomes.iter().filter(|(_, outcome)| !is_refused(outcome));
-    let taken: Vec<String> = taken.map(|(name, _)| name.clone()).collect();
-    let late = match taken.is_empty() {
-        true => Late::new(),
-        false => verify::of_topics(kafka, &taken, lacks).await?,
+    let accepted = outcomes.iter().filter(|(_, outcome)| !is_rejected(outcome));
+    let accepted: Vec<String> = accepted.map(|(name, _)| name.clone()).collect();
+    let pending = match accepted.is_empty() {
+        true => Pending::new(),
+        false => verify::poll_topics(kafka, &accepted, unready_reason).await?,
     };
     let items = outcomes.into_iter().map(|(name, outcome)| {
-        let outcome = if is_refused(&outcome) {
+        let outcome = if is_rejected(&outcome) {
             outcome
         } else {
             Ok(())
         };
-        Item::of(&name, outcome).held_against(&late)
+        Item::of(&name, outcome).verified_against(&pending)
     });
     Ok(items.collect())
 }

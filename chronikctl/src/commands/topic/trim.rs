@@ -10,23 +10,23 @@ use kafka_protocol::messages::{DeleteRecordsRequest, DescribeLogDirsRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Offsets, begin, edges, find, leaders, outcome, worst};
+use super::{Offsets, begin, find, leaders, offset_bounds, outcome, worst};
 use crate::args::Consent;
-use crate::commands::place::{Found, Place};
+use crate::commands::position::{LogPosition, ResolvedOffset};
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{Kafka, check, topic_name};
 use crate::mutate;
-use crate::output::{Answer, Cell, Column, Rows, Table, bytes, plural};
+use crate::output::{Cell, Column, Report, Rows, Table, bytes, plural};
 use crate::session::Session;
-use crate::verify::{WITHIN, look_until};
+use crate::verify::{VERIFY_TIMEOUT, poll_until};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The topic
     topic: String,
     /// Delete records before this position: end for all, an offset, or a time such as 2026-11-21T18:55:40Z or @EPOCH_MS
-    #[arg(long, value_name = "POSITION", value_parser = Place::parse)]
-    before: Place,
+    #[arg(long, value_name = "POSITION", value_parser = LogPosition::parse)]
+    before: LogPosition,
     /// Only this partition
     #[arg(short, long, value_name = "NUMBER")]
     partition: Option<i32>,
@@ -58,44 +58,47 @@ struct Partition {
 const DELETE_RECORDS: i16 = 1;
 const DESCRIBE_LOG_DIRS: i16 = 1;
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (mut kafka, mut plan) = begin(session, "trim", std::slice::from_ref(&args.topic)).await?;
     let cluster_id = plan.cluster_id.clone();
-    let places = args
+    let positions = args
         .before
         .find(&mut kafka, &args.topic, args.partition)
         .await?;
     let sizes = sizes(&mut kafka, &args.topic).await;
-    for (partition, found) in &places {
+    for (partition, found) in &positions {
         let (name, records) = (&args.topic, found.at - found.start);
-        let much = about(found, sizes.get(partition)).map(bytes);
-        let much = much.map_or_else(String::new, |much| format!(", about {much}"));
+        let size_text = estimate_bytes(found, sizes.get(partition)).map(bytes);
+        let size_text =
+            size_text.map_or_else(String::new, |size_text| format!(", about {size_text}"));
         plan.change(format!(
-            "{name}/{partition}: permanently delete {}{much}; the log start offset becomes {}",
+            "{name}/{partition}: permanently delete {}{size_text}; the log start offset becomes {}",
             plural(records.unsigned_abs(), "record"),
             found.at
         ));
     }
     let act = async {
-        let mut refused = BTreeMap::new();
-        for (partition, found) in &places {
+        let mut rejected = BTreeMap::new();
+        for (partition, found) in &positions {
             let trimmed = trim(&mut kafka, &args.topic, *partition, found.at).await;
-            refused.extend(trimmed.err().map(|why| (*partition, why.error.message)));
+            rejected.extend(trimmed.err().map(|why| (*partition, why.error.message)));
         }
         let is_gone = |starts: &Offsets| {
-            let mut taken = places.iter().filter(|(it, _)| !refused.contains_key(it));
-            taken.all(|(it, found)| starts.get(it).is_some_and(|start| *start >= found.at))
+            let mut accepted = positions
+                .iter()
+                .filter(|(it, _)| !rejected.contains_key(it));
+            accepted.all(|(it, found)| starts.get(it).is_some_and(|start| *start >= found.at))
         };
-        let look = async || Ok(edges(&mut kafka, &args.topic).await.0);
-        let starts = look_until(WITHIN, is_gone, look).await?;
-        let partitions = places.iter().map(|(partition, found)| {
+        let fetch_starts = async || Ok(offset_bounds(&mut kafka, &args.topic).await.0);
+        let starts = poll_until(VERIFY_TIMEOUT, is_gone, fetch_starts).await?;
+        let partitions = positions.iter().map(|(partition, found)| {
             let start = starts.get(partition).copied();
-            let refused = refused.get(partition).cloned();
-            became(*partition, found, start, refused, sizes.get(partition))
+            let rejected = rejected.get(partition).cloned();
+            partition_result(*partition, found, start, rejected, sizes.get(partition))
         });
-        Ok(told(&cluster_id, &args.topic, partitions.collect()))
+        Ok(render(&cluster_id, &args.topic, partitions.collect()))
     };
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
 /// Sends DeleteRecords to move a partition's log start offset here.
@@ -113,8 +116,8 @@ async fn trim(kafka: &mut Kafka, topic: &str, partition: i32, at: i64) -> Result
     let request = DeleteRecordsRequest::default()
         .with_topics(vec![wanted])
         .with_timeout_ms(kafka.timeout_ms());
-    let answer = kafka.ask(leader, DELETE_RECORDS, &request).await?;
-    let mut results = answer.topics.iter().flat_map(|topic| &topic.partitions);
+    let response = kafka.find_pending(leader, DELETE_RECORDS, &request).await?;
+    let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
     let result = results.next();
     let result = result.ok_or_else(|| crate::kafka::refusal(-1, &what, None))?;
     check(result.error_code, &what, None)
@@ -135,10 +138,13 @@ async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> {
             .with_topic(topic_name(topic))
             .with_partitions(partitions);
         let request = DescribeLogDirsRequest::default().with_topics(Some(vec![wanted]));
-        let Ok(answer) = kafka.ask(leader, DESCRIBE_LOG_DIRS, &request).await else {
+        let Ok(response) = kafka
+            .find_pending(leader, DESCRIBE_LOG_DIRS, &request)
+            .await
+        else {
             continue;
         };
-        let topics = answer.results.into_iter().flat_map(|dir| dir.topics);
+        let topics = response.results.into_iter().flat_map(|dir| dir.topics);
         let known = topics.flat_map(|topic| topic.partitions);
         sizes.extend(known.map(|it| (it.partition_index, it.partition_size.unsigned_abs())));
     }
@@ -146,7 +152,7 @@ async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> {
 }
 
 /// Estimates the deleted bytes, assuming that all records have the same size.
-fn about(found: &Found, size: Option<&u64>) -> Option<u64> {
+fn estimate_bytes(found: &ResolvedOffset, size: Option<&u64>) -> Option<u64> {
     let (all, gone) = (found.end - found.start, found.at - found.start);
     let (all, gone) = (all.unsigned_abs(), gone.unsigned_abs());
     let share = u128::from(*size?) * u128::from(gone);
@@ -154,21 +160,21 @@ fn about(found: &Found, size: Option<&u64>) -> Option<u64> {
 }
 
 /// Builds a partition's result from the log start offset that its leader reports afterwards, if it responds.
-fn became(
+fn partition_result(
     partition: i32,
-    found: &Found,
+    found: &ResolvedOffset,
     start: Option<i64>,
-    refused: Option<String>,
+    rejected: Option<String>,
     size: Option<&u64>,
 ) -> Partition {
     let start_after = start.unwrap_or(found.start);
-    let late = || format!("the log start offset is still {start_after}");
-    let (verdict, error) = match refused {
-        Some(refused) => (Verdict::SomeFailed, Some(refused)),
-        None if start_after < found.at => (Verdict::No, Some(late())),
+    let pending = || format!("the log start offset is still {start_after}");
+    let (verdict, error) = match rejected {
+        Some(rejected) => (Verdict::SomeFailed, Some(rejected)),
+        None if start_after < found.at => (Verdict::No, Some(pending())),
         None => (Verdict::Yes, None),
     };
-    let went = Found {
+    let deleted = ResolvedOffset {
         at: start_after,
         ..*found
     };
@@ -177,13 +183,13 @@ fn became(
         start_before: found.start,
         start_after,
         records: start_after - found.start,
-        bytes: about(&went, size),
+        bytes: estimate_bytes(&deleted, size),
         error,
         verdict,
     }
 }
 
-fn told(cluster_id: &str, topic: &str, partitions: Vec<Partition>) -> Answer {
+fn render(cluster_id: &str, topic: &str, partitions: Vec<Partition>) -> Report {
     let columns = [
         Column::number("partition"),
         Column::number("start before"),
@@ -199,7 +205,10 @@ fn told(cluster_id: &str, topic: &str, partitions: Vec<Partition>) -> Answer {
             one.start_before.into(),
             one.start_after.into(),
             one.records.into(),
-            Cell::maybe(one.bytes.map(|much| format!("about {}", bytes(much)))),
+            Cell::maybe(
+                one.bytes
+                    .map(|size_text| format!("about {}", bytes(size_text))),
+            ),
             outcome(one.verdict, "trimmed", one.error.as_ref()),
         ]);
     }
@@ -208,11 +217,11 @@ fn told(cluster_id: &str, topic: &str, partitions: Vec<Partition>) -> Answer {
         topic: topic.to_owned(),
         partitions,
     };
-    let mut answer = Answer::of("Trimmed", cluster_id, &trimmed);
-    answer.rows = Rows::Of("partitions");
-    answer.tables.push(table);
-    answer.verdict = verdict;
-    answer
+    let mut report = Report::of("Trimmed", cluster_id, &trimmed);
+    report.rows = Rows::Field("partitions");
+    report.tables.push(table);
+    report.verdict = verdict;
+    report
 }
 
 #[cfg(test)]
@@ -220,20 +229,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_of_the_records_is_a_share_of_the_bytes() {
-        let found = |at| Found {
+    fn deleted_bytes_are_proportional_to_deleted_records() {
+        let found = |at| ResolvedOffset {
             start: 100,
             end: 200,
             at,
         };
-        assert_eq!(about(&found(125), Some(&1000)), Some(250));
-        assert_eq!(about(&found(200), Some(&1000)), Some(1000));
-        assert_eq!(about(&found(100), None), None);
-        let empty = Found {
+        assert_eq!(estimate_bytes(&found(125), Some(&1000)), Some(250));
+        assert_eq!(estimate_bytes(&found(200), Some(&1000)), Some(1000));
+        assert_eq!(estimate_bytes(&found(100), None), None);
+        let empty = ResolvedOffset {
             start: 7,
             end: 7,
             at: 7,
         };
-        assert_eq!(about(&empty, Some(&0)), Some(0));
+        assert_eq!(estimate_bytes(&empty, Some(&0)), Some(0));
     }
 }

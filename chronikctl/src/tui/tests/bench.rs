@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::fixture::{data, frame, press, with};
-use crate::tui::data::News;
+use crate::tui::data::Update;
 use crate::tui::screens::Screen;
 use crate::tui::state::Event;
 
@@ -13,7 +13,7 @@ const ROUNDS: usize = 20;
 
 #[test]
 #[ignore = "prints how long a key takes; nothing is asserted"]
-fn a_key_of_a_filter_until_its_frame_with_10000_partitions() {
+fn filter_keystroke_latency_with_10000_partitions() {
     let whole = data(PARTITIONS, true);
     let mut state = with(whole.clone(), Screen::Partitions);
     // A frame has always been drawn before the user types.
@@ -28,9 +28,9 @@ fn a_key_of_a_filter_until_its_frame_with_10000_partitions() {
             between.push(begun.elapsed());
         }
         press(&mut state, "\x1b");
-        let news = Event::News(News::Polled(Box::new(whole.clone())));
+        let update = Event::Update(Update::Polled(Box::new(whole.clone())));
         let begun = Instant::now();
-        state.update(news);
+        state.update(update);
         polls.push(begun.elapsed());
         press(&mut state, "/");
         let begun = Instant::now();

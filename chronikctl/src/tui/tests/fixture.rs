@@ -11,15 +11,15 @@ use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::layout::Rect;
 
-use crate::tui::data::{Data, GroupRow, News, PositionRow};
+use crate::tui::data::{Data, GroupRow, OffsetRow, Update};
 use crate::tui::screens::Screen;
 use crate::tui::snapshot;
-use crate::tui::state::{About, Effect, Event, State};
+use crate::tui::state::{Effect, Event, Options, State};
 use crate::tui::view::{self, Palette};
 
 pub(super) const NOW_MS: u64 = 1_795_287_340_000;
 
-fn node(id: u64, is_there: bool) -> NodeRow {
+fn node(id: u64, is_reachable: bool) -> NodeRow {
     let status = NodeStatus {
         node_id: id,
         ready: true,
@@ -41,26 +41,26 @@ fn node(id: u64, is_there: bool) -> NodeRow {
     };
     NodeRow {
         node_id: id,
-        reachable: is_there,
-        response_time_ms: is_there.then_some(0),
+        reachable: is_reachable,
+        response_time_ms: is_reachable.then_some(0),
         kafka_address: format!("127.0.0.1:909{id}"),
-        error: (!is_there).then(|| "it is not connected".to_owned()),
-        status: is_there.then_some(status),
+        error: (!is_reachable).then(|| "it is not connected".to_owned()),
+        status: is_reachable.then_some(status),
         ..NodeRow::default()
     }
 }
 
 /// A Raft group on nodes 1 to 3, the last of which may be unreachable.
-fn group(number: u64, leader: Option<u64>, is_whole: bool) -> RaftGroup {
+fn group(number: u64, leader: Option<u64>, is_healthy: bool) -> RaftGroup {
     let view = |id: u64| {
-        let reachable = is_whole || id != 3;
+        let reachable = is_healthy || id != 3;
         let leads = leader == Some(id);
         let progress = (1..=3).map(|peer| Progress {
             node_id: peer,
-            lag_entries: if is_whole || peer != 3 { 0 } else { 40 },
-            lag_ms: if is_whole || peer != 3 { 0 } else { 9_000 },
-            in_sync: is_whole || peer != 3,
-            active: is_whole || peer != 3,
+            lag_entries: if is_healthy || peer != 3 { 0 } else { 40 },
+            lag_ms: if is_healthy || peer != 3 { 0 } else { 9_000 },
+            in_sync: is_healthy || peer != 3,
+            active: is_healthy || peer != 3,
             ..Progress::default()
         });
         let role = match (reachable, leads) {
@@ -90,7 +90,7 @@ fn group(number: u64, leader: Option<u64>, is_whole: bool) -> RaftGroup {
     let mut problems = Vec::new();
     if leader.is_none() {
         problems.push("LEADERLESS".to_owned());
-    } else if !is_whole {
+    } else if !is_healthy {
         problems.push("UNDER_REPLICATED".to_owned());
     }
     RaftGroup {
@@ -104,8 +104,8 @@ fn group(number: u64, leader: Option<u64>, is_whole: bool) -> RaftGroup {
     }
 }
 
-pub(super) fn data(groups: u64, is_whole: bool) -> Data {
-    let reasons = match is_whole {
+pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
+    let reasons = match is_healthy {
         true => Vec::new(),
         false => vec![
             Reason {
@@ -124,14 +124,14 @@ pub(super) fn data(groups: u64, is_whole: bool) -> Data {
             },
         ],
     };
-    let leader = |number: u64| match (is_whole, number) {
+    let leader = |number: u64| match (is_healthy, number) {
         (false, 1) => None,
         _ => Some(number % 2 + 1),
     };
     let status = |id: u64| RaftNode {
         node_id: id,
-        reachable: is_whole || id != 3,
-        leaders: (is_whole || id != 3).then_some(2),
+        reachable: is_healthy || id != 3,
+        leaders: (is_healthy || id != 3).then_some(2),
         ..RaftNode::default()
     };
     Data {
@@ -142,9 +142,9 @@ pub(super) fn data(groups: u64, is_whole: bool) -> Data {
                 node_id: Some(1),
                 term: 5,
             }),
-            nodes: vec![node(1, true), node(2, true), node(3, is_whole)],
+            nodes: vec![node(1, true), node(2, true), node(3, is_healthy)],
             health: Some(Health {
-                healthy: is_whole,
+                healthy: is_healthy,
                 reasons,
                 ..Health::default()
             }),
@@ -154,7 +154,7 @@ pub(super) fn data(groups: u64, is_whole: bool) -> Data {
             total_groups: groups,
             nodes: (1..=3).map(status).collect(),
             groups: (0..groups)
-                .map(|number| group(number, leader(number), is_whole))
+                .map(|number| group(number, leader(number), is_healthy))
                 .collect(),
             ..RaftStatus::default()
         },
@@ -196,28 +196,28 @@ pub(super) fn copied(entries_done: u64) -> ReassignmentProgress {
 }
 
 pub(super) fn with(data: Data, screen: Screen) -> State {
-    let about = About {
+    let options = Options {
         context: "local".to_owned(),
-        ..About::default()
+        ..Options::default()
     };
-    let mut state = State::new(about, screen, Duration::from_secs(1));
+    let mut state = State::new(options, screen, Duration::from_secs(1));
     state.update(Event::Tick(NOW_MS));
-    state.update(Event::News(News::Polled(Box::new(data))));
-    let happened = |at_ms: u64, kind: &str, group: Option<&str>, message: &str| ClusterEvent {
+    state.update(Event::Update(Update::Polled(Box::new(data))));
+    let event = |at_ms: u64, kind: &str, group: Option<&str>, message: &str| ClusterEvent {
         at_ms,
         kind: kind.to_owned(),
         message: message.to_owned(),
         group: group.map(str::to_owned),
         ..ClusterEvent::default()
     };
-    state.update(Event::News(News::Happened(vec![
-        happened(
+    state.update(Event::Update(Update::Events(vec![
+        event(
             NOW_MS - 5_000,
             "NODE_UNREACHABLE",
             None,
             "node 3 is unreachable",
         ),
-        happened(
+        event(
             NOW_MS - 4_000,
             "LEADER_CHANGED",
             Some("orders/1"),
@@ -253,27 +253,28 @@ pub(super) fn text(state: &State) -> String {
 
 /// The cluster scenario of a golden frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Weather {
+pub(super) enum Scenario {
     Healthy,
     DeadNode,
     Rebalance,
 }
 
-impl Weather {
-    pub(super) const ALL: [Weather; 3] = [Weather::Healthy, Weather::DeadNode, Weather::Rebalance];
+impl Scenario {
+    pub(super) const ALL: [Scenario; 3] =
+        [Scenario::Healthy, Scenario::DeadNode, Scenario::Rebalance];
 
     pub(super) fn title(self) -> &'static str {
         match self {
-            Weather::Healthy => "healthy",
-            Weather::DeadNode => "a dead node",
-            Weather::Rebalance => "during a rebalance",
+            Scenario::Healthy => "healthy",
+            Scenario::DeadNode => "a dead node",
+            Scenario::Rebalance => "during a rebalance",
         }
     }
 
     fn data(self) -> Data {
-        let mut data = data(6, self != Weather::DeadNode);
+        let mut data = data(6, self != Scenario::DeadNode);
         match self {
-            Weather::Rebalance => join(&mut data),
+            Scenario::Rebalance => join(&mut data),
             _ => data.operations = OperationList::default(),
         }
         data
@@ -347,28 +348,28 @@ fn join(data: &mut Data) {
 }
 
 /// A screen with a minute of history behind it, on the page that the screen needs.
-pub(super) fn page(weather: Weather, screen: Screen) -> State {
-    const LOOKS: u64 = 60;
-    let newest = weather.data();
+pub(super) fn page(scenario: Scenario, screen: Screen) -> State {
+    const POLLS: u64 = 60;
+    let newest = scenario.data();
     // The reassignment rate is measured from the oldest poll on.
     let still = Data {
         operations: OperationList::default(),
         ..newest.clone()
     };
     let mut state = with(still, screen);
-    for look in 1..=LOOKS {
+    for poll in 1..=POLLS {
         let mut data = newest.clone();
-        data.at_ms = NOW_MS - (LOOKS - look) * 1_000;
+        data.at_ms = NOW_MS - (POLLS - poll) * 1_000;
         for row in &mut data.cluster.nodes {
             let status = row.status.as_mut();
             // A wave, which a sparkline shows.
-            let waves: u64 = (1..=look).map(|past| (past % 20) * 50).sum();
-            let records = look * 400 * row.node_id + waves;
+            let waves: u64 = (1..=poll).map(|past| (past % 20) * 50).sum();
+            let records = poll * 400 * row.node_id + waves;
             if let Some(status) = status {
                 status.produced_records += records;
                 status.produced_bytes += records * 100;
                 status.fetched_bytes += records * 200;
-                status.resident_bytes += look << 18;
+                status.resident_bytes += poll << 18;
             }
         }
         for view in data
@@ -377,7 +378,7 @@ pub(super) fn page(weather: Weather, screen: Screen) -> State {
             .iter_mut()
             .flat_map(|group| &mut group.views)
         {
-            view.commit = view.commit.map(|commit| commit + look * 40);
+            view.commit = view.commit.map(|commit| commit + poll * 40);
         }
         for one in data
             .operations
@@ -385,18 +386,18 @@ pub(super) fn page(weather: Weather, screen: Screen) -> State {
             .iter_mut()
             .flat_map(|one| &mut one.reassignments)
         {
-            let done = one.entries_done.unwrap_or(0) + look;
-            let done = copied(done.saturating_sub(LOOKS));
+            let done = one.entries_done.unwrap_or(0) + poll;
+            let done = copied(done.saturating_sub(POLLS));
             (one.entries_done, one.bytes_done) = (done.entries_done, done.bytes_done);
         }
         state.update(Event::Tick(data.at_ms));
-        state.update(Event::News(News::Polled(Box::new(data))));
-        state.update(Event::News(News::Groups(consumers(weather, look))));
+        state.update(Event::Update(Update::Polled(Box::new(data))));
+        state.update(Event::Update(Update::Groups(consumers(scenario, poll))));
     }
     let keys = match screen {
         Screen::Node => "1G\n",
-        Screen::Group => "3jj\n",
-        Screen::Consumer => "5\n",
+        Screen::RaftGroup => "3jj\n",
+        Screen::ConsumerGroup => "5\n",
         _ => "",
     };
     press(&mut state, keys);
@@ -405,8 +406,8 @@ pub(super) fn page(weather: Weather, screen: Screen) -> State {
 }
 
 /// One consumer group that catches up, and one that stalls while a node is dead.
-fn consumers(weather: Weather, look: u64) -> Vec<GroupRow> {
-    let look = look.cast_signed();
+fn consumers(scenario: Scenario, poll: u64) -> Vec<GroupRow> {
+    let poll = poll.cast_signed();
     let group = |name: &str, committed: i64, lag: i64, members: u64| GroupRow {
         group: name.to_owned(),
         state: "Stable".to_owned(),
@@ -415,23 +416,23 @@ fn consumers(weather: Weather, look: u64) -> Vec<GroupRow> {
         lag,
         committed,
         partitions: (0..3)
-            .map(|partition| PositionRow {
+            .map(|partition| OffsetRow {
                 partition: format!("orders/{partition}"),
                 committed: committed / 3,
                 end: Some(committed / 3 + lag / 3),
                 lag: Some(lag / 3),
-                below_start: weather == Weather::DeadNode && partition == 1,
+                below_start: scenario == Scenario::DeadNode && partition == 1,
             })
             .collect(),
     };
-    let stands = weather == Weather::DeadNode;
+    let is_stalled = scenario == Scenario::DeadNode;
     vec![
         group(
             "audit",
-            if stands { 9_000 } else { 9_000 + look * 30 },
-            if stands { 1_200 } else { 0 },
+            if is_stalled { 9_000 } else { 9_000 + poll * 30 },
+            if is_stalled { 1_200 } else { 0 },
             1,
         ),
-        group("billing", 50_000 + look * 200, 30_000 - look * 150, 3),
+        group("billing", 50_000 + poll * 200, 30_000 - poll * 150, 3),
     ]
 }

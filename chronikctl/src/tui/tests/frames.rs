@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use ratatui::buffer::{Buffer, Cell};
 use ratatui::style::{Color, Modifier};
 
-use super::fixture::{Weather, frame, page, press};
+use super::fixture::{Scenario, frame, page, press};
 use crate::tui::screens::Screen;
 
 const SIZES: [(u16, u16); 3] = [(80, 24), (120, 40), (200, 60)];
@@ -18,15 +18,15 @@ g good, w warning, b bad, s strong, d dim; a capital letter, or - for plain, whe
 ";
 
 #[test]
-fn frames_of_every_screen_are_as_they_were() {
-    let hidden = [Screen::Node, Screen::Group, Screen::Consumer];
+fn screen_frames_match_their_goldens() {
+    let hidden = [Screen::Node, Screen::RaftGroup, Screen::ConsumerGroup];
     for screen in Screen::NUMBERED.into_iter().chain(hidden) {
         let name = format!("{screen:?}").to_lowercase();
         let mut text = LEGEND.to_owned();
-        for weather in Weather::ALL {
+        for scenario in Scenario::ALL {
             for size in SIZES {
-                let buffer = frame(&page(weather, screen), size.0, size.1);
-                text.push_str(&told(weather.title(), size, &buffer));
+                let buffer = frame(&page(scenario, screen), size.0, size.1);
+                text.push_str(&format_frame(scenario.title(), size, &buffer));
             }
         }
         assert_same(&name, &text);
@@ -34,7 +34,7 @@ fn frames_of_every_screen_are_as_they_were() {
 }
 
 #[test]
-fn frames_of_everything_that_lies_above_a_screen_are_as_they_were() {
+fn overlay_frames_match_their_goldens() {
     let overlays = [
         ("help", "?"),
         ("filter", "/orders lag>3"),
@@ -48,10 +48,10 @@ fn frames_of_everything_that_lies_above_a_screen_are_as_they_were() {
     for (name, keys) in overlays {
         let mut text = LEGEND.to_owned();
         for size in SIZES {
-            let mut state = page(Weather::DeadNode, Screen::Overview);
+            let mut state = page(Scenario::DeadNode, Screen::Overview);
             press(&mut state, keys);
             let buffer = frame(&state, size.0, size.1);
-            text.push_str(&told(Weather::DeadNode.title(), size, &buffer));
+            text.push_str(&format_frame(Scenario::DeadNode.title(), size, &buffer));
         }
         assert_same(name, &text);
     }
@@ -81,7 +81,7 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tui/tests/frames")
 }
 
-fn told(state: &str, (width, height): (u16, u16), buffer: &Buffer) -> String {
+fn format_frame(state: &str, (width, height): (u16, u16), buffer: &Buffer) -> String {
     let mut text = format!("\n=== {state}, {width}x{height}\n");
     for y in 0..height {
         let cells = (0..width).map(|x| &buffer[(x, y)]);

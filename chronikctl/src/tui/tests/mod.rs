@@ -12,9 +12,9 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::style::Modifier;
 
 use super::action::Action;
-use super::data::{GroupRow, News, PositionRow};
+use super::data::{GroupRow, OffsetRow, Update};
 use super::overlay::Overlay;
-use super::replay::Steer;
+use super::replay::ReplayControl;
 use super::screens::Screen;
 use super::snapshot;
 use super::state::{Effect, Event, State};
@@ -48,16 +48,16 @@ Recent events
 }
 
 #[test]
-fn every_screen_has_room_at_every_size_and_marks_the_selected_row() {
-    for is_whole in [true, false] {
+fn every_screen_fits_every_size_and_marks_the_selected_row() {
+    for is_healthy in [true, false] {
         for screen in Screen::NUMBERED {
             for (width, height) in [(80, 24), (120, 40), (200, 60)] {
-                let mut state = with(data(4, is_whole), screen);
-                state.update(Event::News(News::Groups(vec![GroupRow {
+                let mut state = with(data(4, is_healthy), screen);
+                state.update(Event::Update(Update::Groups(vec![GroupRow {
                     group: "billing".to_owned(),
                     state: "Stable".to_owned(),
                     lag: 12,
-                    partitions: vec![PositionRow::default()],
+                    partitions: vec![OffsetRow::default()],
                     ..GroupRow::default()
                 }])));
                 let buffer = frame(&state, width, height);
@@ -80,7 +80,7 @@ fn every_screen_has_room_at_every_size_and_marks_the_selected_row() {
 }
 
 #[test]
-fn the_matrix_says_in_letters_what_every_node_is() {
+fn the_raft_matrix_shows_each_role_as_a_letter() {
     let state = with(data(2, false), Screen::Raft);
     let text = text(&state);
     let row = |name: &str| {
@@ -124,19 +124,19 @@ fn a_selection_follows_its_row_and_lost_nodes_stay() {
     without.at_ms += 12_000;
     without.cluster.nodes.remove(0);
     without.cluster.nodes.remove(1);
-    state.update(Event::News(News::Polled(Box::new(without))));
+    state.update(Event::Update(Update::Polled(Box::new(without))));
     assert_eq!(state.selected_id().as_deref(), Some("node 3"));
     assert!(text(&state).contains("removed, last seen 12.0s ago"));
 }
 
 #[test]
-fn what_is_frozen_stays_while_newer_things_are_collected() {
+fn a_frozen_view_is_unchanged_while_polling_continues() {
     let mut state = with(data(4, true), Screen::Raft);
     press(&mut state, "f");
     let mut newer = data(4, false);
     newer.at_ms += 3_000;
     state.update(Event::Tick(NOW_MS + 3_000));
-    state.update(Event::News(News::Polled(Box::new(newer))));
+    state.update(Event::Update(Update::Polled(Box::new(newer))));
     let frozen = text(&state);
     assert!(
         frozen.contains("[FROZEN 3.0s]") && !frozen.contains("LEADERLESS"),
@@ -147,7 +147,9 @@ fn what_is_frozen_stays_while_newer_things_are_collected() {
     assert!(text(&state).contains("1 of 4 rows"));
     press(&mut state, "\x1bf");
     assert!(text(&state).contains("LEADERLESS"));
-    state.update(Event::News(News::Failed("no node is reachable".to_owned())));
+    state.update(Event::Update(Update::Failed(
+        "no node is reachable".to_owned(),
+    )));
     let failed = text(&state);
     assert!(failed.contains("POLL FAILED: no node is reachable") && failed.contains("orders/3"));
 }
@@ -188,7 +190,7 @@ fn an_action_is_planned_then_confirmed_then_done() {
     state.update(Event::Done(Ok("orders/0: node 2 leads".to_owned())));
     assert!(text(&state).contains("orders/0: node 2 leads"));
 
-    state.about.is_protected = true;
+    state.options.is_protected = true;
     planned(&mut state, (step_down.clone(), Ok(plan)));
     assert_eq!(press(&mut state, "y\nloca"), []);
     press(&mut state, "\x1b");
@@ -202,14 +204,14 @@ fn an_action_is_planned_then_confirmed_then_done() {
     assert!(text(&state).contains("TARGET_LAGGING"));
 
     press(&mut state, "\x1b");
-    state.about.is_read_only = true;
+    state.options.is_read_only = true;
     press(&mut state, "A");
     assert!(text(&state).contains("read-only"));
 }
 
 #[test]
-fn moves_say_how_far_how_fast_and_what_they_wait_for() {
-    let mut state = with(data(4, true), Screen::Moves);
+fn reassignments_show_progress_rate_and_stall_cause() {
+    let mut state = with(data(4, true), Screen::Reassign);
     for second in 1..=4 {
         let mut later = data(4, true);
         later.at_ms += second * 1000;
@@ -217,7 +219,7 @@ fn moves_say_how_far_how_fast_and_what_they_wait_for() {
             group: "orders/2".to_owned(),
             ..copied(420 + second * 10)
         };
-        state.update(Event::News(News::Polled(Box::new(later))));
+        state.update(Event::Update(Update::Polled(Box::new(later))));
     }
     let shown = text(&state);
     assert!(shown.contains("####......  46 %"), "{shown}");
@@ -225,11 +227,11 @@ fn moves_say_how_far_how_fast_and_what_they_wait_for() {
         shown.contains("operation 77: 0/1 partition, 460 MiB of 1000 MiB, 10.0 MiB/s, 54.0s left"),
         "{shown}"
     );
-    let mut silent = data(4, true);
-    silent.at_ms += 30_000;
-    silent.operations.operations[0].reassignments[0].entries_done = Some(460);
-    silent.operations.operations[0].reassignments[0].bytes_done = Some(460 << 20);
-    state.update(Event::News(News::Polled(Box::new(silent))));
+    let mut stalled = data(4, true);
+    stalled.at_ms += 30_000;
+    stalled.operations.operations[0].reassignments[0].entries_done = Some(460);
+    stalled.operations.operations[0].reassignments[0].bytes_done = Some(460 << 20);
+    state.update(Event::Update(Update::Polled(Box::new(stalled))));
     let shown = text(&state);
     assert!(
         shown.contains("STALLED for 26.0s: orders/2: node 4 is unreachable"),
@@ -238,8 +240,8 @@ fn moves_say_how_far_how_fast_and_what_they_wait_for() {
 }
 
 #[test]
-fn moves_are_throttled_paused_and_brought_back_on_the_way_of_the_command() {
-    let mut state = with(data(4, true), Screen::Moves);
+fn reassignments_are_throttled_paused_and_cancelled_as_actions() {
+    let mut state = with(data(4, true), Screen::Reassign);
     assert_eq!(press(&mut state, "T5MiB"), []);
     assert!(text(&state).contains("5MiB_"), "{}", text(&state));
     // The input is invalid at first.
@@ -272,7 +274,7 @@ fn moves_are_throttled_paused_and_brought_back_on_the_way_of_the_command() {
     let mut paused = data(4, true);
     paused.operations.operations[0].paused = true;
     paused.operations.throttle_bytes_per_second = Some(5 << 20);
-    state.update(Event::News(News::Polled(Box::new(paused))));
+    state.update(Event::Update(Update::Polled(Box::new(paused))));
     let shown = text(&state);
     assert!(shown.contains("420 MiB of 1000 MiB, paused"), "{shown}");
     assert!(
@@ -299,19 +301,19 @@ fn moves_are_throttled_paused_and_brought_back_on_the_way_of_the_command() {
     // The keys do nothing on other screens, without reassignments, or in a read-only view.
     press(&mut state, "1C");
     assert!(text(&state).contains("this key works only on the Reassign screen"));
-    state.about.is_read_only = true;
+    state.options.is_read_only = true;
     press(&mut state, "6T");
     assert!(text(&state).contains("this dashboard is read-only"));
-    state.about.is_read_only = false;
+    state.options.is_read_only = false;
     let mut still = data(4, true);
     still.operations = OperationList::default();
-    state.update(Event::News(News::Polled(Box::new(still))));
+    state.update(Event::Update(Update::Polled(Box::new(still))));
     assert_eq!(press(&mut state, "p"), []);
     assert!(text(&state).contains("no operation in progress to pause"));
 }
 
 #[test]
-fn what_is_red_is_explained_and_problems_are_visited() {
+fn problems_are_explained_and_visited() {
     let mut state = with(data(4, false), Screen::Overview);
     press(&mut state, "X");
     assert!(text(&state).contains("NODE_UNREACHABLE: node 3 is unreachable"));
@@ -338,7 +340,7 @@ fn what_is_red_is_explained_and_problems_are_visited() {
 }
 
 #[test]
-fn keys_change_how_often_the_cluster_is_asked_and_end_the_view() {
+fn keys_change_the_poll_interval_and_quit() {
     let mut state = with(data(1, true), Screen::Raft);
     let interval = |ms| Effect::Interval(Duration::from_millis(ms));
     assert_eq!(
@@ -352,7 +354,7 @@ fn keys_change_how_often_the_cluster_is_asked_and_end_the_view() {
 }
 
 #[test]
-fn the_palette_goes_anywhere_and_offers_what_can_be_done() {
+fn the_palette_opens_pages_and_offers_actions() {
     let mut state = with(data(20, false), Screen::Overview);
     press(&mut state, ":");
     assert!(text(&state).contains("> screen Overview"));
@@ -372,13 +374,13 @@ fn the_palette_goes_anywhere_and_offers_what_can_be_done() {
         [Effect::Plan(Action::Rebalance)]
     );
     press(&mut state, "\x1b");
-    state.about.is_read_only = true;
+    state.options.is_read_only = true;
     press(&mut state, ":rebal");
     assert!(text(&state).contains("no matches"));
 }
 
 #[test]
-fn nodes_are_drained_and_filled_on_the_way_of_the_command() {
+fn nodes_are_drained_and_undrained_as_actions() {
     let mut state = with(data(4, true), Screen::Overview);
     press(&mut state, "jA");
     let shown = text(&state);
@@ -410,11 +412,11 @@ fn nodes_are_drained_and_filled_on_the_way_of_the_command() {
 }
 
 #[test]
-fn a_recording_is_steered_and_begins_again_from_elsewhere() {
+fn a_replay_changes_speed_pauses_and_seeks() {
     let mut state = with(data(4, true), Screen::Raft);
     assert_eq!(press(&mut state, "p,>E"), []);
-    state.about.is_replay = true;
-    let pace = |speed, is_paused| Effect::Steer(Steer::Pace { speed, is_paused });
+    state.options.is_replay = true;
+    let pace = |speed, is_paused| Effect::ReplayControl(ReplayControl::Speed { speed, is_paused });
     assert_eq!(
         press(&mut state, "+p-p"),
         [
@@ -424,22 +426,22 @@ fn a_recording_is_steered_and_begins_again_from_elsewhere() {
             pace(1.0, false)
         ]
     );
-    let by_a_minute = Effect::Steer(Steer::By(-60_000));
+    let by_a_minute = Effect::ReplayControl(ReplayControl::By(-60_000));
     assert_eq!(
         press(&mut state, "<,."),
         [
             by_a_minute,
             pace(1.0, true),
-            Effect::Steer(Steer::Back),
-            Effect::Steer(Steer::Step)
+            Effect::ReplayControl(ReplayControl::Back),
+            Effect::ReplayControl(ReplayControl::Step)
         ]
     );
     assert!(text(&state).contains("[REPLAY 18:55:40 x1, PAUSED]"));
     press(&mut state, "jf");
-    state.update(Event::Rewound);
+    state.update(Event::Seeked);
     let mut earlier = data(4, false);
     earlier.at_ms -= 600_000;
-    state.update(Event::News(News::Polled(Box::new(earlier))));
+    state.update(Event::Update(Update::Polled(Box::new(earlier))));
     let shown = text(&state);
     assert!(
         shown.contains("[REPLAY 18:45:40") && shown.contains("LEADERLESS"),
@@ -452,19 +454,19 @@ fn a_recording_is_steered_and_begins_again_from_elsewhere() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn no_key_and_no_news_ever_panics(
+    fn no_key_or_update_panics(
         steps in prop::collection::vec((any::<u8>(), 0u64..6, any::<bool>()), 1..60),
     ) {
         let mut state = with(data(3, true), Screen::Overview);
         const KEYS: &[u8] = b"12345678jkgG \n\x1b/SIzfnNXyA+-?ya>9!q:p,.ETC";
-        for (byte, groups, is_whole) in steps {
+        for (byte, groups, is_healthy) in steps {
             let key = char::from(KEYS[usize::from(byte) % KEYS.len()]);
             press(&mut state, &key.to_string());
             if byte == 200 {
-                state.update(Event::Rewound);
+                state.update(Event::Seeked);
             }
             if byte > 200 {
-                state.update(Event::News(News::Polled(Box::new(data(groups, is_whole)))));
+                state.update(Event::Update(Update::Polled(Box::new(data(groups, is_healthy)))));
             }
             frame(&state, 80, 24);
         }

@@ -20,10 +20,10 @@ pub(crate) use palette::Palette;
 const TIMELINE_FROM: u16 = 30;
 const TIMELINE: u16 = 8;
 /// Minimum screen size; smaller screens only show a message.
-pub(crate) const LEAST: (u16, u16) = (80, 24);
+pub(crate) const MIN_SIZE: (u16, u16) = (80, 24);
 
 /// Screens narrower than this get shorter labels.
-const ROOMY: u16 = 100;
+const WIDE_FROM: u16 = 100;
 
 /// Draws everything.
 pub(crate) fn draw(frame: &mut Frame<'_>, state: &State, palette: Palette) {
@@ -33,14 +33,18 @@ pub(crate) fn draw(frame: &mut Frame<'_>, state: &State, palette: Palette) {
 
 pub(crate) fn render(buffer: &mut Buffer, area: Rect, state: &State, palette: Palette) {
     let mut canvas = Canvas { buffer, palette };
-    if area.width < LEAST.0 || area.height < LEAST.1 {
-        let (width, height) = LEAST;
+    if area.width < MIN_SIZE.0 || area.height < MIN_SIZE.1 {
+        let (width, height) = MIN_SIZE;
         let line = format!("terminal too small: {width}x{height} is required");
         canvas.line(area, area.y, &[(Tone::Warn, line)]);
         return;
     }
-    canvas.line(area, area.y, &head(state, area.width));
-    canvas.line(area, area.y + 1, &strip(state, usize::from(area.width)));
+    canvas.line(area, area.y, &header(state, area.width));
+    canvas.line(
+        area,
+        area.y + 1,
+        &problem_line(state, usize::from(area.width)),
+    );
     canvas.line(area, area.y + 2, &tabs(state, area.width));
     let body = Rect {
         y: area.y + 3,
@@ -48,7 +52,7 @@ pub(crate) fn render(buffer: &mut Buffer, area: Rect, state: &State, palette: Pa
         ..area
     };
     body_of(&mut canvas, body, state);
-    canvas.line(area, area.bottom() - 1, &foot(state));
+    canvas.line(area, area.bottom() - 1, &footer(state));
     overlays::draw(&mut canvas, body, state);
 }
 
@@ -70,18 +74,18 @@ impl Canvas<'_> {
     }
 }
 
-fn head(state: &State, width: u16) -> Vec<(Tone, String)> {
+fn header(state: &State, width: u16) -> Vec<(Tone, String)> {
     let data = state.data();
-    let about = &state.about;
-    let mut pieces = vec![(Tone::Strong, about.context.clone())];
+    let options = &state.options;
+    let mut pieces = vec![(Tone::Strong, options.context.clone())];
     let mut mark = |is_set: bool, tone: Tone, text: &str| {
         if is_set {
             pieces.push((tone, format!(" [{text}]")));
         }
     };
-    mark(about.is_protected, Tone::Warn, "PROTECTED");
-    mark(about.is_read_only, Tone::Dim, "READ-ONLY");
-    if about.is_replay {
+    mark(options.is_protected, Tone::Warn, "PROTECTED");
+    mark(options.is_read_only, Tone::Dim, "READ-ONLY");
+    if options.is_replay {
         let paused = if state.play.is_paused { ", PAUSED" } else { "" };
         let time = clock::rfc3339(state.shown_ms());
         let speed = state.play.speed;
@@ -105,13 +109,13 @@ fn head(state: &State, width: u16) -> Vec<(Tone, String)> {
         false => (Tone::Bad, " | UNHEALTHY".to_owned()),
     });
     let nodes = &data.cluster.nodes;
-    let there = nodes.iter().filter(|row| row.reachable).count();
-    let tone = if there < nodes.len() {
+    let reachable = nodes.iter().filter(|row| row.reachable).count();
+    let tone = if reachable < nodes.len() {
         Tone::Bad
     } else {
         Tone::Plain
     };
-    pieces.push((tone, format!(" | nodes {there}/{}", nodes.len())));
+    pieces.push((tone, format!(" | nodes {reachable}/{}", nodes.len())));
     let count = |leaders: Option<u64>| leaders.map_or("-".to_owned(), |count| count.to_string());
     let leaders: Vec<String> = data.leaders().map(count).collect();
     pieces.push((Tone::Plain, format!(" | leaders {}", leaders.join("/"))));
@@ -127,16 +131,16 @@ fn head(state: &State, width: u16) -> Vec<(Tone, String)> {
     let is_old = age > interval.saturating_mul(3).max(3_000);
     let age = format!("{} old", duration_ms(age));
     // In a replay, the recording's time is shown at the front.
-    let told = match width < ROOMY || state.about.is_replay {
+    let text = match width < WIDE_FROM || state.options.is_replay {
         true => format!(" | {age}"),
         false => format!(" | every {}, {age}", duration_ms(interval)),
     };
-    pieces.push((if is_old { Tone::Bad } else { Tone::Dim }, told));
+    pieces.push((if is_old { Tone::Bad } else { Tone::Dim }, text));
     pieces
 }
 
 /// Summarizes the problems in one line: as sentences if they fit, otherwise as codes with counts.
-fn strip(state: &State, width: usize) -> Vec<(Tone, String)> {
+fn problem_line(state: &State, width: usize) -> Vec<(Tone, String)> {
     const HINT: &str = "   (n: next)";
     if let Some(why) = &state.failure {
         return vec![(Tone::Bad, format!("! POLL FAILED: {why}"))];
@@ -149,14 +153,14 @@ fn strip(state: &State, width: usize) -> Vec<(Tone, String)> {
     if reasons.is_empty() {
         return vec![(Tone::Dim, "no problems found".to_owned())];
     }
-    let told = |tell: fn(&Reason) -> String| {
-        let told: Vec<String> = reasons.iter().map(tell).collect();
-        told.join("   ")
+    let text = |describe: fn(&Reason) -> String| {
+        let text: Vec<String> = reasons.iter().map(describe).collect();
+        text.join("   ")
     };
-    let sentences = told(|reason| format!("! {}", reason.message));
+    let sentences = text(|reason| format!("! {}", reason.message));
     let line = match sentences.chars().count() + HINT.len() <= width {
         true => sentences,
-        false => told(|reason| format!("! {} {}", reason.code, reason.count)),
+        false => text(|reason| format!("! {} {}", reason.code, reason.count)),
     };
     vec![(Tone::Bad, line), (Tone::Dim, HINT.to_owned())]
 }
@@ -165,7 +169,7 @@ fn strip(state: &State, width: usize) -> Vec<(Tone, String)> {
 fn tabs(state: &State, width: u16) -> Vec<(Tone, String)> {
     let page = state.page();
     let is_here = |screen: Screen| screen == page.screen && page.scope.is_none();
-    let between = if width < ROOMY { "" } else { " " };
+    let between = if width < WIDE_FROM { "" } else { " " };
     let mut pieces = Vec::new();
     let mut before = " ";
     for (screen, number) in Screen::NUMBERED.into_iter().zip(1..) {
@@ -184,7 +188,7 @@ fn tabs(state: &State, width: u16) -> Vec<(Tone, String)> {
     pieces
 }
 
-fn foot(state: &State) -> Vec<(Tone, String)> {
+fn footer(state: &State) -> Vec<(Tone, String)> {
     use super::overlay::Overlay;
     let page = state.page();
     if matches!(state.overlay, Some(Overlay::Filter)) {
@@ -195,17 +199,17 @@ fn foot(state: &State) -> Vec<(Tone, String)> {
         ];
     }
     let mut pieces = Vec::new();
-    if let Some((tone, line)) = &state.told {
+    if let Some((tone, line)) = &state.status_line {
         pieces.push((*tone, format!("{line}   ")));
     }
     let out = if state.depth() > 1 { "esc back  " } else { "" };
-    if state.about.is_replay {
+    if state.options.is_replay {
         let keys = "? help  p pause  , . step  < > a minute  E end  + - speed  q quit";
         pieces.push((Tone::Dim, format!("{out}{keys}")));
         return pieces;
     }
     let keys = match page.screen {
-        Screen::Moves => {
+        Screen::Reassign => {
             "? help  / filter  enter open  A actions  T throttle  p pause  C cancel  q quit"
         }
         _ => "? help  : palette  / filter  enter open  f freeze  X explain  A actions  q quit",
@@ -227,11 +231,11 @@ fn body_of(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
                 recent(state, Some(&group)),
             )
         }
-        Screen::Group => match &page.scope {
-            Some(Scope::Group(name)) => ("Events", recent(state, Some(name))),
+        Screen::RaftGroup => match &page.scope {
+            Some(Scope::RaftGroup(name)) => ("Events", recent(state, Some(name))),
             _ => ("", Vec::new()),
         },
-        Screen::Moves => {
+        Screen::Reassign => {
             let lines = state.operations().into_iter();
             let lines = lines.map(|(tone, line)| vec![(tone, format!("  {line}"))]);
             ("Operations", lines.collect())
@@ -258,21 +262,21 @@ fn body_of(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
     );
     let title = [(Tone::Strong, below.to_owned())];
     canvas.line(area, area.y + upper, &title);
-    let room = area.height.saturating_sub(upper + 1);
+    let height = area.height.saturating_sub(upper + 1);
     if lines.is_empty() {
         let nothing = [(Tone::Dim, "  none".to_owned())];
         canvas.line(area, area.y + upper + 1, &nothing);
     }
-    for (line, at) in lines.into_iter().zip(0..room) {
+    for (line, at) in lines.into_iter().zip(0..height) {
         canvas.line(area, area.y + upper + 1 + at, &line);
     }
 }
 
 /// Lists events, newest first; events with the same kind and timestamp share a line.
 fn recent(state: &State, group: Option<&str>) -> Vec<Vec<(Tone, String)>> {
-    const MOST: usize = 5_000;
+    const MAX_EVENTS: usize = 5_000;
     let is_wanted = |event: &&ClusterEvent| group.is_none() || event.group.as_deref() == group;
-    let newest = state.events().rev().filter(is_wanted).take(MOST);
+    let newest = state.events().rev().filter(is_wanted).take(MAX_EVENTS);
     let line = |event: &ClusterEvent, alike: usize| {
         let time = clock::rfc3339(event.at_ms);
         let tone = crate::commands::events::tone(&event.kind);
@@ -288,15 +292,15 @@ fn recent(state: &State, group: Option<&str>) -> Vec<Vec<(Tone, String)>> {
         ]
     };
     // Collapse simultaneous events of one kind into one line.
-    let mut folded: Vec<(&ClusterEvent, usize)> = Vec::new();
+    let mut merged: Vec<(&ClusterEvent, usize)> = Vec::new();
     for event in newest {
         let same = |last: &ClusterEvent| (last.at_ms, &last.kind) == (event.at_ms, &event.kind);
-        match folded.last_mut().filter(|(last, _)| same(last)) {
+        match merged.last_mut().filter(|(last, _)| same(last)) {
             Some((_, alike)) => *alike += 1,
-            None => folded.push((event, 0)),
+            None => merged.push((event, 0)),
         }
     }
-    folded
+    merged
         .into_iter()
         .map(|(event, alike)| line(event, alike))
         .collect()

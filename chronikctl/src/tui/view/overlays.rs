@@ -11,7 +11,7 @@ use crate::tui::overlay::Overlay;
 use crate::tui::prompt::Entry;
 use crate::tui::state::State;
 
-type Line = (Tone, String);
+type TonedLine = (Tone, String);
 
 const PALETTE_ROWS: usize = 14;
 const PALETTE_COLUMNS: usize = 56;
@@ -28,8 +28,8 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
             (title.clone(), rest.collect(), "j k scroll, esc closes this")
         }
         Overlay::Prompt { typed, at } => {
-            let room = usize::from(area.height).saturating_sub(5).min(PALETTE_ROWS);
-            let lines = palette(state, typed, *at, room);
+            let space = usize::from(area.height).saturating_sub(5).min(PALETTE_ROWS);
+            let lines = palette(state, typed, *at, space);
             let title = format!(":{typed}_");
             (title, lines, "type to search; arrows select, enter opens")
         }
@@ -46,7 +46,7 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
                 };
                 (tone, format!("{edge}{}", action.title()))
             };
-            let mut lines: Vec<Line> = actions.iter().enumerate().map(line).collect();
+            let mut lines: Vec<TonedLine> = actions.iter().enumerate().map(line).collect();
             lines.push((Tone::Plain, String::new()));
             lines.push((Tone::Dim, actions[*at].command()));
             ("Actions".to_owned(), lines, "enter shows the plan")
@@ -80,10 +80,10 @@ pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
 
 /// Returns the entries around the selected one. As wide as the page allows, so that the box does not jump while the
 /// user types.
-fn palette(state: &State, typed: &str, at: usize, room: usize) -> Vec<Line> {
+fn palette(state: &State, typed: &str, at: usize, space: usize) -> Vec<TonedLine> {
     let entries = state.entries(typed);
-    let last = entries.len().saturating_sub(room);
-    let from = at.saturating_sub(room / 2).min(last);
+    let last = entries.len().saturating_sub(space);
+    let from = at.saturating_sub(space / 2).min(last);
     let line = |(number, entry): (usize, &Entry)| {
         let (edge, tone) = match number == at {
             true => ("> ", Tone::Strong),
@@ -92,29 +92,29 @@ fn palette(state: &State, typed: &str, at: usize, room: usize) -> Vec<Line> {
         let width = PALETTE_COLUMNS;
         (tone, format!("{edge}{:<width$}", entry.title))
     };
-    let shown = entries.iter().enumerate().skip(from).take(room);
-    let mut lines: Vec<Line> = shown.map(line).collect();
+    let shown = entries.iter().enumerate().skip(from).take(space);
+    let mut lines: Vec<TonedLine> = shown.map(line).collect();
     if lines.is_empty() {
         lines.push((Tone::Dim, format!("{:<PALETTE_COLUMNS$}", "  no matches")));
     }
     lines
 }
 
-fn help() -> Vec<Line> {
+fn help() -> Vec<TonedLine> {
     let line = |(keys, what): &(&str, &str)| (Tone::Plain, format!("{keys:<14} {what}"));
     KEYS.iter().map(line).collect()
 }
 
 /// Wraps long lines, keeping their indentation.
-fn wrapped(lines: &[Line], width: usize) -> Vec<Line> {
+fn wrapped(lines: &[TonedLine], width: usize) -> Vec<TonedLine> {
     let mut all = Vec::new();
     for (tone, line) in lines {
         let depth = line.chars().take_while(|sign| *sign == ' ').count();
         let mut rest: &str = line;
         let mut edge = String::new();
         loop {
-            let room = width.saturating_sub(edge.len()).max(1);
-            let Some((end, _)) = rest.char_indices().nth(room) else {
+            let space = width.saturating_sub(edge.len()).max(1);
+            let Some((end, _)) = rest.char_indices().nth(space) else {
                 all.push((*tone, format!("{edge}{rest}")));
                 break;
             };
@@ -129,7 +129,7 @@ fn wrapped(lines: &[Line], width: usize) -> Vec<Line> {
     all
 }
 
-fn boxed(canvas: &mut Canvas<'_>, area: Rect, title: &str, lines: &[Line], hint: &str) {
+fn boxed(canvas: &mut Canvas<'_>, area: Rect, title: &str, lines: &[TonedLine], hint: &str) {
     /// Width of the border plus one space on each side.
     const EDGES: u16 = 4;
     let lines = wrapped(lines, usize::from(area.width - EDGES));
@@ -156,13 +156,13 @@ fn boxed(canvas: &mut Canvas<'_>, area: Rect, title: &str, lines: &[Line], hint:
     let block = Block::bordered().title(format!(" {title} "));
     let inside = block.inner(place);
     block.render(place, canvas.buffer);
-    let room = inside.height.saturating_sub(1);
+    let space = inside.height.saturating_sub(1);
     let inner = Rect {
         x: inside.x + 1,
         width: inside.width.saturating_sub(2),
         ..inside
     };
-    for (line, at) in lines.iter().zip(0..room) {
+    for (line, at) in lines.iter().zip(0..space) {
         canvas.line(inner, inside.y + at, std::slice::from_ref(line));
     }
     let note = [(Tone::Dim, hint.to_owned())];
@@ -174,15 +174,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_lines_go_on_below_at_their_depth() {
-        let told = |line: &str, width| {
+    fn wrapped_lines_keep_their_indentation() {
+        let wrap = |line: &str, width| {
             let lines = wrapped(&[(Tone::Plain, line.to_owned())], width);
             lines.into_iter().map(|(_, line)| line).collect::<Vec<_>>()
         };
-        assert_eq!(told("short", 10), ["short"]);
-        assert_eq!(told("  one two three", 8), ["  one", "  two", "  three"]);
-        assert_eq!(told("abcdefghij", 4), ["abcd", "efgh", "ij"]);
-        assert_eq!(told("ähnlich wie üblich", 8), ["ähnlich", "wie", "üblich"]);
-        assert_eq!(told("", 4), [""]);
+        assert_eq!(wrap("short", 10), ["short"]);
+        assert_eq!(wrap("  one two three", 8), ["  one", "  two", "  three"]);
+        assert_eq!(wrap("abcdefghij", 4), ["abcd", "efgh", "ij"]);
+        assert_eq!(wrap("ähnlich wie üblich", 8), ["ähnlich", "wie", "üblich"]);
+        assert_eq!(wrap("", 4), [""]);
     }
 }

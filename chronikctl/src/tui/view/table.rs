@@ -21,19 +21,19 @@ struct Layout {
 }
 
 pub(super) fn draw(canvas: &mut Canvas<'_>, area: Rect, state: &State) {
-    let (grid, places) = state.rows();
-    canvas.line(area, area.y, &title(state, &grid, places.len()));
+    let (grid, indices) = state.rows();
+    canvas.line(area, area.y, &title(state, &grid, indices.len()));
     if grid.columns.is_empty() || area.height < 3 {
         return;
     }
     let order = state.page().order;
-    let layout = Layout::of(&grid, &places, order, area.width);
+    let layout = Layout::of(&grid, &indices, order, area.width);
     head(canvas, area, &grid, &layout, order);
-    let room = usize::from(area.height - 2);
-    let selected = state.selected(&grid, &places);
-    let from = first(selected.unwrap_or(0), places.len(), room);
-    for (place, at) in places.iter().skip(from).take(room).zip(0u16..) {
-        let row = &grid.rows[*place];
+    let space = usize::from(area.height - 2);
+    let selected = state.selected(&grid, &indices);
+    let from = first(selected.unwrap_or(0), indices.len(), space);
+    for (index, at) in indices.iter().skip(from).take(space).zip(0u16..) {
+        let row = &grid.rows[*index];
         let y = area.y + 2 + at;
         let is_selected = selected == Some(from + usize::from(at));
         let mut x = area.x;
@@ -116,7 +116,7 @@ fn put(canvas: &mut Canvas<'_>, area: Rect, x: &mut u16, y: u16, text: &str, ton
 
 impl Layout {
     /// Widths cover all rows that pass the filter, so that columns keep their width while scrolling.
-    fn of(grid: &Grid, places: &[usize], order: Option<(usize, bool)>, room: u16) -> Layout {
+    fn of(grid: &Grid, indices: &[usize], order: Option<(usize, bool)>, space: u16) -> Layout {
         let head = |at: usize| {
             // The sort marker follows the name.
             let mark = usize::from(order.is_some_and(|(by, _)| by == at));
@@ -128,14 +128,14 @@ impl Layout {
         };
         let mut widths: Vec<usize> = (0..grid.columns.len()).map(head).collect();
         // Iterate row by row, in memory order: there may be many.
-        for place in places {
-            for (width, cell) in widths.iter_mut().zip(&grid.rows[*place].cells) {
+        for index in indices {
+            for (width, cell) in widths.iter_mut().zip(&grid.rows[*index].cells) {
                 *width = (*width).max(length(cell));
             }
         }
         let gaps = usize::from(GAP) * widths.len().saturating_sub(1);
         let needed = ARROW.len() + widths.iter().sum::<usize>() + gaps;
-        let gap = match needed <= usize::from(room) {
+        let gap = match needed <= usize::from(space) {
             true => GAP,
             false => NARROW_GAP,
         };
@@ -151,7 +151,7 @@ fn padded(text: &str, width: usize, is_number: bool) -> String {
 }
 
 /// Returns the first row to show, so that the selected one is visible.
-fn first(selected: usize, count: usize, room: usize) -> usize {
-    let last = count.saturating_sub(room);
-    selected.saturating_sub(room / 2).min(last)
+fn first(selected: usize, count: usize, space: usize) -> usize {
+    let last = count.saturating_sub(space);
+    selected.saturating_sub(space / 2).min(last)
 }

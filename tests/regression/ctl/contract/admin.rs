@@ -18,32 +18,32 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tokio::net::TcpListener;
 
-use super::play::CLUSTER;
-use super::world::{NODES, THEN_MS, World};
+use super::cluster::{FIXED_TIME_MS, FakeCluster, NODES};
+use super::environment::CLUSTER;
 use super::{placement, snapshots};
 
 /// A request as received.
-pub(super) enum Question {
+pub(super) enum AdminRequest {
     Grpc(Bytes),
     Http(Value),
 }
 
 /// A response in both encodings.
-pub(super) struct Said {
+pub(super) struct AdminResponse {
     grpc: Vec<u8>,
     json: String,
 }
 
-pub(super) type Outcome = Result<Said, AdminError>;
+pub(super) type Outcome = Result<AdminResponse, AdminError>;
 
-pub(super) async fn serve(world: Arc<World>, node: u64, listener: TcpListener) {
+pub(super) async fn serve(cluster: Arc<FakeCluster>, node: u64, listener: TcpListener) {
     while let Ok((stream, _)) = listener.accept().await {
-        if !world.answers(node) {
+        if !cluster.is_reachable(node) {
             continue;
         }
-        let world = world.clone();
+        let cluster = cluster.clone();
         tokio::spawn(async move {
-            let service = service_fn(move |request| answer(world.clone(), node, request));
+            let service = service_fn(move |request| handle_http(cluster.clone(), node, request));
             let builder = auto::Builder::new(TokioExecutor::new());
             // A client disconnect is not an error.
             _ = builder
@@ -53,8 +53,8 @@ pub(super) async fn serve(world: Arc<World>, node: u64, listener: TcpListener) {
     }
 }
 
-async fn answer(
-    world: Arc<World>,
+async fn handle_http(
+    cluster: Arc<FakeCluster>,
     node: u64,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
@@ -65,56 +65,57 @@ async fn answer(
     let body = request.into_body().collect().await;
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
     if is_grpc {
-        let question = Question::Grpc(body.slice(5.min(body.len())..));
-        let said = Method::at_grpc(&path).map(|method| say(&world, node, method, &question));
-        return Ok(as_grpc(said.unwrap_or_else(|| Err(unknown(&path)))));
+        let request = AdminRequest::Grpc(body.slice(5.min(body.len())..));
+        let response =
+            Method::at_grpc(&path).map(|method| handle(&cluster, node, method, &request));
+        return Ok(as_grpc(response.unwrap_or_else(|| Err(unknown(&path)))));
     }
     let Some(method) = Method::at(&path) else {
         return Ok(page(&path));
     };
-    let question = match method.verb {
+    let request = match method.verb {
         Verb::Get => fields(&query),
         Verb::Post => serde_json::from_slice(&body).unwrap_or_default(),
     };
-    Ok(as_http(say(
-        &world,
+    Ok(as_http(handle(
+        &cluster,
         node,
         method,
-        &Question::Http(question),
+        &AdminRequest::Http(request),
     )))
 }
 
-fn say(world: &World, node: u64, method: &Method, question: &Question) -> Outcome {
+fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequest) -> Outcome {
     let name = format!("{}.{}", method.service, method.rpc);
     match name.as_str() {
-        "Node.Status" => said(world.status(node)),
-        "Node.Config" => said(node_config(question.read())),
-        "Node.System" => said(system(question.read(), node)),
-        "Node.Clock" => said(clocks(world)),
-        "Node.LogDigest" => said(log_digest(world, node)),
-        "Node.SetLogLevel" => set_log_level(world, question.read()),
-        "Cluster.View" => said(world.view()),
-        "Cluster.Health" => said(world.verdict()),
-        "Cluster.Events" => said(event()),
-        "Raft.Status" => raft_status(world, question.read()),
-        "Raft.History" => said(history(world)),
-        "Raft.StepDown" => step_down(world, question.read()),
-        "Raft.Transfer" => transfer(world, question.read()),
-        "Raft.ChangeMember" => change_member(world, question.read()),
-        "Topics.List" => said(TopicList::default()),
-        "Configs.Diff" => said(config_diff(world, question.read())),
-        "Groups.Lag" => said(group_lags()),
+        "Node.Status" => respond(cluster.status(node)),
+        "Node.Config" => respond(node_config(request.read())),
+        "Node.System" => respond(system(request.read(), node)),
+        "Node.Clock" => respond(clocks(cluster)),
+        "Node.LogDigest" => respond(log_digest(cluster, node)),
+        "Node.SetLogLevel" => set_log_level(cluster, request.read()),
+        "Cluster.View" => respond(cluster.view()),
+        "Cluster.Health" => respond(cluster.verdict()),
+        "Cluster.Events" => respond(event()),
+        "Raft.Status" => raft_status(cluster, request.read()),
+        "Raft.History" => respond(history(cluster)),
+        "Raft.StepDown" => step_down(cluster, request.read()),
+        "Raft.Transfer" => transfer(cluster, request.read()),
+        "Raft.ChangeMember" => change_member(cluster, request.read()),
+        "Topics.List" => respond(TopicList::default()),
+        "Configs.Diff" => respond(config_diff(cluster, request.read())),
+        "Groups.Lag" => respond(group_lags()),
         other => match method.service {
-            "Placement" => placement::say(world, other, question),
-            "Snapshots" => snapshots::say(world, other, question),
+            "Placement" => placement::handle(cluster, other, request),
+            "Snapshots" => snapshots::handle(cluster, other, request),
             _ => Err(unknown(other)),
         },
     }
 }
 
 /// Handles a mutating request: rejected if it expects another cluster, and recorded unless it is a dry run.
-pub(super) fn order(
-    world: &World,
+pub(super) fn mutate(
+    cluster: &FakeCluster,
     name: &str,
     (expect, dry_run): (Option<Expect>, bool),
     act: impl FnOnce() -> Outcome,
@@ -128,7 +129,7 @@ pub(super) fn order(
     }
     let outcome = act()?;
     if !dry_run {
-        world.change(name);
+        cluster.change(name);
     }
     Ok(outcome)
 }
@@ -167,13 +168,17 @@ fn system(request: SystemRequest, node: u64) -> System {
     }
 }
 
-fn clocks(world: &World) -> Clocks {
-    let clock = |node: u64| match world.answers(node) {
+fn clocks(cluster: &FakeCluster) -> Clocks {
+    let clock = |node: u64| match cluster.is_reachable(node) {
         true => NodeClock {
             node_id: node,
             reachable: true,
-            now_ms: Some(THEN_MS),
-            ahead_ms: Some(if node == 2 && world.is_hurt() { 900 } else { 0 }),
+            now_ms: Some(FIXED_TIME_MS),
+            ahead_ms: Some(if node == 2 && cluster.is_degraded() {
+                900
+            } else {
+                0
+            }),
             uncertainty_ms: Some(2),
             ..NodeClock::default()
         },
@@ -190,34 +195,34 @@ fn clocks(world: &World) -> Clocks {
     }
 }
 
-fn log_digest(world: &World, node: u64) -> LogDigest {
-    let complaint = LogSummary {
+fn log_digest(cluster: &FakeCluster, node: u64) -> LogDigest {
+    let summary = LogSummary {
         level: "WARN".to_owned(),
         target: "chronik_server::peer::link".to_owned(),
         message: "the node is suspected".to_owned(),
         count: 2,
-        first_at_ms: THEN_MS,
-        last_at_ms: THEN_MS,
+        first_at_ms: FIXED_TIME_MS,
+        last_at_ms: FIXED_TIME_MS,
         last_fields: "peer=3".to_owned(),
     };
     LogDigest {
         node_id: node,
-        summaries: if world.is_hurt() {
-            vec![complaint]
+        summaries: if cluster.is_degraded() {
+            vec![summary]
         } else {
             Vec::new()
         },
     }
 }
 
-fn set_log_level(world: &World, request: SetLogLevelRequest) -> Outcome {
+fn set_log_level(cluster: &FakeCluster, request: SetLogLevelRequest) -> Outcome {
     if request.level == "loudest" {
         let message = "\"loudest\" is no log level";
         return Err(AdminError::new(Code::InvalidArgument, message).hint("try: info, debug"));
     }
-    let carried = (request.expect, request.dry_run);
-    order(world, "Node.SetLogLevel", carried, || {
-        said(LogLevel {
+    let precondition = (request.expect, request.dry_run);
+    mutate(cluster, "Node.SetLogLevel", precondition, || {
+        respond(LogLevel {
             node_id: request.node_id.unwrap_or(1),
             previous: "info".to_owned(),
             level: request.level,
@@ -227,7 +232,7 @@ fn set_log_level(world: &World, request: SetLogLevelRequest) -> Outcome {
 
 fn event() -> ClusterEvent {
     ClusterEvent {
-        at_ms: THEN_MS,
+        at_ms: FIXED_TIME_MS,
         kind: "LEADER_CHANGED".to_owned(),
         message: "orders/0: node 1 leads in term 7, node 3 did before".to_owned(),
         group: Some("orders/0".to_owned()),
@@ -236,28 +241,31 @@ fn event() -> ClusterEvent {
     }
 }
 
-fn raft_status(world: &World, request: RaftStatusRequest) -> Outcome {
-    let mut status = world.raft_status();
+fn raft_status(cluster: &FakeCluster, request: RaftStatusRequest) -> Outcome {
+    let mut status = cluster.raft_status();
     if !request.group.is_empty() {
-        find(world, &request.group)?;
+        find(cluster, &request.group)?;
         status.groups.retain(|group| group.name == request.group);
     } else if !request.all {
         status.groups.retain(|group| !group.problems.is_empty());
     }
-    said(status)
+    respond(status)
 }
 
-pub(super) fn find(world: &World, name: &str) -> Result<RaftGroup, AdminError> {
-    let found = world.groups().into_iter().find(|group| group.name == name);
+pub(super) fn find(cluster: &FakeCluster, name: &str) -> Result<RaftGroup, AdminError> {
+    let found = cluster
+        .groups()
+        .into_iter()
+        .find(|group| group.name == name);
     found.ok_or_else(|| {
         AdminError::new(Code::NotFound, format!("there is no group {name:?}"))
             .hint("chronikctl raft status --all")
     })
 }
 
-fn history(world: &World) -> RaftHistory {
+fn history(cluster: &FakeCluster) -> RaftHistory {
     let change = LeaderChanged {
-        at_ms: THEN_MS,
+        at_ms: FIXED_TIME_MS,
         observed_by: 1,
         group_id: 1024,
         group: "orders/0".to_owned(),
@@ -268,7 +276,7 @@ fn history(world: &World) -> RaftHistory {
         cause_node: Some(3),
     };
     let asked_for = LeaderChanged {
-        at_ms: THEN_MS + 60_000,
+        at_ms: FIXED_TIME_MS + 60_000,
         term: 8,
         leader: Some(2),
         leaderless_ms: Some(4),
@@ -276,7 +284,7 @@ fn history(world: &World) -> RaftHistory {
         cause_node: None,
         ..change.clone()
     };
-    let is_moved = world.has_changed("Raft.StepDown") || world.has_changed("Raft.Transfer");
+    let is_moved = cluster.has_changed("Raft.StepDown") || cluster.has_changed("Raft.Transfer");
     let mut changes = vec![change];
     changes.extend(is_moved.then_some(asked_for));
     RaftHistory {
@@ -284,29 +292,29 @@ fn history(world: &World) -> RaftHistory {
         queried_node: 1,
         unreachable_nodes: NODES
             .into_iter()
-            .filter(|node| !world.answers(*node))
+            .filter(|node| !cluster.is_reachable(*node))
             .collect(),
         changes,
     }
 }
 
-fn step_down(world: &World, request: StepDownRequest) -> Outcome {
-    let (carried, term) = (
+fn step_down(cluster: &FakeCluster, request: StepDownRequest) -> Outcome {
+    let (precondition, term) = (
         (request.expect.clone(), request.dry_run),
         term(request.expect),
     );
-    order(world, "Raft.StepDown", carried, || {
-        hand_over(world, &request.group, 2, term, request.dry_run)
+    mutate(cluster, "Raft.StepDown", precondition, || {
+        transfer_leadership(cluster, &request.group, 2, term, request.dry_run)
     })
 }
 
-fn transfer(world: &World, request: TransferRequest) -> Outcome {
-    let (carried, term) = (
+fn transfer(cluster: &FakeCluster, request: TransferRequest) -> Outcome {
+    let (precondition, term) = (
         (request.expect.clone(), request.dry_run),
         term(request.expect),
     );
-    order(world, "Raft.Transfer", carried, || {
-        hand_over(world, &request.group, request.to, term, request.dry_run)
+    mutate(cluster, "Raft.Transfer", precondition, || {
+        transfer_leadership(cluster, &request.group, request.to, term, request.dry_run)
     })
 }
 
@@ -314,8 +322,14 @@ fn term(expect: Option<Expect>) -> u64 {
     expect.and_then(|expect| expect.term).unwrap_or(7)
 }
 
-fn hand_over(world: &World, group: &str, to: u64, term: u64, dry_run: bool) -> Outcome {
-    find(world, group)?;
+fn transfer_leadership(
+    cluster: &FakeCluster,
+    group: &str,
+    to: u64,
+    term: u64,
+    dry_run: bool,
+) -> Outcome {
+    find(cluster, group)?;
     let blocked = |message: &str| {
         Err(AdminError::new(Code::Blocked, message)
             .hint(format!("chronikctl raft status --group {group}")))
@@ -327,9 +341,9 @@ fn hand_over(world: &World, group: &str, to: u64, term: u64, dry_run: bool) -> O
                 .hint(format!("chronikctl raft status --group {group}")))
         }
         (9, _) => blocked("NOT_A_VOTER: node 9 has no vote in the group"),
-        (3, _) if world.is_hurt() => blocked("TARGET_UNREACHABLE: node 3 does not answer"),
-        (2, _) if world.is_hurt() => blocked("TARGET_LAGGING: node 2 lacks 4000 entries"),
-        (to, _) => said(Transfer {
+        (3, _) if cluster.is_degraded() => blocked("TARGET_UNREACHABLE: node 3 does not answer"),
+        (2, _) if cluster.is_degraded() => blocked("TARGET_LAGGING: node 2 lacks 4000 entries"),
+        (to, _) => respond(Transfer {
             group_id: 1024,
             group: group.to_owned(),
             from: 1,
@@ -343,8 +357,8 @@ fn hand_over(world: &World, group: &str, to: u64, term: u64, dry_run: bool) -> O
     }
 }
 
-fn change_member(world: &World, request: ChangeMemberRequest) -> Outcome {
-    find(world, &request.group)?;
+fn change_member(cluster: &FakeCluster, request: ChangeMemberRequest) -> Outcome {
+    find(cluster, &request.group)?;
     let blocked = |check: &str, message: &str| {
         Err(
             AdminError::new(Code::Blocked, format!("{check}: {message}"))
@@ -355,7 +369,10 @@ fn change_member(world: &World, request: ChangeMemberRequest) -> Outcome {
         let needed = voters.len() as u64 / 2 + 1;
         Quorum {
             voters: voters.to_vec(),
-            alive: voters.iter().filter(|node| world.answers(**node)).count() as u64,
+            alive: voters
+                .iter()
+                .filter(|node| cluster.is_reachable(**node))
+                .count() as u64,
             needed,
             tolerates: voters.len() as u64 - needed,
         }
@@ -378,10 +395,10 @@ fn change_member(world: &World, request: ChangeMemberRequest) -> Outcome {
         "remove" => &[1, 2, 3],
         _ => &[1, 2],
     };
-    let carried = (request.expect.clone(), request.dry_run);
+    let precondition = (request.expect.clone(), request.dry_run);
     let name = format!("{} {}", request.change, request.node_id);
-    order(world, &name, carried, || {
-        said(MemberChange {
+    mutate(cluster, &name, precondition, || {
+        respond(MemberChange {
             group_id: 1024,
             group: request.group,
             node_id: request.node_id,
@@ -394,10 +411,10 @@ fn change_member(world: &World, request: ChangeMemberRequest) -> Outcome {
     })
 }
 
-fn config_diff(world: &World, request: ConfigDiffRequest) -> ConfigDiff {
+fn config_diff(cluster: &FakeCluster, request: ConfigDiffRequest) -> ConfigDiff {
     let nodes: Vec<u64> = NODES
         .into_iter()
-        .filter(|node| world.answers(*node))
+        .filter(|node| cluster.is_reachable(*node))
         .collect();
     let setting = |name: &str, values: &[&str], differs| SettingDiff {
         name: name.to_owned(),
@@ -408,7 +425,7 @@ fn config_diff(world: &World, request: ConfigDiffRequest) -> ConfigDiff {
             .map(|(node, value)| (*node, (*value).to_owned()))
             .collect(),
     };
-    let differs = world.is_hurt();
+    let differs = cluster.is_degraded();
     let ticks = if differs {
         ["250ms", "1s", ""]
     } else {
@@ -423,7 +440,7 @@ fn config_diff(world: &World, request: ConfigDiffRequest) -> ConfigDiff {
         cluster_id: CLUSTER.to_owned(),
         unreachable_nodes: NODES
             .into_iter()
-            .filter(|node| !world.answers(*node))
+            .filter(|node| !cluster.is_reachable(*node))
             .collect(),
         nodes,
         settings,
@@ -444,24 +461,27 @@ fn group_lags() -> GroupLags {
     }
 }
 
-impl Question {
+impl AdminRequest {
     pub(super) fn read<T: prost::Message + Default + DeserializeOwned>(&self) -> T {
         match self {
-            Question::Grpc(bytes) => T::decode(bytes.clone()).expect("a question of the contract"),
-            Question::Http(json) => serde_json::from_value(json.clone()).expect("its fields"),
+            AdminRequest::Grpc(bytes) => T::decode(bytes.clone()).expect("a valid request"),
+            AdminRequest::Http(json) => serde_json::from_value(json.clone()).expect("its fields"),
         }
     }
 }
 
-pub(super) fn said<T: prost::Message + Serialize>(answer: T) -> Outcome {
-    Ok(Said {
-        grpc: answer.encode_to_vec(),
-        json: serde_json::to_string(&answer).expect("answers have a JSON form"),
+pub(super) fn respond<T: prost::Message + Serialize>(message: T) -> Outcome {
+    Ok(AdminResponse {
+        grpc: message.encode_to_vec(),
+        json: serde_json::to_string(&message).expect("responses serialize to JSON"),
     })
 }
 
 pub(super) fn unknown(name: &str) -> AdminError {
-    AdminError::new(Code::Internal, format!("{name} is not made up yet"))
+    AdminError::new(
+        Code::Internal,
+        format!("{name} is not implemented by the fake cluster"),
+    )
 }
 
 /// Converts a query string to an object: values that parse as JSON are JSON, all others are strings.
@@ -485,7 +505,7 @@ fn page(path: &str) -> Response<Full<Bytes>> {
 
 fn as_http(outcome: Outcome) -> Response<Full<Bytes>> {
     let (status, text) = match outcome {
-        Ok(said) => (200, said.json),
+        Ok(response) => (200, response.json),
         Err(error) => (error.code.http(), error.to_json()),
     };
     let mut response = Response::new(Full::from(format!("{text}\n")));
@@ -499,10 +519,10 @@ fn as_grpc(outcome: Outcome) -> Response<Full<Bytes>> {
         Err(error) => error.clone().into(),
     };
     let mut body = BytesMut::new();
-    if let Ok(said) = outcome {
+    if let Ok(response) = outcome {
         body.put_u8(0);
-        body.put_u32(said.grpc.len() as u32);
-        body.put_slice(&said.grpc);
+        body.put_u32(response.grpc.len() as u32);
+        body.put_slice(&response.grpc);
     }
     let mut response = Response::new(Full::new(body.freeze()));
     let headers = response.headers_mut();

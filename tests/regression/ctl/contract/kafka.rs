@@ -51,8 +51,8 @@ use kafka_protocol::records::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::play::CLUSTER;
-use super::world::{NODES, PARTITIONS, Partition, THEN_MS, World};
+use super::cluster::{FIXED_TIME_MS, FakeCluster, NODES, PARTITIONS, Partition};
+use super::environment::CLUSTER;
 
 const UNKNOWN_TOPIC: i16 = 3;
 const TIMED_OUT: i16 = 7;
@@ -69,73 +69,77 @@ const SLOW: &str = "slow";
 const GROUP: &str = "billing";
 const COMMITTED: [i64; 2] = [50, 0];
 
-pub(super) async fn serve(world: Arc<World>, node: u64, listener: TcpListener) {
+pub(super) async fn serve(cluster: Arc<FakeCluster>, node: u64, listener: TcpListener) {
     while let Ok((stream, _)) = listener.accept().await {
-        if world.answers(node) {
-            let world = world.clone();
+        if cluster.is_reachable(node) {
+            let cluster = cluster.clone();
             // A client disconnect is not an error.
-            tokio::spawn(async move { _ = converse(&world, node, stream).await });
+            tokio::spawn(async move { _ = serve_connection(&cluster, node, stream).await });
         }
     }
 }
 
-async fn converse(world: &World, node: u64, mut stream: TcpStream) -> io::Result<()> {
+async fn serve_connection(
+    cluster: &FakeCluster,
+    node: u64,
+    mut stream: TcpStream,
+) -> io::Result<()> {
     loop {
         let len = stream.read_i32().await?;
         let mut frame = vec![0; len as usize];
         stream.read_exact(&mut frame).await?;
-        let answer = answer(world, node, Bytes::from(frame));
-        stream.write_i32(answer.len() as i32).await?;
-        stream.write_all(&answer).await?;
+        let response = handle_request(cluster, node, Bytes::from(frame));
+        stream.write_i32(response.len() as i32).await?;
+        stream.write_all(&response).await?;
     }
 }
 
-fn answer(world: &World, node: u64, frame: Bytes) -> BytesMut {
+fn handle_request(cluster: &FakeCluster, node: u64, frame: Bytes) -> BytesMut {
     let (key, version) = (
         i16::from_be_bytes([frame[0], frame[1]]),
         (&frame[2..]).get_i16(),
     );
-    let heard = Heard {
-        world,
+    let request = KafkaRequest {
+        cluster,
         node,
         frame,
         version,
     };
     match ApiKey::try_from(key).expect("a known request") {
-        ApiKey::Metadata => heard.reply(metadata),
-        ApiKey::Produce => heard.reply(produce),
-        ApiKey::Fetch => heard.reply(fetch),
-        ApiKey::ListOffsets => heard.reply(list_offsets),
-        ApiKey::DescribeConfigs => heard.reply(describe_configs),
-        ApiKey::IncrementalAlterConfigs => heard.reply(alter_configs),
-        ApiKey::CreateTopics => heard.reply(create_topics),
-        ApiKey::DeleteTopics => heard.reply(delete_topics),
-        ApiKey::CreatePartitions => heard.reply(create_partitions),
-        ApiKey::DeleteRecords => heard.reply(delete_records),
-        ApiKey::DescribeLogDirs => heard.reply(log_dirs),
-        ApiKey::ElectLeaders => heard.reply(elect),
-        ApiKey::ListPartitionReassignments => heard.reply(reassignments),
-        ApiKey::AlterPartitionReassignments => heard.reply(reassign),
-        ApiKey::FindCoordinator => heard.reply(find_coordinator),
-        ApiKey::ListGroups => heard.reply(list_groups),
-        ApiKey::DescribeGroups => heard.reply(describe_groups),
-        ApiKey::OffsetFetch => heard.reply(offset_fetch),
-        ApiKey::OffsetCommit => heard.reply(offset_commit),
-        ApiKey::DeleteGroups => heard.reply(delete_groups),
-        other => panic!("{other:?} is not made up yet"),
+        ApiKey::Metadata => request.reply(metadata),
+        ApiKey::Produce => request.reply(produce),
+        ApiKey::Fetch => request.reply(fetch),
+        ApiKey::ListOffsets => request.reply(list_offsets),
+        ApiKey::DescribeConfigs => request.reply(describe_configs),
+        ApiKey::IncrementalAlterConfigs => request.reply(alter_configs),
+        ApiKey::CreateTopics => request.reply(create_topics),
+        ApiKey::DeleteTopics => request.reply(delete_topics),
+        ApiKey::CreatePartitions => request.reply(create_partitions),
+        ApiKey::DeleteRecords => request.reply(delete_records),
+        ApiKey::DescribeLogDirs => request.reply(log_dirs),
+        ApiKey::ElectLeaders => request.reply(elect),
+        ApiKey::ListPartitionReassignments => request.reply(reassignments),
+        ApiKey::AlterPartitionReassignments => request.reply(reassign),
+        ApiKey::FindCoordinator => request.reply(find_coordinator),
+        ApiKey::ListGroups => request.reply(list_groups),
+        ApiKey::DescribeGroups => request.reply(describe_groups),
+        ApiKey::OffsetFetch => request.reply(offset_fetch),
+        ApiKey::OffsetCommit => request.reply(offset_commit),
+        ApiKey::DeleteGroups => request.reply(delete_groups),
+        other => panic!("{other:?} is not implemented by the fake cluster"),
     }
 }
 
 /// A request as received by one node.
-struct Heard<'a> {
-    world: &'a World,
+struct KafkaRequest<'a> {
+    cluster: &'a FakeCluster,
     node: u64,
     frame: Bytes,
     version: i16,
 }
 
-impl Heard<'_> {
-    fn reply<R>(self, answer: impl FnOnce(&World, u64, R) -> R::Response) -> BytesMut
+impl KafkaRequest<'_> {
+    fn reply<R>(self, handler: impl FnOnce(&FakeCluster, u64, R) -> R::Response) -> BytesMut
     where
         R: Request + Decodable,
         R::Response: Encodable,
@@ -144,13 +148,15 @@ impl Heard<'_> {
         let header = RequestHeader::decode(&mut frame, R::header_version(self.version));
         let header = header.expect("a header");
         let request = R::decode(&mut frame, self.version).expect("a request");
-        let response = answer(self.world, self.node, request);
+        let response = handler(self.cluster, self.node, request);
         let mut out = BytesMut::new();
         ResponseHeader::default()
             .with_correlation_id(header.correlation_id)
             .encode(&mut out, R::Response::header_version(self.version))
             .expect("a header");
-        response.encode(&mut out, self.version).expect("an answer");
+        response
+            .encode(&mut out, self.version)
+            .expect("an encodable response");
         out
     }
 }
@@ -175,15 +181,15 @@ fn partitions(topic: &str) -> impl Iterator<Item = &'static Partition> {
 }
 
 /// Finds a partition that still exists.
-fn find(world: &World, topic: &str, number: i32) -> Option<&'static Partition> {
-    let mut known = partitions(topic).filter(|partition| !world.is_gone(partition.topic));
+fn find(cluster: &FakeCluster, topic: &str, number: i32) -> Option<&'static Partition> {
+    let mut known = partitions(topic).filter(|partition| !cluster.is_gone(partition.topic));
     known.find(|partition| partition.number as i32 == number)
 }
 
-fn metadata(world: &World, _: u64, request: MetadataRequest) -> MetadataResponse {
-    let brokers = NODES.into_iter().filter(|node| world.answers(*node));
+fn metadata(cluster: &FakeCluster, _: u64, request: MetadataRequest) -> MetadataResponse {
+    let brokers = NODES.into_iter().filter(|node| cluster.is_reachable(*node));
     let brokers = brokers.map(|node| {
-        let (host, port) = world
+        let (host, port) = cluster
             .listeners(node)
             .kafka
             .split_once(':')
@@ -194,13 +200,13 @@ fn metadata(world: &World, _: u64, request: MetadataRequest) -> MetadataResponse
             .with_port(port.parse().expect("a port"))
     });
     let wanted: Vec<String> = match request.topics {
-        None => world.topics().iter().map(ToString::to_string).collect(),
+        None => cluster.topics().iter().map(ToString::to_string).collect(),
         Some(topics) => {
             let names = topics.into_iter().filter_map(|topic| topic.name);
             names.map(|name| name.to_string()).collect()
         }
     };
-    let topics = wanted.iter().map(|name| described(world, name));
+    let topics = wanted.iter().map(|name| described(cluster, name));
     MetadataResponse::default()
         .with_brokers(brokers.collect())
         .with_cluster_id(Some(text(CLUSTER)))
@@ -208,27 +214,27 @@ fn metadata(world: &World, _: u64, request: MetadataRequest) -> MetadataResponse
         .with_topics(topics.collect())
 }
 
-fn described(world: &World, name: &str) -> MetadataResponseTopic {
+fn described(cluster: &FakeCluster, name: &str) -> MetadataResponseTopic {
     let topic = MetadataResponseTopic::default().with_name(Some(topic_name(name)));
-    let added = world.times(&added_to(name));
+    let added = cluster.times(&added_to(name));
     if added > 0 {
         let partition = MetadataResponsePartition::default().with_leader_id(broker(1));
         let numbers = (0..).take(added);
         let partitions = numbers.map(|number| partition.clone().with_partition_index(number));
         return topic.with_partitions(partitions.collect());
     }
-    if !world.topics().contains(name) {
+    if !cluster.topics().contains(name) {
         return topic.with_error_code(UNKNOWN_TOPIC);
     }
     let mut described: Vec<MetadataResponsePartition> = partitions(name)
         .map(|partition| {
-            let leader = world.leader(partition);
-            let moved = name == "orders" && world.has_changed("AlterPartitionReassignments");
+            let leader = cluster.leader(partition);
+            let moved = name == "orders" && cluster.has_changed("AlterPartitionReassignments");
             let replicas = match moved {
                 true => vec![1, 2],
                 false => partition.replicas.to_vec(),
             };
-            let in_sync = replicas.iter().filter(|node| world.answers(**node));
+            let in_sync = replicas.iter().filter(|node| cluster.is_reachable(**node));
             MetadataResponsePartition::default()
                 .with_partition_index(partition.number as i32)
                 .with_leader_id(leader.map_or(BrokerId(-1), broker))
@@ -237,47 +243,47 @@ fn described(world: &World, name: &str) -> MetadataResponseTopic {
                 .with_replica_nodes(replicas.iter().map(|node| broker(*node)).collect())
         })
         .collect();
-    if name == "orders" && world.has_changed("CreatePartitions") {
+    if name == "orders" && cluster.has_changed("CreatePartitions") {
         let more = described[0].clone().with_partition_index(2);
         described.push(more);
     }
     topic.with_partitions(described)
 }
 
-fn produce(world: &World, node: u64, request: ProduceRequest) -> ProduceResponse {
+fn produce(cluster: &FakeCluster, node: u64, request: ProduceRequest) -> ProduceResponse {
     let topics = request.topic_data.into_iter().map(|topic| {
-        let answers = topic.partition_data.iter().map(|data| {
-            let partition = find(world, &topic.name, data.index);
-            let leads = partition.is_some_and(|it| world.leader(it) == Some(node));
+        let responses = topic.partition_data.iter().map(|data| {
+            let partition = find(cluster, &topic.name, data.index);
+            let leads = partition.is_some_and(|it| cluster.leader(it) == Some(node));
             PartitionProduceResponse::default()
                 .with_index(data.index)
                 .with_error_code(if leads { 0 } else { NOT_LEADER })
                 .with_base_offset(partition.map_or(-1, |partition| partition.end))
         });
         TopicProduceResponse::default()
-            .with_partition_responses(answers.collect())
+            .with_partition_responses(responses.collect())
             .with_name(topic.name.clone())
     });
     let topics = topics.collect();
-    world.change("Produce");
+    cluster.change("Produce");
     ProduceResponse::default().with_responses(topics)
 }
 
 /// Returns two records for `orders/1`, and none for other partitions.
-fn fetch(world: &World, _: u64, request: FetchRequest) -> FetchResponse {
+fn fetch(cluster: &FakeCluster, _: u64, request: FetchRequest) -> FetchResponse {
     let topics = request.topics.into_iter().map(|topic| {
-        let answers = topic.partitions.iter().map(|asked| {
-            let known = find(world, &topic.topic, asked.partition);
+        let responses = topic.partitions.iter().map(|requested| {
+            let known = find(cluster, &topic.topic, requested.partition);
             let end = known.map_or(0, |partition| partition.end);
             let is_there = known.is_some_and(|partition| partition.group == 1025);
-            let records = is_there.then(|| batch(asked.fetch_offset, end));
+            let records = is_there.then(|| batch(requested.fetch_offset, end));
             PartitionData::default()
-                .with_partition_index(asked.partition)
+                .with_partition_index(requested.partition)
                 .with_high_watermark(end)
                 .with_records(records)
         });
         FetchableTopicResponse::default()
-            .with_partitions(answers.collect())
+            .with_partitions(responses.collect())
             .with_topic(topic.topic.clone())
     });
     FetchResponse::default().with_responses(topics.collect())
@@ -294,7 +300,7 @@ fn batch(from: i64, end: i64) -> Bytes {
         timestamp_type: TimestampType::Creation,
         offset,
         sequence: NO_SEQUENCE.wrapping_add(offset as i32),
-        timestamp: THEN_MS as i64,
+        timestamp: FIXED_TIME_MS as i64,
         key: Some(Bytes::from_static(b"customer-7")),
         value: Some(Bytes::from(format!("order {offset}"))),
         headers: IndexMap::new(),
@@ -311,12 +317,12 @@ fn batch(from: i64, end: i64) -> Bytes {
     batch.freeze()
 }
 
-fn list_offsets(world: &World, _: u64, request: ListOffsetsRequest) -> ListOffsetsResponse {
+fn list_offsets(cluster: &FakeCluster, _: u64, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let topics = request.topics.into_iter().map(|topic| {
-        let answers = topic.partitions.iter().map(|asked| {
-            let known = find(world, &topic.name, asked.partition_index);
-            let is_moved = world.has_changed("DeleteRecords");
-            let offset = known.map_or(-1, |known| match asked.timestamp {
+        let responses = topic.partitions.iter().map(|requested| {
+            let known = find(cluster, &topic.name, requested.partition_index);
+            let is_moved = cluster.has_changed("DeleteRecords");
+            let offset = known.map_or(-1, |known| match requested.timestamp {
                 -2 if is_moved && known.group == 1024 => 60,
                 -2 => known.start,
                 -1 => known.end,
@@ -324,19 +330,19 @@ fn list_offsets(world: &World, _: u64, request: ListOffsetsRequest) -> ListOffse
                 _ => known.start + 20,
             });
             ListOffsetsPartitionResponse::default()
-                .with_partition_index(asked.partition_index)
+                .with_partition_index(requested.partition_index)
                 .with_error_code(if known.is_some() { 0 } else { UNKNOWN_TOPIC })
                 .with_offset(offset)
         });
         ListOffsetsTopicResponse::default()
-            .with_partitions(answers.collect())
+            .with_partitions(responses.collect())
             .with_name(topic.name.clone())
     });
     ListOffsetsResponse::default().with_topics(topics.collect())
 }
 
 fn describe_configs(
-    world: &World,
+    cluster: &FakeCluster,
     _: u64,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
@@ -346,10 +352,10 @@ fn describe_configs(
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name);
         let is_topic = resource.resource_type == 2;
-        if is_topic && !world.topics().contains(name.as_str()) {
+        if is_topic && !cluster.topics().contains(name.as_str()) {
             return result.with_error_code(UNKNOWN_TOPIC);
         }
-        let is_set = world.has_changed("IncrementalAlterConfigs");
+        let is_set = cluster.has_changed("IncrementalAlterConfigs");
         let (retention, source) = if is_set {
             ("2000000", 1)
         } else {
@@ -379,13 +385,13 @@ fn config(name: &str, value: &str, default: &str, source: i8) -> DescribeConfigs
 }
 
 fn alter_configs(
-    world: &World,
+    cluster: &FakeCluster,
     _: u64,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let trial = request.validate_only;
+    let dry_run = request.validate_only;
     let responses = request.resources.into_iter().map(|resource| {
-        let known = world.topics().contains(resource.resource_name.as_str());
+        let known = cluster.topics().contains(resource.resource_name.as_str());
         let mut configs = resource.configs.iter();
         let wrong = configs.find(|config| {
             config
@@ -408,8 +414,8 @@ fn alter_configs(
             .with_resource_name(resource.resource_name)
     });
     let responses: Vec<_> = responses.collect();
-    if !trial && responses.iter().all(|response| response.error_code == 0) {
-        world.change("IncrementalAlterConfigs");
+    if !dry_run && responses.iter().all(|response| response.error_code == 0) {
+        cluster.change("IncrementalAlterConfigs");
     }
     IncrementalAlterConfigsResponse::default().with_responses(responses)
 }
@@ -419,12 +425,16 @@ fn added_to(topic: &str) -> String {
     format!("a partition of {topic}")
 }
 
-fn create_topics(world: &World, _: u64, request: CreateTopicsRequest) -> CreateTopicsResponse {
+fn create_topics(
+    cluster: &FakeCluster,
+    _: u64,
+    request: CreateTopicsRequest,
+) -> CreateTopicsResponse {
     let results = request.topics.into_iter().map(|topic| {
-        let exists = world.topics().contains(topic.name.as_str());
+        let exists = cluster.topics().contains(topic.name.as_str());
         if !exists && !request.validate_only && topic.name.as_str() != GHOST {
             let added = added_to(&topic.name);
-            (0..topic.num_partitions.max(1)).for_each(|_| world.change(&added));
+            (0..topic.num_partitions.max(1)).for_each(|_| cluster.change(&added));
         }
         let message = format!("topic {} exists already", topic.name.as_str());
         let is_late = topic.name.as_str() == SLOW && !request.validate_only;
@@ -440,25 +450,29 @@ fn create_topics(world: &World, _: u64, request: CreateTopicsRequest) -> CreateT
     });
     let results: Vec<_> = results.collect();
     if !request.validate_only && results.iter().any(|result| result.error_code == 0) {
-        world.change("CreateTopics");
+        cluster.change("CreateTopics");
     }
     CreateTopicsResponse::default().with_topics(results)
 }
 
-fn delete_topics(world: &World, _: u64, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+fn delete_topics(
+    cluster: &FakeCluster,
+    _: u64,
+    request: DeleteTopicsRequest,
+) -> DeleteTopicsResponse {
     let results = request.topic_names.into_iter().map(|name| {
-        let exists = world.topics().contains(name.as_str());
+        let exists = cluster.topics().contains(name.as_str());
         DeletableTopicResult::default()
             .with_error_code(if exists { 0 } else { UNKNOWN_TOPIC })
             .with_name(Some(name))
     });
     let results = results.collect();
-    world.change("DeleteTopics");
+    cluster.change("DeleteTopics");
     DeleteTopicsResponse::default().with_responses(results)
 }
 
 fn create_partitions(
-    world: &World,
+    cluster: &FakeCluster,
     _: u64,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
@@ -476,31 +490,39 @@ fn create_partitions(
     });
     let results: Vec<_> = results.collect();
     if !request.validate_only && results.iter().all(|result| result.error_code == 0) {
-        world.change("CreatePartitions");
+        cluster.change("CreatePartitions");
     }
     CreatePartitionsResponse::default().with_results(results)
 }
 
-fn delete_records(world: &World, _: u64, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+fn delete_records(
+    cluster: &FakeCluster,
+    _: u64,
+    request: DeleteRecordsRequest,
+) -> DeleteRecordsResponse {
     let topics = request.topics.into_iter().map(|topic| {
-        let rows = topic.partitions.iter().map(|asked| {
+        let rows = topic.partitions.iter().map(|requested| {
             DeleteRecordsPartitionResult::default()
-                .with_partition_index(asked.partition_index)
-                .with_low_watermark(asked.offset)
+                .with_partition_index(requested.partition_index)
+                .with_low_watermark(requested.offset)
         });
         DeleteRecordsTopicResult::default()
             .with_partitions(rows.collect())
             .with_name(topic.name.clone())
     });
     let topics = topics.collect();
-    world.change("DeleteRecords");
+    cluster.change("DeleteRecords");
     DeleteRecordsResponse::default().with_topics(topics)
 }
 
-fn log_dirs(world: &World, _: u64, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+fn log_dirs(
+    cluster: &FakeCluster,
+    _: u64,
+    request: DescribeLogDirsRequest,
+) -> DescribeLogDirsResponse {
     let topics = request.topics.unwrap_or_default().into_iter().map(|topic| {
         let rows = topic.partitions.iter().filter_map(|number| {
-            let known = find(world, &topic.topic, *number)?;
+            let known = find(cluster, &topic.topic, *number)?;
             let size = (known.end - known.start) * 1000;
             let row = DescribeLogDirsPartition::default().with_partition_index(*number);
             Some(row.with_partition_size(size))
@@ -513,26 +535,26 @@ fn log_dirs(world: &World, _: u64, request: DescribeLogDirsRequest) -> DescribeL
     DescribeLogDirsResponse::default().with_results(vec![dir])
 }
 
-fn elect(world: &World, _: u64, request: ElectLeadersRequest) -> ElectLeadersResponse {
-    let asked = request.topic_partitions.unwrap_or_default().into_iter();
-    let results = asked.map(|asked| {
-        let rows = asked.partitions.iter();
+fn elect(cluster: &FakeCluster, _: u64, request: ElectLeadersRequest) -> ElectLeadersResponse {
+    let requested = request.topic_partitions.unwrap_or_default().into_iter();
+    let results = requested.map(|requested| {
+        let rows = requested.partitions.iter();
         let rows = rows.map(|number| PartitionResult::default().with_partition_id(*number));
         ReplicaElectionResult::default()
             .with_partition_result(rows.collect())
-            .with_topic(asked.topic.clone())
+            .with_topic(requested.topic.clone())
     });
     let results = results.collect();
-    world.change("ElectLeaders");
+    cluster.change("ElectLeaders");
     ElectLeadersResponse::default().with_replica_election_results(results)
 }
 
 fn reassignments(
-    world: &World,
+    cluster: &FakeCluster,
     _: u64,
     _: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
-    if !world.is_hurt() {
+    if !cluster.is_degraded() {
         return ListPartitionReassignmentsResponse::default();
     }
     let moving = OngoingPartitionReassignment::default()
@@ -547,21 +569,21 @@ fn reassignments(
 }
 
 fn reassign(
-    world: &World,
+    cluster: &FakeCluster,
     _: u64,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let responses = request.topics.into_iter().map(|topic| {
-        let rows = topic.partitions.iter().map(|asked| {
+        let rows = topic.partitions.iter().map(|requested| {
             let is_known = |node: &BrokerId| NODES.contains(&(node.0 as u64));
-            let nodes = asked.replicas.iter().flatten();
+            let nodes = requested.replicas.iter().flatten();
             let error = if nodes.clone().all(is_known) {
                 0
             } else {
                 INVALID_ASSIGNMENT
             };
             ReassignablePartitionResponse::default()
-                .with_partition_index(asked.partition_index)
+                .with_partition_index(requested.partition_index)
                 .with_error_code(error)
         });
         ReassignableTopicResponse::default()
@@ -569,34 +591,42 @@ fn reassign(
             .with_name(topic.name.clone())
     });
     let responses = responses.collect();
-    world.change("AlterPartitionReassignments");
+    cluster.change("AlterPartitionReassignments");
     AlterPartitionReassignmentsResponse::default().with_responses(responses)
 }
 
-fn find_coordinator(world: &World, _: u64, _: FindCoordinatorRequest) -> FindCoordinatorResponse {
-    let (host, port) = world.listeners(1).kafka.split_once(':').expect("HOST:PORT");
+fn find_coordinator(
+    cluster: &FakeCluster,
+    _: u64,
+    _: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    let (host, port) = cluster
+        .listeners(1)
+        .kafka
+        .split_once(':')
+        .expect("HOST:PORT");
     FindCoordinatorResponse::default()
         .with_node_id(broker(1))
         .with_host(text(host))
         .with_port(port.parse().expect("a port"))
 }
 
-fn list_groups(world: &World, node: u64, _: ListGroupsRequest) -> ListGroupsResponse {
+fn list_groups(cluster: &FakeCluster, node: u64, _: ListGroupsRequest) -> ListGroupsResponse {
     let listed = ListedGroup::default()
         .with_group_id(GroupId(text(GROUP)))
         .with_protocol_type(text("consumer"))
         .with_group_state(text("Empty"));
-    let is_here = node == 1 && !world.has_changed("DeleteGroups");
+    let is_here = node == 1 && !cluster.has_changed("DeleteGroups");
     ListGroupsResponse::default().with_groups(if is_here { vec![listed] } else { Vec::new() })
 }
 
 fn describe_groups(
-    world: &World,
+    cluster: &FakeCluster,
     _: u64,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
     let groups = request.groups.into_iter().map(|group| {
-        let is_known = group.as_str() == GROUP && !world.has_changed("DeleteGroups");
+        let is_known = group.as_str() == GROUP && !cluster.has_changed("DeleteGroups");
         DescribedGroup::default()
             .with_group_state(text(if is_known { "Empty" } else { "Dead" }))
             .with_protocol_type(text(if is_known { "consumer" } else { "" }))
@@ -605,13 +635,13 @@ fn describe_groups(
     DescribeGroupsResponse::default().with_groups(groups.collect())
 }
 
-fn offset_fetch(world: &World, _: u64, request: OffsetFetchRequest) -> OffsetFetchResponse {
+fn offset_fetch(cluster: &FakeCluster, _: u64, request: OffsetFetchRequest) -> OffsetFetchResponse {
     if request.group_id.as_str() != GROUP {
         return OffsetFetchResponse::default();
     }
     let rows = COMMITTED.iter().zip(0..).map(|(committed, number)| {
-        let is_moved = world.has_changed("OffsetCommit");
-        let start = find(world, "orders", number).map_or(0, |partition| partition.start);
+        let is_moved = cluster.has_changed("OffsetCommit");
+        let start = find(cluster, "orders", number).map_or(0, |partition| partition.start);
         OffsetFetchResponsePartition::default()
             .with_partition_index(number)
             .with_committed_offset(if is_moved { start } else { *committed })
@@ -622,24 +652,32 @@ fn offset_fetch(world: &World, _: u64, request: OffsetFetchRequest) -> OffsetFet
     OffsetFetchResponse::default().with_topics(vec![topic])
 }
 
-fn offset_commit(world: &World, _: u64, request: OffsetCommitRequest) -> OffsetCommitResponse {
+fn offset_commit(
+    cluster: &FakeCluster,
+    _: u64,
+    request: OffsetCommitRequest,
+) -> OffsetCommitResponse {
     let topics = request.topics.into_iter().map(|topic| {
-        let rows = topic.partitions.iter().map(|asked| {
-            OffsetCommitResponsePartition::default().with_partition_index(asked.partition_index)
+        let rows = topic.partitions.iter().map(|requested| {
+            OffsetCommitResponsePartition::default().with_partition_index(requested.partition_index)
         });
         OffsetCommitResponseTopic::default()
             .with_partitions(rows.collect())
             .with_name(topic.name.clone())
     });
     let topics = topics.collect();
-    world.change("OffsetCommit");
+    cluster.change("OffsetCommit");
     OffsetCommitResponse::default().with_topics(topics)
 }
 
-fn delete_groups(world: &World, _: u64, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
+fn delete_groups(
+    cluster: &FakeCluster,
+    _: u64,
+    request: DeleteGroupsRequest,
+) -> DeleteGroupsResponse {
     let results = request.groups_names.into_iter();
     let results = results.map(|group| DeletableGroupResult::default().with_group_id(group));
     let results = results.collect();
-    world.change("DeleteGroups");
+    cluster.change("DeleteGroups");
     DeleteGroupsResponse::default().with_results(results)
 }

@@ -2,16 +2,16 @@
 //!
 //! `golden/<command>.txt` holds command lines, each with its result; `CHRONIK_BLESS=1` regenerates them so that the
 //! diff can be reviewed. The list of commands comes from the tool itself, and each command's contract follows from its
-//! own description: see [`debts`]. A command fails if it has no golden file or violates its contract.
+//! own description: see [`rules`]. A command fails if it has no golden file or violates its contract.
 
 mod admin;
-mod debts;
+mod cluster;
+mod environment;
 mod kafka;
 mod placement;
-mod play;
+mod rules;
 mod snapshots;
 mod text;
-mod world;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,30 +22,30 @@ use std::thread;
 
 use serde_json::Value;
 
-use play::Stage;
+use environment::TestEnv;
 
 /// Number of test environments that run command lines concurrently.
-const STAGES: usize = 3;
+const WORKERS: usize = 3;
 /// Prefix of a golden file whose command is tested elsewhere, because it needs real processes.
 const ELSEWHERE: &str = "# See ";
 
 #[test]
-fn every_command_prints_what_it_should_and_ends_as_it_should() {
-    let stage = Stage::open();
-    let document = stage.play("chronikctl help-json");
-    let document: Value = serde_json::from_str(&document.stdout).expect("help for programs");
+fn every_command_matches_its_golden_file_and_its_contract() {
+    let env = TestEnv::open();
+    let document = env.run("chronikctl help-json");
+    let document: Value = serde_json::from_str(&document.stdout).expect("help-json prints JSON");
     let commands = document["commands"].as_array().expect("commands");
-    let mut wrong = strays(commands);
+    let mut wrong = orphaned_goldens(commands);
     let next = AtomicUsize::new(0);
     let found = Mutex::new(Vec::new());
     let work = || {
         while let Some(command) = commands.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let faults = examine(command);
-            found.lock().expect("no worker panics").extend(faults);
+            let failures = examine(command);
+            found.lock().expect("no worker panics").extend(failures);
         }
     };
     thread::scope(|scope| {
-        let workers: Vec<_> = (0..STAGES).map(|_| scope.spawn(work)).collect();
+        let workers: Vec<_> = (0..WORKERS).map(|_| scope.spawn(work)).collect();
         for worker in workers {
             worker.join().expect("no worker panics");
         }
@@ -65,27 +65,31 @@ fn examine(command: &Value) -> Vec<String> {
     if let Some(elsewhere) = expected.strip_prefix(ELSEWHERE) {
         return shown_elsewhere(path, elsewhere);
     }
-    let stage = Stage::open();
-    let mut faults = Vec::new();
+    let env = TestEnv::open();
+    let mut failures = Vec::new();
     let mut present = String::new();
     for line in text::preparations(&expected) {
-        let prepared = stage.play(line);
+        let prepared = env.run(line);
         // A bundle of a degraded cluster has gaps.
         if !matches!(prepared.code, 0 | 1) {
-            faults.push(format!("{path}: {prepared:?}"));
+            failures.push(format!("{path}: {prepared:?}"));
         }
         present.push_str(&format!("{}{line}\n", text::FIRST));
     }
     let lines = text::typed(&expected);
-    let scenes: Vec<_> = lines.iter().map(|line| stage.play(line)).collect();
-    present.extend(scenes.iter().map(|scene| stage.told(scene)));
+    let invocations: Vec<_> = lines.iter().map(|line| env.run(line)).collect();
+    present.extend(
+        invocations
+            .iter()
+            .map(|invocation| env.format_golden(invocation)),
+    );
     if is_blessed() {
         fs::write(&file, &present).expect("a golden file");
     } else if let Some(difference) = text::difference(&expected, &present) {
-        faults.push(format!("{path}: {difference}"));
+        failures.push(format!("{path}: {difference}"));
     }
-    faults.extend(debts::unpaid(&stage, command, &scenes));
-    faults
+    failures.extend(rules::violations(&env, command, &invocations));
+    failures
 }
 
 /// Checks that the referenced test exists and runs the command.
@@ -102,12 +106,12 @@ fn shown_elsewhere(path: &str, elsewhere: &str) -> Vec<String> {
     let words: Vec<String> = path.split(' ').map(|word| format!("\"{word}\"")).collect();
     match text.contains(&words.join(", ")) {
         true => Vec::new(),
-        false => vec![format!("{path}: {} does not type it", file.display())],
+        false => vec![format!("{path}: {} does not run it", file.display())],
     }
 }
 
 /// Finds golden files for commands that do not exist.
-fn strays(commands: &[Value]) -> Vec<String> {
+fn orphaned_goldens(commands: &[Value]) -> Vec<String> {
     let paths = commands.iter().map(|command| command["path"].as_str());
     let known: BTreeSet<PathBuf> = paths.map(|path| golden(path.expect("a path"))).collect();
     let folder = golden("").with_file_name("");

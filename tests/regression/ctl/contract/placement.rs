@@ -8,46 +8,48 @@ use chronik_admin::v1::{
 };
 use chronik_admin::{AdminError, Code};
 
-use super::admin::{Outcome, Question, order, said, unknown};
-use super::play::CLUSTER;
-use super::world::{NODES, World};
+use super::admin::{AdminRequest, Outcome, mutate, respond, unknown};
+use super::cluster::{FakeCluster, NODES};
+use super::environment::CLUSTER;
 
-pub(super) fn say(world: &World, name: &str, question: &Question) -> Outcome {
+pub(super) fn handle(cluster: &FakeCluster, name: &str, request: &AdminRequest) -> Outcome {
     match name {
-        "Placement.Plan" => plan(world, question.read()),
-        "Placement.Apply" => apply(world, question.read()),
-        "Placement.Operations" => operations(world, question.read()),
-        "Placement.Throttle" => throttle(world, question.read()),
-        "Placement.Pause" => order_about(world, name, question.read(), || paused(true)),
-        "Placement.Resume" => order_about(world, name, question.read(), || paused(false)),
-        "Placement.Cancel" => order_about(world, name, question.read(), || operation(32, true)),
-        "Placement.Rollback" => roll_back(world, question.read()),
-        "Placement.Verify" => said(verify(question.read())),
-        "Placement.RemoveNode" => remove_node(world, question.read()),
+        "Placement.Plan" => plan(cluster, request.read()),
+        "Placement.Apply" => apply(cluster, request.read()),
+        "Placement.Operations" => operations(cluster, request.read()),
+        "Placement.Throttle" => throttle(cluster, request.read()),
+        "Placement.Pause" => mutate_operation(cluster, name, request.read(), || paused(true)),
+        "Placement.Resume" => mutate_operation(cluster, name, request.read(), || paused(false)),
+        "Placement.Cancel" => {
+            mutate_operation(cluster, name, request.read(), || operation(32, true))
+        }
+        "Placement.Rollback" => roll_back(cluster, request.read()),
+        "Placement.Verify" => respond(verify(request.read())),
+        "Placement.RemoveNode" => remove_node(cluster, request.read()),
         other => Err(unknown(other)),
     }
 }
 
-fn plan(world: &World, request: PlanRequest) -> Outcome {
+fn plan(cluster: &FakeCluster, request: PlanRequest) -> Outcome {
     let node_id = request.node_id;
     if node_id.is_some_and(|node| !NODES.contains(&node)) {
         return Err(
             AdminError::new(Code::NotFound, "there is no node 9").hint("chronikctl node list")
         );
     }
-    let is_done = world.has_changed("Placement.Apply");
+    let is_done = cluster.has_changed("Placement.Apply");
     let share = |node: u64| NodeAssignment {
         node_id: node,
-        reachable: world.answers(node),
+        reachable: cluster.is_reachable(node),
         replicas_before: match (node, is_done) {
             (3, _) => 0,
-            (2, true) if world.has_changed("drained 2") => 0,
+            (2, true) if cluster.has_changed("drained 2") => 0,
             _ => 4,
         },
         replicas_after: if node == 3 { 1 } else { 3 },
         preferred_before: 1,
         preferred_after: 1,
-        drained: node == 2 && world.has_changed("drained 2"),
+        drained: node == 2 && cluster.has_changed("drained 2"),
         ..NodeAssignment::default()
     };
     let reassignments = match (is_done, request.goal.as_str()) {
@@ -58,7 +60,7 @@ fn plan(world: &World, request: PlanRequest) -> Outcome {
             to: vec![1, 3],
         }],
     };
-    said(PlacementPlan {
+    respond(PlacementPlan {
         cluster_id: CLUSTER.to_owned(),
         catalog_version: 30,
         goal: request.goal,
@@ -70,18 +72,18 @@ fn plan(world: &World, request: PlanRequest) -> Outcome {
     })
 }
 
-fn apply(world: &World, request: ApplyRequest) -> Outcome {
+fn apply(cluster: &FakeCluster, request: ApplyRequest) -> Outcome {
     if request.reassignments.iter().any(|one| one.from != [1, 2]) {
         let message = "the layout has changed: orders/0 is on [1, 2], not on [2, 3]";
         return Err(AdminError::new(Code::Stale, message).hint("chronikctl rebalance plan"));
     }
-    let carried = (request.expect, request.dry_run);
+    let precondition = (request.expect, request.dry_run);
     let is_drained = request.mark.is_some_and(|mark| mark.drained);
-    let outcome = order(world, "Placement.Apply", carried, || {
-        said(operation(31, true))
+    let outcome = mutate(cluster, "Placement.Apply", precondition, || {
+        respond(operation(31, true))
     });
     if is_drained && !request.dry_run {
-        world.change("drained 2");
+        cluster.change("drained 2");
     }
     outcome
 }
@@ -116,14 +118,14 @@ fn operation(id: u64, is_over: bool) -> Operation {
     }
 }
 
-fn operations(world: &World, request: OperationsRequest) -> Outcome {
+fn operations(cluster: &FakeCluster, request: OperationsRequest) -> Outcome {
     let operations = match request.operation_id {
         Some(id @ 20..=33) => vec![operation(id, id != 20)],
         Some(id) => return Err(no_operation(id)),
-        None if world.is_hurt() => vec![operation(20, false)],
+        None if cluster.is_degraded() => vec![operation(20, false)],
         None => Vec::new(),
     };
-    said(OperationList {
+    respond(OperationList {
         cluster_id: CLUSTER.to_owned(),
         catalog_version: 30,
         operations,
@@ -132,15 +134,15 @@ fn operations(world: &World, request: OperationsRequest) -> Outcome {
 }
 
 /// Handles a mutating request for the one in-progress operation.
-fn order_about(
-    world: &World,
+fn mutate_operation(
+    cluster: &FakeCluster,
     name: &str,
     request: OperationRequest,
     outcome: impl FnOnce() -> Operation,
 ) -> Outcome {
-    let carried = (request.expect, request.dry_run);
+    let precondition = (request.expect, request.dry_run);
     match request.operation_id {
-        20 => order(world, name, carried, || said(outcome())),
+        20 => mutate(cluster, name, precondition, || respond(outcome())),
         id => Err(no_operation(id)),
     }
 }
@@ -152,7 +154,7 @@ fn paused(is_paused: bool) -> Operation {
     }
 }
 
-fn roll_back(world: &World, request: OperationRequest) -> Outcome {
+fn roll_back(cluster: &FakeCluster, request: OperationRequest) -> Outcome {
     let way_back = ReassignmentProgress {
         group: "orders/0".to_owned(),
         from: vec![1, 3],
@@ -168,13 +170,13 @@ fn roll_back(world: &World, request: OperationRequest) -> Outcome {
         true => planned,
         false => operation(33, true),
     };
-    order_about(world, "Placement.Rollback", request, || back)
+    mutate_operation(cluster, "Placement.Rollback", request, || back)
 }
 
-fn throttle(world: &World, request: ThrottleRequest) -> Outcome {
-    let carried = (request.expect, request.dry_run);
-    order(world, "Placement.Throttle", carried, || {
-        said(Throttle {
+fn throttle(cluster: &FakeCluster, request: ThrottleRequest) -> Outcome {
+    let precondition = (request.expect, request.dry_run);
+    mutate(cluster, "Placement.Throttle", precondition, || {
+        respond(Throttle {
             previous_bytes_per_second: None,
             bytes_per_second: request.bytes_per_second,
             dry_run: request.dry_run,
@@ -213,10 +215,10 @@ fn no_operation(id: u64) -> AdminError {
     AdminError::new(Code::NotFound, message).hint("chronikctl rebalance status")
 }
 
-fn remove_node(world: &World, request: RemoveNodeRequest) -> Outcome {
-    let carried = (request.expect, request.dry_run);
-    order(world, "Placement.RemoveNode", carried, || {
-        said(NodeRemoved {
+fn remove_node(cluster: &FakeCluster, request: RemoveNodeRequest) -> Outcome {
+    let precondition = (request.expect, request.dry_run);
+    mutate(cluster, "Placement.RemoveNode", precondition, || {
+        respond(NodeRemoved {
             node_id: request.node_id,
             dry_run: request.dry_run,
         })

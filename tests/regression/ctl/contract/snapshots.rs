@@ -7,9 +7,9 @@ use chronik_admin::v1::{
 };
 use chronik_admin::{AdminError, Code};
 
-use super::admin::{Outcome, Question, find, order, said, unknown};
-use super::play::CLUSTER;
-use super::world::{NODES, World};
+use super::admin::{AdminRequest, Outcome, find, mutate, respond, unknown};
+use super::cluster::{FakeCluster, NODES};
+use super::environment::CLUSTER;
 
 /// Their start time, far enough in the future that their reported age does not change.
 const ID: u64 = 4_102_444_800_000;
@@ -17,14 +17,14 @@ const ID: u64 = 4_102_444_800_000;
 const BYTES: &[u8] = b"made up";
 const SHA256: &str = "48168fa99cb7e014e77dbf4af79fc5b2a50caac8e820883ea7326f88bc713ac9";
 
-pub(super) fn say(world: &World, name: &str, question: &Question) -> Outcome {
+pub(super) fn handle(cluster: &FakeCluster, name: &str, request: &AdminRequest) -> Outcome {
     match name {
-        "Snapshots.List" => said(list(world, question.read())),
-        "Snapshots.Inspect" => inspect(question.read()),
-        "Snapshots.Verify" => verify(question.read()),
-        "Snapshots.Download" => download(question.read()),
-        "Snapshots.Create" => create(world, question.read()),
-        "Snapshots.Delete" => delete(world, question.read()),
+        "Snapshots.List" => respond(list(cluster, request.read())),
+        "Snapshots.Inspect" => inspect(request.read()),
+        "Snapshots.Verify" => verify(request.read()),
+        "Snapshots.Download" => download(request.read()),
+        "Snapshots.Create" => create(cluster, request.read()),
+        "Snapshots.Delete" => delete(cluster, request.read()),
         other => Err(unknown(other)),
     }
 }
@@ -44,8 +44,8 @@ fn file() -> SnapshotFile {
     }
 }
 
-fn node(world: &World, node_id: u64, snapshots: Vec<SnapshotFile>) -> SnapshotNode {
-    match world.answers(node_id) {
+fn node(cluster: &FakeCluster, node_id: u64, snapshots: Vec<SnapshotFile>) -> SnapshotNode {
+    match cluster.is_reachable(node_id) {
         true => SnapshotNode {
             node_id,
             reachable: true,
@@ -68,12 +68,12 @@ fn listed(nodes: Vec<SnapshotNode>) -> SnapshotList {
     }
 }
 
-fn list(world: &World, request: SnapshotListRequest) -> SnapshotList {
+fn list(cluster: &FakeCluster, request: SnapshotListRequest) -> SnapshotList {
     let is_wanted = |node: &u64| request.node_id.is_none_or(|wanted| wanted == *node);
     let nodes = NODES.into_iter().filter(is_wanted);
-    let is_there = !world.has_changed("Snapshots.Delete");
+    let is_there = !cluster.has_changed("Snapshots.Delete");
     let files = || is_there.then(file).into_iter().collect();
-    listed(nodes.map(|id| node(world, id, files())).collect())
+    listed(nodes.map(|id| node(cluster, id, files())).collect())
 }
 
 /// There is only one on each node.
@@ -96,7 +96,7 @@ fn inspect(request: SnapshotInspectRequest) -> Outcome {
         consumer_groups: 0,
         bytes: 120,
     };
-    said(SnapshotContent {
+    respond(SnapshotContent {
         file: Some(file),
         cluster_id: CLUSTER.to_owned(),
         node_id: request.node_id,
@@ -117,7 +117,7 @@ fn verify(request: SnapshotVerifyRequest) -> Outcome {
         passed: true,
         message: message.to_owned(),
     };
-    said(SnapshotVerification {
+    respond(SnapshotVerification {
         node_id: request.node_id,
         snapshot_id: request.snapshot_id,
         valid: true,
@@ -133,23 +133,23 @@ fn verify(request: SnapshotVerifyRequest) -> Outcome {
 
 fn download(request: SnapshotDownloadRequest) -> Outcome {
     known(request.snapshot_id)?;
-    said(SnapshotChunk {
+    respond(SnapshotChunk {
         offset: 0,
         data: BYTES.to_vec(),
     })
 }
 
-fn create(world: &World, request: SnapshotCreateRequest) -> Outcome {
+fn create(cluster: &FakeCluster, request: SnapshotCreateRequest) -> Outcome {
     let group = match request.group.as_str() {
         "" => None,
-        name => Some(find(world, name)?),
+        name => Some(find(cluster, name)?),
     };
-    let makers = match (request.node_id, &group) {
+    let nodes_to_snapshot = match (request.node_id, &group) {
         (Some(node), _) => vec![node],
         (None, Some(group)) => group.leader.into_iter().collect(),
         (None, None) => NODES.to_vec(),
     };
-    if let Some(node) = makers.iter().find(|node| !NODES.contains(*node)) {
+    if let Some(node) = nodes_to_snapshot.iter().find(|node| !NODES.contains(*node)) {
         let message = format!("there is no node {node}");
         return Err(AdminError::new(Code::NotFound, message).hint("chronikctl node list"));
     }
@@ -159,19 +159,19 @@ fn create(world: &World, request: SnapshotCreateRequest) -> Outcome {
         ..file()
     };
     let made = if request.dry_run { vec![] } else { vec![made] };
-    let carried = (request.expect, request.dry_run);
-    order(world, "Snapshots.Create", carried, || {
-        let nodes = makers.iter();
-        let nodes = nodes.map(|id| node(world, *id, made.clone()));
-        said(listed(nodes.collect()))
+    let precondition = (request.expect, request.dry_run);
+    mutate(cluster, "Snapshots.Create", precondition, || {
+        let nodes = nodes_to_snapshot.iter();
+        let nodes = nodes.map(|id| node(cluster, *id, made.clone()));
+        respond(listed(nodes.collect()))
     })
 }
 
-fn delete(world: &World, request: SnapshotDeleteRequest) -> Outcome {
+fn delete(cluster: &FakeCluster, request: SnapshotDeleteRequest) -> Outcome {
     let file = known(request.snapshot_id)?;
-    let carried = (request.expect, request.dry_run);
-    order(world, "Snapshots.Delete", carried, || {
-        said(SnapshotDeleted {
+    let precondition = (request.expect, request.dry_run);
+    mutate(cluster, "Snapshots.Delete", precondition, || {
+        respond(SnapshotDeleted {
             node_id: request.node_id,
             snapshot_id: request.snapshot_id,
             freed_bytes: file.bytes,

@@ -64,15 +64,15 @@ pub(super) fn difference(expected: &str, present: &str) -> Option<String> {
 
 /// Replaces what differs from run to run with placeholders: ports, directories, current timestamps, newly generated
 /// ids, and measured durations.
-pub(super) fn settled(text: &str, names: &BTreeMap<String, String>) -> String {
-    let mut settled = text.to_owned();
+pub(super) fn normalized(text: &str, names: &BTreeMap<String, String>) -> String {
+    let mut normalized = text.to_owned();
     for (present, name) in names {
-        settled = settled.replace(present.as_str(), name);
+        normalized = normalized.replace(present.as_str(), name);
     }
-    let settled = replace_shape(&settled, "####-##-##T##:##:##.###Z", "NOW", is_now);
+    let normalized = replace_shape(&normalized, "####-##-##T##:##:##.###Z", "NOW", is_now);
     let uuid = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx";
-    let settled = replace_shape(&settled, uuid, "UUID", |_| true);
-    let lines = settled.lines().map(|line| spans(line) + "\n");
+    let normalized = replace_shape(&normalized, uuid, "UUID", |_| true);
+    let lines = normalized.lines().map(|line| spans(line) + "\n");
     lines.collect()
 }
 
@@ -138,7 +138,7 @@ fn spans(line: &str) -> String {
 }
 
 #[test]
-fn what_differs_from_run_to_run_has_a_name() {
+fn variable_output_is_replaced_with_placeholders() {
     let names = BTreeMap::from([("127.0.0.1:40001".to_owned(), "127.0.0.1:ADM_1".to_owned())]);
     let text = "node 1 at 127.0.0.1:40001 since 2026-11-28T12:00:00.123Z, not 2025-11-28T12:00:00.123Z\n\
                 request 0a1b2c3d-0000-4000-8000-00000000000f\n\
@@ -146,7 +146,7 @@ fn what_differs_from_run_to_run_has_a_name() {
     let expected = "node 1 at 127.0.0.1:ADM_1 since NOW, not 2025-11-28T12:00:00.123Z\n\
                     request UUID\n\
                     orders/0: leader node 1 -> node 2, term 7 -> 8, in SPAN\n  \"took_ms\": 0,\n";
-    assert_eq!(settled(text, &names), expected);
+    assert_eq!(normalized(text, &names), expected);
     assert_eq!(words("a 'b c' d''"), ["a", "b c", "d"]);
     assert_eq!(difference("a\nb\n", "a\nb\n"), None);
     assert!(

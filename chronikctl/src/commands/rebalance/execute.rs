@@ -9,26 +9,26 @@ use chronik_admin::v1::{
 };
 use tokio::time::sleep;
 
-use super::pace::Pace;
 use super::plan::{listed, summary};
-use super::throttle::in_words;
-use super::{WaitOptions, fetch, known, status, told};
+use super::throttle::format_limit;
+use super::tracker::RateTracker;
+use super::{WaitOptions, fetch, propagation, render, status};
 use crate::args::Consent;
 use crate::commands::node;
 use crate::exit::{Failure, Verdict};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Progress, Tone, note, plural};
+use crate::output::{Progress, Report, Tone, note, plural};
 use crate::session::Session;
-use crate::verify::{WITHIN, look_until};
+use crate::verify::{VERIFY_TIMEOUT, poll_until};
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A node whose disk is fuller than this gets no new replicas, since copying would fill it further.
 const DISK_TOO_FULL_PERCENT: u32 = 95;
 /// Maximum number of reassignments shown before the confirmation prompt.
-const MOST_LINES: usize = 12;
+const MAX_LINES: usize = 12;
 
 /// Changes that are submitted together and applied atomically.
-pub(crate) struct Order {
+pub(crate) struct Request {
     pub(crate) wanted: PlacementPlan,
     /// Whether a node is to be marked as drained from then on.
     pub(crate) mark: Option<DrainMark>,
@@ -37,53 +37,60 @@ pub(crate) struct Order {
 }
 
 /// Executes the request if the checks pass and the operator confirms.
-pub(crate) async fn out(
+pub(crate) async fn run(
     session: &Session,
-    ordered: Order,
+    change: Request,
     action: &str,
     max_wait: &WaitOptions,
     consent: &Consent,
-) -> Result<Answer, Failure> {
-    let wanted = &ordered.wanted;
-    if wanted.reassignments.is_empty() && ordered.mark.is_none() {
-        return Ok(told(wanted, session.settings.printer.is_for_people()));
+) -> Result<Report, Failure> {
+    let wanted = &change.wanted;
+    if wanted.reassignments.is_empty() && change.mark.is_none() {
+        return Ok(render(wanted, session.settings.printer.is_human_readable()));
     }
     let (client, view) = node::view(session).await?;
     let mut plan = Plan::new(session, &wanted.cluster_id, action);
-    plan.look_with = "chronikctl rebalance status".to_owned();
+    plan.status_command = "chronikctl rebalance status".to_owned();
     describe(&mut plan, wanted, &view);
     plan.changes
-        .extend(ordered.mark.map(|mark| marked(mark, &view)));
-    let throttle = ordered.throttle.map(|limit| limit.bytes_per_second);
+        .extend(change.mark.map(|mark| describe_mark(mark, &view)));
+    let throttle = change.throttle.map(|limit| limit.bytes_per_second);
     plan.changes
-        .extend(throttle.map(|limit| format!("reassignment throttle: {}", in_words(limit))));
+        .extend(throttle.map(|limit| format!("reassignment throttle: {}", format_limit(limit))));
     // A stale plan is rejected before the confirmation prompt.
-    order(&client, &ordered, &plan, true).await?;
+    submit(&client, &change, &plan, true).await?;
     let request = plan.clone();
     let act = async {
-        let operation = order(&client, &ordered, &request, false).await?;
-        let answer = match wanted.reassignments.is_empty() {
+        let operation = submit(&client, &change, &request, false).await?;
+        let report = match wanted.reassignments.is_empty() {
             true => {
-                let answer = status::only(session, Vec::new()).await?;
+                let report = status::only(session, Vec::new()).await?;
                 match max_wait.no_wait {
-                    true => answer,
-                    false => known::everywhere(session, operation.catalog_version, answer).await?,
+                    true => report,
+                    false => {
+                        propagation::await_catalog_version(
+                            session,
+                            operation.catalog_version,
+                            report,
+                        )
+                        .await?
+                    }
                 }
             }
-            false => finish(session, operation, max_wait).await?,
+            false => wait_for_operation(session, operation, max_wait).await?,
         };
-        match ordered.mark {
-            Some(mark) if answer.verdict == Verdict::Yes && !max_wait.no_wait => {
-                verify_mark(session, mark, answer).await
+        match change.mark {
+            Some(mark) if report.verdict == Verdict::Yes && !max_wait.no_wait => {
+                verify_mark(session, mark, report).await
             }
-            _ => Ok(answer),
+            _ => Ok(report),
         }
     };
-    mutate::carry_out(session, consent, plan, act).await
+    mutate::execute(session, consent, plan, act).await
 }
 
 /// Describes the effect of a drain mark.
-pub(super) fn marked(mark: DrainMark, view: &ClusterView) -> String {
+pub(super) fn describe_mark(mark: DrainMark, view: &ClusterView) -> String {
     let node = mark.node_id;
     let others = view
         .nodes
@@ -102,18 +109,18 @@ pub(super) fn marked(mark: DrainMark, view: &ClusterView) -> String {
 async fn verify_mark(
     session: &Session,
     mark: DrainMark,
-    mut answer: Answer,
-) -> Result<Answer, Failure> {
+    mut report: Report,
+) -> Result<Report, Failure> {
     let node = mark.node_id;
-    let look = async || {
+    let fetch_state = async || {
         let (_, plan) = fetch(session, "balance", None).await?;
         let share = plan.nodes.iter().find(|share| share.node_id == node);
         let holds = share.map_or(0, |share| share.replicas_before);
         Ok((share.is_some_and(|share| share.drained), holds))
     };
     // The responding node may lag behind the one that accepted the request.
-    let is_so = |(is_marked, _): &(bool, u64)| *is_marked == mark.drained;
-    let (is_marked, holds) = look_until(WITHIN, is_so, look).await?;
+    let is_satisfied = |(is_marked, _): &(bool, u64)| *is_marked == mark.drained;
+    let (is_marked, holds) = poll_until(VERIFY_TIMEOUT, is_satisfied, fetch_state).await?;
     let (tone, line) = match (mark.drained, is_marked) {
         (true, true) if holds == 0 => (
             Tone::Good,
@@ -134,18 +141,18 @@ async fn verify_mark(
         ),
     };
     if tone == Tone::Bad {
-        answer.verdict = Verdict::No;
+        report.verdict = Verdict::No;
     }
-    answer.headlines.push((tone, line));
-    Ok(answer)
+    report.headlines.push((tone, line));
+    Ok(report)
 }
 
 /// Waits for a started operation, or only prints which one it is.
-pub(crate) async fn finish(
+pub(crate) async fn wait_for_operation(
     session: &Session,
     operation: Operation,
     max_wait: &WaitOptions,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     let id = operation.operation_id;
     if max_wait.no_wait {
         note(&format!("chronikctl rebalance wait {id}"));
@@ -174,28 +181,28 @@ pub(crate) async fn watch(
     session: &Session,
     first: Operation,
     within: Duration,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     let begun = Instant::now();
     let id = first.operation_id;
     let mut progress = Progress::new();
-    let mut pace = Pace::default();
+    let mut tracker = RateTracker::default();
     let mut newest = first;
     loop {
-        pace.note(begun.elapsed(), &newest);
-        progress.show(&pace.line(&newest));
+        tracker.record(begun.elapsed(), &newest);
+        progress.show(&tracker.line(&newest));
         let is_done = newest.reassignments.is_empty();
         if is_done || begun.elapsed() >= within {
             progress.end();
             let catalog_version = newest.catalog_version;
-            let mut answer = status::only(session, vec![newest]).await?;
+            let mut report = status::only(session, vec![newest]).await?;
             if is_done {
-                return known::everywhere(session, catalog_version, answer).await;
+                return propagation::await_catalog_version(session, catalog_version, report).await;
             }
-            answer.verdict = Verdict::No;
-            return Ok(answer);
+            report.verdict = Verdict::No;
+            return Ok(report);
         }
-        sleep(LOOK_EVERY).await;
-        match look(session, id).await {
+        sleep(POLL_INTERVAL).await;
+        match fetch_operation(session, id).await {
             Ok(operation) => newest = operation,
             Err(failure) if failure.error.retryable => {}
             // All its partitions have since been reassigned elsewhere.
@@ -212,7 +219,7 @@ pub(crate) async fn watch(
 }
 
 /// Fetches the current state of one operation.
-pub(crate) async fn look(session: &Session, id: u64) -> Result<Operation, Failure> {
+pub(crate) async fn fetch_operation(session: &Session, id: u64) -> Result<Operation, Failure> {
     let mut found = status::operations(session, Some(id)).await?;
     found.operations.pop().ok_or_else(|| {
         Failure::new(Code::NotFound, format!("there is no operation {id}"))
@@ -220,35 +227,35 @@ pub(crate) async fn look(session: &Session, id: u64) -> Result<Operation, Failur
     })
 }
 
-async fn order(
+async fn submit(
     client: &Client,
-    ordered: &Order,
+    change: &Request,
     plan: &Plan,
     dry_run: bool,
 ) -> Result<Operation, Failure> {
     let request = ApplyRequest {
-        reassignments: ordered.wanted.reassignments.clone(),
+        reassignments: change.wanted.reassignments.clone(),
         expect: Some(Expect {
-            cluster_id: Some(ordered.wanted.cluster_id.clone()),
+            cluster_id: Some(change.wanted.cluster_id.clone()),
             term: None,
         }),
         dry_run,
         request_id: plan.request_id.clone(),
-        mark: ordered.mark,
-        throttle: ordered.throttle,
+        mark: change.mark,
+        throttle: change.throttle,
     };
     let apply = async |to: &Client| to.bounded(to.placement().apply(request.clone())).await;
-    Ok(client.order(apply).await?)
+    Ok(client.submit(apply).await?)
 }
 
 /// Adds what the operator needs to know before confirming to the plan.
 fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
-    let gets = wanted.nodes.iter();
-    let gets: Vec<u64> = gets
+    let targets = wanted.nodes.iter();
+    let targets: Vec<u64> = targets
         .filter(|share| share.replicas_after > share.replicas_before)
         .map(|share| share.node_id)
         .collect();
-    check_targets(plan, &gets, view);
+    check_targets(plan, &targets, view);
     plan.change(summary(wanted));
     if !wanted.reassignments.is_empty() {
         plan.change("no partition drops below its current number of voters");
@@ -265,8 +272,8 @@ pub(super) fn list<'a>(
     plan: &mut Plan,
     reassignments: impl ExactSizeIterator<Item = (&'a String, &'a Vec<u64>, &'a Vec<u64>)>,
 ) {
-    let more = reassignments.len().saturating_sub(MOST_LINES);
-    for (group, from, to) in reassignments.take(MOST_LINES) {
+    let more = reassignments.len().saturating_sub(MAX_LINES);
+    for (group, from, to) in reassignments.take(MAX_LINES) {
         plan.change(format!("{group}: {} -> {}", listed(from), listed(to)));
     }
     if more > 0 {
@@ -275,7 +282,7 @@ pub(super) fn list<'a>(
 }
 
 /// Checks that the operation has unfinished reassignments.
-pub(super) fn check_under_way(plan: &mut Plan, present: &Operation) {
+pub(super) fn check_in_progress(plan: &mut Plan, present: &Operation) {
     plan.check(
         "OPERATION_COMPLETE",
         !present.reassignments.is_empty(),
@@ -287,29 +294,36 @@ pub(super) fn check_under_way(plan: &mut Plan, present: &Operation) {
 }
 
 /// Checks that every node that gains replicas is reachable and has disk space.
-pub(super) fn check_targets(plan: &mut Plan, gets: &[u64], view: &ClusterView) {
-    let rows = view.nodes.iter().filter(|row| gets.contains(&row.node_id));
-    let (mut silent, mut full) = (Vec::new(), Vec::new());
+pub(super) fn check_targets(plan: &mut Plan, targets: &[u64], view: &ClusterView) {
+    let rows = view
+        .nodes
+        .iter()
+        .filter(|row| targets.contains(&row.node_id));
+    let (mut unreachable, mut full) = (Vec::new(), Vec::new());
     for row in rows {
         let disk = row.status.as_ref().and_then(|status| status.disk.as_ref());
         if !row.reachable {
-            silent.push(row.node_id);
+            unreachable.push(row.node_id);
         } else if disk.is_some_and(|disk| disk.used_percent > DISK_TOO_FULL_PERCENT) {
             full.push(row.node_id);
         }
     }
-    let told = |good: &str, nodes: &[u64], bad: &str| match nodes.is_empty() {
+    let render = |good: &str, nodes: &[u64], bad: &str| match nodes.is_empty() {
         true => good.to_owned(),
         false => format!("node {} {bad}", listed(nodes)),
     };
     plan.check(
         "TARGET_UNREACHABLE",
-        silent.is_empty(),
-        told("all target nodes are reachable", &silent, "is unreachable"),
+        unreachable.is_empty(),
+        render(
+            "all target nodes are reachable",
+            &unreachable,
+            "is unreachable",
+        ),
     );
     plan.check(
         "DISK_TOO_FULL",
         full.is_empty(),
-        told("all target nodes have disk space", &full, "has a full disk"),
+        render("all target nodes have disk space", &full, "has a full disk"),
     );
 }

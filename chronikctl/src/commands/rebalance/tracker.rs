@@ -9,12 +9,12 @@ use crate::output::{STALLED_AFTER, bytes, duration_ms, plural, stalled};
 
 /// Bytes copied over time; times are relative to an arbitrary origin.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct RateTracker {
     /// Partitions that were seen being reassigned.
     seen: BTreeMap<String, Copied>,
-    marks: VecDeque<(Duration, u64)>,
+    samples: VecDeque<(Duration, u64)>,
     entries: u64,
-    moved_on: Option<Duration>,
+    advanced_at: Option<Duration>,
     done_partitions: u64,
 }
 
@@ -30,9 +30,9 @@ struct Copied {
 /// Sliding window over which the rate is measured.
 const WINDOW: Duration = Duration::from_secs(10);
 
-impl Pace {
+impl RateTracker {
     /// Records the operation's current progress.
-    pub(crate) fn note(&mut self, now: Duration, operation: &Operation) {
+    pub(crate) fn record(&mut self, now: Duration, operation: &Operation) {
         // A reassignment that is no longer listed is complete.
         for (name, copied) in &mut self.seen {
             if !operation.reassignments.iter().any(|one| one.group == *name) {
@@ -55,25 +55,26 @@ impl Pace {
         let entries = self.sum(|copied| copied.entries);
         let is_further = entries > self.entries || operation.done > self.done_partitions;
         // A paused operation does not count as stalled.
-        if is_further || operation.paused || self.moved_on.is_none() {
-            self.moved_on = Some(now);
+        if is_further || operation.paused || self.advanced_at.is_none() {
+            self.advanced_at = Some(now);
         }
         self.entries = entries;
         self.done_partitions = operation.done;
-        self.marks.push_back((now, self.sum(|copied| copied.bytes)));
-        while self.marks.len() > 2
+        self.samples
+            .push_back((now, self.sum(|copied| copied.bytes)));
+        while self.samples.len() > 2
             && self
-                .marks
+                .samples
                 .front()
                 .is_some_and(|(at, _)| now.saturating_sub(*at) > WINDOW)
         {
-            self.marks.pop_front();
+            self.samples.pop_front();
         }
     }
 
     /// Bytes per second.
     pub(crate) fn rate(&self) -> u64 {
-        let (Some((begin, first)), Some((end, last))) = (self.marks.front(), self.marks.back())
+        let (Some((begin, first)), Some((end, last))) = (self.samples.front(), self.samples.back())
         else {
             return 0;
         };
@@ -85,7 +86,7 @@ impl Pace {
     }
 
     /// Estimated time remaining at the current rate.
-    pub(crate) fn left(&self) -> Option<Duration> {
+    pub(crate) fn eta(&self) -> Option<Duration> {
         let total = self.sum(|copied| copied.bytes_total);
         let missing = total.saturating_sub(self.sum(|copied| copied.bytes));
         match (self.rate(), missing) {
@@ -96,9 +97,9 @@ impl Pace {
 
     /// Returns the time without progress, if it has reached the stall threshold.
     pub(crate) fn stalled(&self) -> Option<Duration> {
-        let (now, _) = self.marks.back()?;
-        let silence = now.saturating_sub(self.moved_on?);
-        (silence >= STALLED_AFTER).then_some(silence)
+        let (now, _) = self.samples.back()?;
+        let idle = now.saturating_sub(self.advanced_at?);
+        (idle >= STALLED_AFTER).then_some(idle)
     }
 
     /// Returns one line with progress, rate, remaining time and any blocker.
@@ -115,12 +116,12 @@ impl Pace {
             line.push_str(", paused");
             return line;
         }
-        if let Some(left) = self.left() {
+        if let Some(left) = self.eta() {
             let ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
             let rate = bytes(self.rate());
             line.push_str(&format!(", {rate}/s, {} left", duration_ms(ms)));
         }
-        if let Some(silence) = self.stalled() {
+        if let Some(idle) = self.stalled() {
             let causes = operation
                 .reassignments
                 .iter()
@@ -128,13 +129,13 @@ impl Pace {
             let cause = causes
                 .map(|one| format!("{}: {}", one.group, one.waiting_for))
                 .next();
-            line.push_str(&stalled(silence, cause.as_deref()));
+            line.push_str(&stalled(idle, cause.as_deref()));
         }
         line
     }
 
-    fn sum(&self, figure: impl Fn(&Copied) -> u64) -> u64 {
-        self.seen.values().map(figure).sum()
+    fn sum(&self, field: impl Fn(&Copied) -> u64) -> u64 {
+        self.seen.values().map(field).sum()
     }
 }
 
@@ -164,39 +165,39 @@ mod tests {
     }
 
     #[test]
-    fn rate_and_rest_come_from_the_last_while() {
+    fn rate_and_eta_use_the_recent_window() {
         let at = Duration::from_secs;
-        let mut pace = Pace::default();
-        pace.note(at(0), &operation(0, 100, ""));
-        assert_eq!((pace.rate(), pace.left()), (0, None));
-        pace.note(at(4), &operation(0, 500, ""));
-        assert_eq!(pace.rate(), 1 << 20);
+        let mut tracker = RateTracker::default();
+        tracker.record(at(0), &operation(0, 100, ""));
+        assert_eq!((tracker.rate(), tracker.eta()), (0, None));
+        tracker.record(at(4), &operation(0, 500, ""));
+        assert_eq!(tracker.rate(), 1 << 20);
         assert_eq!(
-            pace.line(&operation(0, 500, "")),
+            tracker.line(&operation(0, 500, "")),
             "operation 7: 0/2 partitions, 5.0 MiB of 10.0 MiB, 1.0 MiB/s, 5.0s left"
         );
     }
 
     #[test]
-    fn what_stands_still_says_why() {
-        let mut pace = Pace::default();
-        let silent = operation(1, 500, "node 4 is unreachable");
+    fn a_stalled_operation_shows_its_cause() {
+        let mut tracker = RateTracker::default();
+        let blocked = operation(1, 500, "node 4 is unreachable");
         for second in 0..=12 {
-            pace.note(Duration::from_secs(second), &silent);
+            tracker.record(Duration::from_secs(second), &blocked);
         }
-        let line = pace.line(&silent);
+        let line = tracker.line(&blocked);
         assert!(
             line.ends_with("STALLED for 12.0s: orders/0: node 4 is unreachable"),
             "{line}"
         );
-        pace.note(Duration::from_secs(13), &operation(1, 501, ""));
-        assert_eq!(pace.stalled(), None);
+        tracker.record(Duration::from_secs(13), &operation(1, 501, ""));
+        assert_eq!(tracker.stalled(), None);
         let over = Operation {
             done: 2,
             reassignments: Vec::new(),
-            ..silent
+            ..blocked
         };
-        pace.note(Duration::from_secs(14), &over);
-        assert_eq!(pace.line(&over), "operation 7: 2/2 partitions");
+        tracker.record(Duration::from_secs(14), &over);
+        assert_eq!(tracker.line(&over), "operation 7: 2/2 partitions");
     }
 }

@@ -12,7 +12,7 @@ use crate::support::test_dir;
 use chronik_local::wait;
 
 #[test]
-fn answers_have_the_form_that_their_schema_says() {
+fn json_output_conforms_to_its_schema() {
     let three = Three::with_topic("orders");
     let file = three.dir.path().join("plan.json");
     let file = file.to_str().unwrap().to_owned();
@@ -71,14 +71,14 @@ fn answers_have_the_form_that_their_schema_says() {
     let mut schemas: BTreeMap<String, jsonschema::Validator> = BTreeMap::new();
     for line in lines {
         let json = three.run(&[line, &["-o", "json"]].concat());
-        let answer = json.json();
-        let kind = answer["kind"].as_str().expect("a kind").to_owned();
+        let output = json.json();
+        let kind = output["kind"].as_str().expect("a kind").to_owned();
         let validator = schemas.entry(kind.clone()).or_insert_with(|| {
             let schema = three.run(&["schema", &kind]);
             jsonschema::validator_for(&schema.json()).expect("a schema")
         });
         let errors: Vec<String> = validator
-            .iter_errors(&answer)
+            .iter_errors(&output)
             .map(|error| error.to_string())
             .collect();
         assert!(errors.is_empty(), "{line:?}: {errors:?}");
@@ -97,7 +97,7 @@ fn answers_have_the_form_that_their_schema_says() {
 }
 
 #[test]
-fn scripts_choose_columns_and_readers_may_leave() {
+fn columns_are_selectable_and_a_closed_pipe_is_not_an_error() {
     let three = Three::start();
     let nodes = three.run(&[
         "node",
@@ -136,7 +136,7 @@ fn scripts_choose_columns_and_readers_may_leave() {
 }
 
 #[test]
-fn words_that_make_no_sense_end_with_two() {
+fn invalid_arguments_exit_with_2() {
     let dir = test_dir();
     let lines = [
         &["stats"][..],
@@ -173,14 +173,14 @@ fn words_that_make_no_sense_end_with_two() {
         ] {
             let ended = run(command(&dir).args(&line), &dir);
             assert_eq!(
-                ended.refusal(),
+                ended.error_code(),
                 (2, "INVALID_ARGUMENT".to_owned()),
                 "{line:?}"
             );
         }
     }
     let endless = run(command(&dir).args(["status", "-w", "-o", "json"]), &dir);
-    assert_eq!(endless.refusal(), (2, "INVALID_ARGUMENT".to_owned()));
+    assert_eq!(endless.error_code(), (2, "INVALID_ARGUMENT".to_owned()));
     let both = run(
         command(&dir)
             .env("CHRONIKCTL_ADMIN", "127.0.0.1:1")
@@ -215,13 +215,13 @@ fn contexts_pin_their_cluster_and_protect_it() {
         status.json()["cluster_id"],
         "it is pinned at first use"
     );
-    let order = ["raft", "step-down", "--group", "meta"];
-    assert_eq!(ctl(&[&order[..], &["--yes"]].concat()).code, 11);
+    let step_down = ["raft", "step-down", "--group", "meta"];
+    assert_eq!(ctl(&[&step_down[..], &["--yes"]].concat()).code, 11);
     assert_eq!(
-        ctl(&[&order[..], &["--confirm", "staging"]].concat()).code,
+        ctl(&[&step_down[..], &["--confirm", "staging"]].concat()).code,
         11
     );
-    let confirmed = ctl(&[&order[..], &["--confirm", "production"]].concat());
+    let confirmed = ctl(&[&step_down[..], &["--confirm", "production"]].concat());
     assert_eq!(confirmed.code, 0, "{confirmed:?}");
     let journal = three.dir.path().join(".local/state/chronik/journal.jsonl");
     let journal = fs::read_to_string(journal).unwrap();
@@ -235,7 +235,7 @@ fn contexts_pin_their_cluster_and_protect_it() {
     let id = status.json()["cluster_id"].as_str().unwrap().to_owned();
     fs::write(&file, text.replace(&id, "another-cluster")).unwrap();
     let wrong = ctl(&["status", "-o", "json"]);
-    assert_eq!(wrong.refusal(), (11, "WRONG_CLUSTER".to_owned()));
+    assert_eq!(wrong.error_code(), (11, "WRONG_CLUSTER".to_owned()));
     let kafka = ["context", "add", "plain", "--kafka", "--server", &bootstrap];
     assert_eq!(ctl(&kafka).code, 0);
     let topics = ctl(&[

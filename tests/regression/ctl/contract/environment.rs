@@ -16,16 +16,16 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 use super::super::RUN_BOUND;
+use super::cluster::{FakeCluster, Health, Listeners};
 use super::text;
-use super::world::{Health, Listeners, World};
 use super::{admin, kafka};
 use crate::support::{TestDir, chronikctl, server, test_dir};
 
 /// The environment in which command lines run.
-pub(super) struct Stage {
+pub(super) struct TestEnv {
     dir: TestDir,
-    whole: Arc<World>,
-    hurt: Arc<World>,
+    healthy: Arc<FakeCluster>,
+    degraded: Arc<FakeCluster>,
     /// Values that differ in every run, with their placeholders.
     names: BTreeMap<String, String>,
     _runtime: Runtime,
@@ -33,7 +33,7 @@ pub(super) struct Stage {
 
 /// A command line and its result.
 #[derive(Clone, Debug)]
-pub(super) struct Scene {
+pub(super) struct Invocation {
     pub(super) line: String,
     pub(super) code: i32,
     pub(super) stdout: String,
@@ -44,7 +44,7 @@ pub(super) struct Scene {
 
 /// How confirmation prompts are answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Person {
+pub(super) enum Operator {
     /// There is no terminal.
     Absent,
     /// An operator at a terminal types this.
@@ -52,14 +52,14 @@ pub(super) enum Person {
 }
 
 /// The cluster that all contexts but one are pinned to.
-pub(super) const CLUSTER: &str = "made-up-cluster";
+pub(super) const CLUSTER: &str = "fake-cluster";
 /// An address with no listener, on a port that no test is assigned.
 const NOWHERE: &str = "127.0.0.9:1";
 /// What `produce` reads.
 const INPUT: &str = "first\nsecond\n";
 
-impl Stage {
-    pub(super) fn open() -> Stage {
+impl TestEnv {
+    pub(super) fn open() -> TestEnv {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -67,29 +67,29 @@ impl Stage {
             .expect("a runtime");
         let dir = test_dir();
         let mut names = BTreeMap::new();
-        let whole = perform(&runtime, Health::Whole, &mut names);
-        let hurt = perform(&runtime, Health::Hurt, &mut names);
+        let healthy = start_cluster(&runtime, Health::Healthy, &mut names);
+        let degraded = start_cluster(&runtime, Health::Degraded, &mut names);
         names.insert(dir.path().display().to_string(), "/HOME".to_owned());
-        let stage = Stage {
+        let env = TestEnv {
             dir,
-            whole,
-            hurt,
+            healthy,
+            degraded,
             names,
             _runtime: runtime,
         };
-        stage.furnish();
-        stage
+        env.write_files();
+        env
     }
 
     /// Runs a command line without a terminal.
-    pub(super) fn play(&self, line: &str) -> Scene {
-        self.play_for(line, Person::Absent)
+    pub(super) fn run(&self, line: &str) -> Invocation {
+        self.run_with(line, Operator::Absent)
     }
 
     /// Runs a command line. The part after a pipe gives the number of output lines to keep.
-    pub(super) fn play_for(&self, line: &str, person: Person) -> Scene {
-        self.whole.reset();
-        self.hurt.reset();
+    pub(super) fn run_with(&self, line: &str, operator: Operator) -> Invocation {
+        self.healthy.reset();
+        self.degraded.reset();
         let (typed, kept) = match line.split_once(" | head -") {
             Some((typed, count)) => (typed, count.parse().expect("a number of lines")),
             None => (line, usize::MAX),
@@ -97,42 +97,42 @@ impl Stage {
         let words = text::words(typed);
         let (program, arguments) = words.split_first().expect("a program");
         assert_eq!(program, "chronikctl", "{line}");
-        let said = TempDir::new_in(self.dir.path()).expect("a folder for what is said");
-        let (out, err) = (said.path().join("out"), said.path().join("err"));
+        let output_dir = TempDir::new_in(self.dir.path()).expect("a directory for the output");
+        let (out, err) = (output_dir.path().join("out"), output_dir.path().join("err"));
         let mut command = self.command();
         command
             .args(arguments)
             .stdout(File::create(&out).expect("a file"));
-        let terminal = sit_down(&mut command, person, &err);
-        let mut child = command.spawn().expect("the tool starts");
+        let terminal = attach_terminal(&mut command, operator, &err);
+        let mut child = command.spawn().expect("chronikctl starts");
         drop(command);
-        let heard = terminal.map(|terminal| converse(terminal, person));
-        let code = end_of(&mut child, line);
-        let stderr = match heard {
-            Some(heard) => heard.join().expect("a listener"),
+        let terminal_output = terminal.map(|terminal| type_reply(terminal, operator));
+        let code = wait_for_exit(&mut child, line);
+        let stderr = match terminal_output {
+            Some(terminal_output) => terminal_output.join().expect("a listener"),
             None => fs::read_to_string(&err).expect("text"),
         };
         let stdout = fs::read_to_string(&out).expect("text");
         let kept: String = stdout.split_inclusive('\n').take(kept).collect();
-        Scene {
+        Invocation {
             line: line.to_owned(),
             code,
             stdout: kept,
             stderr,
-            changes: [self.whole.changes(), self.hurt.changes()].concat(),
+            changes: [self.healthy.changes(), self.degraded.changes()].concat(),
         }
     }
 
     /// Formats a command line and its result as in a golden file.
-    pub(super) fn told(&self, scene: &Scene) -> String {
-        let mut told = format!("{}{}\n", text::PROMPT, scene.line);
-        told.push_str(&text::settled(&scene.stdout, &self.names));
-        if !scene.stderr.is_empty() {
-            told.push_str("--- standard error\n");
-            told.push_str(&text::settled(&scene.stderr, &self.names));
+    pub(super) fn format_golden(&self, invocation: &Invocation) -> String {
+        let mut golden = format!("{}{}\n", text::PROMPT, invocation.line);
+        golden.push_str(&text::normalized(&invocation.stdout, &self.names));
+        if !invocation.stderr.is_empty() {
+            golden.push_str("--- standard error\n");
+            golden.push_str(&text::normalized(&invocation.stderr, &self.names));
         }
-        told.push_str(&format!("--- exit {}\n\n", scene.code));
-        told
+        golden.push_str(&format!("--- exit {}\n\n", invocation.code));
+        golden
     }
 
     fn command(&self) -> Command {
@@ -150,21 +150,21 @@ impl Stage {
     }
 
     /// Writes the contexts, and the files that command lines refer to.
-    fn furnish(&self) {
+    fn write_files(&self) {
         let path = |name: &str| self.dir.path().join(name);
         fs::create_dir_all(path(".config/chronik")).expect("a folder");
         let nowhere = NOWHERE.to_owned();
-        let slow = self.whole.listeners[0].slow.clone();
-        let admin = self.whole.addresses(|listeners| &listeners.admin);
-        let kafka = self.whole.addresses(|listeners| &listeners.kafka);
-        let hurt_admin = self.hurt.addresses(|listeners| &listeners.admin);
-        let hurt_kafka = self.hurt.addresses(|listeners| &listeners.kafka);
+        let slow = self.healthy.listeners[0].slow.clone();
+        let admin = self.healthy.addresses(|listeners| &listeners.admin);
+        let kafka = self.healthy.addresses(|listeners| &listeners.kafka);
+        let degraded_admin = self.degraded.addresses(|listeners| &listeners.admin);
+        let degraded_kafka = self.degraded.addresses(|listeners| &listeners.kafka);
         let contexts = [
             ("test", &admin, &kafka, CLUSTER, ""),
-            ("hurt", &hurt_admin, &hurt_kafka, CLUSTER, ""),
+            ("degraded", &degraded_admin, &degraded_kafka, CLUSTER, ""),
             ("other", &admin, &kafka, "another-cluster", ""),
-            ("guarded", &admin, &kafka, CLUSTER, "protect = true"),
-            ("frozen", &admin, &kafka, CLUSTER, "read_only = true"),
+            ("protected", &admin, &kafka, CLUSTER, "protect = true"),
+            ("read-only", &admin, &kafka, CLUSTER, "read_only = true"),
         ];
         let mut text = "current = \"test\"\n".to_owned();
         for (name, admin, kafka, cluster, more) in contexts {
@@ -196,7 +196,7 @@ impl Stage {
         fs::create_dir_all(path(".local/state/chronik")).expect("a folder");
         let entry = serde_json::json!({
             "ts": "2025-11-28T12:00:00.000Z", "who": "alice", "context": "test",
-            "cluster_id": CLUSTER, "request_id": "made-up-request",
+            "cluster_id": CLUSTER, "request_id": "fake-request",
             "command": ["chronikctl", "raft", "step-down", "--group", "meta", "--yes"],
             "outcome": "exit 0",
         });
@@ -211,11 +211,15 @@ impl Stage {
 }
 
 /// Starts the listeners of one cluster.
-fn perform(runtime: &Runtime, health: Health, names: &mut BTreeMap<String, String>) -> Arc<World> {
+fn start_cluster(
+    runtime: &Runtime,
+    health: Health,
+    names: &mut BTreeMap<String, String>,
+) -> Arc<FakeCluster> {
     let _guard = runtime.enter();
     let word = match health {
-        Health::Whole => "A",
-        Health::Hurt => "H",
+        Health::Healthy => "A",
+        Health::Degraded => "H",
     };
     let mut listeners = Vec::new();
     let mut sockets = Vec::new();
@@ -241,10 +245,10 @@ fn perform(runtime: &Runtime, health: Health, names: &mut BTreeMap<String, Strin
         });
         sockets.push((node, admin.0, kafka.0, slow.0));
     }
-    let world = Arc::new(World::new(health, listeners));
+    let cluster = Arc::new(FakeCluster::new(health, listeners));
     for (node, admin, kafka, slow) in sockets {
-        runtime.spawn(admin::serve(world.clone(), node, admin));
-        runtime.spawn(kafka::serve(world.clone(), node, kafka));
+        runtime.spawn(admin::serve(cluster.clone(), node, admin));
+        runtime.spawn(kafka::serve(cluster.clone(), node, kafka));
         // This listener accepts connections and never responds.
         runtime.spawn(async move {
             let mut held = Vec::new();
@@ -253,12 +257,16 @@ fn perform(runtime: &Runtime, health: Health, names: &mut BTreeMap<String, Strin
             }
         });
     }
-    world
+    cluster
 }
 
 /// Sets a command's standard input and standard error: a terminal if an operator is simulated.
-fn sit_down(command: &mut Command, person: Person, err: &std::path::Path) -> Option<OwnedFd> {
-    if person == Person::Absent {
+fn attach_terminal(
+    command: &mut Command,
+    operator: Operator,
+    err: &std::path::Path,
+) -> Option<OwnedFd> {
+    if operator == Operator::Absent {
         command.stdin(Stdio::null());
         command.stderr(File::create(err).expect("a file"));
         return None;
@@ -280,25 +288,25 @@ fn sit_down(command: &mut Command, person: Person, err: &std::path::Path) -> Opt
 }
 
 /// Types an answer, and reads the output until the other side closes the terminal.
-fn converse(terminal: OwnedFd, person: Person) -> std::thread::JoinHandle<String> {
-    let Person::Types(answer) = person else {
+fn type_reply(terminal: OwnedFd, operator: Operator) -> std::thread::JoinHandle<String> {
+    let Operator::Types(reply) = operator else {
         unreachable!("there is no terminal");
     };
     std::thread::spawn(move || {
         // A terminal buffers input that is typed before the prompt.
-        rustix::io::write(&terminal, answer.as_bytes()).expect("a terminal takes it");
-        let mut heard = Vec::new();
+        rustix::io::write(&terminal, reply.as_bytes()).expect("a terminal takes it");
+        let mut terminal_output = Vec::new();
         let mut buffer = [0; 4096];
         while let Ok(count @ 1..) = rustix::io::read(&terminal, &mut buffer) {
-            heard.extend_from_slice(&buffer[..count]);
+            terminal_output.extend_from_slice(&buffer[..count]);
         }
-        String::from_utf8_lossy(&heard).replace("\r\n", "\n")
+        String::from_utf8_lossy(&terminal_output).replace("\r\n", "\n")
     })
 }
 
-fn end_of(child: &mut Child, line: &str) -> i32 {
-    let ended = wait::until("the end of the tool", RUN_BOUND, || {
-        child.try_wait().expect("a child of ours")
+fn wait_for_exit(child: &mut Child, line: &str) -> i32 {
+    let ended = wait::until("chronikctl to exit", RUN_BOUND, || {
+        child.try_wait().expect("the child's status")
     });
     if ended.is_err() {
         _ = child.kill();

@@ -10,14 +10,14 @@ use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, BrokerId};
 use tokio::time::sleep;
 
-use super::moves;
+use super::reassignments;
 use crate::args::{Consent, duration};
-use crate::commands::rebalance::{self, WaitOptions, carry};
+use crate::commands::rebalance::{self, WaitOptions, execute};
 use crate::commands::topic::{Item, find, items};
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, topic_name};
 use crate::mutate::{self, Plan};
-use crate::output::{Answer, Progress};
+use crate::output::{Progress, Report};
 use crate::session::Session;
 use crate::verify;
 
@@ -40,26 +40,26 @@ pub(crate) struct Args {
 }
 
 const ALTER_REASSIGNMENTS: i16 = 0;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
     let cluster_id = kafka.cluster_id.clone();
     let (topic, number) = &args.partition;
     let present = replicas(&mut kafka, topic, *number).await?;
     let mut plan = Plan::new(session, &cluster_id, format!("reassign {topic}/{number}"));
-    plan.look_with = "chronikctl partition reassignments".to_owned();
-    let strangers: Vec<&i32> = args
+    plan.status_command = "chronikctl partition reassignments".to_owned();
+    let unavailable: Vec<&i32> = args
         .to
         .iter()
         .filter(|node| !kafka.nodes().contains(node))
         .collect();
     plan.check(
         "TARGET_UNAVAILABLE",
-        strangers.is_empty(),
-        match strangers.is_empty() {
+        unavailable.is_empty(),
+        match unavailable.is_empty() {
             true => "all target nodes are available".to_owned(),
-            false => format!("nodes {strangers:?} are unknown or unreachable"),
+            false => format!("nodes {unavailable:?} are unknown or unreachable"),
         },
     );
     let majority = |count: usize| (count.saturating_sub(1)) / 2;
@@ -74,7 +74,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Answer, Failur
         majority(after)
     ));
     let act = act(session, &mut kafka, args, &cluster_id);
-    mutate::carry_out(session, &args.consent, plan, act).await
+    mutate::execute(session, &args.consent, plan, act).await
 }
 
 async fn act(
@@ -82,20 +82,20 @@ async fn act(
     kafka: &mut Kafka,
     args: &Args,
     cluster_id: &str,
-) -> Result<Answer, Failure> {
+) -> Result<Report, Failure> {
     let (topic, number) = &args.partition;
     let name = format!("{topic}/{number}");
-    order(kafka, topic, *number, &args.to).await?;
+    submit(kafka, topic, *number, &args.to).await?;
     let deadline = Instant::now() + args.within;
     let mut progress = Progress::new();
     let mut has_operations = true;
     let error = loop {
         let left = deadline.saturating_duration_since(Instant::now());
         let now = replicas(kafka, topic, *number).await?;
-        let mut moving = moves::read(kafka).await?.into_iter();
-        let reassignments = moving.any(|one| one.topic == *topic && one.partition == *number);
+        let mut in_progress = reassignments::read(kafka).await?.into_iter();
+        let reassignments = in_progress.any(|one| one.topic == *topic && one.partition == *number);
         if now == args.to && !reassignments {
-            break misplaced(kafka, args).await?;
+            break stale_assignment(kafka, args).await?;
         }
         if args.no_wait || left.is_zero() {
             break Some(format!("in progress: replicas are on {now:?}"));
@@ -111,13 +111,13 @@ async fn act(
                     no_wait: false,
                 };
                 progress.end();
-                carry::finish(session, operation, &max_wait).await?;
+                execute::wait_for_operation(session, operation, &max_wait).await?;
             }
             other => {
                 // Any Kafka cluster can reassign partitions; only some track them as operations.
                 has_operations = other.is_ok();
                 progress.show(&format!("reassigning {name}: replicas are on {now:?}"));
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     };
@@ -127,20 +127,20 @@ async fn act(
     } else {
         "in progress"
     };
-    let item = Item::seen(&name, error.filter(|_| !args.no_wait));
+    let item = Item::accepted(&name, error.filter(|_| !args.no_wait));
     Ok(items(cluster_id, "partition", done, vec![item]))
 }
 
 /// Returns the replica assignment reported by a node whose metadata is still stale, if there is one.
-async fn misplaced(kafka: &mut Kafka, args: &Args) -> Result<Option<String>, Failure> {
+async fn stale_assignment(kafka: &mut Kafka, args: &Args) -> Result<Option<String>, Failure> {
     let (topic, number) = &args.partition;
     let topics = std::slice::from_ref(topic);
     let is_elsewhere = |known: &MetadataResponseTopic| {
-        let now = on(known, *number)?;
+        let now = replicas_of(known, *number)?;
         (now != args.to).then(|| format!("replicas are on {now:?}"))
     };
-    let mut late = verify::of_topics(kafka, topics, is_elsewhere).await?;
-    Ok(late.remove(topic))
+    let mut pending = verify::poll_topics(kafka, topics, is_elsewhere).await?;
+    Ok(pending.remove(topic))
 }
 
 /// Returns the operation that contains this reassignment, if the cluster tracks operations.
@@ -156,15 +156,15 @@ async fn operation_of(
         .map(|node| i64::from(*node).unsigned_abs())
         .collect();
     // The responding node may only know of an earlier reassignment.
-    let is_it = |operation: &Operation| {
+    let is_match = |operation: &Operation| {
         let mut reassignments = operation.reassignments.iter();
         reassignments.any(|one| one.group == group && one.to == to)
     };
-    let mut found = list.operations.into_iter().filter(is_it);
+    let mut found = list.operations.into_iter().filter(is_match);
     Ok(found.next().filter(|_| list.cluster_id == cluster_id))
 }
 
-async fn order(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Result<(), Failure> {
+async fn submit(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Result<(), Failure> {
     let partition = ReassignablePartition::default()
         .with_partition_index(number)
         .with_replicas(Some(to.iter().map(|node| BrokerId(*node)).collect()));
@@ -174,13 +174,13 @@ async fn order(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Resul
     let request = AlterPartitionReassignmentsRequest::default()
         .with_timeout_ms(kafka.timeout_ms())
         .with_topics(vec![wanted]);
-    let answer = kafka.steer(ALTER_REASSIGNMENTS, &request).await?;
-    let message = answer
+    let response = kafka.steer(ALTER_REASSIGNMENTS, &request).await?;
+    let message = response
         .error_message
         .as_ref()
         .map(|message| message.to_string());
-    check(answer.error_code, "reassignment", message.as_deref())?;
-    for result in answer
+    check(response.error_code, "reassignment", message.as_deref())?;
+    for result in response
         .responses
         .into_iter()
         .flat_map(|topic| topic.partitions)
@@ -201,7 +201,7 @@ async fn order(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Resul
 /// Returns a partition's current replicas, preferred leader first.
 async fn replicas(kafka: &mut Kafka, topic: &str, number: i32) -> Result<Vec<i32>, Failure> {
     let found = find(kafka, topic).await?;
-    on(&found, number).ok_or_else(|| {
+    replicas_of(&found, number).ok_or_else(|| {
         let count = found.partitions.len();
         Failure::usage(format!(
             "{topic} has no partition {number}: its partition count is {count}"
@@ -210,7 +210,7 @@ async fn replicas(kafka: &mut Kafka, topic: &str, number: i32) -> Result<Vec<i32
 }
 
 /// Returns the replicas of one of a topic's partitions.
-fn on(topic: &MetadataResponseTopic, number: i32) -> Option<Vec<i32>> {
+fn replicas_of(topic: &MetadataResponseTopic, number: i32) -> Option<Vec<i32>> {
     let mut partitions = topic.partitions.iter();
     let partition = partitions.find(|partition| partition.partition_index == number)?;
     Some(partition.replica_nodes.iter().map(|node| node.0).collect())

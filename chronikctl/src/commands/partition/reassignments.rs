@@ -6,17 +6,17 @@ use serde::Serialize;
 
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check};
-use crate::output::{Answer, Column, Rows, Table, note};
+use crate::output::{Column, Report, Rows, Table, note};
 use crate::session::Session;
 
 /// Reassignments in progress.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct MoveList {
-    moves: Vec<Move>,
+pub(crate) struct ReassignmentList {
+    reassignments: Vec<Reassignment>,
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Move {
+pub(super) struct Reassignment {
     pub(super) topic: String,
     pub(super) partition: i32,
     replicas: Vec<i32>,
@@ -34,9 +34,9 @@ const COLUMNS: [Column; 5] = [
     Column::text("removing"),
 ];
 
-pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
-    let mut kafka = session.own_kafka().await?;
-    let moves = read(&mut kafka).await?;
+pub(super) async fn run(session: &Session) -> Result<Report, Failure> {
+    let mut kafka = session.verified_kafka().await?;
+    let reassignments = read(&mut kafka).await?;
     let list = |nodes: &[i32]| {
         nodes
             .iter()
@@ -45,7 +45,7 @@ pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
             .join(",")
     };
     let mut table = Table::new(&COLUMNS);
-    for one in &moves {
+    for one in &reassignments {
         table.row(vec![
             one.topic.as_str().into(),
             one.partition.into(),
@@ -54,34 +54,38 @@ pub(super) async fn run(session: &Session) -> Result<Answer, Failure> {
             list(&one.removing).into(),
         ]);
     }
-    if moves.is_empty() {
+    if reassignments.is_empty() {
         note("no reassignments in progress");
     }
-    let mut answer = Answer::of("ReassignmentList", &kafka.cluster_id, &MoveList { moves });
-    answer.rows = Rows::Of("reassignments");
-    answer.tables.push(table);
-    Ok(answer)
+    let mut report = Report::of(
+        "ReassignmentList",
+        &kafka.cluster_id,
+        &ReassignmentList { reassignments },
+    );
+    report.rows = Rows::Field("reassignments");
+    report.tables.push(table);
+    Ok(report)
 }
 
 /// Returns all reassignments in progress in the cluster.
-pub(super) async fn read(kafka: &mut Kafka) -> Result<Vec<Move>, Failure> {
+pub(super) async fn read(kafka: &mut Kafka) -> Result<Vec<Reassignment>, Failure> {
     let request = ListPartitionReassignmentsRequest::default()
         .with_timeout_ms(kafka.timeout_ms())
         .with_topics(None);
-    let answer = kafka.steer(LIST_REASSIGNMENTS, &request).await?;
-    let message = answer
+    let response = kafka.steer(LIST_REASSIGNMENTS, &request).await?;
+    let message = response
         .error_message
         .as_ref()
         .map(|message| message.to_string());
     check(
-        answer.error_code,
+        response.error_code,
         "listing reassignments",
         message.as_deref(),
     )?;
     let nodes = |nodes: &[BrokerId]| nodes.iter().map(|node| node.0).collect();
-    let mut moves = Vec::new();
-    for topic in &answer.topics {
-        moves.extend(topic.partitions.iter().map(|partition| Move {
+    let mut reassignments = Vec::new();
+    for topic in &response.topics {
+        reassignments.extend(topic.partitions.iter().map(|partition| Reassignment {
             topic: topic.name.to_string(),
             partition: partition.partition_index,
             replicas: nodes(&partition.replicas),
@@ -89,5 +93,5 @@ pub(super) async fn read(kafka: &mut Kafka) -> Result<Vec<Move>, Failure> {
             removing: nodes(&partition.removing_replicas),
         }));
     }
-    Ok(moves)
+    Ok(reassignments)
 }

@@ -22,27 +22,27 @@ const INTERRUPTED: i32 = 130;
 const NO: i32 = 10;
 
 #[test]
-fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
+fn a_node_is_added_and_another_decommissioned_while_clients_produce() {
     let mut four = four();
     let mut load = Load::start(&four.cluster, TOPIC, PARTITIONS);
     load.await_line("steady");
     // With three nodes for three replicas, no node can be drained.
-    let refused = four.run(&["node", "drain", "2", "--yes", "-o", "json"]);
-    assert_eq!(refused.refusal(), (BLOCKED, "BLOCKED".to_owned()));
-    assert!(refused.stdout.contains("NOT_ENOUGH_NODES"), "{refused:?}");
+    let rejected = four.run(&["node", "drain", "2", "--yes", "-o", "json"]);
+    assert_eq!(rejected.error_code(), (BLOCKED, "BLOCKED".to_owned()));
+    assert!(rejected.stdout.contains("NOT_ENOUGH_NODES"), "{rejected:?}");
 
-    begin_the_fourth(&mut four);
+    start_fourth_node(&mut four);
     let file = four.dir.path().join("plan.json");
     let file = file.to_str().unwrap();
     let plan = four.data(&["rebalance", "plan", "--save", file, "-o", "json"]);
     // Every node holds 9 of 36 replicas then, and nothing moves between the old ones.
     assert_eq!(plan["copies"], 9, "{plan}");
     for one in plan["reassignments"].as_array().unwrap() {
-        let comes = strangers(&one["to"], &one["from"]);
+        let comes = added_nodes(&one["to"], &one["from"]);
         assert!(comes.is_empty() || comes == [4], "{one}");
     }
 
-    refuses_what_is_stale(&four, &plan, file);
+    assert_stale_plan_is_rejected(&four, &plan, file);
     let plan = four.data(&["rebalance", "plan", "--save", file, "-o", "json"]);
     let dry = four.data(&["rebalance", "apply", file, "--dry-run", "-o", "json"]);
     assert!(
@@ -52,14 +52,14 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
     );
     assert_eq!(four.run(&["rebalance", "apply", file]).code, 4);
     let id = begin(&four, file, "64KiB/s");
-    crawls(&four, &id);
-    stands_still(&mut four, &id);
+    assert_throttled(&four, &id);
+    assert_pause_holds(&mut four, &id);
     let fast = four.run(&["rebalance", "throttle", "none", "--yes", "-o", "json"]);
     assert_eq!(fast.data()["previous_bytes_per_second"], 64 << 10);
     let resumed = four.run(&["rebalance", "resume", &id, "--yes"]);
     assert_eq!(resumed.code, 0, "{resumed:?}");
     await_done(&four, &id);
-    goes_back_and_comes_again(&four, file, &id, &plan["reorders"]);
+    roll_back_and_reapply(&four, file, &id, &plan["reorders"]);
     let again = four.data(&["rebalance", "plan", "-o", "json"]);
     assert_eq!(again["reassignments"], Value::Array(Vec::new()));
     assert!(
@@ -71,14 +71,14 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
     );
 
     let holds = four.run(&["node", "decommission", "1", "--yes", "-o", "json"]);
-    assert_eq!(holds.refusal(), (BLOCKED, "BLOCKED".to_owned()));
+    assert_eq!(holds.error_code(), (BLOCKED, "BLOCKED".to_owned()));
     assert!(holds.stdout.contains("NODE_HAS_REPLICAS"), "{holds:?}");
     let drained = four.run(&["node", "drain", "1", "--yes"]);
     assert_eq!(drained.code, 0, "{drained:?}");
     let left = four.run(&["node", "decommission", "1", "--yes", "-o", "json"]);
     assert_eq!(left.code, 0, "{left:?}");
     // The removed node is the last to learn of its removal.
-    let nodes = four.ask(&[2], &["node", "list", "-o", "json"]).data();
+    let nodes = four.run_on(&[2], &["node", "list", "-o", "json"]).data();
     assert_eq!(nodes["nodes"].as_array().map(Vec::len), Some(3));
     four.cluster.node_mut(1).stop().unwrap();
     load.say("fault");
@@ -87,7 +87,7 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
     load.stop();
 
     // Restarted nodes have lost their events, so query several to reach one that has seen them all.
-    let told = four.ask(
+    let events = four.run_on(
         &[2, 3, 4],
         &["events", "--since", "10m", "--for", "1s", "-o", "jsonl"],
     );
@@ -101,13 +101,13 @@ fn a_fourth_node_gets_its_share_and_another_one_leaves_while_clients_write() {
         "LEADER_CHANGED",
         "NODE_LEFT",
     ] {
-        assert!(told.stdout.contains(kind), "no {kind} in {told:?}");
+        assert!(events.stdout.contains(kind), "no {kind} in {events:?}");
     }
     four.finish();
 }
 
 #[test]
-fn the_last_node_goes_on_alone() {
+fn a_cluster_shrinks_to_one_node() {
     let mut three = Three::start();
     for node in [3, 2] {
         let left = three.run(&["node", "decommission", &node.to_string(), "--yes"]);
@@ -115,7 +115,7 @@ fn the_last_node_goes_on_alone() {
         // Once the command has succeeded, the cluster no longer needs this node.
         three.cluster.node_mut(node).kill().unwrap();
     }
-    let created = three.ask(&[1], &["topic", "create", "alone", "-r", "1", "--yes"]);
+    let created = three.run_on(&[1], &["topic", "create", "alone", "-r", "1", "--yes"]);
     assert_eq!(created.code, 0, "{created:?}");
     three.cluster.node_mut(1).kill().unwrap();
     three.cluster.spawn(&[1]).unwrap();
@@ -124,9 +124,9 @@ fn the_last_node_goes_on_alone() {
 }
 
 #[test]
-fn a_move_that_stands_still_says_why_and_is_brought_back() {
+fn a_stalled_reassignment_reports_its_cause_and_is_cancelled() {
     let mut four = four();
-    begin_the_fourth(&mut four);
+    start_fourth_node(&mut four);
     four.cluster.node_mut(4).kill().unwrap();
     let before = replicas(&four, 0);
     let mut wanted = before.clone();
@@ -145,7 +145,7 @@ fn a_move_that_stands_still_says_why_and_is_brought_back() {
     .unwrap();
     let late = four.run(&["rebalance", "wait", &id, "--within", "3s"]);
     assert_eq!(late.code, 10, "{late:?}");
-    goes_on_without_its_watcher(&four, &id);
+    assert_survives_interrupt(&four, &id);
 
     let dry = four.run(&["rebalance", "cancel", &id, "--dry-run"]);
     assert_eq!(dry.code, 0, "{dry:?}");
@@ -153,32 +153,32 @@ fn a_move_that_stands_still_says_why_and_is_brought_back() {
     assert_eq!(back.code, 0, "{back:?}");
     assert_eq!(replicas(&four, 0), before);
     let gone = four.run(&["rebalance", "wait", &id, "-o", "json"]);
-    assert_eq!(gone.refusal(), (1, "NOT_FOUND".to_owned()));
+    assert_eq!(gone.error_code(), (1, "NOT_FOUND".to_owned()));
     let twice = four.run(&["rebalance", "cancel", &id, "--yes", "-o", "json"]);
-    assert_eq!(twice.refusal(), (1, "NOT_FOUND".to_owned()));
-    half_of_it_is_rolled_back(&four, &before, &wanted);
+    assert_eq!(twice.error_code(), (1, "NOT_FOUND".to_owned()));
+    roll_back_half_done_operation(&four, &before, &wanted);
     four.finish();
 }
 
 /// There are so few batches that, by entry count alone, the learner would be promoted to voter, and voters are not
 /// throttled.
 #[test]
-fn a_few_great_batches_wait_for_the_throttle_too() {
+fn a_few_large_batches_are_throttled_too() {
     let mut four = four();
     four.cluster.await_preferred_leaders(&ALL, TOPIC).unwrap();
     let from = replicas(&four, 0);
     let leader = usize::try_from(from[0]).unwrap();
     let mut wire = Wire::connect_to(four.cluster.node(leader).kafka_address());
-    let great = "x".repeat(900_000);
+    let large = "x".repeat(900_000);
     for _ in 0..5 {
-        assert_eq!(try_produce(&mut wire, TOPIC, 0, &great), 0);
+        assert_eq!(try_produce(&mut wire, TOPIC, 0, &large), 0);
     }
-    begin_the_fourth(&mut four);
+    start_fourth_node(&mut four);
     let slow = ["rebalance", "throttle", "1KiB/s", "--yes"];
     assert_eq!(four.run(&slow).code, 0);
-    let id = moves(&four, &[(0, from.clone(), vec![from[0], from[1], 4])]);
+    let id = start_reassignments(&four, &[(0, from.clone(), vec![from[0], from[1], 4])]);
     let waits = format!("the throttle of node {leader}");
-    wait::until("batches that wait", CHANGE_BOUND, || {
+    wait::until("throttled batches", CHANGE_BOUND, || {
         let waits_for = &operation(&four, &id)["reassignments"][0]["waiting_for"];
         waits_for.as_str()?.starts_with(&waits).then_some(())
     })
@@ -190,7 +190,7 @@ fn a_few_great_batches_wait_for_the_throttle_too() {
         let to = from[..2].to_vec();
         (partition, from, to)
     });
-    let fewer = moves(&four, &fewer.collect::<Vec<_>>());
+    let fewer = start_reassignments(&four, &fewer.collect::<Vec<_>>());
     await_done(&four, &fewer);
     assert_eq!(operation(&four, &id)["done"], 0);
     let sent = copied_from(&four, leader);
@@ -203,7 +203,7 @@ fn a_few_great_batches_wait_for_the_throttle_too() {
 }
 
 #[test]
-fn a_drained_node_gets_nothing_until_it_is_undrained() {
+fn a_drained_node_is_assigned_no_replicas_until_it_is_undrained() {
     let mut three = Three::start();
     for (topic, partitions) in [("moving", "4"), ("still", "2")] {
         let line = [
@@ -227,11 +227,9 @@ fn a_drained_node_gets_nothing_until_it_is_undrained() {
     three.cluster.node_mut(2).stop().unwrap();
     three.cluster.node_mut(2).start().unwrap();
     three.cluster.await_ready(&ALL).unwrap();
-    wait::until(
-        "the mark on a node that started again",
-        CHANGE_BOUND,
-        || is_drained(&three, 2).then_some(()),
-    )
+    wait::until("the drain mark on a restarted node", CHANGE_BOUND, || {
+        is_drained(&three, 2).then_some(())
+    })
     .unwrap();
     let listed = three.run(&["node", "list"]);
     assert!(listed.stdout.contains("ready, DRAINED"), "{listed:?}");
@@ -242,9 +240,12 @@ fn a_drained_node_gets_nothing_until_it_is_undrained() {
     assert_eq!(held_by(&plan, 3), 0, "{plan}");
     assert_eq!(plan["reassignments"], Value::Array(Vec::new()));
     let three_of_two = ["topic", "create", "wide", "-r", "3", "--yes"];
-    let refused = three.run(&three_of_two);
-    assert_ne!(refused.code, 0, "{refused:?}");
-    assert!(refused.stderr.contains("the cluster has 2"), "{refused:?}");
+    let rejected = three.run(&three_of_two);
+    assert_ne!(rejected.code, 0, "{rejected:?}");
+    assert!(
+        rejected.stderr.contains("the cluster has 2"),
+        "{rejected:?}"
+    );
     let by_hand = three.run(&["partition", "reassign", "still/0", "--to", "1,3", "--yes"]);
     assert!(by_hand.stderr.contains("node 3 is drained"), "{by_hand:?}");
     let why = three.run(&["explain", "node", "3"]);
@@ -259,7 +260,7 @@ fn a_drained_node_gets_nothing_until_it_is_undrained() {
 }
 
 #[test]
-fn of_two_operators_with_the_same_plan_one_is_refused() {
+fn one_of_two_conflicting_plans_is_rejected() {
     let three = Three::with_topic("moving");
     for round in 0..8 {
         let from = replicas(&three, 0);
@@ -275,7 +276,7 @@ fn of_two_operators_with_the_same_plan_one_is_refused() {
         let ended = std::thread::scope(|scope| {
             let apply = |(node, moves): (usize, &String)| {
                 let line = ["api", "post", "placement/apply", moves, "--yes"];
-                three.ask(&[node], &line)
+                three.run_on(&[node], &line)
             };
             let begun = lines.map(|line| scope.spawn(move || apply(line)));
             begun.map(|operator| operator.join().unwrap())
@@ -293,7 +294,7 @@ fn of_two_operators_with_the_same_plan_one_is_refused() {
         wait::until("one layout on both nodes", CHANGE_BOUND, || {
             let at = |node| {
                 let line = ["api", "get", "topics/describe", "name=moving"];
-                three.ask(&[node], &line).json()["partitions"][0]["replicas"].clone()
+                three.run_on(&[node], &line).json()["partitions"][0]["replicas"].clone()
             };
             (at(1) == at(2)).then_some(())
         })
@@ -320,9 +321,9 @@ fn four() -> Three {
     four
 }
 
-fn begin_the_fourth(four: &mut Three) {
+fn start_fourth_node(four: &mut Three) {
     four.cluster.node_mut(4).start().unwrap();
-    wait::until("four nodes that answer", CHANGE_BOUND, || {
+    wait::until("four ready nodes", CHANGE_BOUND, || {
         let nodes = four.data(&["node", "list", "-o", "json"]);
         let there = nodes["nodes"].as_array()?.iter();
         let there = there.filter(|node| node["status"]["ready"] == true);
@@ -331,20 +332,20 @@ fn begin_the_fourth(four: &mut Three) {
     .unwrap();
     // The node queried above may have seen the fourth node before the node that is queried next.
     wait::until("a plan with the fourth node", CHANGE_BOUND, || {
-        let asked = ALL.iter().all(|id| {
+        let queried = ALL.iter().all(|id| {
             let plan = four
-                .ask(&[*id], &["rebalance", "plan", "-o", "json"])
+                .run_on(&[*id], &["rebalance", "plan", "-o", "json"])
                 .data();
             let mut nodes = plan["nodes"].as_array().into_iter().flatten();
             nodes.any(|node| node["node_id"] == 4 && node["reachable"] == true)
         });
-        asked.then_some(())
+        queried.then_some(())
     })
     .unwrap();
 }
 
 /// One partition only changes its leader, the other waits for a dead node: both are rolled back.
-fn half_of_it_is_rolled_back(four: &Three, before: &[u64], wanted: &[u64]) {
+fn roll_back_half_done_operation(four: &Three, before: &[u64], wanted: &[u64]) {
     let led = replicas(four, 1);
     let mut turned = led.clone();
     turned.rotate_left(1);
@@ -383,18 +384,18 @@ fn half_of_it_is_rolled_back(four: &Three, before: &[u64], wanted: &[u64]) {
         (before.to_vec(), led)
     );
     let paused = four.run(&["rebalance", "pause", &id, "--yes", "-o", "json"]);
-    assert_eq!(paused.refusal(), (1, "NOT_FOUND".to_owned()));
+    assert_eq!(paused.error_code(), (1, "NOT_FOUND".to_owned()));
 }
 
 /// Another operator changes one of the partitions: the whole plan is rejected.
-fn refuses_what_is_stale(four: &Three, plan: &Value, file: &str) {
+fn assert_stale_plan_is_rejected(four: &Three, plan: &Value, file: &str) {
     let group = plan["reassignments"][0]["group"].as_str().unwrap();
     let from = &plan["reassignments"][0]["from"];
     let turned = format!("{},{},{}", from[1], from[0], from[2]);
     let moved = four.run(&["partition", "reassign", group, "--to", &turned, "--yes"]);
     assert_eq!(moved.code, 0, "{moved:?}");
     let stale = four.run(&["rebalance", "apply", file, "--yes", "-o", "json"]);
-    assert_eq!(stale.refusal(), (STALE, "STALE".to_owned()));
+    assert_eq!(stale.error_code(), (STALE, "STALE".to_owned()));
     assert!(stale.stdout.contains(group), "{stale:?}");
     let status = four.data(&["rebalance", "status", "-o", "json"]);
     assert_eq!(status["operations"], Value::Array(Vec::new()));
@@ -417,7 +418,7 @@ fn begin(four: &Three, file: &str, throttle: &str) -> String {
 }
 
 /// Starts partition reassignments, each from one replica set to another. Returns the operation id.
-fn moves(four: &Three, wanted: &[(usize, Vec<u64>, Vec<u64>)]) -> String {
+fn start_reassignments(four: &Three, wanted: &[(usize, Vec<u64>, Vec<u64>)]) -> String {
     let moves = wanted.iter().map(|(partition, from, to)| {
         serde_json::json!({ "group": format!("{TOPIC}/{partition}"), "from": from, "to": to })
     });
@@ -439,28 +440,24 @@ fn operation(four: &Three, id: &str) -> Value {
 }
 
 /// No node sends more than the throttle allows, and the status says so. Client load is not held up.
-fn crawls(four: &Three, id: &str) {
+fn assert_throttled(four: &Three, id: &str) {
     const RATE: f64 = (64 << 10) as f64;
     /// One message of maximum size plus the throttle's burst allowance.
     const LARGEST_BURST: f64 = (1 << 20) as f64 + RATE;
     let since = Instant::now();
     let before = ALL.map(|node| copied_from(four, node));
-    wait::until(
-        "something that waits for the throttle",
-        CHANGE_BOUND,
-        || {
-            let operation = operation(four, id);
-            let mut moves = operation["reassignments"].as_array().unwrap().iter();
-            moves
-                .any(|one| {
-                    one["waiting_for"]
-                        .as_str()
-                        .unwrap()
-                        .starts_with("the throttle of node")
-                })
-                .then_some(())
-        },
-    )
+    wait::until("a throttled reassignment", CHANGE_BOUND, || {
+        let operation = operation(four, id);
+        let mut moves = operation["reassignments"].as_array().unwrap().iter();
+        moves
+            .any(|one| {
+                one["waiting_for"]
+                    .as_str()
+                    .unwrap()
+                    .starts_with("the throttle of node")
+            })
+            .then_some(())
+    })
     .unwrap();
     let status = four.data(&["rebalance", "status", "-o", "json"]);
     assert_eq!(status["throttle_bytes_per_second"], 64 << 10, "{status}");
@@ -498,30 +495,30 @@ fn copied_from(four: &Three, node: usize) -> u64 {
 }
 
 /// A paused operation copies nothing and finishes nothing, across leader changes and restarts.
-fn stands_still(four: &mut Three, id: &str) {
+fn assert_pause_holds(four: &mut Three, id: &str) {
     let dry = four.run(&["rebalance", "pause", id, "--dry-run"]);
     assert!(dry.stdout.contains("until it is resumed"), "{dry:?}");
     let paused = four.run(&["rebalance", "pause", id, "--yes"]);
     assert_eq!(paused.code, 0, "{paused:?}");
     assert!(paused.stdout.contains("confirmed on node "), "{paused:?}");
-    let figures = |operation: &Value| {
-        let figure = |name: &str| operation[name].as_u64().unwrap();
+    let counters = |operation: &Value| {
+        let counter = |name: &str| operation[name].as_u64().unwrap();
         (
-            figure("done"),
-            figure("entries_done"),
-            figure("entries_total"),
+            counter("done"),
+            counter("entries_done"),
+            counter("entries_total"),
         )
     };
     // In-flight data arrives. From then on, logs grow and copies do not.
-    let mut seen = figures(&operation(four, id));
+    let mut seen = counters(&operation(four, id));
     let mut grows = |four: &Three, what: &'static str| {
         wait::until(what, CHANGE_BOUND, || {
-            let now = figures(&operation(four, id));
-            let stood = (now.0, now.1) == (seen.0, seen.1);
-            if !stood {
+            let now = counters(&operation(four, id));
+            let is_unchanged = (now.0, now.1) == (seen.0, seen.1);
+            if !is_unchanged {
                 seen = now;
             }
-            (stood && now.2 > seen.2 + 200).then_some(now)
+            (is_unchanged && now.2 > seen.2 + 200).then_some(now)
         })
         .unwrap()
     };
@@ -546,7 +543,7 @@ fn stands_still(four: &mut Three, id: &str) {
 }
 
 /// The plan is rolled back, reapplied, rolled back halfway through, and finally applied.
-fn goes_back_and_comes_again(four: &Three, file: &str, id: &str, reorders: &Value) {
+fn roll_back_and_reapply(four: &Three, file: &str, id: &str, reorders: &Value) {
     let verify = ["rebalance", "verify", file, "-o", "json"];
     assert_eq!(four.run(&verify).code, 0);
     let diff = four.run(&["rebalance", "diff", file, "-o", "json"]);
@@ -557,11 +554,11 @@ fn goes_back_and_comes_again(four: &Three, file: &str, id: &str, reorders: &Valu
     let back = four.run(&["rebalance", "rollback", id, "--yes", "-o", "json"]);
     assert_eq!(back.code, 0, "{back:?}");
     let twice = four.run(&["rebalance", "rollback", id, "--yes", "-o", "json"]);
-    assert_eq!(twice.refusal(), (1, "NOT_FOUND".to_owned()));
-    is_back(four, file);
+    assert_eq!(twice.error_code(), (1, "NOT_FOUND".to_owned()));
+    assert_rolled_back(four, file);
 
     let id = begin(four, file, "64KiB/s");
-    wait::until("what needs no copy", CHANGE_BOUND, || {
+    wait::until("the reassignments that copy nothing", CHANGE_BOUND, || {
         (operation(four, &id)["done"] == *reorders).then_some(())
     })
     .unwrap();
@@ -572,14 +569,14 @@ fn goes_back_and_comes_again(four: &Three, file: &str, id: &str, reorders: &Valu
         let rest = four.run(&["rebalance", "rollback", &id, "--yes"]);
         assert_eq!(rest.code, 0, "{rest:?}");
     }
-    is_back(four, file);
+    assert_rolled_back(four, file);
     let id = begin(four, file, "none");
     await_done(four, &id);
     assert_eq!(four.run(&verify).code, 0);
 }
 
 /// Asserts that the layout is as the plan found it, and that the same plan would be made again.
-fn is_back(four: &Three, file: &str) {
+fn assert_rolled_back(four: &Three, file: &str) {
     let verified = four.run(&["rebalance", "verify", file, "-o", "json"]);
     assert_eq!(verified.code, NO, "{verified:?}");
     let verified = verified.json();
@@ -591,23 +588,23 @@ fn is_back(four: &Three, file: &str) {
     assert_eq!(diff.code, 0, "{diff:?}");
 }
 
-fn goes_on_without_its_watcher(four: &Three, id: &str) {
+fn assert_survives_interrupt(four: &Three, id: &str) {
     let mut watcher = four.command();
     watcher.args(["--admin", &four.admin(1), "rebalance", "wait", id]);
     let watcher = watcher.stderr(Stdio::piped()).stdout(Stdio::null()).spawn();
     let mut watcher = watcher.unwrap();
-    let mut said = BufReader::new(watcher.stderr.take().unwrap());
+    let mut stderr = BufReader::new(watcher.stderr.take().unwrap());
     let mut line = String::new();
-    said.read_line(&mut line).unwrap();
+    stderr.read_line(&mut line).unwrap();
     // From here on it is watching, and knows what to print on exit.
-    said.read_line(&mut line).unwrap();
+    stderr.read_line(&mut line).unwrap();
     let pid = Pid::from_raw(watcher.id().cast_signed()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
     let ended = wait::until("the end of the watcher", CHANGE_BOUND, || {
         watcher.try_wait().unwrap()
     });
     assert_eq!(ended.unwrap().code(), Some(INTERRUPTED));
-    said.read_to_string(&mut line).unwrap();
+    stderr.read_to_string(&mut line).unwrap();
     let next = format!("chronikctl rebalance wait {id}");
     assert!(line.contains(&next), "{line}");
 }
@@ -621,7 +618,7 @@ fn replicas(four: &Three, partition: usize) -> Vec<u64> {
     replicas.iter().map(|node| node.as_u64().unwrap()).collect()
 }
 
-fn strangers(to: &Value, from: &Value) -> Vec<u64> {
+fn added_nodes(to: &Value, from: &Value) -> Vec<u64> {
     let known = from.as_array().unwrap();
     let comes = to
         .as_array()
@@ -631,8 +628,10 @@ fn strangers(to: &Value, from: &Value) -> Vec<u64> {
     comes.map(|node| node.as_u64().unwrap()).collect()
 }
 
-fn is_drained(three: &Three, asked: usize) -> bool {
-    let listed = three.ask(&[asked], &["node", "list", "-o", "json"]).data();
+fn is_drained(three: &Three, queried: usize) -> bool {
+    let listed = three
+        .run_on(&[queried], &["node", "list", "-o", "json"])
+        .data();
     let mut nodes = listed["nodes"].as_array().unwrap().iter();
     nodes.any(|node| node["node_id"] == 3 && node["drained"] == true)
 }

@@ -11,7 +11,7 @@ use super::{ALL, CHANGE_BOUND, Three};
 const NO: i32 = 10;
 
 #[test]
-fn what_is_awaited_comes_or_is_explained() {
+fn wait_succeeds_or_explain_names_the_cause() {
     let mut three = Three::with_topic("orders");
     for line in [
         &["wait", "leader", "orders/0"][..],
@@ -24,7 +24,7 @@ fn what_is_awaited_comes_or_is_explained() {
         assert_eq!(ended.code, 0, "{line:?} {ended:?}");
     }
     let unknown = three.run(&["wait", "leader", "nothing/0", "-o", "json"]);
-    assert_eq!(unknown.refusal(), (1, "NOT_FOUND".to_owned()));
+    assert_eq!(unknown.error_code(), (1, "NOT_FOUND".to_owned()));
     assert_eq!(
         codes(&three, &["explain", "partition", "orders/0"]),
         [""; 0]
@@ -53,7 +53,7 @@ fn what_is_awaited_comes_or_is_explained() {
 }
 
 #[test]
-fn a_consumer_group_that_nobody_reads_for_says_so() {
+fn explain_reports_a_consumer_group_without_members() {
     let three = Three::with_topic("orders");
     let mut produce = three.command();
     produce.args(["--server", &three.cluster.bootstrap(), "produce", "orders"]);
@@ -77,7 +77,7 @@ fn a_consumer_group_that_nobody_reads_for_says_so() {
 }
 
 #[test]
-fn a_shell_completes_what_the_cluster_knows() {
+fn shell_completion_offers_names_from_the_cluster() {
     let three = Three::with_topic("orders");
     let (admin, server) = (three.admin(1), three.cluster.bootstrap());
     let complete = |words: &[&str]| {
@@ -93,7 +93,7 @@ fn a_shell_completes_what_the_cluster_knows() {
     };
     // Shell completion does not wait for a slow cluster: its names are offered on the next attempt.
     let offers = |words: &[&str], wanted: &[&str]| {
-        wait::until("names that the cluster knows", CHANGE_BOUND, || {
+        wait::until("names from the cluster", CHANGE_BOUND, || {
             let offered = complete(words);
             let times = |word: &str| offered.lines().filter(|line| *line == word).count();
             wanted
@@ -113,7 +113,7 @@ fn a_shell_completes_what_the_cluster_knows() {
 
 fn codes(three: &Three, line: &[&str]) -> Vec<String> {
     let line: Vec<&str> = line.iter().copied().chain(["-o", "json"]).collect();
-    let causes = three.ask(&ALL, &line).data()["causes"].clone();
+    let causes = three.run_on(&ALL, &line).data()["causes"].clone();
     let causes = causes.as_array().unwrap().iter();
     let code = |cause: &Value| cause["code"].as_str().unwrap().to_owned();
     causes.map(code).collect()

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use chronik_admin::Code;
 
-use super::topic::{EARLIEST, LATEST, Offsets, every_offset, find};
+use super::topic::{EARLIEST, LATEST, Offsets, find, require_offsets};
 use crate::clock;
 use crate::exit::Failure;
 use crate::kafka::Kafka;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum LogPosition {
     Start,
     End,
     Offset(i64),
@@ -20,30 +20,30 @@ pub(crate) enum Place {
 
 /// A partition's start and end offsets, and the resolved offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct ResolvedOffset {
     pub(crate) start: i64,
     pub(crate) end: i64,
     pub(crate) at: i64,
 }
 
-impl Place {
+impl LogPosition {
     /// `start`, `end`, an offset, `@MS`, or a time such as `2026-11-21T18:55:40Z`.
-    pub(crate) fn parse(text: &str) -> Result<Place, String> {
+    pub(crate) fn parse(text: &str) -> Result<LogPosition, String> {
         let expected = || {
             format!(
                 "{text:?} is not a position; use start, end, an offset, a time such as 2026-11-21T18:55:40Z, or @EPOCH_MS"
             )
         };
         if let Some(ms) = text.strip_prefix('@') {
-            return ms.parse().map(Place::Time).map_err(|_| expected());
+            return ms.parse().map(LogPosition::Time).map_err(|_| expected());
         }
         match (text, text.parse::<i64>()) {
-            ("start", _) => Ok(Place::Start),
-            ("end", _) => Ok(Place::End),
-            (_, Ok(offset)) if offset >= 0 => Ok(Place::Offset(offset)),
+            ("start", _) => Ok(LogPosition::Start),
+            ("end", _) => Ok(LogPosition::End),
+            (_, Ok(offset)) if offset >= 0 => Ok(LogPosition::Offset(offset)),
             _ => {
                 let ms = clock::parse_rfc3339(text).and_then(|ms| i64::try_from(ms).ok());
-                ms.map(Place::Time).ok_or_else(expected)
+                ms.map(LogPosition::Time).ok_or_else(expected)
             }
         }
     }
@@ -54,7 +54,7 @@ impl Place {
         kafka: &mut Kafka,
         topic: &str,
         partition: Option<i32>,
-    ) -> Result<BTreeMap<i32, Found>, Failure> {
+    ) -> Result<BTreeMap<i32, ResolvedOffset>, Failure> {
         let found = find(kafka, topic).await?;
         let known = found.partitions.iter().map(|known| known.partition_index);
         let wanted: Vec<i32> = known
@@ -67,29 +67,29 @@ impl Place {
             return Err(Failure::new(Code::NotFound, message)
                 .hint(format!("chronikctl topic describe {topic}")));
         }
-        let start = every_offset(kafka, topic, &wanted, EARLIEST).await?;
-        let end = every_offset(kafka, topic, &wanted, LATEST).await?;
+        let start = require_offsets(kafka, topic, &wanted, EARLIEST).await?;
+        let end = require_offsets(kafka, topic, &wanted, LATEST).await?;
         let at = match self {
-            Place::Time(ms) => every_offset(kafka, topic, &wanted, ms).await?,
+            LogPosition::Time(ms) => require_offsets(kafka, topic, &wanted, ms).await?,
             _ => Offsets::new(),
         };
         let place = |partition| {
             let at = at.get(&partition).copied();
-            let found = self.within(start[&partition], end[&partition], at);
+            let found = self.clamp_to(start[&partition], end[&partition], at);
             (partition, found)
         };
         Ok(wanted.into_iter().map(place).collect())
     }
 
-    fn within(self, start: i64, end: i64, at: Option<i64>) -> Found {
+    fn clamp_to(self, start: i64, end: i64, at: Option<i64>) -> ResolvedOffset {
         let at = match self {
-            Place::Start => start,
-            Place::End => end,
-            Place::Offset(offset) => offset.clamp(start, end),
+            LogPosition::Start => start,
+            LogPosition::End => end,
+            LogPosition::Offset(offset) => offset.clamp(start, end),
             // No record at or after that timestamp: use the end offset.
-            Place::Time(_) => at.filter(|at| *at >= 0).unwrap_or(end),
+            LogPosition::Time(_) => at.filter(|at| *at >= 0).unwrap_or(end),
         };
-        Found { start, end, at }
+        ResolvedOffset { start, end, at }
     }
 }
 
@@ -98,18 +98,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_and_stay_within_the_log() {
-        assert_eq!(Place::parse("start"), Ok(Place::Start));
-        assert_eq!(Place::parse("17"), Ok(Place::Offset(17)));
-        assert_eq!(Place::parse("@5"), Ok(Place::Time(5)));
-        let time = Place::Time(951_782_400_000);
-        assert_eq!(Place::parse("2000-02-29T00:00:00Z"), Ok(time));
+    fn positions_are_parsed_and_clamped_to_the_log() {
+        assert_eq!(LogPosition::parse("start"), Ok(LogPosition::Start));
+        assert_eq!(LogPosition::parse("17"), Ok(LogPosition::Offset(17)));
+        assert_eq!(LogPosition::parse("@5"), Ok(LogPosition::Time(5)));
+        let time = LogPosition::Time(951_782_400_000);
+        assert_eq!(LogPosition::parse("2000-02-29T00:00:00Z"), Ok(time));
         for text in ["", "-1", "soon", "@", "2026-13-01T00:00:00Z"] {
-            assert!(Place::parse(text).is_err(), "{text}");
+            assert!(LogPosition::parse(text).is_err(), "{text}");
         }
-        let at = |place: Place, at| place.within(40, 100, at).at;
-        assert_eq!(at(Place::Offset(7), None), 40);
-        assert_eq!(at(Place::Offset(900), None), 100);
+        let at = |place: LogPosition, at| place.clamp_to(40, 100, at).at;
+        assert_eq!(at(LogPosition::Offset(7), None), 40);
+        assert_eq!(at(LogPosition::Offset(900), None), 100);
         assert_eq!(at(time, Some(60)), 60);
         assert_eq!(at(time, Some(-1)), 100);
     }

@@ -80,7 +80,7 @@ impl Drop for Screen {
 }
 
 #[test]
-fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
+fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
     let mut three = Three::with_topic("orders");
     let recording = three.dir.path().join("seen.jsonl");
     let recording = recording.to_str().unwrap().to_owned();
@@ -105,10 +105,10 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
     three.cluster.node_mut(leader).start().unwrap();
     screen.keys(&["f"]);
     // The returning node has not observed its own outage.
-    screen.await_text("a whole cluster, and what happened", |text| {
+    screen.await_text("a healthy cluster and the failover event", |text| {
         let is_whole = text.contains("nodes 3/3") && !text.contains("UNREACHABLE");
-        let told = format!("node {leader} did before");
-        is_whole && !text.contains("FROZEN") && text.contains(&told)
+        let shown = format!("node {leader} did before");
+        is_whole && !text.contains("FROZEN") && text.contains(&shown)
     });
 
     // Request the plan repeatedly until the returned node has caught up.
@@ -132,8 +132,8 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
     });
     moved.unwrap();
     screen.await_text("the new leader, and that it is new", |text| {
-        let told = |now: usize| text.contains(&format!("node {now} leads in term"));
-        leader_in(text).is_some_and(told)
+        let shown = |now: usize| text.contains(&format!("node {now} leads in term"));
+        leader_in(text).is_some_and(shown)
     });
     let ended = screen.await_text("the end of the action", |text| {
         text.contains("leader node ") && text.contains(" -> node ")
@@ -146,13 +146,13 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
     });
     // With three nodes for three replicas, no node can be drained; the command would report the same.
     screen.keys(&[":", "drain 1", "Enter"]);
-    screen.await_text("a refusal", |text| {
+    screen.await_text("a rejection", |text| {
         text.contains("Rejected: drain node 1") && text.contains("NOT_ENOUGH_NODES")
     });
     screen.keys(&["Escape"]);
     screen.await_text("a closed plan", |text| !text.contains("Rejected"));
     screen.keys(&["8"]);
-    screen.await_text("figures over time", |text| text.contains("leader count"));
+    screen.await_text("the metrics screen", |text| text.contains("leader count"));
     screen.keys(&["q"]);
     screen.await_exit();
     replays(&three, &recording);
@@ -165,11 +165,11 @@ fn a_person_filters_drills_watches_a_leader_die_and_moves_one() {
         "--view",
         "events",
     ];
-    let told = three.run(&line);
-    assert_eq!(told.code, 0, "{told:?}");
+    let shown = three.run(&line);
+    assert_eq!(shown.code, 0, "{shown:?}");
     assert!(
-        told.stdout.contains("LEADER_CHANGED") && told.stdout.contains("REPLAY"),
-        "{told:?}"
+        shown.stdout.contains("LEADER_CHANGED") && shown.stdout.contains("REPLAY"),
+        "{shown:?}"
     );
     let journal = three.data(&["journal", "-o", "json"]);
     assert!(journal.to_string().contains("step-down"), "{journal}");
@@ -193,7 +193,7 @@ fn replays(three: &Three, recording: &str) {
         time(text).is_some() && time(text) != time(&end)
     });
     screen.keys(&["A"]);
-    screen.await_text("a refusal", |text| {
+    screen.await_text("a rejection", |text| {
         text.contains("actions are disabled during a replay")
     });
     screen.keys(&["Escape"]);
@@ -214,7 +214,7 @@ fn frames_are_printed_without_a_terminal() {
         (Some(0), Some(0))
     );
     let missing = three.run(&["partition", "describe", "orders/9", "-o", "json"]);
-    assert_eq!(missing.refusal(), (1, "NOT_FOUND".to_owned()));
+    assert_eq!(missing.error_code(), (1, "NOT_FOUND".to_owned()));
     for view in [
         "overview",
         "raft",

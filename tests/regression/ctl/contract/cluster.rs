@@ -11,13 +11,13 @@ use chronik_admin::v1::{
     PeerLiveness, Progress, RaftGroup, RaftNode, RaftStatus, RaftView, Reason,
 };
 
-use super::play::CLUSTER;
+use super::environment::CLUSTER;
 
 /// Which of the two it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
-    Whole,
-    Hurt,
+    Healthy,
+    Degraded,
 }
 
 /// The addresses of one node.
@@ -30,14 +30,14 @@ pub(super) struct Listeners {
 }
 
 /// A cluster, and what was changed in it.
-pub(super) struct World {
+pub(super) struct FakeCluster {
     pub(super) health: Health,
     pub(super) listeners: Vec<Listeners>,
     changes: Mutex<Vec<String>>,
 }
 
 /// A timestamp outside the current year.
-pub(super) const THEN_MS: u64 = 1_764_331_200_000;
+pub(super) const FIXED_TIME_MS: u64 = 1_764_331_200_000;
 pub(super) const NODES: [u64; 3] = [1, 2, 3];
 pub(super) const DEAD: u64 = 3;
 const META: u64 = 1;
@@ -80,9 +80,9 @@ const fn partition(
     }
 }
 
-impl World {
-    pub(super) fn new(health: Health, listeners: Vec<Listeners>) -> World {
-        World {
+impl FakeCluster {
+    pub(super) fn new(health: Health, listeners: Vec<Listeners>) -> FakeCluster {
+        FakeCluster {
             health,
             listeners,
             changes: Mutex::default(),
@@ -118,18 +118,18 @@ impl World {
             .iter()
             .map(|listeners| of(listeners).clone())
             .collect();
-        if self.is_hurt() {
+        if self.is_degraded() {
             addresses.truncate(2);
         }
         addresses
     }
 
-    pub(super) fn is_hurt(&self) -> bool {
-        self.health == Health::Hurt
+    pub(super) fn is_degraded(&self) -> bool {
+        self.health == Health::Degraded
     }
 
-    pub(super) fn answers(&self, node: u64) -> bool {
-        !self.is_hurt() || node != DEAD
+    pub(super) fn is_reachable(&self, node: u64) -> bool {
+        !self.is_degraded() || node != DEAD
     }
 
     pub(super) fn listeners(&self, node: u64) -> &Listeners {
@@ -140,7 +140,7 @@ impl World {
     pub(super) fn leader(&self, partition: &Partition) -> Option<u64> {
         let is_moved = self.has_changed("Raft.StepDown") || self.has_changed("Raft.Transfer");
         match (partition.topic, partition.number) {
-            ("orders", 1) if self.is_hurt() => None,
+            ("orders", 1) if self.is_degraded() => None,
             ("orders", 0) if is_moved => Some(2),
             ("audit", 0) if self.has_changed("ElectLeaders") => Some(3),
             _ => Some(partition.leader),
@@ -161,7 +161,7 @@ impl World {
         let peers = NODES.into_iter().filter(|other| *other != node);
         let peers = peers.map(|other| PeerLiveness {
             node_id: other,
-            alive: self.answers(other),
+            alive: self.is_reachable(other),
             since_ms: Some(12_300),
         });
         NodeStatus {
@@ -177,7 +177,7 @@ impl World {
             admin_address: listeners.admin.clone(),
             leaders,
             followers: 5 - leaders,
-            leaderless: u64::from(self.is_hurt()),
+            leaderless: u64::from(self.is_degraded()),
             disk: Some(Disk {
                 path: format!("/data/{node}"),
                 total_bytes: 10 << 30,
@@ -187,7 +187,7 @@ impl World {
             resident_bytes: 20 << 20,
             log_level: "info".to_owned(),
             peers: peers.collect(),
-            now_ms: THEN_MS,
+            now_ms: FIXED_TIME_MS,
             produced_records: 117,
             produced_bytes: 11_700,
             fetched_bytes: 5_000,
@@ -203,7 +203,7 @@ impl World {
             drained: node == 2 && self.has_changed("drained 2"),
             ..NodeRow::default()
         };
-        match self.answers(node) {
+        match self.is_reachable(node) {
             true => NodeRow {
                 reachable: true,
                 response_time_ms: Some(0),
@@ -226,7 +226,7 @@ impl World {
 
     pub(super) fn view(&self) -> ClusterView {
         let nodes = self.members().into_iter().map(|node| self.row(node));
-        let worst_lag = self.is_hurt().then(|| Lag {
+        let worst_lag = self.is_degraded().then(|| Lag {
             group: "orders/0".to_owned(),
             node_id: 2,
             entries: 10,
@@ -257,8 +257,8 @@ impl World {
             items: items.iter().map(ToString::to_string).collect(),
         };
         let reasons = match self.health {
-            Health::Whole => Vec::new(),
-            Health::Hurt => vec![
+            Health::Healthy => Vec::new(),
+            Health::Degraded => vec![
                 reason(
                     "NODE_UNREACHABLE",
                     1,
@@ -278,7 +278,10 @@ impl World {
         Verdict {
             healthy: reasons.is_empty(),
             nodes_expected: 3,
-            nodes_reachable: NODES.into_iter().filter(|node| self.answers(*node)).count() as u32,
+            nodes_reachable: NODES
+                .into_iter()
+                .filter(|node| self.is_reachable(*node))
+                .count() as u32,
             groups: 5,
             reasons,
             cluster_id: CLUSTER.to_owned(),
@@ -320,7 +323,7 @@ impl World {
     fn group(&self, partition: &Partition, term: u64) -> RaftGroup {
         let leader = self.leader(partition);
         let voters = self.voters(partition);
-        let lags = |node: u64| self.is_hurt() && partition.group == 1024 && node == 2;
+        let lags = |node: u64| self.is_degraded() && partition.group == 1024 && node == 2;
         let last = partition.end.unsigned_abs();
         let progress = |node: u64| {
             let lag_entries = if lags(node) { 10 } else { 0 };
@@ -330,12 +333,12 @@ impl World {
                 matched: last - lag_entries,
                 lag_entries,
                 lag_ms: if lags(node) { 7_000 } else { 0 },
-                active: self.answers(node),
-                in_sync: self.answers(node) && !lags(node),
+                active: self.is_reachable(node),
+                in_sync: self.is_reachable(node) && !lags(node),
             }
         };
         let view = |node: u64| {
-            if !self.answers(node) {
+            if !self.is_reachable(node) {
                 return RaftView {
                     node_id: node,
                     role: "unknown".to_owned(),
@@ -379,7 +382,7 @@ impl World {
             leader,
             term: Some(term),
             last_election: leader.map(|leader| LeaderChanged {
-                at_ms: THEN_MS,
+                at_ms: FIXED_TIME_MS,
                 observed_by: leader,
                 group_id: partition.group,
                 group: name.clone(),
@@ -396,10 +399,12 @@ impl World {
 
     fn problems(&self, partition: &Partition, leader: Option<u64>) -> Vec<String> {
         let problems: &[&str] = match (self.health, leader) {
-            (Health::Whole, _) => &[],
-            (Health::Hurt, None) => &["LEADERLESS"],
-            (Health::Hurt, Some(_)) if partition.group == 1024 => &["UNDER_REPLICATED", "LAGGING"],
-            (Health::Hurt, Some(_)) => &["UNDER_REPLICATED"],
+            (Health::Healthy, _) => &[],
+            (Health::Degraded, None) => &["LEADERLESS"],
+            (Health::Degraded, Some(_)) if partition.group == 1024 => {
+                &["UNDER_REPLICATED", "LAGGING"]
+            }
+            (Health::Degraded, Some(_)) => &["UNDER_REPLICATED"],
         };
         problems.iter().map(ToString::to_string).collect()
     }
@@ -408,7 +413,7 @@ impl World {
         let groups = self.groups();
         let healthy = groups.iter().filter(|group| group.problems.is_empty());
         let node = |node: u64| {
-            let answers = self.answers(node);
+            let answers = self.is_reachable(node);
             let status = answers.then(|| self.status(node));
             RaftNode {
                 node_id: node,

@@ -10,11 +10,11 @@ use serde_json::Value;
 use super::Three;
 
 /// Number of requests per operation.
-const QUESTIONS: u32 = 10;
+const REQUESTS_PER_ROUTE: u32 = 10;
 const SEED: u32 = 1;
 
 #[test]
-fn every_route_answers_as_the_document_says_and_nothing_breaks_it() {
+fn every_route_conforms_to_openapi_for_valid_and_malformed_requests() {
     let three = Three::with_topic("orders");
     let seek = [
         "group", "seek", "billing", "--topic", "orders", "--to", "start", "--yes",
@@ -31,19 +31,19 @@ fn every_route_answers_as_the_document_says_and_nothing_breaks_it() {
             let verb = verb.to_uppercase();
             let forms = &operation["responses"]["200"]["content"];
             if forms["application/json"].is_null() {
-                // One streams until the caller disconnects: `ctl/moves.rs` covers it. The other returns a binary file.
+                // One streams until the caller disconnects: `ctl/reassignments.rs` covers it. The other returns a binary file.
                 assert!(path == "/v1/cluster/events" || path == "/v1/snapshots/download");
                 continue;
             }
-            let (query, body) = sensible(path);
+            let (query, body) = valid_request(path);
             let [query, body] = [query, body].map(|text| text.replace("SNAPSHOT", snapshot));
             let (status, text) = http(&address, &verb, &format!("{path}{query}"), &body);
             conforms(operation, status, &text);
             assert!(
-                status == 200 || WORTH_A_REFUSAL.contains(&path.as_str()),
+                status == 200 || MAY_BE_REJECTED.contains(&path.as_str()),
                 "{path}: {text}"
             );
-            for (path, body) in nonsense(path, &operation["parameters"]) {
+            for (path, body) in malformed_requests(path, &operation["parameters"]) {
                 let (status, text) = http(&address, &verb, &path, &body);
                 assert!(
                     status < 500 || status == 503,
@@ -58,13 +58,13 @@ fn every_route_answers_as_the_document_says_and_nothing_breaks_it() {
 
 /// A small sample: `cargo xtask schemathesis` sends more requests.
 #[test]
-fn questions_that_nobody_thought_of_are_answered_as_the_document_says() {
+fn generated_requests_get_responses_that_conform_to_openapi() {
     let three = Three::with_topic("orders");
     let url = format!("http://{}/openapi.json", three.admin(1));
     // The event stream never ends, and removing a node would end the test.
-    let passed_over = "/v1/cluster/events|/v1/placement/remove-node";
-    let said = schemathesis::try_api(&url, QUESTIONS, SEED, passed_over);
-    println!("{}", said.unwrap_or_else(|failed| panic!("{failed}")));
+    let excluded = "/v1/cluster/events|/v1/placement/remove-node";
+    let output = schemathesis::try_api(&url, REQUESTS_PER_ROUTE, SEED, excluded);
+    println!("{}", output.unwrap_or_else(|failed| panic!("{failed}")));
     three.finish();
 }
 
@@ -79,10 +79,10 @@ fn the_examples_of_the_guide_work() {
         let line = line.replace("127.0.0.1:9292", &three.admin(2));
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", &format!("{line} -fsS --max-time 20")]);
-        let said = chronik_local::foreign::run(&line, &mut shell)
+        let output = chronik_local::foreign::run(&line, &mut shell)
             .unwrap_or_else(|failed| panic!("{failed}"));
-        serde_json::from_str::<Value>(&said)
-            .unwrap_or_else(|error| panic!("{line}: {error}: {said}"));
+        serde_json::from_str::<Value>(&output)
+            .unwrap_or_else(|error| panic!("{line}: {error}: {output}"));
         tried += 1;
     }
     assert!(tried >= 3, "the guide has {tried} examples with curl");
@@ -90,7 +90,7 @@ fn the_examples_of_the_guide_work() {
 }
 
 /// Mutating requests that even a healthy cluster may legitimately reject.
-const WORTH_A_REFUSAL: [&str; 8] = [
+const MAY_BE_REJECTED: [&str; 8] = [
     "/v1/placement/apply",
     "/v1/placement/cancel",
     "/v1/placement/pause",
@@ -102,7 +102,7 @@ const WORTH_A_REFUSAL: [&str; 8] = [
 ];
 
 /// Returns the query and body of a valid request; `SNAPSHOT` stands for the id of a snapshot on node 1.
-fn sensible(path: &str) -> (&'static str, &'static str) {
+fn valid_request(path: &str) -> (&'static str, &'static str) {
     match path {
         "/v1/topics/describe" => ("?name=orders", ""),
         "/v1/topics/producers" => ("?group=orders/0", ""),
@@ -146,25 +146,25 @@ fn conforms(operation: &Value, status: u16, text: &str) {
         "{status} is not described: {operation}"
     );
     let schema = &described["content"]["application/json"]["schema"];
-    let answer: Value =
+    let response: Value =
         serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"));
     if status == 200 {
         let validator = jsonschema::validator_for(schema).unwrap();
         let errors: Vec<String> = validator
-            .iter_errors(&answer)
+            .iter_errors(&response)
             .map(|error| error.to_string())
             .collect();
         assert!(errors.is_empty(), "{errors:?}: {text}");
     } else {
         for field in ["code", "message", "hint"] {
-            assert!(answer[field].is_string(), "{field}: {text}");
+            assert!(response[field].is_string(), "{field}: {text}");
         }
-        assert!(answer["retryable"].is_boolean(), "{text}");
+        assert!(response["retryable"].is_boolean(), "{text}");
     }
 }
 
 /// Returns requests with parameters that are unknown, of the wrong type, out of range, or malformed.
-fn nonsense(path: &str, parameters: &Value) -> Vec<(String, String)> {
+fn malformed_requests(path: &str, parameters: &Value) -> Vec<(String, String)> {
     let values = [
         "",
         "-1",
@@ -178,13 +178,13 @@ fn nonsense(path: &str, parameters: &Value) -> Vec<(String, String)> {
         "a%2Fb%2Fc",
         "1e9",
     ];
-    let mut questions = vec![(
+    let mut requests = vec![(
         format!("{path}?no-such-word=1"),
         r#"{"no-such-word":1}"#.to_owned(),
     )];
     for parameter in parameters.as_array().into_iter().flatten() {
         let name = parameter["name"].as_str().expect("a name");
-        questions.extend(
+        requests.extend(
             values
                 .iter()
                 .map(|value| (format!("{path}?{name}={value}"), String::new())),
@@ -204,27 +204,27 @@ fn nonsense(path: &str, parameters: &Value) -> Vec<(String, String)> {
         r#"{"level":"info","node_id":77}"#,
         r#"{"group":"orders/0","expect":{"cluster_id":"other"},"dry_run":true}"#,
     ];
-    questions.extend(
+    requests.extend(
         bodies
             .iter()
             .map(|body| (path.to_owned(), (*body).to_owned())),
     );
     let long = "x".repeat(70_000);
-    questions.push((path.to_owned(), format!(r#"{{"group":"{long}"}}"#)));
-    questions
+    requests.push((path.to_owned(), format!(r#"{{"group":"{long}"}}"#)));
+    requests
 }
 
 /// Streams cluster events from now on from a node over HTTP: one object per line, until the caller disconnects.
 pub(super) fn events(address: &str) -> impl Iterator<Item = Value> + use<> {
     let mut stream = TcpStream::connect(address).expect("the port is open");
     let bound = stream.set_read_timeout(Some(Duration::from_secs(20)));
-    bound.expect("a bound on reads");
+    bound.expect("a read timeout");
     let request = b"GET /v1/cluster/events HTTP/1.1\r\nhost: localhost\r\n\r\n";
     stream.write_all(request).expect("a request");
     let mut lines = BufReader::new(stream).lines();
     // Once the response headers have arrived, all later events are reported.
     let begins = lines.any(|line| line.expect("a head").is_empty());
-    assert!(begins, "{address} hung up");
+    assert!(begins, "{address} closed the connection");
     // The lines between the objects are chunk lengths.
     let objects = lines
         .map_while(Result::ok)
@@ -237,19 +237,19 @@ fn http(address: &str, verb: &str, path: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("the port is open");
     stream
         .set_read_timeout(Some(Duration::from_secs(20)))
-        .expect("a bound on reads");
+        .expect("a read timeout");
     let length = body.len();
     let request = format!(
         "{verb} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
     );
     // The response to an oversized body may arrive before the server has read all of it.
     _ = stream.write_all(request.as_bytes());
-    let mut answer = Vec::new();
-    _ = stream.read_to_end(&mut answer);
-    let answer = String::from_utf8(answer).expect("text");
-    let (head, body) = answer
+    let mut response = Vec::new();
+    _ = stream.read_to_end(&mut response);
+    let response = String::from_utf8(response).expect("text");
+    let (head, body) = response
         .split_once("\r\n\r\n")
-        .unwrap_or_else(|| panic!("{verb} {path}: {answer:?}"));
+        .unwrap_or_else(|| panic!("{verb} {path}: {response:?}"));
     let status = head.split(' ').nth(1).expect("a status");
     (status.parse().expect("a number"), body.to_owned())
 }

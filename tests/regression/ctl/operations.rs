@@ -11,7 +11,7 @@ use super::{ALL, CHANGE_BOUND, Ended, Three};
 const BLOCKED: i32 = 11;
 
 #[test]
-fn members_come_and_go_and_the_quorum_is_told() {
+fn members_are_added_and_removed_and_the_quorum_is_reported() {
     let three = Three::start();
     let created = three.run(&["topic", "create", "orders", "-p", "1", "-r", "2", "--yes"]);
     assert_eq!(created.code, 0, "{created:?}");
@@ -31,9 +31,12 @@ fn members_come_and_go_and_the_quorum_is_told() {
         (&json!(0), &json!(1))
     );
     assert_eq!(replicas(&three).len(), 3);
-    assert_eq!(told(&member("add", &third, "orders/0")), "ALREADY_VOTER");
     assert_eq!(
-        told(&member("promote", &third, "orders/0")),
+        failed_check(&member("add", &third, "orders/0")),
+        "ALREADY_VOTER"
+    );
+    assert_eq!(
+        failed_check(&member("promote", &third, "orders/0")),
         "ALREADY_VOTER"
     );
     for node in held.iter().map(ToString::to_string) {
@@ -41,17 +44,26 @@ fn members_come_and_go_and_the_quorum_is_told() {
         assert_eq!(removed["verified"], true, "{removed}");
     }
     assert_eq!(replicas(&three), [third.parse::<u64>().unwrap()]);
-    assert_eq!(told(&member("remove", &third, "orders/0")), "LAST_REPLICA");
+    assert_eq!(
+        failed_check(&member("remove", &third, "orders/0")),
+        "LAST_REPLICA"
+    );
     let unknown = member("add", "9", "orders/0");
-    assert_eq!(unknown.refusal(), (1, "NOT_FOUND".to_owned()));
+    assert_eq!(unknown.error_code(), (1, "NOT_FOUND".to_owned()));
 
     let leader = meta(&three)["leader"].as_u64().expect("a leader");
     let voter = leader % 3 + 1;
     let other = voter.to_string();
-    assert_eq!(told(&member("add", &other, "meta")), "ALREADY_VOTER");
+    assert_eq!(
+        failed_check(&member("add", &other, "meta")),
+        "ALREADY_VOTER"
+    );
     let demoted = member("remove", &other, "meta").data();
     assert_eq!(demoted["verified"], true, "{demoted}");
-    assert_eq!(told(&member("add", &other, "meta")), "ALREADY_LEARNER");
+    assert_eq!(
+        failed_check(&member("add", &other, "meta")),
+        "ALREADY_LEARNER"
+    );
     wait::until("a learner", CHANGE_BOUND, || {
         let views = meta(&three)["views"].clone();
         let learns = |view: &Value| {
@@ -72,7 +84,7 @@ fn members_come_and_go_and_the_quorum_is_told() {
 }
 
 #[test]
-fn settings_records_and_restarts_are_steered_and_the_doctor_finds_the_same_in_a_bundle() {
+fn config_trim_and_restart_check_work_and_a_bundle_gives_the_same_findings() {
     let mut three = Three::with_topic("orders");
     settings(&three);
     records(&three);
@@ -89,11 +101,11 @@ fn settings_records_and_restarts_are_steered_and_the_doctor_finds_the_same_in_a_
 
     three.cluster.node_mut(3).kill().unwrap();
     let file = three.dir.path().join("bundle.tar.gz").display().to_string();
-    let found = wait::until("a node that is missed", CHANGE_BOUND, || {
+    let found = wait::until("an unreachable node", CHANGE_BOUND, || {
         let found = findings(&three.run(&["doctor", "-o", "json"]));
         let is_known = found.iter().any(|code| code == "NODE_UNREACHABLE");
-        let is_told = found.iter().any(|code| code == "UNDER_REPLICATED");
-        (is_known && is_told).then_some(found)
+        let is_reported = found.iter().any(|code| code == "UNDER_REPLICATED");
+        (is_known && is_reported).then_some(found)
     })
     .unwrap();
     let bundle = three.run(&[
@@ -122,7 +134,7 @@ fn settings_records_and_restarts_are_steered_and_the_doctor_finds_the_same_in_a_
 
 /// Whether a node logs at debug level; handling a request produces such a line.
 fn logs_details(three: &Three, node: usize) -> bool {
-    assert_eq!(three.ask(&[node], &["status"]).code, 0);
+    assert_eq!(three.run_on(&[node], &["status"]).code, 0);
     let log = fs::read_to_string(three.cluster.node(node).log()).expect("the node's log");
     log.lines().any(|line| line.contains("DEBUG"))
 }
@@ -144,7 +156,7 @@ fn settings(three: &Three) {
         "-o",
         "json",
     ]);
-    assert_eq!(told(&late), "NEEDS_RESTART");
+    assert_eq!(failed_check(&late), "NEEDS_RESTART");
     assert!(!logs_details(three, 2));
     let level = three.run(&["config", "set", "--node", "2", "log.level=debug", "--yes"]);
     assert_eq!(level.code, 0, "{level:?}");
@@ -223,7 +235,7 @@ fn records(three: &Three) {
     let regex = [
         "topic", "delete", "--regex", "^orders$", "--yes", "-o", "json",
     ];
-    assert_eq!(told(&three.run(&regex)), "HASH_REQUIRED");
+    assert_eq!(failed_check(&three.run(&regex)), "HASH_REQUIRED");
 }
 
 fn replicas(three: &Three) -> Vec<u64> {
@@ -243,8 +255,8 @@ fn meta(three: &Three) -> Value {
 }
 
 /// Returns the name of the check that blocked the command.
-fn told(ended: &Ended) -> String {
-    assert_eq!(ended.refusal(), (BLOCKED, "BLOCKED".to_owned()));
+fn failed_check(ended: &Ended) -> String {
+    assert_eq!(ended.error_code(), (BLOCKED, "BLOCKED".to_owned()));
     let message = ended.json()["error"]["message"].clone();
     let message = message.as_str().expect("a message");
     message.split(':').next().unwrap_or_default().to_owned()

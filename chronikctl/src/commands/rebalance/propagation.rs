@@ -1,0 +1,50 @@
+//! Verifies that a change has propagated to every reachable node.
+
+use chronik_admin::v1::{ClusterView, NodeRow};
+
+use super::plan::listed;
+use crate::commands::node;
+use crate::exit::{Failure, Verdict};
+use crate::output::{Report, Tone};
+use crate::session::Session;
+use crate::verify::{VERIFY_TIMEOUT, poll_until};
+
+/// Polls until all reachable nodes have this catalog version or a newer one, and reports the result.
+pub(crate) async fn await_catalog_version(
+    session: &Session,
+    catalog_version: u64,
+    mut report: Report,
+) -> Result<Report, Failure> {
+    let has_applied = |row: &&NodeRow| {
+        let status = row.status.as_ref();
+        status.is_some_and(|status| status.catalog_version >= catalog_version)
+    };
+    let is_known = |view: &ClusterView| {
+        let mut reachable = view.nodes.iter().filter(|row| row.reachable);
+        reachable.all(|row| has_applied(&row))
+    };
+    let fetch = async || Ok(node::view(session).await?.1);
+    let view = poll_until(VERIFY_TIMEOUT, is_known, fetch).await?;
+    let (reachable, unreachable): (Vec<&NodeRow>, Vec<&NodeRow>) =
+        view.nodes.iter().partition(|row| row.reachable);
+    let (known, pending): (Vec<&NodeRow>, Vec<&NodeRow>) =
+        reachable.into_iter().partition(has_applied);
+    let numbers = |rows: &[&NodeRow]| {
+        let numbers: Vec<u64> = rows.iter().map(|row| row.node_id).collect();
+        listed(&numbers)
+    };
+    let message = format!("confirmed on node {}", numbers(&known));
+    report.footers.push((Tone::Good, message));
+    if !pending.is_empty() {
+        let message = format!("node {} has not applied the change yet", numbers(&pending));
+        report.footers.push((Tone::Bad, message));
+        report.verdict = Verdict::No;
+    }
+    if !unreachable.is_empty() {
+        let unreachable = numbers(&unreachable);
+        let message =
+            format!("node {unreachable} is unreachable and will apply the change when it returns");
+        report.footers.push((Tone::Warn, message));
+    }
+    Ok(report)
+}
