@@ -162,12 +162,12 @@ fn raft_groups_with_problems() {
 7/9 Raft groups healthy   nodes 1/2   (via node 1)
 
 RAFT GROUP  NODE  ROLE         TERM  LEADER  COMMIT  LAST  LAG  LAG TIME  SINCE  PROBLEMS
-orders/0     1  leader          4       1      90   100    0  -       1.5s   UNDER_REPLICATED LAGGING
-orders/0     2  follower        4       1      90   100   10  7.0s    1.5s   UNDER_REPLICATED LAGGING
-orders/0     3  UNREACHABLE     -       -       -     -    -  -       -      UNDER_REPLICATED LAGGING
-orders/1     1  candidate       5       -      90   100    -  -       1.5s   LEADERLESS
-orders/1     2  follower        4       -      90   100    -  -       1.5s   LEADERLESS
-orders/1     3  UNREACHABLE     -       -       -     -    -  -       -      LEADERLESS
+orders/0       1  leader          4       1      90   100    0  -         1.5s   UNDER_REPLICATED LAGGING
+orders/0       2  follower        4       1      90   100   10  7.0s      1.5s   UNDER_REPLICATED LAGGING
+orders/0       3  UNREACHABLE     -       -       -     -    -  -         -      UNDER_REPLICATED LAGGING
+orders/1       1  candidate       5       -      90   100    -  -         1.5s   LEADERLESS
+orders/1       2  follower        4       -      90   100    -  -         1.5s   LEADERLESS
+orders/1       3  UNREACHABLE     -       -       -     -    -  -         -      LEADERLESS
 ";
     assert_eq!(printed(&raft::status::render(&status)), expected);
     let healthy = RaftStatus {
@@ -274,7 +274,7 @@ fn plan_verification_and_diff() {
     let verified = rebalance::verify::render(&found);
     assert_eq!(verified.verdict, Verdict::No);
     let expected = "\
-1/2 moves done, 1 pending, 0 differ
+1/2 reassignments done, 1 pending, 0 differ
 
 PARTITION  STATE    FROM   TO     CURRENT  DETAIL
 a/0        done     1,2,3  4,2,3  4,2,3    it is where the plan wants it

@@ -80,7 +80,7 @@ fn every_output_kind_has_a_valid_schema() {
     let kinds: BTreeSet<&str> = KINDS.iter().map(|(name, _)| *name).collect();
     for entry in COMMANDS {
         if let Some(kind) = entry.kind {
-            assert!(kinds.contains(kind), "{} answers {kind}", entry.path);
+            assert!(kinds.contains(kind), "{} prints {kind}", entry.path);
         }
     }
     for kind in kinds {

@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_usage_error_is_one_line_with_a_hint() {
-        let parts = |line: &str| {
+        let failure_of = |line: &str| {
             let error = Cli::try_parse_from(line.split(' ')).unwrap_err();
             let partial = parse_leniently(line.split(' ').skip(1).map(str::to_owned));
             let failure = failure(&error, &partial.path);

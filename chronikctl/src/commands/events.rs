@@ -152,7 +152,7 @@ fn line(printer: &Printer, event: &ClusterEvent) -> String {
         _ => {
             let kind = printer
                 .paint
-                .paint(tone(&event.kind), &format!("{:<15}", event.kind));
+                .paint(tone(&event.kind), &format!("{:<22}", event.kind));
             format!("{time}  {kind} {}\n", event.message)
         }
     }

@@ -113,7 +113,7 @@ pub(crate) struct Printer {
 pub(crate) struct BrokenPipe;
 
 impl Report {
-    /// An answer whose data is `data`.
+    /// A report whose data is `data`.
     pub(crate) fn of(kind: &'static str, cluster_id: &str, data: &impl Serialize) -> Report {
         Report {
             kind,
@@ -154,7 +154,7 @@ impl Report {
 }
 
 impl Printer {
-    /// Writes an answer to standard output and its warnings to standard error.
+    /// Writes a report to standard output and its warnings to standard error.
     pub(crate) fn report(&self, report: &Report) -> Result<(), Failure> {
         let text = self.render(report)?;
         if !self.has_envelope(report) {
@@ -171,7 +171,7 @@ impl Printer {
         Ok(())
     }
 
-    /// The text of an answer.
+    /// The text of a report.
     pub(crate) fn render(&self, report: &Report) -> Result<String, Failure> {
         Ok(match self.format {
             Format::Json => report.json(),

@@ -4,7 +4,7 @@
 use chronik_admin::v1::Operation;
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
-use super::keys::{KeyCommand, command};
+use super::keys::{KeyCommand, key_command};
 use super::overlay::Overlay;
 use super::screens::Screen;
 use super::state::{Effect, Scope, State};

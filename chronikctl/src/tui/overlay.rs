@@ -5,7 +5,7 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde_json::Value;
 
 use super::action::Action;
-use super::keys::{KeyCommand, command};
+use super::keys::{KeyCommand, key_command};
 use super::screens::Screen;
 use super::state::{Effect, Page, Scope, State};
 use crate::commands::raft;

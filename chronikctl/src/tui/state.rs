@@ -381,7 +381,7 @@ impl State {
             return;
         };
         let last = indices.len() - 1;
-        let next = on_actions_key(at, last).min(last);
+        let next = choose(at, last).min(last);
         let id = grid.rows[indices[next]].id.clone();
         self.page_mut().selected = Some((id.to_string(), next));
     }

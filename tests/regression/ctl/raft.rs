@@ -120,7 +120,7 @@ fn invalid_transfers_are_rejected_with_a_reason() {
         ];
         three.run(&[&line, more].concat())
     };
-    let reported = |ended: &super::Ended, check: &str| {
+    let error_with = |ended: &super::Ended, check: &str| {
         let message = ended.json()["error"]["message"].to_string();
         assert!(message.contains(check), "{message}");
         ended.error_code()

@@ -25,7 +25,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
     #[command(flatten)]
-    place: ClusterArgs,
+    target: ClusterArgs,
     /// Server binary, instead of the one next to this program or on the PATH
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,

@@ -563,7 +563,7 @@ mod tests {
     #[test]
     fn elections_clocks_settings_and_logs_are_checked() {
         let mut evidence = healthy();
-        let change = |at_ms, reason: &str| LeaderChanged {
+        let change = |at_ms, why: &str| LeaderChanged {
             at_ms,
             group: "orders/0".to_owned(),
             leader: Some(1),

@@ -55,10 +55,10 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
         };
         cause.with(evidence).next(next)
     });
-    let silent = group.views.iter().filter(|view| !view.reachable);
-    let silent = silent.filter_map(|silent| {
+    let unreachable = group.views.iter().filter(|view| !view.reachable);
+    let unreachable = unreachable.filter_map(|unreachable| {
         let mut rows = view.nodes.iter();
-        let row = rows.find(|row| row.node_id == silent.node_id)?;
+        let row = rows.find(|row| row.node_id == unreachable.node_id)?;
         let (node, why) = (row.node_id, row.error.as_deref().unwrap_or("no response"));
         let since = row.unreachable_ms.map(duration_ms);
         let since = since.map(|since| {
@@ -78,7 +78,7 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
             .filter(|one| one.group == group.name);
         own.map(|one| operation::reassignment_cause(operation.operation_id, one))
     });
-    problems.chain(silent).chain(reassignments).collect()
+    problems.chain(unreachable).chain(reassignments).collect()
 }
 
 /// A damaged replica is replaced only while an undamaged one leads: otherwise it may be the best copy there is.

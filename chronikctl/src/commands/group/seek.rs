@@ -90,10 +90,13 @@ async fn wanted(
     }
     let mut positions = TopicOffsets::new();
     for topic in topics {
-        let positions = args.to.find(kafka, &topic, args.partition).await?;
-        let positions = positions.into_iter();
-        let positions = positions.map(|(partition, found)| (partition, found.at));
-        positions.insert(topic, positions.collect());
+        let resolved = args
+            .to
+            .find(kafka, &topic, args.partition)
+            .await?
+            .into_iter();
+        let offsets = resolved.map(|(partition, found)| (partition, found.at));
+        positions.insert(topic, offsets.collect());
     }
     Ok(positions)
 }

@@ -245,7 +245,7 @@ async fn submit(
         throttle: change.throttle,
     };
     let apply = async |to: &Client| to.bounded(to.placement().apply(request.clone())).await;
-    Ok(client.submit(apply).await?)
+    Ok(client.order(apply).await?)
 }
 
 /// Adds what the operator needs to know before confirming to the plan.

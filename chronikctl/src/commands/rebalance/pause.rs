@@ -79,5 +79,5 @@ async fn submit(
         TargetState::Paused => to.bounded(to.placement().pause(request.clone())).await,
         TargetState::Running => to.bounded(to.placement().resume(request.clone())).await,
     };
-    Ok(client.submit(set).await?)
+    Ok(client.order(set).await?)
 }

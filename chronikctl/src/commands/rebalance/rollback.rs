@@ -48,5 +48,5 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
 
 async fn submit(client: &Client, request: OperationRequest) -> Result<Operation, Failure> {
     let roll_back = async |to: &Client| to.bounded(to.placement().rollback(request.clone())).await;
-    Ok(client.submit(roll_back).await?)
+    Ok(client.order(roll_back).await?)
 }

@@ -111,7 +111,7 @@ async fn submit(
     request: SnapshotCreateRequest,
 ) -> Result<SnapshotList, chronik_admin::AdminError> {
     let create = async |to: &Client| to.bounded(to.snapshots().create(request.clone())).await;
-    client.submit(create).await
+    client.order(create).await
 }
 
 async fn act(

@@ -82,5 +82,5 @@ async fn submit(
     request: &SnapshotDeleteRequest,
 ) -> Result<SnapshotDeleted, Failure> {
     let delete = async |to: &Client| to.bounded(to.snapshots().delete(request.clone())).await;
-    Ok(client.submit(delete).await?)
+    Ok(client.order(delete).await?)
 }

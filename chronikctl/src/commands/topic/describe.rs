@@ -49,7 +49,7 @@ struct Partition {
     lag_ms: Option<u64>,
 }
 
-/// Offsets by partition; partitions whose leader does not answer are missing.
+/// Offsets by partition; partitions whose leader does not respond are missing.
 pub(crate) type Offsets = BTreeMap<i32, i64>;
 
 /// The ListOffsets timestamps for the end and the start of a log.
@@ -165,7 +165,7 @@ pub(super) async fn offsets(
         let request = ListOffsetsRequest::default()
             .with_replica_id(BrokerId(-1))
             .with_topics(vec![requested]);
-        let Ok(response) = kafka.find_pending(leader, LIST_OFFSETS, &request).await else {
+        let Ok(response) = kafka.ask(leader, LIST_OFFSETS, &request).await else {
             continue;
         };
         let responses = response

@@ -57,7 +57,7 @@ fn overlay_frames_match_their_goldens() {
     }
 }
 
-fn assert_same(name: &str, made: &str) {
+fn assert_same(name: &str, actual: &str) {
     let path = folder().join(format!("{name}.txt"));
     #[expect(
         clippy::disallowed_methods,
@@ -65,13 +65,13 @@ fn assert_same(name: &str, made: &str) {
     )]
     if std::env::var(RENEW).is_ok() {
         fs::create_dir_all(folder()).unwrap();
-        fs::write(&path, made).unwrap();
+        fs::write(&path, actual).unwrap();
     }
-    let kept = fs::read_to_string(&path).unwrap_or_default();
-    let mut lines = made.lines().zip(kept.lines()).zip(1..);
-    let differs = lines.find(|((made, kept), _)| made != kept);
+    let golden = fs::read_to_string(&path).unwrap_or_default();
+    let mut lines = actual.lines().zip(golden.lines()).zip(1..);
+    let differs = lines.find(|((actual, golden), _)| actual != golden);
     assert!(
-        kept == made,
+        golden == actual,
         "{} differs, first in {differs:#?}; if that is right: {RENEW}=1 cargo test -p chronikctl frames",
         path.display()
     );

@@ -286,7 +286,7 @@ fn recent(state: &State, group: Option<&str>) -> Vec<Vec<(Tone, String)>> {
         };
         vec![
             (Tone::Dim, format!("  {}  ", &time[11..23])),
-            (tone, format!("{:<15} ", event.kind)),
+            (tone, format!("{:<22} ", event.kind)),
             (Tone::Plain, event.message.clone()),
             (Tone::Dim, more),
         ]
