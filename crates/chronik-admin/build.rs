@@ -26,15 +26,15 @@ fn main() -> Result<(), Box<dyn Error>> {
         .message_attribute(".", "#[serde(default)]")
         .btree_map(".");
     // A misspelt field in a request must not be silently ignored.
-    for question in questions(&files) {
-        builder = builder.message_attribute(question, "#[serde(deny_unknown_fields)]");
+    for request in request_messages(&files) {
+        builder = builder.message_attribute(request, "#[serde(deny_unknown_fields)]");
     }
     builder.compile_fds(files)?;
     Ok(())
 }
 
 /// Returns the names of the request messages, as opposed to responses.
-fn questions(files: &FileDescriptorSet) -> Vec<String> {
+fn request_messages(files: &FileDescriptorSet) -> Vec<String> {
     let messages = files.file.iter().flat_map(|file| {
         let package = file.package().to_owned();
         let names = file.message_type.iter().map(|message| message.name());

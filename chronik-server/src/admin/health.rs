@@ -1,5 +1,7 @@
 //! Diagnoses a cluster from its nodes' reports alone. Nothing here sends requests or waits.
 
+mod only_copy;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_admin::v1::{
@@ -9,50 +11,59 @@ use chronik_admin::v1::{
 use chronik_core::ids::{GroupUid, NodeId};
 
 use super::history;
-use super::names::Wanted;
+use super::names::{Assignment, node_list, plural};
+pub(super) use only_copy::find_only_copy;
 
 /// The report of every member, or an error message where there is none.
-pub(super) type Words<'a> = BTreeMap<NodeId, Result<&'a NodeReport, &'a str>>;
+pub(super) type Reports<'a> = BTreeMap<NodeId, Result<&'a NodeReport, &'a str>>;
 
 /// A member that has been behind for this long counts as lagging.
-const LAGS_AFTER_MS: u64 = 5_000;
+const MAX_LAG_MS: u64 = 5_000;
 /// Disk usage above this percentage is reported as a health problem.
 const DISK_FULL_PERCENT: u32 = 90;
 /// Number of examples listed in a reason.
 const EXAMPLES: usize = 5;
 
+/// The singular and the plural form of a verb.
+type Verb = [&'static str; 2];
+const IS: Verb = ["is", "are"];
+const HAS: Verb = ["has", "have"];
+
 /// Returns every Raft group with the views of all its nodes.
-pub(super) fn groups(
-    wanted: &BTreeMap<GroupUid, Wanted>,
-    words: &Words<'_>,
+pub(super) fn assess_groups(
+    assignments: &BTreeMap<GroupUid, Assignment>,
+    reports: &Reports<'_>,
     max_lag_entries: Option<u64>,
 ) -> Vec<RaftGroup> {
     let mut views: BTreeMap<GroupUid, Vec<RaftView>> = BTreeMap::new();
     let mut elections = Vec::new();
-    for snapshot in words.values().flatten() {
-        for replica in &snapshot.replicas {
+    for report in reports.values().flatten() {
+        for replica in &report.replicas {
             let views = views.entry(GroupUid(replica.group_id)).or_default();
             views.extend(replica.view.clone());
             elections.extend(replica.last_election.clone());
         }
     }
     let mut elections = last_elections(elections);
-    let group = |(uid, wanted): (&GroupUid, &Wanted)| {
+    let group = |(uid, assignment): (&GroupUid, &Assignment)| {
         let mut views = views.remove(uid).unwrap_or_default();
-        let heard: BTreeSet<u64> = views.iter().map(|view| view.node_id).collect();
-        let missing = wanted.nodes.iter().filter(|node| !heard.contains(&node.0));
-        views.extend(missing.map(|node| unheard(*node, words)));
+        let reporting: BTreeSet<u64> = views.iter().map(|view| view.node_id).collect();
+        let missing = assignment
+            .nodes
+            .iter()
+            .filter(|node| !reporting.contains(&node.0));
+        views.extend(missing.map(|node| missing_view(*node, reports)));
         views.sort_unstable_by_key(|view| view.node_id);
         let last_election = elections.remove(uid).map(|election| LeaderChanged {
-            group: wanted.name.clone(),
+            group: assignment.name.clone(),
             ..election
         });
         RaftGroup {
             last_election,
-            ..assess_group(*uid, wanted, views, max_lag_entries)
+            ..assess_group(*uid, assignment, views, max_lag_entries)
         }
     };
-    wanted.iter().map(group).collect()
+    assignments.iter().map(group).collect()
 }
 
 /// Returns the latest election of each Raft group, merged from the nodes that observed it.
@@ -68,22 +79,22 @@ fn last_elections(all: Vec<LeaderChanged>) -> BTreeMap<GroupUid, LeaderChanged> 
 /// Builds the Raft status for operators: the requested Raft groups, or those with a problem.
 pub(super) fn raft_status(
     groups: Vec<RaftGroup>,
-    words: &Words<'_>,
-    shows: impl Fn(&RaftGroup) -> bool,
+    reports: &Reports<'_>,
+    is_shown: impl Fn(&RaftGroup) -> bool,
 ) -> RaftStatus {
     let total = groups.len();
     let healthy = groups.iter().filter(|group| group.problems.is_empty());
     RaftStatus {
         total_groups: total as u64,
         healthy_groups: healthy.count() as u64,
-        nodes: words.iter().map(raft_node).collect(),
-        groups: groups.into_iter().filter(shows).collect(),
+        nodes: reports.iter().map(raft_node).collect(),
+        groups: groups.into_iter().filter(is_shown).collect(),
         ..RaftStatus::default()
     }
 }
 
 /// Computes the cluster's health.
-pub(super) fn health(
+pub(super) fn assess_cluster(
     request: &HealthRequest,
     cluster_id: &str,
     nodes: &[NodeRow],
@@ -95,7 +106,7 @@ pub(super) fn health(
         reasons.push(Reason {
             code: "NO_CLUSTER".to_owned(),
             count: 1,
-            message: "the node that was asked belongs to no cluster yet".to_owned(),
+            message: "the queried node has not joined a cluster yet".to_owned(),
             hint: "chronikctl status".to_owned(),
             items: Vec::new(),
         });
@@ -107,13 +118,13 @@ pub(super) fn health(
         reasons.push(Reason {
             code: "NODES_MISSING".to_owned(),
             count: u64::from(expected - reachable),
-            message: format!("{reachable} nodes answer, {expected} are expected"),
+            message: format!("only {reachable} of {expected} expected nodes are reachable"),
             hint: "chronikctl node list".to_owned(),
             items: Vec::new(),
         });
     }
-    reasons.extend(about_nodes(nodes));
-    reasons.extend(about_groups(groups));
+    reasons.extend(node_reasons(nodes, groups));
+    reasons.extend(group_reasons(groups));
     Health {
         healthy: reasons.is_empty(),
         nodes_expected: request.expect_nodes.unwrap_or(nodes.len() as u32),
@@ -145,7 +156,7 @@ pub(super) fn worst_lag(groups: &[RaftGroup]) -> Option<Lag> {
 
 fn assess_group(
     uid: GroupUid,
-    wanted: &Wanted,
+    assignment: &Assignment,
     views: Vec<RaftView>,
     max_lag_entries: Option<u64>,
 ) -> RaftGroup {
@@ -154,12 +165,12 @@ fn assess_group(
     // A leader of an older term just has not learned yet that it was deposed.
     let leader = leaders.iter().max_by_key(|view| view.term).copied();
     let mut problems = Vec::new();
-    let has_twins = leaders.iter().any(|one| {
+    let has_two_leaders = leaders.iter().any(|one| {
         leaders
             .iter()
             .any(|other| one.term == other.term && one.node_id != other.node_id)
     });
-    if has_twins {
+    if has_two_leaders {
         problems.push("TWO_LEADERS");
     }
     if views.iter().any(|view| view.damage.is_some()) {
@@ -168,36 +179,40 @@ fn assess_group(
     match leader {
         None => problems.push("LEADERLESS"),
         Some(leader) => {
-            let keeps_up = |node: &NodeId| {
+            let is_in_sync = |node: &NodeId| {
                 let progress = leader.progress.iter().find(|peer| peer.node_id == node.0);
-                let answers = views
+                let is_reachable = views
                     .iter()
                     .any(|view| view.node_id == node.0 && view.reachable);
                 let is_voter = leader.voters.contains(&node.0);
-                answers && is_voter && progress.is_some_and(|progress| progress.in_sync)
+                is_reachable && is_voter && progress.is_some_and(|progress| progress.in_sync)
             };
             // A replica that is still catching up for a reassignment is not a problem; a departing one counts as long
             // as it is a voter.
-            let votes = |node: u64| leader.voters.contains(&node);
-            let copies = |node: u64| wanted.adding.contains(&NodeId(node)) && !votes(node);
-            let stay = wanted.nodes.iter().filter(|node| !copies(node.0));
-            let leave = wanted.removing.iter().filter(|node| votes(node.0));
-            if !stay.chain(leave).all(keeps_up) {
+            let is_voter = |node: u64| leader.voters.contains(&node);
+            let is_catching_up =
+                |node: u64| assignment.adding.contains(&NodeId(node)) && !is_voter(node);
+            let staying = assignment
+                .nodes
+                .iter()
+                .filter(|node| !is_catching_up(node.0));
+            let leaving = assignment.removing.iter().filter(|node| is_voter(node.0));
+            if !staying.chain(leaving).all(is_in_sync) {
                 problems.push("UNDER_REPLICATED");
             }
             let lags = |peer: &&Progress| match max_lag_entries {
-                Some(most) => peer.lag_entries > most,
-                None => peer.lag_ms > LAGS_AFTER_MS,
+                Some(max) => peer.lag_entries > max,
+                None => peer.lag_ms > MAX_LAG_MS,
             };
             let mut members = leader.progress.iter();
-            if members.any(|peer| !copies(peer.node_id) && lags(&peer)) {
+            if members.any(|peer| !is_catching_up(peer.node_id) && lags(&peer)) {
                 problems.push("LAGGING");
             }
         }
     }
     RaftGroup {
         group_id: uid.0,
-        name: wanted.name.clone(),
+        name: assignment.name.clone(),
         problems: problems.into_iter().map(str::to_owned).collect(),
         leader: leader.map(|leader| leader.node_id),
         term,
@@ -207,8 +222,8 @@ fn assess_group(
 }
 
 /// The row of a node that has no view of a Raft group: the node is unreachable, or does not host the group.
-fn unheard(node: NodeId, words: &Words<'_>) -> RaftView {
-    let reachable = words.get(&node).is_some_and(Result::is_ok);
+fn missing_view(node: NodeId, reports: &Reports<'_>) -> RaftView {
+    let reachable = reports.get(&node).is_some_and(Result::is_ok);
     RaftView {
         node_id: node.0,
         reachable,
@@ -217,49 +232,55 @@ fn unheard(node: NodeId, words: &Words<'_>) -> RaftView {
     }
 }
 
-fn raft_node((node, words): (&NodeId, &Result<&NodeReport, &str>)) -> RaftNode {
-    let status = words.ok().and_then(|snapshot| snapshot.status.as_ref());
+fn raft_node((node, reports): (&NodeId, &Result<&NodeReport, &str>)) -> RaftNode {
+    let status = reports.ok().and_then(|report| report.status.as_ref());
     RaftNode {
         node_id: node.0,
-        reachable: words.is_ok(),
-        error: words.err().map(str::to_owned),
+        reachable: reports.is_ok(),
+        error: reports.err().map(str::to_owned),
         leaders: status.map(|status| status.leaders),
         followers: status.map(|status| status.followers),
         leaderless: status.map(|status| status.leaderless),
     }
 }
 
-fn about_nodes(nodes: &[NodeRow]) -> Vec<Reason> {
-    let reason = |code: &str, found: Vec<&NodeRow>, what: &str, hint: String| Reason {
+fn node_reasons(nodes: &[NodeRow], groups: &[RaftGroup]) -> Vec<Reason> {
+    let reason = |code: &str, affected: Vec<&NodeRow>, text: &str, hint: String| Reason {
         code: code.to_owned(),
-        count: found.len() as u64,
-        message: what.to_owned(),
+        count: affected.len() as u64,
+        message: text.to_owned(),
         hint,
-        items: found
+        items: affected
             .iter()
             .take(EXAMPLES)
             .map(|node| node.node_id.to_string())
             .collect(),
     };
     let mut reasons = Vec::new();
-    let silent: Vec<&NodeRow> = nodes.iter().filter(|node| !node.reachable).collect();
-    if let Some(first) = silent.first() {
-        let hint = format!("look at the process and the log of node {}", first.node_id);
-        let what = format!("{} not answer", listed(&silent, "does", "do"));
-        reasons.push(reason("NODE_UNREACHABLE", silent, &what, hint));
+    let unreachable: Vec<&NodeRow> = nodes.iter().filter(|node| !node.reachable).collect();
+    if let Some(first) = unreachable.first() {
+        let hint = format!("check the process and the log of node {}", first.node_id);
+        let mut text = format!("{} unreachable", nodes_subject(&unreachable, IS));
+        if groups
+            .iter()
+            .any(|group| is_metadata(group) && has_lost_quorum(group))
+        {
+            text.insert_str(0, "no quorum: ");
+        }
+        reasons.push(reason("NODE_UNREACHABLE", unreachable, &text, hint));
     }
     let is_unready = |node: &&NodeRow| node.status.as_ref().is_some_and(|status| !status.ready);
     let unready: Vec<&NodeRow> = nodes.iter().filter(is_unready).collect();
     if let Some(first) = unready.first() {
-        let why = first.status.iter().flat_map(|status| &status.reasons);
-        let why: Vec<&str> = why.map(String::as_str).collect();
-        let what = format!(
+        let causes = first.status.iter().flat_map(|status| &status.reasons);
+        let causes: Vec<&str> = causes.map(String::as_str).collect();
+        let text = format!(
             "{} not ready: {}",
-            listed(&unready, "is", "are"),
-            why.join("; ")
+            nodes_subject(&unready, IS),
+            causes.join("; ")
         );
         let hint = format!("chronikctl node describe {}", first.node_id);
-        reasons.push(reason("NODE_NOT_READY", unready, &what, hint));
+        reasons.push(reason("NODE_NOT_READY", unready, &text, hint));
     }
     let is_full = |node: &&NodeRow| {
         let disk = node.status.as_ref().and_then(|status| status.disk.as_ref());
@@ -267,46 +288,48 @@ fn about_nodes(nodes: &[NodeRow]) -> Vec<Reason> {
     };
     let full: Vec<&NodeRow> = nodes.iter().filter(is_full).collect();
     if let Some(first) = full.first() {
-        let owners = listed(&full, "has", "have");
-        let what = format!("{owners} a disk that is more than {DISK_FULL_PERCENT} % full");
+        let subject = nodes_subject(&full, HAS);
+        let text = format!("{subject} a disk that is more than {DISK_FULL_PERCENT} % full");
         let hint = format!("chronikctl node describe {}", first.node_id);
-        reasons.push(reason("DISK_FULL", full, &what, hint));
+        reasons.push(reason("DISK_FULL", full, &text, hint));
     }
     reasons
 }
 
-fn about_groups(groups: &[RaftGroup]) -> Vec<Reason> {
-    let explained = [
+fn group_reasons(groups: &[RaftGroup]) -> Vec<Reason> {
+    let problems = [
         (
             "TWO_LEADERS",
-            "have two leaders in one term, which must never be",
+            HAS,
+            "two leaders in the same term, which violates Raft's safety",
         ),
         (
             "LEADERLESS",
-            "are led by no node that answers, so nothing can be written to them",
+            HAS,
+            "no reachable leader and cannot accept writes",
         ),
         (
             "DAMAGED",
-            "have a replica with damaged data on disk; see `chronikctl doctor`",
+            HAS,
+            "a replica with damaged data on disk; see `chronikctl doctor`",
         ),
-        ("UNDER_REPLICATED", "have a replica that does not keep up"),
-        ("LAGGING", "have a replica that lags"),
+        ("UNDER_REPLICATED", IS, "under-replicated"),
+        ("LAGGING", HAS, "a lagging replica"),
     ];
     let mut reasons = Vec::new();
-    for (code, what) in explained {
-        let has_it = |group: &&RaftGroup| group.problems.iter().any(|problem| problem == code);
-        let found: Vec<&RaftGroup> = groups.iter().filter(has_it).collect();
-        if found.is_empty() {
+    for (code, verb, problem) in problems {
+        let is_affected = |group: &&RaftGroup| group.problems.iter().any(|it| it == code);
+        let affected: Vec<&RaftGroup> = groups.iter().filter(is_affected).collect();
+        let Some(first) = affected.first() else {
             continue;
-        }
-        let total = groups.len();
-        let examples = found.iter().take(EXAMPLES);
+        };
+        let examples = affected.iter().take(EXAMPLES);
         reasons.push(Reason {
             code: code.to_owned(),
-            count: found.len() as u64,
-            message: format!("{} of {total} groups {what}", found.len()),
+            count: affected.len() as u64,
+            message: format!("{} {problem}", groups_subject(&affected, verb)),
             hint: match code {
-                "DAMAGED" => format!("chronikctl explain partition {}", found[0].name),
+                "DAMAGED" => format!("chronikctl explain partition {}", first.name),
                 _ => "chronikctl raft status".to_owned(),
             },
             items: examples.map(|group| group.name.clone()).collect(),
@@ -315,13 +338,32 @@ fn about_groups(groups: &[RaftGroup]) -> Vec<Reason> {
     reasons
 }
 
-/// "node 3 does" or "nodes 2, 3 do".
-fn listed(nodes: &[&NodeRow], one: &str, many: &str) -> String {
-    let numbers: Vec<String> = nodes.iter().map(|node| node.node_id.to_string()).collect();
-    match numbers.len() {
-        1 => format!("node {} {one}", numbers[0]),
-        _ => format!("nodes {} {many}", numbers.join(", ")),
-    }
+fn is_metadata(group: &RaftGroup) -> bool {
+    group.group_id == GroupUid::META.0
+}
+
+/// Whether at most half of a Raft group's voters are reachable.
+fn has_lost_quorum(group: &RaftGroup) -> bool {
+    let voters = || group.views.iter().filter(|view| view.role != "learner");
+    let reachable = voters().filter(|view| view.reachable).count();
+    group.leader.is_none() && 2 * reachable <= voters().count()
+}
+
+/// "node 3 is" or "nodes 2 and 3 are".
+fn nodes_subject(nodes: &[&NodeRow], verb: Verb) -> String {
+    let subject = node_list(nodes.iter().map(|node| node.node_id));
+    format!("{subject} {}", verb[usize::from(nodes.len() > 1)])
+}
+
+/// "1 partition is" or "27 partitions and the metadata log are".
+fn groups_subject(groups: &[&RaftGroup], verb: Verb) -> String {
+    let partitions = groups.iter().filter(|group| !is_metadata(group)).count();
+    let subject = match (partitions, partitions < groups.len()) {
+        (0, _) => "the metadata log".to_owned(),
+        (_, false) => plural(partitions, "partition"),
+        (_, true) => format!("{} and the metadata log", plural(partitions, "partition")),
+    };
+    format!("{subject} {}", verb[usize::from(groups.len() > 1)])
 }
 
 #[cfg(test)]

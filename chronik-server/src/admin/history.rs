@@ -1,84 +1,13 @@
-//! The history of leader changes, merged from the records of all nodes.
+//! Merges the leader changes that several nodes have recorded into one history.
 
 use std::collections::BTreeMap;
 
-use chronik_admin::v1::peer_request::Request as Question;
-use chronik_admin::v1::peer_response::Response as Answer;
-use chronik_admin::v1::{LeaderChanged, RaftHistory, RaftHistoryRequest};
-use chronik_admin::{AdminError, Code};
-use chronik_core::ids::{GroupUid, NodeId};
+use chronik_admin::v1::LeaderChanged;
+use chronik_core::ids::NodeId;
 
-use super::desk::Desk;
-use super::names;
-use crate::clock;
 use crate::shard::history::{Change, Why};
 
-/// Maximum number of changes in one response; the request may set a lower limit.
-const MAX_CHANGES: usize = 1000;
 const LEADERLESS: &str = "leaderless";
-
-impl Desk {
-    pub(super) async fn history(
-        &self,
-        request: RaftHistoryRequest,
-    ) -> Result<RaftHistory, AdminError> {
-        let view = self.services()?.broker.view();
-        let wanted = match request.group.as_str() {
-            "" => None,
-            name => Some(names::find(&view.catalog, name)?),
-        };
-        let since = match request.within_ms {
-            0 => 0,
-            within => clock::wall_ms().unsigned_abs().saturating_sub(within),
-        };
-        let own = self.history_here().await?;
-        let mut silent = Vec::new();
-        let mut all = own.changes;
-        for (node, heard) in self.ask_others(Question::History(request.clone())).await? {
-            match heard.answer {
-                Ok(Answer::History(history)) => all.extend(history.changes),
-                _ => silent.push(node.0),
-            }
-        }
-        let names = names::all(&view.catalog);
-        let is_wanted = |change: &LeaderChanged| {
-            change.at_ms >= since && wanted.is_none_or(|group| change.group_id == group.0)
-        };
-        all.retain(is_wanted);
-        let mut changes = merge(all);
-        for change in &mut changes {
-            let known = names.get(&GroupUid(change.group_id));
-            // A Raft group that no longer exists is shown by its id.
-            change.group =
-                known.map_or_else(|| change.group_id.to_string(), |wanted| wanted.name.clone());
-        }
-        let most = match request.limit {
-            0 => MAX_CHANGES,
-            limit => MAX_CHANGES.min(limit as usize),
-        };
-        changes.drain(..changes.len().saturating_sub(most));
-        Ok(RaftHistory {
-            cluster_id: view.catalog.cluster_id.to_string(),
-            queried_node: self.about.node.0,
-            unreachable_nodes: silent,
-            changes,
-        })
-    }
-
-    /// Returns the leader changes that this node recorded.
-    pub(super) async fn history_here(&self) -> Result<RaftHistory, AdminError> {
-        let busy = || AdminError::new(Code::Overloaded, "the node has too much to do, or stops");
-        let changes = self.services()?.shard.history().await.ok_or_else(busy)?;
-        let observed_by = self.about.node;
-        Ok(RaftHistory {
-            changes: changes
-                .iter()
-                .map(|change| told(observed_by, change))
-                .collect(),
-            ..RaftHistory::default()
-        })
-    }
-}
 
 /// Merges into one row per Raft group, term and leader, and one per leaderless period: the earliest observation, with a
 /// cause if any node knows one.
@@ -90,7 +19,7 @@ pub(super) fn merge(all: Vec<LeaderChanged>) -> Vec<LeaderChanged> {
             merged.insert(key, change);
             continue;
         };
-        let (why, cause_node) = match weight(&change) > weight(known) {
+        let (cause, cause_node) = match specificity(&change) > specificity(known) {
             true => (change.cause.clone(), change.cause_node),
             false => (known.cause.clone(), known.cause_node),
         };
@@ -98,7 +27,7 @@ pub(super) fn merge(all: Vec<LeaderChanged>) -> Vec<LeaderChanged> {
         if change.at_ms < known.at_ms {
             *known = change;
         }
-        known.cause = why;
+        known.cause = cause;
         known.cause_node = cause_node;
         known.leaderless_ms = leaderless_ms;
     }
@@ -108,7 +37,7 @@ pub(super) fn merge(all: Vec<LeaderChanged>) -> Vec<LeaderChanged> {
 }
 
 /// Ranks causes by how much they explain: "leaderless" says less than a specific reason.
-fn weight(change: &LeaderChanged) -> u8 {
+fn specificity(change: &LeaderChanged) -> u8 {
     match change.cause.as_str() {
         "" => 0,
         LEADERLESS => 1,
@@ -116,8 +45,9 @@ fn weight(change: &LeaderChanged) -> u8 {
     }
 }
 
-pub(super) fn told(observed_by: NodeId, change: &Change) -> LeaderChanged {
-    let (why, cause_node) = match change.why {
+/// Converts a leader change that this node recorded; the caller fills in the name.
+pub(super) fn to_proto(observed_by: NodeId, change: &Change) -> LeaderChanged {
+    let (cause, cause_node) = match change.why {
         None => ("", None),
         Some(Why::Operator) => ("operator", None),
         Some(Why::Suspected(node)) => ("suspected", Some(node.0)),
@@ -135,7 +65,7 @@ pub(super) fn told(observed_by: NodeId, change: &Change) -> LeaderChanged {
         term: change.term,
         leader: change.leader.map(|leader| leader.0),
         leaderless_ms: change.leaderless.map(|span| span.as_millis() as u64),
-        cause: why.to_owned(),
+        cause: cause.to_owned(),
         cause_node,
     }
 }
@@ -145,15 +75,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_several_nodes_noticed_is_one_change_with_the_cause_that_one_knows() {
-        let seen = |observed_by, at_ms, why: &str| LeaderChanged {
+    fn observations_merge_into_one_change_with_the_most_specific_cause() {
+        let seen = |observed_by, at_ms, cause: &str| LeaderChanged {
             observed_by,
             at_ms,
             group_id: 1024,
             term: 8,
             leader: Some(2),
             leaderless_ms: Some(at_ms),
-            cause: why.to_owned(),
+            cause: cause.to_owned(),
             ..LeaderChanged::default()
         };
         let merged = merge(vec![

@@ -1,65 +1,80 @@
-//! The admin listener: health and metrics, and the admin API as both gRPC and HTTP/JSON on the same port.
+//! The admin listener: probes and metrics, and the admin API as both gRPC and HTTP/JSON on the same port.
 //!
-//! It only translates. Raft groups and their leaders come from `raft/`; problems are diagnosed by [`health`], which is
-//! pure.
+//! [`transport`] decodes and authorizes a request, a struct in [`service`] handles it, and [`fanout`] contacts the
+//! other nodes on its behalf. Problems are diagnosed by [`health`], which is pure.
 
-mod authorization;
-mod balance;
-mod calls;
-mod clock;
-mod cluster;
-mod config;
-mod configs;
-mod cross_site;
-mod desk;
-mod endpoints;
+mod errors;
 mod events;
-mod group_changes;
-mod groups;
-mod grpc;
+mod fanout;
 mod health;
 mod history;
-mod http;
-mod http_json;
-mod log_digest;
-mod members;
+mod local_node;
 mod names;
-mod node;
-mod offset_bounds;
-mod only_copy;
-mod operations;
-mod placement;
-mod producers;
-mod raft;
 mod readiness;
-mod reassignment_control;
-mod routes;
-mod snapshots;
-mod system;
-mod topic_changes;
-mod topics;
+mod service;
+mod transport;
 
 use std::sync::Arc;
 
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::telemetry::logging::LogControl;
 use crate::telemetry::metrics::Metrics;
+use events::EventLog;
+use local_node::LocalNode;
+use service::{Api, StartupService};
 
-pub use desk::{About, Desk};
-pub use http::serve;
+pub use local_node::NodeInfo;
 pub use readiness::Readiness;
-pub use snapshots::{inspect_file, verify_file};
+pub(crate) use service::{AdminServices, Components};
+pub use service::{inspect_file, verify_file};
 
-/// State shared by the routes.
-#[derive(Clone)]
-pub struct State {
-    /// The node's metrics.
-    pub metrics: Arc<Metrics>,
-    /// Whether the node serves clients.
-    pub readiness: watch::Receiver<Readiness>,
-    /// The service that handles admin API requests.
-    pub desk: Arc<Desk>,
+/// A node's admin API. The listener opens before recovery, so that operators can see a node that is still starting.
+pub struct Admin {
+    local: Arc<LocalNode>,
+    metrics: Arc<Metrics>,
+    events: EventLog,
+    api: watch::Sender<Api>,
 }
 
-#[cfg(test)]
-mod tests;
+impl Admin {
+    pub fn new(
+        info: NodeInfo,
+        metrics: Arc<Metrics>,
+        readiness: watch::Receiver<Readiness>,
+        log: LogControl,
+    ) -> Admin {
+        let local = Arc::new(LocalNode::new(info, metrics.clone(), readiness, log));
+        let events = EventLog::default();
+        let startup = StartupService::new(local.clone(), events.clone());
+        Admin {
+            local,
+            metrics,
+            events,
+            api: watch::Sender::new(Api::Starting(Arc::new(startup))),
+        }
+    }
+
+    /// Serves requests on `listener` until `shutdown` completes.
+    pub fn serve<F: Future<Output = ()>>(
+        &self,
+        listener: TcpListener,
+        max_connections: usize,
+        shutdown: F,
+    ) -> impl Future<Output = ()> + use<F> {
+        let state = transport::State {
+            local: self.local.clone(),
+            metrics: self.metrics.clone(),
+            api: self.api.subscribe(),
+        };
+        transport::serve(listener, max_connections, state, shutdown)
+    }
+
+    /// Replaces the startup service with the full set of services, once recovery has finished.
+    pub(crate) fn start_services(self, components: Components) -> Arc<AdminServices> {
+        let services = Arc::new(AdminServices::new(self.local, self.events, components));
+        self.api.send_replace(Api::Running(services.clone()));
+        services
+    }
+}

@@ -5,14 +5,14 @@
 pub struct Readiness {
     /// Clients are served.
     pub ready: bool,
-    /// What is missing, as sentences; empty when ready.
+    /// Why the node is not ready; empty when it is.
     pub reasons: Vec<String>,
 }
 
 impl Readiness {
     /// The log is being read.
     pub fn starting() -> Self {
-        Self::waiting_for("the node starts: it reads its log and elects its leaders")
+        Self::waiting_for("the node is starting: recovering its log and electing leaders")
     }
 
     /// Clients are served.
@@ -25,7 +25,9 @@ impl Readiness {
 
     /// The node is shutting down.
     pub fn stopping() -> Self {
-        Self::waiting_for("the node stops: requests in progress are answered, new ones are not")
+        Self::waiting_for(
+            "the node is shutting down: finishing in-flight requests and accepting no new ones",
+        )
     }
 
     /// Not ready, for one reason.

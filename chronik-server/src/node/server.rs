@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, error, info, warn};
 
-use crate::admin::{self, About, Desk, Readiness};
+use crate::admin::{self, Admin, AdminServices, NodeInfo, Readiness};
 use crate::backup::{self, Sources};
 use crate::broker::{self, Broker};
 use crate::cluster::bootstrap::{self, Bootstrapper, IdInUse};
@@ -97,19 +97,9 @@ pub async fn run(
     // received.
     let mut background = JoinSet::new();
     let peer_runtime = PeerRuntime::start().map_err(ServerError::System)?;
-    let about = about(&config, settings, &listeners.addresses);
-    let desk = Arc::new(Desk::new(about, metrics.clone(), ready.clone(), log));
-    let state = admin::State {
-        metrics: metrics.clone(),
-        readiness: ready,
-        desk: desk.clone(),
-    };
-    background.spawn(admin::serve(
-        listeners.admin,
-        caps.admin,
-        state,
-        std::future::pending(),
-    ));
+    let info = node_info(&config, settings, &listeners.addresses);
+    let admin = Admin::new(info, metrics.clone(), ready, log);
+    background.spawn(admin.serve(listeners.admin, caps.admin, std::future::pending()));
     if let Some(watchdog) = start_watchdog(&config, &listeners.addresses) {
         peer_runtime.spawn(watchdog.send_heartbeats());
     }
@@ -146,17 +136,17 @@ pub async fn run(
         metrics: metrics.clone(),
     };
     let (snapshots, snapshot_task) = backup::new(&config, sources);
-    desk.open(
-        shard.clone(),
-        broker.clone(),
-        peer_context.peers.clone(),
-        groups.clone(),
+    let admin = admin.start_services(admin::Components {
+        shard: shard.clone(),
+        broker: broker.clone(),
+        peers: peer_context.peers.clone(),
+        coordinator: groups.clone(),
         snapshots,
-    );
-    let watch = desk.clone().watch(stopping.clone());
+    });
+    let watch = admin.clone().monitor_cluster(stopping.clone());
     peer_context
         .request_handler
-        .open(shard.clone(), broker.clone(), admin_handler(desk));
+        .open(shard.clone(), broker.clone(), admin_handler(admin));
     let bootstrap = kafka_address(&config, &addresses);
     let (waiting_for, waits_for) = watch::channel(None);
     let (stop_clients, clients_stopping) = watch::channel(false);
@@ -255,10 +245,10 @@ async fn named(name: &'static str, task: impl Future<Output = ()>) -> &'static s
     name
 }
 
-fn admin_handler(desk: Arc<Desk>) -> AdminHandler {
+fn admin_handler(admin: Arc<AdminServices>) -> AdminHandler {
     Arc::new(move |request| {
-        let desk = desk.clone();
-        Box::pin(async move { desk.answer(&request).await.into() })
+        let admin = admin.clone();
+        Box::pin(async move { admin.handle_peer_request(&request).await.into() })
     })
 }
 
@@ -654,7 +644,7 @@ fn this_node(config: &Config, identity: &Identity, listening: &Addresses) -> Nod
 }
 
 /// Returns the node information that is available to operators in any state.
-fn about(config: &Config, settings: Vec<Setting>, listening: &Addresses) -> About {
+fn node_info(config: &Config, settings: Vec<Setting>, listening: &Addresses) -> NodeInfo {
     let (kafka_host, kafka_port) = kafka_address(config, listening);
     let peer = config.peer_address();
     // A node that listens on a wildcard address is reached at the host advertised to clients.
@@ -663,7 +653,7 @@ fn about(config: &Config, settings: Vec<Setting>, listening: &Addresses) -> Abou
         host if host.parse().is_ok_and(listens_everywhere) => &kafka_host,
         host => host,
     };
-    About {
+    NodeInfo {
         node: NodeId(config.node.id.into()),
         kafka_address: format!("{kafka_host}:{kafka_port}"),
         peer_address: format!("{}:{}", peer.host(), listening.peer.port()),

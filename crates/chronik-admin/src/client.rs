@@ -59,7 +59,7 @@ const STAGGER: Duration = Duration::from_millis(150);
 const MAX_HOPS: usize = 2;
 
 /// Maximum response size; a response may list every Raft group of a large cluster.
-const MAX_ANSWER_BYTES: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A method for each service, over the same connection.
 macro_rules! services {
@@ -67,7 +67,7 @@ macro_rules! services {
         impl Client {
             $(pub fn $name(&self) -> $client<Channel> {
                 $client::with_origin(self.channel.clone(), self.origin.clone())
-                    .max_decoding_message_size(MAX_ANSWER_BYTES)
+                    .max_decoding_message_size(MAX_RESPONSE_BYTES)
             })+
         }
     };
@@ -90,30 +90,30 @@ services! {
 pub async fn first_answer<T, F>(
     addresses: &[String],
     bounds: Bounds,
-    question: impl Fn(Client) -> F,
+    call: impl Fn(Client) -> F,
 ) -> Result<(Client, T), Vec<AdminError>>
 where
     F: Future<Output = Result<T, AdminError>>,
 {
-    let ask = async |address: &String| {
+    let attempt = async |address: &String| {
         let client = Client::connect(address, bounds).await?;
-        let answer = question(client.clone()).await?;
-        Ok::<_, AdminError>((client, answer))
+        let response = call(client.clone()).await?;
+        Ok::<_, AdminError>((client, response))
     };
     let mut rest = addresses.iter();
-    let mut asked = FuturesUnordered::new();
-    let mut refusals = Vec::new();
+    let mut in_flight = FuturesUnordered::new();
+    let mut errors = Vec::new();
     loop {
-        asked.extend(rest.next().map(&ask));
+        in_flight.extend(rest.next().map(&attempt));
         let max_wait = match rest.len() {
             0 => Duration::MAX,
             _ => STAGGER,
         };
-        match timeout(max_wait, asked.next()).await {
-            Ok(Some(Ok(answer))) => return Ok(answer),
+        match timeout(max_wait, in_flight.next()).await {
+            Ok(Some(Ok(response))) => return Ok(response),
             Ok(Some(Err(error))) if !error.retryable => return Err(vec![error]),
-            Ok(Some(Err(error))) => refusals.push(error),
-            Ok(None) => return Err(refusals),
+            Ok(Some(Err(error))) => errors.push(error),
+            Ok(None) => return Err(errors),
             // The node may still respond while the next one is tried.
             Err(_) => {}
         }
@@ -123,10 +123,10 @@ where
 impl Client {
     /// Connects to `HOST:PORT`.
     pub async fn connect(address: &str, bounds: Bounds) -> Result<Client, AdminError> {
-        let unreachable = |why: String| {
+        let unreachable = |cause: String| {
             AdminError::new(
                 Code::Unreachable,
-                format!("{address} cannot be reached: {why}"),
+                format!("{address} cannot be reached: {cause}"),
             )
         };
         let dial = async {
@@ -147,7 +147,7 @@ impl Client {
         // The task ends when the last sender is dropped; its error reaches the callers that await a response.
         tokio::spawn(connection);
         let origin = format!("http://{address}").parse().map_err(|_| {
-            AdminError::new(Code::InvalidArgument, format!("{address} is no HOST:PORT"))
+            AdminError::new(Code::InvalidArgument, format!("{address} is not HOST:PORT"))
         })?;
         Ok(Client {
             address: address.to_owned(),
@@ -168,8 +168,8 @@ impl Client {
         path: &str,
         body: String,
     ) -> Result<(u16, Bytes), AdminError> {
-        let failed = |why: &dyn std::fmt::Display| {
-            AdminError::new(Code::Unreachable, format!("{}: {why}", self.address))
+        let failed = |cause: &dyn std::fmt::Display| {
+            AdminError::new(Code::Unreachable, format!("{}: {cause}", self.address))
         };
         let request = Request::builder()
             .method(verb)
@@ -178,15 +178,18 @@ impl Client {
             .body(Body::new(Full::new(Bytes::from(body))))
             .map_err(|error| AdminError::new(Code::InvalidArgument, error.to_string()))?;
         let mut sender = self.channel.sender.clone();
-        let ask = async move {
+        let attempt = async move {
             sender.ready().await?;
-            let answer = sender.send_request(request).await?;
-            let status = answer.status().as_u16();
-            Ok::<_, hyper::Error>((status, answer.into_body().collect().await?.to_bytes()))
+            let response = sender.send_request(request).await?;
+            let status = response.status().as_u16();
+            Ok::<_, hyper::Error>((status, response.into_body().collect().await?.to_bytes()))
         };
-        match timeout(self.bounds.call, ask).await {
-            Ok(answer) => answer.map_err(|error| failed(&error)),
-            Err(_) => Err(failed(&format!("no answer within {:?}", self.bounds.call))),
+        match timeout(self.bounds.call, attempt).await {
+            Ok(response) => response.map_err(|error| failed(&error)),
+            Err(_) => Err(failed(&format!(
+                "no response within {:?}",
+                self.bounds.call
+            ))),
         }
     }
 
@@ -196,8 +199,8 @@ impl Client {
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, AdminError> {
         match timeout(self.bounds.call, call).await {
-            Ok(answer) => Ok(answer?.into_inner()),
-            Err(_) => Err(self.late()),
+            Ok(response) => Ok(response?.into_inner()),
+            Err(_) => Err(self.timed_out()),
         }
     }
 
@@ -212,24 +215,24 @@ impl Client {
             // Reconnect: nodes close old connections, and the operator may have spent a long time reading the plan.
             let mut leader = Client::connect(&self.address, self.bounds).await?;
             for _ in 0..MAX_HOPS {
-                let refusal = match order(&leader).await {
-                    Err(refusal) if refusal.leader.is_some() => refusal,
+                let rejection = match order(&leader).await {
+                    Err(rejection) if rejection.leader.is_some() => rejection,
                     outcome => return outcome,
                 };
-                let address = refusal.leader.unwrap_or_default();
+                let address = rejection.leader.unwrap_or_default();
                 leader = Client::connect(&address, self.bounds)
                     .await
-                    .map_err(|error| error.hint(refusal.hint))?;
+                    .map_err(|error| error.hint(rejection.hint))?;
             }
             order(&leader).await
         });
         let outcome = timeout(self.bounds.call, follow).await;
-        outcome.unwrap_or_else(|_| Err(self.late()))
+        outcome.unwrap_or_else(|_| Err(self.timed_out()))
     }
 
-    fn late(&self) -> AdminError {
-        let (address, bound) = (&self.address, self.bounds.call);
-        let message = format!("{address} did not answer within {bound:?}");
+    fn timed_out(&self) -> AdminError {
+        let (address, limit) = (&self.address, self.bounds.call);
+        let message = format!("{address} did not respond within {limit:?}");
         AdminError::new(Code::Deadline, message)
     }
 }

@@ -31,7 +31,7 @@ pub enum Code {
     Internal,
 }
 
-/// An admin API error, with the same four fields over gRPC, over HTTP and on the terminal.
+/// An admin API error, with the same fields over gRPC, over HTTP and on the terminal.
 #[derive(
     Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema, thiserror::Error,
 )]
@@ -49,7 +49,7 @@ pub struct AdminError {
 }
 
 /// A code's gRPC status, HTTP status and exit code, and whether a retry may help.
-struct Meaning {
+struct Mapping {
     grpc: Grpc,
     http: u16,
     exit: u8,
@@ -78,15 +78,15 @@ impl Code {
 
     /// The HTTP response status.
     pub fn http(self) -> u16 {
-        self.meaning().http
+        self.mapping().http
     }
 
     /// The exit code of a command that fails for this reason.
     pub fn exit(self) -> u8 {
-        self.meaning().exit
+        self.mapping().exit
     }
 
-    fn meaning(self) -> Meaning {
+    fn mapping(self) -> Mapping {
         let (grpc, http, exit, is_retryable) = match self {
             Code::InvalidArgument => (Grpc::InvalidArgument, 400, 2, false),
             Code::NotFound => (Grpc::NotFound, 404, 1, false),
@@ -102,7 +102,7 @@ impl Code {
             Code::Overloaded => (Grpc::ResourceExhausted, 429, 1, true),
             Code::Internal => (Grpc::Internal, 500, 1, false),
         };
-        Meaning {
+        Mapping {
             grpc,
             http,
             exit,
@@ -117,7 +117,7 @@ impl AdminError {
             code,
             message: message.into(),
             hint: String::new(),
-            retryable: code.meaning().is_retryable,
+            retryable: code.mapping().is_retryable,
             leader: None,
         }
     }
@@ -139,14 +139,14 @@ impl AdminError {
 
     /// Serializes to JSON, which never fails for these types.
     pub fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("text and words have a JSON form")
+        serde_json::to_string(self).expect("strings and enums always serialize")
     }
 }
 
 impl From<AdminError> for Status {
     fn from(error: AdminError) -> Status {
         let details = error.to_json().into_bytes();
-        Status::with_details(error.code.meaning().grpc, error.message, details.into())
+        Status::with_details(error.code.mapping().grpc, error.message, details.into())
     }
 }
 

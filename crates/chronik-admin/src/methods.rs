@@ -378,7 +378,7 @@ impl Method {
     }
 }
 
-const fn read<Q: JsonSchema, A: JsonSchema>(
+const fn read<Request: JsonSchema, Response: JsonSchema>(
     service: &'static str,
     rpc: &'static str,
     path: &'static str,
@@ -393,12 +393,12 @@ const fn read<Q: JsonSchema, A: JsonSchema>(
         form: Form::Object,
         role: Role::Viewer,
         summary,
-        request: schema::<Q>,
-        response: schema::<A>,
+        request: schema::<Request>,
+        response: schema::<Response>,
     }
 }
 
-const fn write<Q: JsonSchema, A: JsonSchema>(
+const fn write<Request: JsonSchema, Response: JsonSchema>(
     service: &'static str,
     rpc: &'static str,
     path: &'static str,
@@ -408,11 +408,11 @@ const fn write<Q: JsonSchema, A: JsonSchema>(
         verb: Verb::Post,
         impact: Impact::Write,
         role: Role::Operator,
-        ..read::<Q, A>(service, rpc, path, summary)
+        ..read::<Request, Response>(service, rpc, path, summary)
     }
 }
 
-const fn destructive<Q: JsonSchema, A: JsonSchema>(
+const fn destructive<Request: JsonSchema, Response: JsonSchema>(
     service: &'static str,
     rpc: &'static str,
     path: &'static str,
@@ -421,7 +421,7 @@ const fn destructive<Q: JsonSchema, A: JsonSchema>(
     Method {
         impact: Impact::Destructive,
         role: Role::Admin,
-        ..write::<Q, A>(service, rpc, path, summary)
+        ..write::<Request, Response>(service, rpc, path, summary)
     }
 }
 

@@ -20,7 +20,7 @@ pub fn document(version: &str) -> Value {
         "info": {
             "title": "Chronik admin API",
             "version": version,
-            "description": "Sees and steers a Chronik cluster. The same methods are served as gRPC `chronik.admin.v1` on the same port.",
+            "description": "Inspects and manages a Chronik cluster. The same methods are served as gRPC `chronik.admin.v1` on the same port.",
         },
         "paths": paths,
         "components": { "schemas": { "Error": schemars::schema_for!(AdminError) } },
@@ -72,12 +72,12 @@ fn responses(method: &Method) -> Value {
     let mut responses = Map::new();
     let (description, form, schema) = match method.form {
         Form::Lines => (
-            "One object in each line, for as long as the caller listens.",
+            "One object per line, until the client disconnects.",
             "application/x-ndjson",
             (method.response)().to_value(),
         ),
         Form::Object => (
-            "The answer.",
+            "The response.",
             "application/json",
             (method.response)().to_value(),
         ),
@@ -87,21 +87,21 @@ fn responses(method: &Method) -> Value {
             json!({ "type": "string", "format": "binary" }),
         ),
     };
-    let answer = json!({
+    let success = json!({
         "description": description,
         "content": { form: { "schema": schema } },
     });
-    responses.insert("200".to_owned(), answer);
-    let refusal = json!({
-        "description": "A refusal.",
+    responses.insert("200".to_owned(), success);
+    let error = json!({
+        "description": "An error.",
         "content": { "application/json": { "schema": { "$ref": "#/components/schemas/Error" } } },
     });
     // Several codes share a status: it is described once.
     for code in Code::ALL {
-        responses.insert(code.http().to_string(), refusal.clone());
+        responses.insert(code.http().to_string(), error.clone());
     }
     for status in ["405", "413"] {
-        responses.insert(status.to_owned(), refusal.clone());
+        responses.insert(status.to_owned(), error.clone());
     }
     Value::Object(responses)
 }

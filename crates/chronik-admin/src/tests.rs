@@ -46,12 +46,12 @@ fn every_rpc_has_a_route_schemas_an_impact_and_a_role() {
         assert!((method.response)().to_value().is_object(), "{grpc}");
         let writes = method.impact != Impact::Read;
         assert!(!writes || method.verb == Verb::Post, "{grpc}");
-        let least = match method.impact {
+        let minimum = match method.impact {
             Impact::Read => Role::Viewer,
             Impact::Write => Role::Operator,
             Impact::Destructive => Role::Admin,
         };
-        assert_eq!(method.role, least, "{grpc}");
+        assert_eq!(method.role, minimum, "{grpc}");
         for field in ["expect", "dry_run", "request_id"] {
             assert_eq!(fields.contains(field), writes, "{grpc}: {field}");
         }
@@ -82,13 +82,13 @@ fn numbers_of_64_bits_are_numbers_in_json() {
 }
 
 #[test]
-fn an_error_survives_its_way_through_grpc() {
+fn an_error_round_trips_through_grpc() {
     for code in Code::ALL {
         let error = AdminError::new(code, "it did not work").hint("try: chronikctl status");
         assert_eq!(AdminError::from(Status::from(error.clone())), error);
     }
-    let made_on_the_way = AdminError::from(Status::deadline_exceeded("too late"));
-    assert_eq!(made_on_the_way.code, Code::Deadline);
+    let from_transport = AdminError::from(Status::deadline_exceeded("too late"));
+    assert_eq!(from_transport.code, Code::Deadline);
 }
 
 /// Every method of the contract, with its service.
@@ -107,8 +107,8 @@ fn rpcs() -> Vec<(String, MethodDescriptorProto)> {
 fn fields_of(message: &str) -> BTreeSet<String> {
     let set = FileDescriptorSet::decode(DESCRIPTOR).unwrap();
     let mut messages = set.file.into_iter().flat_map(|file| file.message_type);
-    let is_it = |name: &str| message.rsplit('.').next() == Some(name);
-    let found = messages.find(|message| is_it(message.name())).unwrap();
+    let matches = |name: &str| message.rsplit('.').next() == Some(name);
+    let found = messages.find(|message| matches(message.name())).unwrap();
     let fields = found.field.iter();
     fields.map(|field| field.name().to_owned()).collect()
 }

@@ -132,7 +132,7 @@ fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
     });
     moved.unwrap();
     screen.await_text("the new leader, and that it is new", |text| {
-        let shown = |now: usize| text.contains(&format!("node {now} leads in term"));
+        let shown = |now: usize| text.contains(&format!("node {now} is leader in term"));
         leader_in(text).is_some_and(shown)
     });
     let ended = screen.await_text("the end of the action", |text| {

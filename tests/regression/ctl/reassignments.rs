@@ -139,8 +139,8 @@ fn a_stalled_reassignment_reports_its_cause_and_is_cancelled() {
     assert_eq!(begun.code, 0, "{begun:?}");
     wait::until("a cause", CHANGE_BOUND, || {
         let status = four.data(&["rebalance", "status", &id, "-o", "json"]);
-        let waits_for = &status["operations"][0]["reassignments"][0]["waiting_for"];
-        (waits_for == "node 4 does not answer").then_some(())
+        let waiting_for = &status["operations"][0]["reassignments"][0]["waiting_for"];
+        (waiting_for == "node 4 is unreachable").then_some(())
     })
     .unwrap();
     let late = four.run(&["rebalance", "wait", &id, "--within", "3s"]);
@@ -177,10 +177,10 @@ fn a_few_large_batches_are_throttled_too() {
     let slow = ["rebalance", "throttle", "1KiB/s", "--yes"];
     assert_eq!(four.run(&slow).code, 0);
     let id = start_reassignments(&four, &[(0, from.clone(), vec![from[0], from[1], 4])]);
-    let waits = format!("the throttle of node {leader}");
+    let waits = format!("throttled on node {leader}");
     wait::until("throttled batches", CHANGE_BOUND, || {
-        let waits_for = &operation(&four, &id)["reassignments"][0]["waiting_for"];
-        waits_for.as_str()?.starts_with(&waits).then_some(())
+        let waiting_for = &operation(&four, &id)["reassignments"][0]["waiting_for"];
+        waiting_for.as_str()?.starts_with(&waits).then_some(())
     })
     .unwrap();
     // Once these replicas are removed everywhere, every node has reexamined all of its Raft groups.
@@ -454,7 +454,7 @@ fn assert_throttled(four: &Three, id: &str) {
                 one["waiting_for"]
                     .as_str()
                     .unwrap()
-                    .starts_with("the throttle of node")
+                    .starts_with("throttled on node")
             })
             .then_some(())
     })

@@ -171,7 +171,7 @@ mod tests {
         };
         let removed = NodeRow {
             node_id: 3,
-            error: Some("it is not connected".to_owned()),
+            error: Some("not connected".to_owned()),
             unreachable_ms: Some(900),
             drained: true,
             ..NodeRow::default()
@@ -202,7 +202,7 @@ mod tests {
         let codes: Vec<&str> = found.iter().map(|cause| cause.code.as_str()).collect();
         assert_eq!(codes, ["NODE_UNREACHABLE", "DRAINED", "OUT_OF_SYNC"]);
         let render = [
-            "it is not connected",
+            "not connected",
             "node 1 has received no heartbeat for 900ms",
             "node 2 can reach it, which suggests a network partition",
         ];

@@ -152,7 +152,7 @@ mod tests {
             queried_node: 1,
             nodes: vec![NodeRow {
                 node_id: 2,
-                error: Some("it is not connected".to_owned()),
+                error: Some("not connected".to_owned()),
                 unreachable_ms: Some(12_300),
                 ..NodeRow::default()
             }],
@@ -164,7 +164,7 @@ mod tests {
                 group: "orders/0".to_owned(),
                 from: vec![1, 2, 3],
                 to: vec![1, 2, 4],
-                waiting_for: "the group has no leader".to_owned(),
+                waiting_for: "the partition has no leader".to_owned(),
                 ..ReassignmentProgress::default()
             }],
             ..Operation::default()

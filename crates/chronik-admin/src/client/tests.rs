@@ -20,62 +20,62 @@ const BOUNDS: Bounds = Bounds {
 
 /// A fake node's response to every request.
 #[derive(Clone, Debug)]
-enum Says {
+enum Behaviour {
     /// Its node ID.
-    Number(u64),
-    No(AdminError),
+    Respond(u64),
+    Reject(AdminError),
     /// Accepts the request and never responds.
-    Nothing,
+    Hang,
 }
 
 struct Node {
     address: String,
-    asked: Arc<AtomicUsize>,
+    requests: Arc<AtomicUsize>,
 }
 
 impl Node {
-    async fn that(says: Says) -> Node {
+    async fn start(behaviour: Behaviour) -> Node {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let asked = Arc::new(AtomicUsize::new(0));
-        let count = asked.clone();
+        let requests = Arc::new(AtomicUsize::new(0));
+        let count = requests.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (says, count) = (says.clone(), count.clone());
+                let (behaviour, count) = (behaviour.clone(), count.clone());
                 let service = service_fn(move |_: hyper::Request<Incoming>| {
                     count.fetch_add(1, Ordering::Relaxed);
-                    answer(says.clone())
+                    respond(behaviour.clone())
                 });
                 let connection = Builder::new(TokioExecutor::new());
                 tokio::spawn(connection.serve_connection(TokioIo::new(stream), service));
             }
         });
-        Node { address, asked }
+        Node { address, requests }
     }
 
     /// A non-leader that redirects to the leader.
     async fn led_by(leader: &Node) -> Node {
-        let refusal = AdminError::not_leader("another node leads", Some(leader.address.clone()));
-        Node::that(Says::No(refusal)).await
+        let error = AdminError::not_leader("another node leads", Some(leader.address.clone()));
+        Node::start(Behaviour::Reject(error)).await
     }
 
-    async fn refusing(code: Code) -> Node {
-        Node::that(Says::No(AdminError::new(code, "no"))).await
+    async fn rejecting(code: Code) -> Node {
+        Node::start(Behaviour::Reject(AdminError::new(code, "no"))).await
     }
 
-    fn asked(&self) -> usize {
-        self.asked.load(Ordering::Relaxed)
+    fn requests(&self) -> usize {
+        self.requests.load(Ordering::Relaxed)
     }
 
     async fn order(&self) -> Result<u64, AdminError> {
         let client = Client::connect(&self.address, BOUNDS).await?;
-        client.order(number).await
+        client.order(node_id).await
     }
 }
 
-async fn answer(says: Says) -> Result<Response<Full<Bytes>>, Infallible> {
-    let (status, body) = match says {
-        Says::Number(node_id) => {
+async fn respond(behaviour: Behaviour) -> Result<Response<Full<Bytes>>, Infallible> {
+    let (status, body) = match behaviour {
+        Behaviour::Respond(node_id) => {
             let status = NodeStatus {
                 node_id,
                 ..NodeStatus::default()
@@ -84,8 +84,8 @@ async fn answer(says: Says) -> Result<Response<Full<Bytes>>, Infallible> {
             let length = u32::try_from(message.len()).unwrap().to_be_bytes();
             (Status::ok(""), [&[0][..], &length, &message].concat())
         }
-        Says::No(refusal) => (refusal.into(), Vec::new()),
-        Says::Nothing => std::future::pending().await,
+        Behaviour::Reject(error) => (error.into(), Vec::new()),
+        Behaviour::Hang => std::future::pending().await,
     };
     let mut response = Response::new(Full::from(body));
     let headers = response.headers_mut();
@@ -94,76 +94,78 @@ async fn answer(says: Says) -> Result<Response<Full<Bytes>>, Infallible> {
     Ok(response)
 }
 
-async fn number(client: &Client) -> Result<u64, AdminError> {
+async fn node_id(client: &Client) -> Result<u64, AdminError> {
     let mut node = client.node();
     let status = client.bounded(node.status(NodeStatusRequest {}));
     Ok(status.await?.node_id)
 }
 
-async fn ask(nodes: &[&Node], bounds: Bounds) -> Result<u64, Vec<AdminError>> {
+async fn query(nodes: &[&Node], bounds: Bounds) -> Result<u64, Vec<AdminError>> {
     let addresses: Vec<String> = nodes.iter().map(|node| node.address.clone()).collect();
-    let question = |client: Client| async move { number(&client).await };
-    let (_, answer) = first_answer(&addresses, bounds, question).await?;
-    Ok(answer)
+    let call = |client: Client| async move { node_id(&client).await };
+    let (_, id) = first_answer(&addresses, bounds, call).await?;
+    Ok(id)
 }
 
-fn codes(refusals: &[AdminError]) -> Vec<Code> {
-    refusals.iter().map(|refusal| refusal.code).collect()
+fn codes(errors: &[AdminError]) -> Vec<Code> {
+    errors.iter().map(|error| error.code).collect()
 }
 
 #[tokio::test]
-async fn a_question_goes_to_the_next_node_until_one_answers() {
+async fn a_query_tries_the_next_node_until_one_responds() {
     let gone = Node {
         address: "127.0.0.1:1".to_owned(),
-        asked: Arc::default(),
+        requests: Arc::default(),
     };
-    let silent = Node::that(Says::Nothing).await;
-    let starting = Node::refusing(Code::NotReady).await;
-    let sound = Node::that(Says::Number(4)).await;
-    let patient = Bounds {
+    let hanging = Node::start(Behaviour::Hang).await;
+    let starting = Node::rejecting(Code::NotReady).await;
+    let healthy = Node::start(Behaviour::Respond(4)).await;
+    let long = Bounds {
         call: Duration::from_secs(600),
         ..BOUNDS
     };
     // This test hangs if the client waits for the unresponsive node.
-    let answer = ask(&[&gone, &silent, &starting, &sound], patient).await;
-    assert_eq!(answer, Ok(4));
-    assert_eq!((silent.asked(), starting.asked()), (1, 1));
-    let refusals = ask(&[&gone, &silent, &starting], BOUNDS).await.unwrap_err();
-    let told = [Code::Unreachable, Code::NotReady, Code::Deadline];
-    assert_eq!(codes(&refusals), told);
+    let result = query(&[&gone, &hanging, &starting, &healthy], long).await;
+    assert_eq!(result, Ok(4));
+    assert_eq!((hanging.requests(), starting.requests()), (1, 1));
+    let errors = query(&[&gone, &hanging, &starting], BOUNDS)
+        .await
+        .unwrap_err();
+    let expected = [Code::Unreachable, Code::NotReady, Code::Deadline];
+    assert_eq!(codes(&errors), expected);
 }
 
 #[tokio::test]
-async fn what_is_wrong_everywhere_is_asked_once() {
-    let knowing = Node::refusing(Code::NotFound).await;
-    let silent = Node::that(Says::Nothing).await;
-    let refusals = ask(&[&knowing, &silent], BOUNDS).await.unwrap_err();
-    assert_eq!(codes(&refusals), [Code::NotFound]);
+async fn a_non_retryable_error_ends_the_attempt() {
+    let rejecting = Node::rejecting(Code::NotFound).await;
+    let hanging = Node::start(Behaviour::Hang).await;
+    let errors = query(&[&rejecting, &hanging], BOUNDS).await.unwrap_err();
+    assert_eq!(codes(&errors), [Code::NotFound]);
 }
 
 #[tokio::test]
-async fn an_order_follows_the_leader_for_two_hops() {
-    let third = Node::that(Says::Number(3)).await;
+async fn a_command_follows_two_redirects() {
+    let third = Node::start(Behaviour::Respond(3)).await;
     let second = Node::led_by(&third).await;
     let first = Node::led_by(&second).await;
     assert_eq!(first.order().await, Ok(3));
-    assert_eq!([&first, &second, &third].map(Node::asked), [1, 1, 1]);
+    assert_eq!([&first, &second, &third].map(Node::requests), [1, 1, 1]);
     let too_far = Node::led_by(&first).await;
-    let refusal = too_far.order().await.unwrap_err();
-    assert_eq!(refusal.code, Code::NotLeader);
-    assert_eq!(refusal.leader.as_ref(), Some(&third.address));
-    assert_eq!(third.asked(), 1);
+    let error = too_far.order().await.unwrap_err();
+    assert_eq!(error.code, Code::NotLeader);
+    assert_eq!(error.leader.as_ref(), Some(&third.address));
+    assert_eq!(third.requests(), 1);
 }
 
 #[tokio::test]
-async fn an_order_that_may_have_been_obeyed_is_not_given_again() {
+async fn a_command_that_may_have_been_executed_is_not_resent() {
     for code in [Code::NoLeader, Code::NotLeader, Code::Overloaded] {
-        let node = Node::refusing(code).await;
+        let node = Node::rejecting(code).await;
         assert_eq!(node.order().await.unwrap_err().code, code);
-        assert_eq!(node.asked(), 1, "{code:?}");
+        assert_eq!(node.requests(), 1, "{code:?}");
     }
-    let silent = Node::that(Says::Nothing).await;
-    let other = Node::led_by(&silent).await;
+    let hanging = Node::start(Behaviour::Hang).await;
+    let other = Node::led_by(&hanging).await;
     assert_eq!(other.order().await.unwrap_err().code, Code::Deadline);
-    assert_eq!(silent.asked(), 1);
+    assert_eq!(hanging.requests(), 1);
 }

@@ -1,66 +1,25 @@
-//! Operations (reassignments submitted together) and their progress. The catalog stores them, so they continue without
-//! a client watching.
+//! Computes the progress of reassignment operations from the catalog and the nodes' reports.
 
 use std::collections::BTreeMap;
 
-use chronik_admin::v1::{
-    CatchUp, NodeReplica, Operation, OperationList, OperationsRequest, RaftView,
-    ReassignmentProgress, Sender,
-};
-use chronik_admin::{AdminError, Code};
+use chronik_admin::v1::{CatchUp, NodeReplica, Operation, RaftView, ReassignmentProgress, Sender};
 use chronik_core::catalog::{Catalog, Partition};
 use chronik_core::ids::NodeId;
 
-use super::cluster::words_of;
-use super::desk::Desk;
-use super::health::Words;
-use super::placement::numbers;
-
-impl Desk {
-    pub(super) async fn operations(
-        &self,
-        request: OperationsRequest,
-    ) -> Result<OperationList, AdminError> {
-        let asked = self.ask_all().await?;
-        let view = self.services()?.broker.view();
-        let catalog = &view.catalog;
-        let words = words_of(&asked);
-        let mut operations = operations(catalog, request.operation_id, &words);
-        if let (Some(wanted), true) = (request.operation_id, operations.is_empty()) {
-            return Err(forgotten(wanted));
-        }
-        operations.sort_by_key(|operation| operation.operation_id);
-        Ok(OperationList {
-            cluster_id: catalog.cluster_id.to_string(),
-            catalog_version: catalog.version,
-            operations,
-            throttle_bytes_per_second: catalog.throttle,
-            senders: senders(&words),
-        })
-    }
-
-    pub(super) async fn operation(&self, id: u64) -> Result<Operation, AdminError> {
-        let request = OperationsRequest {
-            operation_id: Some(id),
-        };
-        let mut found = self.operations(request).await?.operations;
-        Ok(found.pop().expect("one that is not found is an error"))
-    }
-}
-
-pub(super) fn forgotten(id: u64) -> AdminError {
-    let message =
-        format!("there is no operation {id}; one whose partitions all moved again is forgotten");
-    AdminError::new(Code::NotFound, message).hint("chronikctl rebalance status")
-}
+use crate::admin::health::Reports;
+use crate::admin::names::raw_ids;
 
 /// Returns one operation, finished or not, or all that are in progress.
-fn operations(catalog: &Catalog, wanted: Option<u64>, words: &Words<'_>) -> Vec<Operation> {
+pub(super) fn operations(
+    catalog: &Catalog,
+    only: Option<u64>,
+    reports: &Reports<'_>,
+) -> Vec<Operation> {
     let mut operations: BTreeMap<u64, Operation> = BTreeMap::new();
     for topic in catalog.topics.values() {
         for (number, partition) in topic.partitions.iter().enumerate() {
             let id = partition.moved_at;
-            if id == 0 || wanted.is_some_and(|wanted| wanted != id) {
+            if id == 0 || only.is_some_and(|only| only != id) {
                 continue;
             }
             let operation = operations.entry(id).or_default();
@@ -68,31 +27,31 @@ fn operations(catalog: &Catalog, wanted: Option<u64>, words: &Words<'_>) -> Vec<
             operation.partitions += 1;
             if partition.is_moving() {
                 let name = format!("{}/{number}", topic.name);
-                let leader = leader(partition, words);
+                let leader = find_leader(partition, reports);
                 let rate = leader.and_then(|leader| leader.catch_up.as_ref());
-                operation.bytes_per_second += rate.map_or(0, |known| known.bytes_per_second);
+                operation.bytes_per_second += rate.map_or(0, |catch_up| catch_up.bytes_per_second);
                 operation.paused = catalog.is_paused(partition);
-                let mut state = state(name, partition, leader, words);
+                let mut state = progress_of(name, partition, leader, reports);
                 if operation.paused {
                     state.waiting_for = format!("operation {id} is paused");
                 }
-                add(operation, state);
+                add_progress(operation, state);
             } else {
                 operation.done += 1;
             }
         }
     }
-    let is_shown = |operation: &Operation| wanted.is_some() || !operation.reassignments.is_empty();
+    let is_shown = |operation: &Operation| only.is_some() || !operation.reassignments.is_empty();
     let operations = operations.into_values().filter(is_shown);
-    let with_rest = operations.map(|operation| Operation {
-        remaining_ms: remaining_ms(&operation),
+    let completed = operations.map(|operation| Operation {
+        remaining_ms: estimate_remaining_ms(&operation),
         catalog_version: catalog.version,
         ..operation
     });
-    with_rest.collect()
+    completed.collect()
 }
 
-fn add(operation: &mut Operation, state: ReassignmentProgress) {
+fn add_progress(operation: &mut Operation, state: ReassignmentProgress) {
     operation.entries_total += state.entries_total.unwrap_or(0);
     operation.entries_done += state.entries_done.unwrap_or(0);
     operation.bytes_total += state.bytes_total.unwrap_or(0);
@@ -101,44 +60,44 @@ fn add(operation: &mut Operation, state: ReassignmentProgress) {
 }
 
 /// Estimates the remaining time at the current rate.
-fn remaining_ms(operation: &Operation) -> Option<u64> {
-    let left = operation.bytes_total.saturating_sub(operation.bytes_done);
-    let is_going = !operation.paused && left > 0;
-    let ms = left
+fn estimate_remaining_ms(operation: &Operation) -> Option<u64> {
+    let remaining = operation.bytes_total.saturating_sub(operation.bytes_done);
+    let is_copying = !operation.paused && remaining > 0;
+    let ms = remaining
         .saturating_mul(1000)
         .checked_div(operation.bytes_per_second);
-    ms.filter(|_| is_going)
+    ms.filter(|_| is_copying)
 }
 
 /// Returns the nodes that are sending data to replicas under reassignment.
-fn senders(words: &Words<'_>) -> Vec<Sender> {
-    let told = words.iter().filter_map(|(node, said)| {
-        let replicas = said.as_ref().ok()?.replicas.iter();
+pub(super) fn senders(reports: &Reports<'_>) -> Vec<Sender> {
+    let senders = reports.iter().filter_map(|(node, report)| {
+        let replicas = report.as_ref().ok()?.replicas.iter();
         let sends: Vec<&CatchUp> = replicas
             .filter_map(|replica| replica.catch_up.as_ref())
             .collect();
         (!sends.is_empty()).then(|| Sender {
             node_id: node.0,
-            bytes_per_second: sends.iter().map(|known| known.bytes_per_second).sum(),
+            bytes_per_second: sends.iter().map(|catch_up| catch_up.bytes_per_second).sum(),
         })
     });
-    told.collect()
+    senders.collect()
 }
 
-fn state(
+fn progress_of(
     group: String,
     partition: &Partition,
     leader: Option<&NodeReplica>,
-    words: &Words<'_>,
+    reports: &Reports<'_>,
 ) -> ReassignmentProgress {
     let (adding, removing) = (partition.adding(), partition.removing());
     let state = ReassignmentProgress {
         group,
-        from: numbers(partition.way_back()),
-        to: numbers(&partition.replicas),
-        adding: numbers(&adding),
-        removing: numbers(&removing),
-        waiting_for: waiting_for(&adding, leader, words),
+        from: raw_ids(partition.way_back()),
+        to: raw_ids(&partition.replicas),
+        adding: raw_ids(&adding),
+        removing: raw_ids(&removing),
+        waiting_for: waiting_for(&adding, leader, reports),
         ..ReassignmentProgress::default()
     };
     let view = leader.and_then(|leader| leader.view.as_ref());
@@ -152,10 +111,10 @@ fn state(
     let total = last.saturating_sub(skipped) * adding.len() as u64;
     let copied = adding
         .iter()
-        .map(|node| held(partition, *node, view, words).saturating_sub(skipped));
+        .map(|node| last_index(partition, *node, view, reports).saturating_sub(skipped));
     let done: u64 = copied.sum();
-    let known = leader.and_then(|leader| leader.catch_up.as_ref());
-    let bytes_total = known.map(|known| known.log_bytes * adding.len() as u64);
+    let catch_up = leader.and_then(|leader| leader.catch_up.as_ref());
+    let bytes_total = catch_up.map(|catch_up| catch_up.log_bytes * adding.len() as u64);
     let share = done as f64 / total.max(1) as f64;
     ReassignmentProgress {
         entries_total: Some(total),
@@ -168,42 +127,49 @@ fn state(
 
 /// Returns the last log index that a node has. Uses two sources: a new leader does not know it yet, and the node itself
 /// may be unreachable.
-fn held(partition: &Partition, node: NodeId, leader: &RaftView, words: &Words<'_>) -> u64 {
+fn last_index(
+    partition: &Partition,
+    node: NodeId,
+    leader: &RaftView,
+    reports: &Reports<'_>,
+) -> u64 {
     let progress = leader.progress.iter().find(|peer| peer.node_id == node.0);
     let matched = progress.map_or(0, |progress| progress.matched);
-    let said = words.get(&node).and_then(|said| said.as_ref().ok());
-    let mut replicas = said.into_iter().flat_map(|snapshot| &snapshot.replicas);
-    let own = replicas.find(|replica| replica.group_id == partition.group.0);
-    let own = own.and_then(|replica| replica.view.as_ref());
-    let persisted = own.and_then(|view| view.persisted.min(leader.last));
+    let report = reports.get(&node).and_then(|report| report.as_ref().ok());
+    let mut replicas = report.into_iter().flat_map(|report| &report.replicas);
+    let replica = replicas.find(|replica| replica.group_id == partition.group.0);
+    let replica = replica.and_then(|replica| replica.view.as_ref());
+    let persisted = replica.and_then(|view| view.persisted.min(leader.last));
     matched.max(persisted.unwrap_or(0))
 }
 
 /// Returns the Raft group's leader replica with the highest term.
-fn leader<'a>(partition: &Partition, words: &Words<'a>) -> Option<&'a NodeReplica> {
-    let snapshots = words.values().flatten();
-    let replicas = snapshots.flat_map(|snapshot| &snapshot.replicas);
-    let leads = |replica: &&NodeReplica| {
+fn find_leader<'a>(partition: &Partition, reports: &Reports<'a>) -> Option<&'a NodeReplica> {
+    let reachable = reports.values().flatten();
+    let replicas = reachable.flat_map(|report| &report.replicas);
+    let is_leader = |replica: &&NodeReplica| {
         let view = replica.view.as_ref();
         replica.group_id == partition.group.0 && view.is_some_and(|view| view.role == "leader")
     };
     let term = |replica: &&NodeReplica| replica.view.as_ref().and_then(|view| view.term);
-    replicas.filter(leads).max_by_key(term)
+    replicas.filter(is_leader).max_by_key(term)
 }
 
-fn waiting_for(adding: &[NodeId], leader: Option<&NodeReplica>, words: &Words<'_>) -> String {
+fn waiting_for(adding: &[NodeId], leader: Option<&NodeReplica>, reports: &Reports<'_>) -> String {
     let Some(leader) = leader else {
-        return "the group has no leader".to_owned();
+        return "the partition has no leader".to_owned();
     };
-    let is_silent = |node: &&NodeId| words.get(node).is_none_or(Result::is_err);
-    if let Some(node) = adding.iter().find(is_silent) {
-        return format!("node {node} does not answer");
+    let is_unreachable = |node: &&NodeId| reports.get(node).is_none_or(Result::is_err);
+    if let Some(node) = adding.iter().find(is_unreachable) {
+        return format!("node {node} is unreachable");
     }
     let sender = leader.view.as_ref().map_or(0, |view| view.node_id);
     match &leader.catch_up {
-        Some(known) if known.queued => format!("its turn on node {sender}"),
-        Some(known) if !known.throttled_nodes.is_empty() => {
-            format!("the throttle of node {sender}")
+        Some(catch_up) if catch_up.queued => {
+            format!("queued behind other reassignments on node {sender}")
+        }
+        Some(catch_up) if !catch_up.throttled_nodes.is_empty() => {
+            format!("throttled on node {sender}")
         }
         _ => String::new(),
     }
@@ -225,8 +191,8 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    /// Two partitions on nodes 1 to 3; both go to node 4 instead of node 1.
-    fn moving() -> Catalog {
+    /// Two partitions on nodes 1 to 3; both are being reassigned from node 1 to node 4.
+    fn reassigning_catalog() -> Catalog {
         let mut catalog = Catalog::default();
         for id in nodes(&[1, 2, 3, 4]) {
             let node = Node {
@@ -262,7 +228,7 @@ mod tests {
         catalog
     }
 
-    fn copied(matched: u64) -> NodeReport {
+    fn leader_report(matched: u64) -> NodeReport {
         let view = RaftView {
             node_id: 2,
             role: "leader".to_owned(),
@@ -293,13 +259,13 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_is_what_one_order_moved() {
-        let mut catalog = moving();
+    fn an_operation_sums_the_progress_of_its_reassignments() {
+        let mut catalog = reassigning_catalog();
         let id = catalog.version;
-        let one = copied(60);
+        let one = leader_report(60);
         let other = NodeReport::default();
-        let words = Words::from([(NodeId(2), Ok(&one)), (NodeId(4), Ok(&other))]);
-        let found = operations(&catalog, None, &words);
+        let reports = Reports::from([(NodeId(2), Ok(&one)), (NodeId(4), Ok(&other))]);
+        let found = operations(&catalog, None, &reports);
         assert_eq!(found.len(), 1);
         let operation = &found[0];
         assert_eq!((operation.operation_id, operation.partitions), (id, 2));
@@ -311,21 +277,21 @@ mod tests {
             node_id: 2,
             bytes_per_second: 40,
         };
-        assert_eq!(senders(&words), [sends]);
+        assert_eq!(senders(&reports), [sends]);
         assert_eq!(
             operation.reassignments[0].waiting_for,
-            "the throttle of node 2"
+            "throttled on node 2"
         );
         assert_eq!(
             operation.reassignments[1].waiting_for,
-            "the group has no leader"
+            "the partition has no leader"
         );
         assert_eq!(operation.reassignments[1].entries_total, None);
-        let silent = Words::from([(NodeId(2), Ok(&one)), (NodeId(4), Err("silent"))]);
-        let found = operations(&catalog, Some(id), &silent);
+        let unreachable = Reports::from([(NodeId(2), Ok(&one)), (NodeId(4), Err("not connected"))]);
+        let found = operations(&catalog, Some(id), &unreachable);
         assert_eq!(
             found[0].reassignments[0].waiting_for,
-            "node 4 does not answer"
+            "node 4 is unreachable"
         );
         for partition in 0..2 {
             catalog.apply(Command::FinishMove {
@@ -334,9 +300,9 @@ mod tests {
                 moved_at: id,
             });
         }
-        assert_eq!(operations(&catalog, None, &words), vec![]);
-        let over = operations(&catalog, Some(id), &words);
-        assert_eq!((over[0].partitions, over[0].done), (2, 2));
-        assert_eq!(operations(&catalog, Some(id + 1), &words), vec![]);
+        assert_eq!(operations(&catalog, None, &reports), vec![]);
+        let finished = operations(&catalog, Some(id), &reports);
+        assert_eq!((finished[0].partitions, finished[0].done), (2, 2));
+        assert_eq!(operations(&catalog, Some(id + 1), &reports), vec![]);
     }
 }

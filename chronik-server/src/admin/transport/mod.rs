@@ -1,9 +1,17 @@
 //! Connections of the admin listener, HTTP/1 and HTTP/2: bounded in number, lifetime and size, whatever the client
 //! does.
 
+mod authorization;
+mod cross_site;
+mod grpc;
+mod http;
+mod methods;
+#[cfg(test)]
+mod tests;
+
 use std::convert::Infallible;
-use std::future::Future;
 use std::pin::pin;
+use std::sync::Arc;
 
 use chronik_admin::Method;
 use http_body_util::BodyExt;
@@ -20,32 +28,46 @@ use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
-use super::authorization::{Caller, Passage};
-use super::cross_site::CrossSitePolicy;
-use super::routes::{self, Answer};
-use super::{State, grpc};
+use super::local_node::LocalNode;
+use super::service::Api;
 use crate::accept::{Activity, Busy, Connections, WhenFull};
 use crate::limits;
-use crate::telemetry::metrics::Listener;
+use crate::telemetry::metrics::{Listener, Metrics};
+use authorization::{AuthorizedCall, Caller};
+use cross_site::CrossSitePolicy;
+
+type Response = hyper::Response<Body>;
+
+/// State shared by all connections.
+#[derive(Clone)]
+pub(super) struct State {
+    pub(super) local: Arc<LocalNode>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) api: watch::Receiver<Api>,
+}
 
 /// Serves requests until shutdown, then lets in-flight responses finish. A new connection is always accepted, so that
 /// open connections cannot block `/healthz` and `/readyz`.
-pub async fn serve(
+pub(super) async fn serve(
     listener: TcpListener,
-    connection_cap: usize,
+    max_connections: usize,
     state: State,
     shutdown: impl Future<Output = ()>,
 ) {
     let metrics = state.metrics.clone();
-    let mut connections =
-        Connections::new(Listener::Admin, connection_cap, WhenFull::EvictAny, metrics);
+    let mut connections = Connections::new(
+        Listener::Admin,
+        max_connections,
+        WhenFull::EvictAny,
+        metrics,
+    );
     let is_loopback = listener
         .local_addr()
         .is_ok_and(|address| address.ip().to_canonical().is_loopback());
-    let policy = CrossSitePolicy::new(is_loopback, &state.desk.about.admin_address);
+    let policy = CrossSitePolicy::new(is_loopback, &state.local.admin_endpoint().admin_address);
     let (stop, stopping) = watch::channel(false);
     let serve = |stream, _, activity| {
-        converse(
+        serve_connection(
             stream,
             state.clone(),
             policy.clone(),
@@ -62,7 +84,7 @@ pub async fn serve(
     let _ = timeout(limits::ADMIN_DRAIN, connections.drain()).await;
 }
 
-async fn converse(
+async fn serve_connection(
     stream: TcpStream,
     state: State,
     policy: CrossSitePolicy,
@@ -75,8 +97,8 @@ async fn converse(
     let service = service_fn(move |request| {
         let (state, policy, busy) = (state.clone(), policy.clone(), activity.mark_busy());
         async move {
-            let answer = respond(state, &policy, request).await;
-            Ok::<_, Infallible>(answer.map(|body| hold_until_sent(body, busy)))
+            let response = respond(state, &policy, request).await;
+            Ok::<_, Infallible>(response.map(|body| hold_until_sent(body, busy)))
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
@@ -92,17 +114,17 @@ async fn converse(
         .max_header_list_size(limits::ADMIN_BUFFER_BYTES as u32);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
-    let conversation = async {
+    let served = async {
         tokio::select! {
             ended = connection.as_mut() => return ended,
             _ = stopping.wait_for(|stopping| *stopping) => connection.as_mut().graceful_shutdown(),
         }
         connection.await
     };
-    match timeout(limits::ADMIN_CONNECTION_LIFETIME, conversation).await {
+    match timeout(limits::ADMIN_CONNECTION_LIFETIME, served).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => debug!(%error, "admin connection failed"),
-        Err(_) => debug!("admin connection lived too long"),
+        Err(_) => debug!("admin connection closed at its maximum lifetime"),
     }
 }
 
@@ -115,7 +137,7 @@ fn hold_until_sent(body: Body, busy: Busy) -> Body {
 }
 
 /// Authorizes and dispatches a request; gRPC and HTTP/JSON pass through the same check.
-async fn respond(state: State, policy: &CrossSitePolicy, request: Request<Incoming>) -> Answer {
+async fn respond(state: State, policy: &CrossSitePolicy, request: Request<Incoming>) -> Response {
     let headers = request.headers();
     let content_type = headers.get(CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
@@ -124,22 +146,23 @@ async fn respond(state: State, policy: &CrossSitePolicy, request: Request<Incomi
         true => Method::at_grpc(path),
         false => Method::at(path),
     };
-    let open = |method| Passage::open(Caller::of(headers), method, headers);
-    let passage = policy
+    let authorize = |method| AuthorizedCall::authorize(Caller::identify(headers), method, headers);
+    let call = policy
         .check(&request)
-        .and_then(|()| method.map(open).transpose());
-    let passage = match (passage, is_grpc) {
-        (Ok(passage), _) => passage,
-        (Err(refusal), true) => return Status::from(refusal).into_http(),
-        (Err(refusal), false) => return routes::refuse(&refusal),
+        .and_then(|()| method.map(authorize).transpose());
+    let call = match (call, is_grpc) {
+        (Ok(call), _) => call,
+        (Err(error), true) => return Status::from(error).into_http(),
+        (Err(error), false) => return http::error_response(&error),
     };
-    let mut answer = match (is_grpc, method) {
-        (true, _) => grpc::answer(state.desk.clone(), request).await,
-        (false, Some(method)) => routes::call(&state, method, request).await,
-        (false, None) => routes::page(&state, &request).await,
+    let api = state.api.borrow().clone();
+    let mut response = match (is_grpc, method) {
+        (true, _) => grpc::serve(api, request).await,
+        (false, Some(method)) => http::serve_method(&api, method, request).await,
+        (false, None) => http::serve_page(&state, &request).await,
     };
-    if let Some(passage) = passage {
-        passage.mark(&mut answer);
+    if let Some(call) = call {
+        call.add_request_id(&mut response);
     }
-    answer
+    response
 }

@@ -1,4 +1,4 @@
-//! Refuses requests that a web page can make an operator's browser send to the admin port.
+//! Rejects requests that a web page can make an operator's browser send to the admin port.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl CrossSitePolicy {
     }
 
     pub(super) fn check<B>(&self, request: &Request<B>) -> Result<(), AdminError> {
-        let refuse = |message: &str, hint: &str| {
+        let reject = |message: &str, hint: &str| {
             Err(AdminError::new(Code::PermissionDenied, message).hint(hint))
         };
         if PROBES.contains(&request.uri().path()) {
@@ -35,19 +35,19 @@ impl CrossSitePolicy {
         }
         // The node serves no web pages, so every origin is foreign, also one that DNS rebinding makes equal to `Host`.
         if request.headers().contains_key(ORIGIN) {
-            return refuse(
+            return reject(
                 "requests from web pages (with an Origin header) are not accepted",
                 "use chronikctl or curl",
             );
         }
         if !self.accepts_host(request) {
-            return refuse(
+            return reject(
                 "a loopback listener accepts only localhost, an IP address or the host of `admin.listen` as Host",
                 "connect to 127.0.0.1, or let the proxy rewrite the Host header",
             );
         }
         if request.method() == Method::POST && !needs_preflight(request) {
-            return refuse(
+            return reject(
                 "a POST request needs Content-Type: application/json",
                 "with curl, add -H 'Content-Type: application/json'",
             );

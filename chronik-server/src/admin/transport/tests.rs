@@ -10,8 +10,9 @@ use tokio::task::JoinHandle;
 
 use chronik_core::ids::NodeId;
 
-use super::*;
+use crate::admin::{Admin, NodeInfo, Readiness};
 use crate::telemetry::logging::LogControl;
+use crate::telemetry::metrics::Metrics;
 
 /// A running admin listener and the handles that control it.
 struct AdminServer {
@@ -23,30 +24,16 @@ struct AdminServer {
 }
 
 impl AdminServer {
-    async fn open() -> Self {
+    async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let (readiness, receiver) = watch::channel(Readiness::starting());
         let metrics = Arc::new(Metrics::default());
         let (stop, stopped) = oneshot::channel();
-        let state = State {
-            metrics: metrics.clone(),
-            readiness: receiver.clone(),
-            desk: Arc::new(Desk::new(
-                about(),
-                metrics.clone(),
-                receiver,
-                LogControl::silent(),
-            )),
-        };
-        let served = tokio::spawn(serve(
-            listener,
-            crate::limits::ADMIN_CONNECTIONS,
-            state,
-            async move {
-                let _ = stopped.await;
-            },
-        ));
+        let admin = Admin::new(node_info(), metrics.clone(), receiver, LogControl::silent());
+        let shutdown = async move { _ = stopped.await };
+        let served =
+            tokio::spawn(admin.serve(listener, crate::limits::ADMIN_CONNECTIONS, shutdown));
         Self {
             address,
             readiness,
@@ -63,19 +50,22 @@ impl AdminServer {
     }
 
     /// Sends a request and returns the whole response.
-    async fn ask(&self, request_line: &str) -> String {
+    async fn request(&self, request_line: &str) -> String {
         let mut stream = self.connect().await;
         let request = format!(
             "{request_line} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n"
         );
-        stream.write_all(request.as_bytes()).await.expect("taken");
+        stream
+            .write_all(request.as_bytes())
+            .await
+            .expect("the write succeeds");
         read_all(&mut stream).await
     }
 }
 
-fn about() -> About {
+fn node_info() -> NodeInfo {
     let address = "127.0.0.1:0".to_owned();
-    About {
+    NodeInfo {
         node: NodeId(1),
         kafka_address: address.clone(),
         peer_address: address.clone(),
@@ -87,27 +77,27 @@ fn about() -> About {
 }
 
 async fn read_all(stream: &mut TcpStream) -> String {
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // A reset after the response is just how the server closed the connection, not a failure.
-    let _ = stream.read_to_end(&mut answer).await;
-    String::from_utf8(answer).expect("text")
+    let _ = stream.read_to_end(&mut response).await;
+    String::from_utf8(response).expect("text")
 }
 
 #[tokio::test]
-async fn every_route_answers() {
-    let server = AdminServer::open().await;
+async fn every_route_responds() {
+    let server = AdminServer::start().await;
     server.metrics.produce.records.add(7);
     assert!(
         server
-            .ask("GET /healthz")
+            .request("GET /healthz")
             .await
             .starts_with("HTTP/1.1 200 ")
     );
-    assert!(server.ask("GET /").await.contains("/readyz"));
-    let metrics = server.ask("GET /metrics").await;
+    assert!(server.request("GET /").await.contains("/readyz"));
+    let metrics = server.request("GET /metrics").await;
     assert!(metrics.contains("text/plain; version=0.0.4"));
     assert!(metrics.contains("chronik_produce_records_total 7\n"));
-    let head = server.ask("HEAD /healthz").await;
+    let head = server.request("HEAD /healthz").await;
     assert!(
         head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"),
         "{head}"
@@ -116,18 +106,23 @@ async fn every_route_answers() {
 
 #[tokio::test]
 async fn readiness_follows_the_node() {
-    let server = AdminServer::open().await;
-    let starting = server.ask("GET /readyz").await;
+    let server = AdminServer::start().await;
+    let starting = server.request("GET /readyz").await;
     assert!(starting.starts_with("HTTP/1.1 503 "));
-    assert!(starting.contains("\"ready\":false") && starting.contains("the node starts"));
+    assert!(starting.contains("\"ready\":false") && starting.contains("the node is starting"));
     server.readiness.send_replace(Readiness::serving());
-    assert!(server.ask("GET /readyz").await.starts_with("HTTP/1.1 200 "));
+    assert!(
+        server
+            .request("GET /readyz")
+            .await
+            .starts_with("HTTP/1.1 200 ")
+    );
 }
 
 #[tokio::test]
-async fn refusals_are_json_with_a_hint() {
-    let server = AdminServer::open().await;
-    let missing = server.ask("GET /nothing").await;
+async fn errors_are_json_with_a_hint() {
+    let server = AdminServer::start().await;
+    let missing = server.request("GET /nothing").await;
     assert!(missing.starts_with("HTTP/1.1 404 "));
     for part in [
         "\"code\":\"NOT_FOUND\"",
@@ -137,24 +132,24 @@ async fn refusals_are_json_with_a_hint() {
     ] {
         assert!(missing.contains(part), "{part}: {missing}");
     }
-    let posted = server.ask("POST /metrics").await;
+    let posted = server.request("POST /metrics").await;
     assert!(posted.starts_with("HTTP/1.1 405 ") && posted.contains("allow: GET, HEAD"));
 }
 
 #[tokio::test]
-async fn a_head_too_large_is_refused() {
-    let server = AdminServer::open().await;
+async fn oversized_headers_are_rejected() {
+    let server = AdminServer::start().await;
     let path = "a".repeat(crate::limits::ADMIN_BUFFER_BYTES);
-    let answer = server.ask(&format!("GET /{path}")).await;
+    let response = server.request(&format!("GET /{path}")).await;
     assert!(
-        answer.is_empty() || answer.starts_with("HTTP/1.1 4"),
-        "{answer}"
+        response.is_empty() || response.starts_with("HTTP/1.1 4"),
+        "{response}"
     );
 }
 
 #[tokio::test]
 async fn a_connection_beyond_the_cap_closes_the_one_idle_longest() {
-    let server = AdminServer::open().await;
+    let server = AdminServer::start().await;
     let mut held = Vec::new();
     for _ in 0..crate::limits::ADMIN_CONNECTIONS {
         let mut stream = server.connect().await;
@@ -162,14 +157,14 @@ async fn a_connection_beyond_the_cap_closes_the_one_idle_longest() {
         stream
             .write_all(b"GET /healthz HTTP/1.1\r\nhost: node\r\n\r\n")
             .await
-            .expect("taken");
+            .expect("the write succeeds");
         let mut first = [0; 12];
-        stream.read_exact(&mut first).await.expect("an answer");
+        stream.read_exact(&mut first).await.expect("a response");
         held.push(stream);
     }
     assert!(
         server
-            .ask("GET /healthz")
+            .request("GET /healthz")
             .await
             .starts_with("HTTP/1.1 200 ")
     );
@@ -177,29 +172,29 @@ async fn a_connection_beyond_the_cap_closes_the_one_idle_longest() {
     held[1]
         .write_all(b"GET /readyz HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n")
         .await
-        .expect("taken");
+        .expect("the write succeeds");
     assert!(read_all(&mut held[1]).await.contains("HTTP/1.1 503 "));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_head_that_never_ends_is_cut_off() {
-    let server = AdminServer::open().await;
+async fn incomplete_headers_time_out() {
+    let server = AdminServer::start().await;
     let mut stream = server.connect().await;
     stream
         .write_all(b"GET /metrics HTTP/1.1\r\n")
         .await
-        .expect("taken");
-    let answer = read_all(&mut stream).await;
+        .expect("the write succeeds");
+    let response = read_all(&mut stream).await;
     assert!(
-        answer.is_empty() || answer.starts_with("HTTP/1.1 408 "),
-        "{answer}"
+        response.is_empty() || response.starts_with("HTTP/1.1 408 "),
+        "{response}"
     );
 }
 
 #[tokio::test]
-async fn the_door_closes_when_told() {
-    let server = AdminServer::open().await;
-    assert!(server.ask("GET /").await.starts_with("HTTP/1.1 200 "));
+async fn the_listener_closes_at_shutdown() {
+    let server = AdminServer::start().await;
+    assert!(server.request("GET /").await.starts_with("HTTP/1.1 200 "));
     server.stop.send(()).expect("the server is running");
     server.served.await.expect("no panic");
     TcpStream::connect(server.address)
@@ -208,23 +203,34 @@ async fn the_door_closes_when_told() {
 }
 
 #[tokio::test]
-async fn a_node_that_starts_says_so_to_every_question() {
-    let server = AdminServer::open().await;
-    let status = server.ask("GET /v1/node/status").await;
+async fn a_starting_node_serves_only_requests_about_itself() {
+    let server = AdminServer::start().await;
+    let status = server.request("GET /v1/node/status").await;
     assert!(status.starts_with("HTTP/1.1 200 "), "{status}");
     assert!(status.contains("\"ready\":false"), "{status}");
-    let cluster = server.ask("GET /v1/cluster/view").await;
+    for (path, code) in [
+        ("config", 200),
+        ("system?node_id=1", 200),
+        ("system?node_id=2", 503),
+    ] {
+        let response = server.request(&format!("GET /v1/node/{path}")).await;
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {code} ")),
+            "{response}"
+        );
+    }
+    let cluster = server.request("GET /v1/cluster/view").await;
     assert!(cluster.starts_with("HTTP/1.1 503 "), "{cluster}");
     assert!(cluster.contains("\"code\":\"NOT_READY\"") && cluster.contains("\"retryable\":true"));
 }
 
 #[tokio::test]
-async fn questions_that_make_no_sense_are_refused_with_a_hint() {
-    let server = AdminServer::open().await;
-    let unknown = server.ask("GET /v1/raft/status?colour=blue").await;
+async fn invalid_requests_are_rejected_with_a_hint() {
+    let server = AdminServer::start().await;
+    let unknown = server.request("GET /v1/raft/status?colour=blue").await;
     assert!(unknown.starts_with("HTTP/1.1 400 "), "{unknown}");
     assert!(unknown.contains("/openapi.json"));
-    let read = server.ask("GET /v1/raft/step-down").await;
+    let read = server.request("GET /v1/raft/step-down").await;
     assert!(
         read.starts_with("HTTP/1.1 405 ") && read.contains("allow: POST"),
         "{read}"
@@ -232,8 +238,8 @@ async fn questions_that_make_no_sense_are_refused_with_a_hint() {
 }
 
 #[tokio::test]
-async fn the_document_is_served() {
-    let server = AdminServer::open().await;
-    let document = server.ask("GET /openapi.json").await;
+async fn the_openapi_document_is_served() {
+    let server = AdminServer::start().await;
+    let document = server.request("GET /openapi.json").await;
     assert!(document.contains("\"openapi\":\"3.1.0\"") && document.contains("/v1/raft/status"));
 }

@@ -1,7 +1,5 @@
 //! The admin API over gRPC: each method unwraps the request, calls the admin service, and wraps the response.
 
-use std::sync::Arc;
-
 use chronik_admin::v1::cluster_server::{Cluster, ClusterServer};
 use chronik_admin::v1::configs_server::{Configs, ConfigsServer};
 use chronik_admin::v1::groups_server::{Groups, GroupsServer};
@@ -19,49 +17,49 @@ use tonic::body::Body;
 use tonic::{Response as Reply, Status};
 use tower_service::Service;
 
-use super::calls::for_each_call;
-use super::desk::Desk;
+use super::methods::{dispatch, for_each_method};
+use crate::admin::service::Api;
 use crate::limits;
 
 /// Serves one gRPC request.
-pub(super) async fn answer(desk: Arc<Desk>, request: Request<Incoming>) -> Response<Body> {
+pub(super) async fn serve(api: Api, request: Request<Incoming>) -> Response<Body> {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-    let desk = GrpcService(desk);
-    let most = limits::ADMIN_BODY_BYTES;
+    let api = GrpcService(api);
+    let max_bytes = limits::ADMIN_BODY_BYTES;
     macro_rules! serve {
-        ($server:ident, $most:expr) => {
-            $server::new(desk)
-                .max_decoding_message_size($most)
+        ($server:ident, $max_bytes:expr) => {
+            $server::new(api)
+                .max_decoding_message_size($max_bytes)
                 .call(request)
                 .await
         };
     }
-    let answer = match service {
-        "chronik.admin.v1.Node" => serve!(NodeServer, most),
-        "chronik.admin.v1.Cluster" => serve!(ClusterServer, most),
-        "chronik.admin.v1.Raft" => serve!(RaftServer, most),
+    let response = match service {
+        "chronik.admin.v1.Node" => serve!(NodeServer, max_bytes),
+        "chronik.admin.v1.Cluster" => serve!(ClusterServer, max_bytes),
+        "chronik.admin.v1.Raft" => serve!(RaftServer, max_bytes),
         "chronik.admin.v1.Placement" => serve!(PlacementServer, limits::ADMIN_PLAN_BYTES),
-        "chronik.admin.v1.Topics" => serve!(TopicsServer, most),
-        "chronik.admin.v1.Configs" => serve!(ConfigsServer, most),
-        "chronik.admin.v1.Groups" => serve!(GroupsServer, most),
-        "chronik.admin.v1.Snapshots" => serve!(SnapshotsServer, most),
-        _ => Ok(Status::unimplemented("there is no such service").into_http()),
+        "chronik.admin.v1.Topics" => serve!(TopicsServer, max_bytes),
+        "chronik.admin.v1.Configs" => serve!(ConfigsServer, max_bytes),
+        "chronik.admin.v1.Groups" => serve!(GroupsServer, max_bytes),
+        "chronik.admin.v1.Snapshots" => serve!(SnapshotsServer, max_bytes),
+        _ => Ok(Status::unimplemented("unknown service").into_http()),
     };
-    match answer {
-        Ok(answer) => answer,
+    match response {
+        Ok(response) => response,
         Err(never) => match never {},
     }
 }
 
-struct GrpcService(Arc<Desk>);
+struct GrpcService(Api);
 
 /// All methods are unary except cluster events, an endless stream, and snapshot downloads, which are streamed in
 /// chunks.
 macro_rules! implement {
-    ($($service:ident {
-        $($name:ident: $rpc:ident($question:ident) -> $answer:ident = $verb:ident;)+
+    ($($service:ident in $field:ident {
+        $($name:ident: $rpc:ident($request:ident) -> $response:ident;)+
     })+) => {
-        $(implement!(@one $service { $($rpc($question) -> $answer = $verb;)+ });)+
+        $(implement!(@one $service { $($field.$rpc($request) -> $response;)+ });)+
     };
     (@one Cluster { $($row:tt)+ }) => {
         implement!(@service Cluster { $($row)+ } {
@@ -71,7 +69,7 @@ macro_rules! implement {
                 &self,
                 request: tonic::Request<EventsRequest>,
             ) -> Result<Reply<Self::EventsStream>, Status> {
-                let events = self.0.follow(&request.into_inner());
+                let events = self.0.events(&request.into_inner());
                 Ok(Reply::new(events.map(Ok).boxed()))
             }
         });
@@ -84,7 +82,7 @@ macro_rules! implement {
                 &self,
                 request: tonic::Request<SnapshotDownloadRequest>,
             ) -> Result<Reply<Self::DownloadStream>, Status> {
-                let chunks = self.0.clone().snapshot_download(request.into_inner());
+                let chunks = self.0.services()?.snapshots().download(request.into_inner());
                 Ok(Reply::new(chunks.map_err(Status::from).boxed()))
             }
         });
@@ -93,15 +91,15 @@ macro_rules! implement {
         implement!(@service $service { $($row)+ } {});
     };
     (@service $service:ident {
-        $($rpc:ident($question:ident) -> $answer:ident = $verb:ident;)+
+        $($field:ident.$rpc:ident($request:ident) -> $response:ident;)+
     } { $($more:tt)* }) => {
         #[tonic::async_trait]
         impl $service for GrpcService {
             $(async fn $rpc(
                 &self,
-                request: tonic::Request<$question>,
-            ) -> Result<Reply<$answer>, Status> {
-                Ok(Reply::new(self.0.$verb(request.into_inner()).await?))
+                request: tonic::Request<$request>,
+            ) -> Result<Reply<$response>, Status> {
+                Ok(Reply::new(dispatch!(&self.0, $field.$rpc(request.into_inner()))?))
             })+
 
             $($more)*
@@ -109,4 +107,4 @@ macro_rules! implement {
     };
 }
 
-for_each_call!(implement);
+for_each_method!(implement);

@@ -1,26 +1,22 @@
-//! Topic configuration, and comparison of configuration across nodes.
+//! The `Configs` service: topic configuration, and comparison of configuration across nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::sync::Arc;
 
-use chronik_admin::v1::peer_request::Request as Question;
-use chronik_admin::v1::peer_response::Response as Answer;
-use chronik_admin::v1::{
-    ConfigAlterRequest, ConfigDescribeRequest, ConfigDiff, ConfigDiffRequest, NodeConfig,
-    NodeConfigRequest, Setting, SettingDiff, TopicConfig,
-};
+use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::{self, ROWS, Row};
 use tracing::info;
 
-use super::desk::Desk;
-use super::placement::{not_ordered, refused};
-use super::topics::find;
+use crate::admin::errors::{PROPOSE_TIMEOUT, catalog_error, check_cluster, propose_error};
+use crate::admin::fanout::Fanout;
+use crate::admin::local_node::LocalNode;
+use crate::admin::names::find_topic;
+use crate::broker::Broker;
 
-const ALTER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Keys whose values are specific to each node.
-const OWN: [&str; 9] = [
+const PER_NODE_KEYS: [&str; 9] = [
     "admin.listen",
     "kafka.advertised",
     "kafka.listen",
@@ -32,56 +28,63 @@ const OWN: [&str; 9] = [
     "peer.listen",
 ];
 
-impl Desk {
-    pub(super) async fn config_describe(
+pub(in crate::admin) struct ConfigService {
+    fanout: Arc<Fanout>,
+    broker: Broker,
+    local: Arc<LocalNode>,
+}
+
+impl ConfigService {
+    pub(super) fn new(fanout: Arc<Fanout>, broker: Broker, local: Arc<LocalNode>) -> Self {
+        ConfigService {
+            fanout,
+            broker,
+            local,
+        }
+    }
+
+    pub(in crate::admin) async fn describe(
         &self,
         request: ConfigDescribeRequest,
     ) -> Result<TopicConfig, AdminError> {
-        let view = self.services()?.broker.view();
-        let topic = find(&view.catalog, &request.topic)?;
-        self.topic_config(topic)
+        let view = self.broker.view();
+        let topic = find_topic(&view.catalog, &request.topic)?;
+        Ok(self.topic_config(topic))
     }
 
-    pub(super) async fn config_diff(
+    pub(in crate::admin) async fn diff(
         &self,
         request: ConfigDiffRequest,
     ) -> Result<ConfigDiff, AdminError> {
-        let question = Question::Config(NodeConfigRequest::default());
-        let mut configs = vec![self.node_config_here()];
+        let mut configs = vec![self.local.config()];
         let mut unreachable_nodes = Vec::new();
-        for (node, heard) in self.ask_others(question).await? {
-            match heard.answer {
-                Ok(Answer::Config(config)) => configs.push(config),
-                _ => unreachable_nodes.push(node.0),
+        for (node, response) in self.fanout.broadcast(NodeConfigRequest::default()).await? {
+            match response.result {
+                Ok(config) => configs.push(config),
+                Err(_) => unreachable_nodes.push(node.0),
             }
         }
         configs.sort_unstable_by_key(|config| config.node_id);
-        let mut settings = compare(&configs);
+        let mut settings = diff_configs(&configs);
         settings.retain(|setting| request.all || setting.differs);
         Ok(ConfigDiff {
-            cluster_id: self
-                .services()?
-                .broker
-                .view()
-                .catalog
-                .cluster_id
-                .to_string(),
+            cluster_id: self.broker.view().catalog.cluster_id.to_string(),
             nodes: configs.iter().map(|config| config.node_id).collect(),
             unreachable_nodes,
             settings,
         })
     }
 
-    pub(super) async fn config_alter(
+    pub(in crate::admin) async fn alter(
         &self,
         request: ConfigAlterRequest,
     ) -> Result<TopicConfig, AdminError> {
-        self.check_cluster(request.expect.as_ref())?;
-        let services = self.services()?;
-        let view = services.broker.view();
-        let topic = find(&view.catalog, &request.topic)?;
+        check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
+
+        let view = self.broker.view();
+        let topic = find_topic(&view.catalog, &request.topic)?;
         let mut changed = Topic::clone(topic);
-        let changes = changes(&request)?;
+        let changes = parse_changes(&request)?;
         for (name, value) in &changes {
             match value {
                 Some(value) => {
@@ -93,28 +96,28 @@ impl Desk {
             }
         }
         if !request.dry_run && changed.configs != topic.configs {
-            let altered = services
-                .broker
-                .set_configs(topic.id, changes, ALTER_TIMEOUT);
-            altered.await.map_err(not_ordered)?.map_err(refused)?;
+            let altered = self.broker.set_configs(topic.id, changes, PROPOSE_TIMEOUT);
+            altered
+                .await
+                .map_err(propose_error)?
+                .map_err(catalog_error)?;
             info!(
                 request = request.request_id,
                 topic = request.topic,
-                "an operator changes the settings of a topic"
+                "topic configuration changed by an operator"
             );
         }
-        let config = self.topic_config(&changed)?;
+        let config = self.topic_config(&changed);
         Ok(TopicConfig {
             dry_run: request.dry_run,
             ..config
         })
     }
 
-    fn topic_config(&self, topic: &Topic) -> Result<TopicConfig, AdminError> {
-        let broker = &self.services()?.broker;
+    fn topic_config(&self, topic: &Topic) -> TopicConfig {
         let setting = |row: &Row| {
             let set = topic.configs.get(row.name);
-            let default = broker.default_of(row);
+            let default = self.broker.default_of(row);
             Setting {
                 name: row.name.to_owned(),
                 value: set.map_or_else(|| default.clone(), ToString::to_string),
@@ -124,26 +127,28 @@ impl Desk {
                 description: row.sentence.to_owned(),
             }
         };
-        Ok(TopicConfig {
+        TopicConfig {
             topic: topic.name.to_string(),
             settings: ROWS.iter().map(setting).collect(),
             dry_run: false,
-        })
+        }
     }
 }
 
 /// Validates the request and returns the changes, if all of them are allowed.
-fn changes(request: &ConfigAlterRequest) -> Result<Vec<(String, Option<String>)>, AdminError> {
+fn parse_changes(
+    request: &ConfigAlterRequest,
+) -> Result<Vec<(String, Option<String>)>, AdminError> {
     let invalid = |message: String| {
         let hint = format!("chronikctl config get --topic {}", request.topic);
         AdminError::new(Code::InvalidArgument, message).hint(hint)
     };
     for (name, value) in &request.set {
-        topic_config::check(name, value).map_err(|refused| invalid(refused.to_string()))?;
+        topic_config::check(name, value).map_err(|error| invalid(error.to_string()))?;
     }
     let is_known = |name: &String| ROWS.iter().any(|row| row.name == name);
     if let Some(name) = request.reset.iter().find(|name| !is_known(name)) {
-        return Err(invalid(format!("topics have no config {name:?} here")));
+        return Err(invalid(format!("unknown topic config {name:?}")));
     }
     if let Some(name) = request
         .reset
@@ -153,7 +158,7 @@ fn changes(request: &ConfigAlterRequest) -> Result<Vec<(String, Option<String>)>
         return Err(invalid(format!("{name} is both set and reset")));
     }
     if request.set.is_empty() && request.reset.is_empty() {
-        return Err(invalid("there is nothing to change".to_owned()));
+        return Err(invalid("the request contains no changes".to_owned()));
     }
     let set = request.set.iter();
     let set = set.map(|(name, value)| (name.clone(), Some(value.clone())));
@@ -161,7 +166,7 @@ fn changes(request: &ConfigAlterRequest) -> Result<Vec<(String, Option<String>)>
     Ok(set.chain(reset).collect())
 }
 
-fn compare(configs: &[NodeConfig]) -> Vec<SettingDiff> {
+fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
     let names = configs.iter().flat_map(|config| &config.settings);
     let names: BTreeSet<&str> = names.map(|setting| setting.name.as_str()).collect();
     let diff = |name: &str| {
@@ -175,7 +180,7 @@ fn compare(configs: &[NodeConfig]) -> Vec<SettingDiff> {
         let is_everywhere = values.len() == configs.len();
         SettingDiff {
             name: name.to_owned(),
-            differs: !OWN.contains(&name) && (distinct.len() > 1 || !is_everywhere),
+            differs: !PER_NODE_KEYS.contains(&name) && (distinct.len() > 1 || !is_everywhere),
             values,
         }
     };
@@ -200,12 +205,14 @@ mod tests {
     }
 
     fn differing(configs: &[NodeConfig]) -> Vec<String> {
-        let differs = compare(configs).into_iter().filter(|diff| diff.differs);
+        let differs = diff_configs(configs)
+            .into_iter()
+            .filter(|diff| diff.differs);
         differs.map(|diff| diff.name).collect()
     }
 
     #[test]
-    fn what_a_node_has_for_itself_alone_is_no_difference() {
+    fn per_node_keys_are_not_reported_as_differences() {
         let one = config(1, &[("node.id", "1"), ("raft.tick", "250ms")]);
         let two = config(2, &[("node.id", "2"), ("raft.tick", "250ms")]);
         assert!(differing(&[one.clone(), two]).is_empty());
@@ -216,16 +223,16 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_single_nodes_exist() {
+    fn per_node_keys_exist() {
         let known = SECTIONS.iter().flat_map(|section| section.definitions);
         let known: Vec<&str> = known.map(|definition| definition.path).collect();
-        for key in OWN {
+        for key in PER_NODE_KEYS {
             assert!(known.contains(&key), "{key}");
         }
     }
 
     #[test]
-    fn changes_that_make_no_sense_are_refused() {
+    fn invalid_changes_are_rejected() {
         let request = |set: &[(&str, &str)], reset: &[&str]| ConfigAlterRequest {
             topic: "orders".to_owned(),
             set: set
@@ -236,21 +243,21 @@ mod tests {
             ..ConfigAlterRequest::default()
         };
         assert_eq!(
-            changes(&request(&[("retention.ms", "1")], &["cleanup.policy"])).unwrap(),
+            parse_changes(&request(&[("retention.ms", "1")], &["cleanup.policy"])).unwrap(),
             [
                 ("retention.ms".to_owned(), Some("1".to_owned())),
                 ("cleanup.policy".to_owned(), None)
             ]
         );
-        for senseless in [
+        for invalid in [
             request(&[], &[]),
             request(&[("retention.ms", "soon")], &[]),
             request(&[("colour", "blue")], &[]),
             request(&[], &["colour"]),
             request(&[("retention.ms", "1")], &["retention.ms"]),
         ] {
-            let refusal = changes(&senseless).unwrap_err();
-            assert_eq!(refusal.code, Code::InvalidArgument, "{senseless:?}");
+            let error = parse_changes(&invalid).unwrap_err();
+            assert_eq!(error.code, Code::InvalidArgument, "{invalid:?}");
         }
     }
 }

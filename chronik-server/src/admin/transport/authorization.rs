@@ -8,7 +8,7 @@ use chronik_admin::{AdminError, Code, Impact, Method, Role};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use tracing::{debug, info};
 
-use super::routes::Answer;
+use super::Response;
 
 /// The caller's identity, as far as it is known.
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +18,7 @@ pub(super) struct Caller {
 
 /// An authorized call.
 #[derive(Clone, Debug)]
-pub(super) struct Passage {
+pub(super) struct AuthorizedCall {
     request_id: HeaderValue,
 }
 
@@ -28,48 +28,48 @@ const MAX_REQUEST_ID_BYTES: usize = 128;
 
 impl Caller {
     /// Identifies the caller from the request headers.
-    pub(super) fn of(_: &HeaderMap) -> Caller {
+    pub(super) fn identify(_: &HeaderMap) -> Caller {
         Caller { role: Role::Admin }
     }
 }
 
-impl Passage {
+impl AuthorizedCall {
     /// Authorizes a call, or returns why it is rejected.
-    pub(super) fn open(
+    pub(super) fn authorize(
         caller: Caller,
         method: &Method,
         headers: &HeaderMap,
-    ) -> Result<Passage, AdminError> {
+    ) -> Result<AuthorizedCall, AdminError> {
         let Method { service, rpc, .. } = method;
         if caller.role < method.role {
-            let message = format!("{service}.{rpc} wants the role {}", method.role);
+            let message = format!("{service}.{rpc} requires the {} role", method.role);
             return Err(AdminError::new(Code::PermissionDenied, message)
                 .hint("use credentials that have this role"));
         }
         let request_id = request_id(headers);
         let request = request_id.to_str().unwrap_or_default();
         match method.impact {
-            Impact::Read => debug!(request, "an operator calls {service}.{rpc}"),
-            _ => info!(request, "an operator calls {service}.{rpc}"),
+            Impact::Read => debug!(request, "admin API call {service}.{rpc}"),
+            _ => info!(request, "admin API call {service}.{rpc}"),
         }
-        Ok(Passage { request_id })
+        Ok(AuthorizedCall { request_id })
     }
 
     /// Adds the request id to the response.
-    pub(super) fn mark(self, answer: &mut Answer) {
-        answer.headers_mut().insert(REQUEST_ID, self.request_id);
+    pub(super) fn add_request_id(self, response: &mut Response) {
+        response.headers_mut().insert(REQUEST_ID, self.request_id);
     }
 }
 
 fn request_id(headers: &HeaderMap) -> HeaderValue {
-    let is_sound = |given: &&HeaderValue| {
+    let is_valid = |given: &&HeaderValue| {
         let text = given.to_str().unwrap_or_default();
         (1..=MAX_REQUEST_ID_BYTES).contains(&text.len())
     };
-    let given = headers.get(REQUEST_ID).filter(is_sound).cloned();
+    let given = headers.get(REQUEST_ID).filter(is_valid).cloned();
     given.unwrap_or_else(|| {
         let fresh = uuid::Uuid::new_v4().to_string();
-        HeaderValue::from_str(&fresh).expect("digits and dashes are fit for a header")
+        HeaderValue::from_str(&fresh).expect("a UUID is a valid header value")
     })
 }
 
@@ -77,45 +77,45 @@ fn request_id(headers: &HeaderMap) -> HeaderValue {
 mod tests {
     use super::*;
 
-    fn open(role: Role, path: &str) -> Result<Passage, AdminError> {
+    fn authorize(role: Role, path: &str) -> Result<AuthorizedCall, AdminError> {
         let method = Method::at(path).unwrap();
-        Passage::open(Caller { role }, method, &HeaderMap::new())
+        AuthorizedCall::authorize(Caller { role }, method, &HeaderMap::new())
     }
 
     #[test]
-    fn each_role_may_do_what_its_methods_ask_for_and_no_more() {
+    fn each_role_may_call_only_its_methods() {
         let (read, write, destructive) = (
             "/v1/raft/status",
             "/v1/raft/step-down",
             "/v1/placement/remove-node",
         );
-        for (role, allowed, refused) in [
+        for (role, allowed, denied) in [
             (Role::Viewer, &[read][..], &[write, destructive][..]),
             (Role::Operator, &[read, write], &[destructive]),
             (Role::Admin, &[read, write, destructive], &[]),
         ] {
             for path in allowed {
-                assert!(open(role, path).is_ok(), "{role} {path}");
+                assert!(authorize(role, path).is_ok(), "{role} {path}");
             }
-            for path in refused {
-                let refusal = open(role, path).unwrap_err();
-                assert_eq!(refusal.code, Code::PermissionDenied, "{role} {path}");
-                assert!(!refusal.hint.is_empty());
+            for path in denied {
+                let error = authorize(role, path).unwrap_err();
+                assert_eq!(error.code, Code::PermissionDenied, "{role} {path}");
+                assert!(!error.hint.is_empty());
             }
         }
     }
 
     #[test]
-    fn a_sound_request_id_is_kept_and_another_one_is_replaced() {
+    fn a_valid_request_id_is_kept_and_an_invalid_one_is_replaced() {
         let with = |value: &[u8]| {
             let mut headers = HeaderMap::new();
             headers.insert(REQUEST_ID, HeaderValue::from_bytes(value).unwrap());
             request_id(&headers)
         };
         assert_eq!(with(b"night-run-7"), "night-run-7");
-        for broken in [&b""[..], &[b'x'; MAX_REQUEST_ID_BYTES + 1], b"\xff"] {
-            let fresh = with(broken);
-            assert_ne!(fresh.as_bytes(), broken);
+        for invalid in [&b""[..], &[b'x'; MAX_REQUEST_ID_BYTES + 1], b"\xff"] {
+            let fresh = with(invalid);
+            assert_ne!(fresh.as_bytes(), invalid);
             assert_eq!(fresh.len(), 36);
         }
     }

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use chronik_admin::v1::{NodeRow, Reason};
 use chronik_core::ids::NodeId;
 
+use crate::admin::names::node_list;
+
 /// `cluster_id` is that of the queried node. `foreign` lists the peers that it rejects because they belong to another
 /// cluster.
-pub(super) fn only_copy(
+pub(in crate::admin) fn find_only_copy(
     cluster_id: &str,
     nodes: &[NodeRow],
     foreign: &BTreeMap<NodeId, Arc<str>>,
@@ -30,7 +32,8 @@ pub(super) fn only_copy(
     if original.is_empty() || holders.is_empty() || 2 * others.len() < nodes.len() {
         return None;
     }
-    let (keep, lost) = (listed(&holders), listed(&others));
+    let keep = node_list(holders.iter().map(|(node, _)| node));
+    let lost = node_list(others.iter().map(|(node, _)| node));
     let holds = match holders.len() {
         1 => "holds the only copy",
         _ => "hold the only copies",
@@ -48,10 +51,4 @@ pub(super) fn only_copy(
         ),
         items: holders.iter().map(|(node, _)| node.to_string()).collect(),
     })
-}
-
-fn listed(nodes: &[(u64, String)]) -> String {
-    let ids: Vec<String> = nodes.iter().map(|(node, _)| node.to_string()).collect();
-    let noun = if ids.len() == 1 { "node" } else { "nodes" };
-    format!("{noun} {}", ids.join(" and "))
 }

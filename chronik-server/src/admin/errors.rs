@@ -1,0 +1,89 @@
+//! Errors that several admin services return, and the mapping of catalog errors to admin API errors.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use chronik_admin::v1::Expect;
+use chronik_admin::{AdminError, Code};
+use chronik_core::catalog::{Catalog, Command, Outcome, Refused};
+use chronik_core::ids::NodeId;
+
+use crate::broker::ProposeError;
+
+/// Timeout for committing a command to the metadata log.
+pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Rejects a command that was meant for another cluster.
+pub(super) fn check_cluster(catalog: &Catalog, expect: Option<&Expect>) -> Result<(), AdminError> {
+    let actual = &*catalog.cluster_id;
+    match expect.and_then(|expect| expect.cluster_id.as_deref()) {
+        Some(expected) if expected != actual => {
+            let message = format!("this is cluster {actual}, not {expected}");
+            Err(AdminError::new(Code::WrongCluster, message).hint("chronikctl context list"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Applies a command to a copy of the catalog, to find out whether it would be rejected.
+pub(super) fn validate(catalog: &Catalog, command: Command) -> Result<(), AdminError> {
+    match catalog.clone().apply(command) {
+        Outcome::Refused(error) => Err(catalog_error(error)),
+        _ => Ok(()),
+    }
+}
+
+/// A safety check has failed. Clients match on `check`, with which the message begins.
+pub(super) fn blocked(check: &str, message: impl Display) -> AdminError {
+    AdminError::new(Code::Blocked, format!("{check}: {message}"))
+}
+
+pub(super) fn overloaded() -> AdminError {
+    AdminError::new(Code::Overloaded, "the node is overloaded or shutting down")
+}
+
+pub(super) fn unknown_node(node: NodeId) -> AdminError {
+    AdminError::new(Code::NotFound, format!("there is no node {node}")).hint("chronikctl node list")
+}
+
+pub(super) fn stale_plan(difference: impl Display) -> AdminError {
+    let message = format!("the assignment has changed: {difference}");
+    AdminError::new(Code::Stale, message).hint("chronikctl rebalance plan")
+}
+
+/// The catalog has rejected a command.
+pub(super) fn catalog_error(error: Refused) -> AdminError {
+    let with_code = |code| AdminError::new(code, error.to_string());
+    match &error {
+        Refused::UnknownNode(_) => with_code(Code::NotFound).hint("chronikctl node list"),
+        Refused::UnknownTopic => with_code(Code::NotFound).hint("chronikctl topic list"),
+        Refused::UnknownPartition | Refused::Elsewhere { .. } | Refused::MovesAlready { .. } => {
+            stale_plan(&error)
+        }
+        Refused::Drained(node) => {
+            blocked("DRAINED", &error).hint(format!("chronikctl node undrain {node}"))
+        }
+        Refused::TooManyPartitions { .. } => {
+            blocked("TOO_MANY_PARTITIONS", &error).hint("chronikctl topic list")
+        }
+        Refused::StillHolds { node, .. } => {
+            blocked("NODE_HAS_REPLICAS", &error).hint(format!("chronikctl node drain {node}"))
+        }
+        Refused::OtherVoters => with_code(Code::Stale).hint("chronikctl raft status --group meta"),
+        Refused::NoMove | Refused::NoOperation(_) | Refused::OtherThrottle => {
+            with_code(Code::Stale).hint("chronikctl rebalance status")
+        }
+        _ => with_code(Code::Blocked),
+    }
+}
+
+/// A command could not be committed to the metadata log.
+pub(super) fn propose_error(error: ProposeError) -> AdminError {
+    let code = match &error {
+        ProposeError::NotLeader(_) => Code::NoLeader,
+        ProposeError::TimedOut => Code::Deadline,
+        ProposeError::Stopping => Code::NotReady,
+        ProposeError::DiskFull => Code::Overloaded,
+    };
+    AdminError::new(code, error.to_string()).hint("chronikctl raft status --group meta")
+}

@@ -1,0 +1,368 @@
+//! What a node reports about itself without contacting other nodes, even during recovery.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use chronik_admin::v1::*;
+use chronik_admin::{AdminError, Code};
+use chronik_core::catalog::Catalog;
+use chronik_core::ids::{NodeId, ReplicaId};
+use rustix::process::{Resource, getrlimit};
+use rustix::system::uname;
+use tokio::sync::watch;
+
+use super::{Readiness, history};
+use crate::clock;
+use crate::config::{self, Origin};
+use crate::shard::inspect::{self, GroupView, Inspection, Role};
+use crate::telemetry::logging::{self, LogControl};
+use crate::telemetry::metrics::Metrics;
+
+/// The one key that operators change while the node runs.
+const LOG_LEVEL: &str = "log.level";
+
+/// What a node knows about itself before it has read its log.
+#[derive(Clone, Debug)]
+pub struct NodeInfo {
+    pub node: NodeId,
+    pub kafka_address: String,
+    pub peer_address: String,
+    pub admin_address: String,
+    pub rack: Option<String>,
+    pub data_dir: PathBuf,
+    /// The effective value of every configuration key.
+    pub settings: Vec<config::Setting>,
+}
+
+pub(super) struct LocalNode {
+    info: NodeInfo,
+    started: Instant,
+    metrics: Arc<Metrics>,
+    readiness: watch::Receiver<Readiness>,
+    log: LogControl,
+}
+
+impl LocalNode {
+    pub(super) fn new(
+        info: NodeInfo,
+        metrics: Arc<Metrics>,
+        readiness: watch::Receiver<Readiness>,
+        log: LogControl,
+    ) -> LocalNode {
+        LocalNode {
+            info,
+            started: Instant::now(),
+            metrics,
+            readiness,
+            log,
+        }
+    }
+
+    pub(super) fn id(&self) -> NodeId {
+        self.info.node
+    }
+
+    pub(super) fn readiness(&self) -> Readiness {
+        self.readiness.borrow().clone()
+    }
+
+    /// Returns this node's status together with all its replicas.
+    pub(super) async fn report(&self, inspection: &Inspection, catalog: &Catalog) -> NodeReport {
+        let replica = |view: &GroupView| NodeReplica {
+            group_id: view.group.0,
+            view: Some(view_to_proto(self.info.node, view)),
+            catch_up: view.catch_up.as_ref().map(catch_up_to_proto),
+            last_election: view
+                .last_election
+                .as_ref()
+                .map(|change| history::to_proto(self.info.node, change)),
+        };
+        NodeReport {
+            status: Some(self.status(inspection, Some(catalog)).await),
+            replicas: inspection.groups.iter().map(replica).collect(),
+        }
+    }
+
+    /// There is no catalog until recovery has finished.
+    pub(super) async fn status(
+        &self,
+        inspection: &Inspection,
+        catalog: Option<&Catalog>,
+    ) -> NodeStatus {
+        let info = &self.info;
+        let readiness = self.readiness();
+
+        let member = catalog.and_then(|catalog| catalog.nodes.get(&info.node));
+        let count = |is: fn(&GroupView) -> bool| {
+            inspection.groups.iter().filter(|view| is(view)).count() as u64
+        };
+        let leaders = count(|view| view.role == Role::Leader);
+        NodeStatus {
+            node_id: info.node.0,
+            incarnation: member.map_or(0, |member| member.incarnation),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster_id: catalog
+                .map(|catalog| catalog.cluster_id.to_string())
+                .unwrap_or_default(),
+            catalog_version: catalog.map_or(0, |catalog| catalog.version),
+            ready: readiness.ready,
+            reasons: readiness.reasons,
+            uptime_ms: self.started.elapsed().as_millis() as u64,
+            kafka_address: info.kafka_address.clone(),
+            peer_address: info.peer_address.clone(),
+            admin_address: info.admin_address.clone(),
+            rack: info.rack.clone(),
+            leaders,
+            followers: inspection.groups.len() as u64 - leaders,
+            leaderless: count(|view| view.leader.is_none()),
+            disk: Some(self.disk()),
+            resident_bytes: self.metrics.process_now().await.resident_bytes,
+            log_level: self.log.level(),
+            peers: inspection.liveness.iter().map(liveness_to_proto).collect(),
+            now_ms: clock::wall_ms().unsigned_abs(),
+            produced_records: self.metrics.produce.records.get(),
+            produced_bytes: self.metrics.produce.bytes.get(),
+            fetched_bytes: self.metrics.fetch.bytes.get(),
+        }
+    }
+
+    pub(super) fn config(&self) -> NodeConfig {
+        let settings = self
+            .info
+            .settings
+            .iter()
+            .map(|setting| self.setting_to_proto(setting));
+        NodeConfig {
+            node_id: self.info.node.0,
+            settings: settings.collect(),
+        }
+    }
+
+    fn setting_to_proto(&self, setting: &config::Setting) -> Setting {
+        let definition = setting.definition;
+        let configured = Setting {
+            name: definition.path.to_owned(),
+            value: setting.text.clone(),
+            default: definition.default.to_owned(),
+            source: source_name(&setting.origin).to_owned(),
+            change: definition.change.word().to_owned(),
+            description: definition.sentence.to_owned(),
+        };
+        if definition.path != LOG_LEVEL {
+            return configured;
+        }
+        let level = self.log.level();
+        let source = match level == configured.value {
+            true => configured.source,
+            false => "operator".to_owned(),
+        };
+        Setting {
+            value: level,
+            source,
+            change: "nothing".to_owned(),
+            ..configured
+        }
+    }
+
+    pub(super) async fn system(&self) -> System {
+        let process = self.metrics.process_now().await;
+        let machine = uname();
+        let kernel = [machine.sysname(), machine.release(), machine.machine()];
+        let kernel = kernel.map(|part| part.to_string_lossy().into_owned());
+        let cpus = std::thread::available_parallelism().map_or(0, usize::from);
+        let memory = parse_meminfo(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
+        System {
+            node_id: self.info.node.0,
+            kernel: kernel.join(" "),
+            cpus: cpus as u32,
+            memory_total_bytes: memory.total,
+            memory_available_bytes: memory.available,
+            open_files: process.open_files,
+            open_files_limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
+            threads: process.threads,
+            cpu_ms: process.cpu.as_millis() as u64,
+            pid: std::process::id().into(),
+        }
+    }
+
+    pub(super) fn clock(&self) -> NodeClock {
+        NodeClock {
+            node_id: self.info.node.0,
+            reachable: true,
+            now_ms: Some(clock::wall_ms().unsigned_abs()),
+            ..NodeClock::default()
+        }
+    }
+
+    pub(super) fn log_digest(&self, request: &LogDigestRequest) -> LogDigest {
+        let since = match request.within_ms {
+            0 => 0,
+            within => clock::wall_ms().unsigned_abs().saturating_sub(within),
+        };
+        let summaries = self.log.digest().since(since).into_iter();
+        LogDigest {
+            node_id: self.info.node.0,
+            summaries: summaries.map(log_summary_to_proto).collect(),
+        }
+    }
+
+    pub(super) fn set_log_level(
+        &self,
+        request: &SetLogLevelRequest,
+    ) -> Result<LogLevel, AdminError> {
+        let level = &request.level;
+        let invalid = |error| {
+            let message = format!("invalid log level {level:?}: {error}");
+            AdminError::new(Code::InvalidArgument, message)
+                .hint("try: info, debug, or info,chronik_server::shard=debug")
+        };
+        let previous = match request.dry_run {
+            true => LogControl::check(level).map(|()| self.log.level()),
+            false => self.log.set(level),
+        };
+        Ok(LogLevel {
+            node_id: self.info.node.0,
+            previous: previous.map_err(invalid)?,
+            level: level.clone(),
+        })
+    }
+
+    pub(super) fn admin_endpoint(&self) -> AdminEndpoint {
+        AdminEndpoint {
+            admin_address: self.info.admin_address.clone(),
+        }
+    }
+
+    fn disk(&self) -> Disk {
+        let path = &self.info.data_dir;
+        let (total_bytes, free_bytes, available_bytes) = rustix::fs::statvfs(path)
+            .map(|stat| [stat.f_blocks, stat.f_bfree, stat.f_bavail].map(|n| n * stat.f_frsize))
+            .unwrap_or_default()
+            .into();
+        // Like df: blocks reserved for root count as neither used nor free.
+        let used = total_bytes.saturating_sub(free_bytes);
+        let usable = used.saturating_add(available_bytes);
+        Disk {
+            path: path.display().to_string(),
+            total_bytes,
+            available_bytes,
+            used_percent: (used * 100).checked_div(usable).unwrap_or_default() as u32,
+        }
+    }
+}
+
+fn liveness_to_proto(peer: &inspect::NodeLiveness) -> PeerLiveness {
+    PeerLiveness {
+        node_id: peer.node.0,
+        alive: peer.is_alive,
+        since_ms: Some(peer.since.as_millis() as u64),
+    }
+}
+
+fn catch_up_to_proto(catch_up: &inspect::CatchUp) -> CatchUp {
+    CatchUp {
+        log_bytes: catch_up.log_bytes,
+        bytes_per_second: catch_up.bytes_per_second,
+        throttled_nodes: catch_up.held_back.iter().map(|node| node.0).collect(),
+        queued: catch_up.waits_for_turn,
+    }
+}
+
+fn view_to_proto(node: NodeId, view: &GroupView) -> RaftView {
+    let nodes = |replicas: &[ReplicaId]| replicas.iter().map(|id| id.node().0).collect();
+    let role = match view.role {
+        Role::Leader => "leader",
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Learner => "learner",
+        Role::Absent => "absent",
+    };
+    let progress = view.progress.iter().map(|peer| Progress {
+        node_id: peer.replica.node().0,
+        incarnation: peer.replica.incarnation(),
+        matched: peer.matched,
+        lag_entries: peer.lag_entries,
+        lag_ms: peer.lag.as_millis() as u64,
+        active: peer.is_active,
+        in_sync: peer.is_in_sync,
+    });
+    RaftView {
+        node_id: node.0,
+        reachable: true,
+        role: role.to_owned(),
+        term: Some(view.term),
+        leader: view.leader.map(|leader| leader.0),
+        commit: Some(view.commit),
+        applied: Some(view.applied),
+        persisted: Some(view.persisted),
+        first: Some(view.first),
+        last: Some(view.last),
+        since_ms: Some(view.since.as_millis() as u64),
+        voters: nodes(&view.voters),
+        learners: nodes(&view.learners),
+        outgoing: nodes(&view.outgoing),
+        progress: progress.collect(),
+        damage: view.damage.as_ref().map(ToString::to_string),
+    }
+}
+
+fn source_name(origin: &Origin) -> &'static str {
+    match origin {
+        Origin::Default => "default",
+        Origin::File { .. } => "file",
+        Origin::Environment { .. } => "environment",
+        Origin::Flag { .. } => "flag",
+    }
+}
+
+fn log_summary_to_proto(summary: logging::LogSummary) -> LogSummary {
+    LogSummary {
+        level: summary.level.to_string(),
+        target: summary.target.to_owned(),
+        message: summary.message,
+        count: summary.count,
+        first_at_ms: summary.first_at_ms,
+        last_at_ms: summary.last_at_ms,
+        last_fields: summary.fields,
+    }
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Memory {
+    total: u64,
+    available: u64,
+}
+
+/// Values that cannot be parsed are zero.
+fn parse_meminfo(text: &str) -> Memory {
+    let bytes = |name: &str| {
+        let line = text.lines().find_map(|line| line.strip_prefix(name));
+        let number = line.and_then(|line| line.split_ascii_whitespace().next());
+        number
+            .and_then(|number| number.parse::<u64>().ok())
+            .unwrap_or_default()
+            << 10
+    };
+    Memory {
+        total: bytes("MemTotal:"),
+        available: bytes("MemAvailable:"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn meminfo_is_parsed() {
+        let text = "MemTotal:       16 kB\nMemFree: 1 kB\nMemAvailable:    8 kB\n";
+        let expected = Memory {
+            total: 16 << 10,
+            available: 8 << 10,
+        };
+        assert_eq!(parse_meminfo(text), expected);
+        assert_eq!(parse_meminfo("nothing of this kind"), Memory::default());
+    }
+}

@@ -1,0 +1,149 @@
+//! The `Cluster` service: the cluster view and health, assembled from the members' reports, and the event stream.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chronik_admin::AdminError;
+use chronik_admin::v1::*;
+use futures_util::Stream;
+use tokio::sync::watch;
+use tokio::time::MissedTickBehavior;
+
+use crate::admin::events::{EventLog, PeerState};
+use crate::admin::fanout::{Fanout, reports_of};
+use crate::admin::health::{self, Reports};
+use crate::admin::names;
+use crate::broker::Broker;
+use crate::limits;
+use crate::peer::Peers;
+
+pub(in crate::admin) struct ClusterService {
+    fanout: Arc<Fanout>,
+    broker: Broker,
+    peers: Peers,
+    events: EventLog,
+}
+
+impl ClusterService {
+    pub(super) fn new(fanout: Arc<Fanout>, broker: Broker, peers: Peers, events: EventLog) -> Self {
+        ClusterService {
+            fanout,
+            broker,
+            peers,
+            events,
+        }
+    }
+
+    pub(in crate::admin) async fn view(
+        &self,
+        _: ClusterViewRequest,
+    ) -> Result<ClusterView, AdminError> {
+        self.assemble_view(&HealthRequest::default()).await
+    }
+
+    pub(in crate::admin) async fn health(
+        &self,
+        request: HealthRequest,
+    ) -> Result<Health, AdminError> {
+        let view = self.assemble_view(&request).await?;
+        Ok(view.health.expect("a cluster view includes the health"))
+    }
+
+    pub(super) fn events(
+        &self,
+        request: &EventsRequest,
+    ) -> impl Stream<Item = ClusterEvent> + Send + use<> {
+        self.events.observe(&self.broker, None);
+        self.events.subscribe(request)
+    }
+
+    /// Polls for events, and for changed admin addresses, until the node stops.
+    pub(super) async fn monitor(&self, mut stopping: watch::Receiver<bool>) {
+        let mut ticks = tokio::time::interval(limits::EVENTS_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = stopping.wait_for(|stopping| *stopping) => return,
+                _ = ticks.tick() => {}
+            }
+            let liveness = match self.broker.view().catalog.nodes.len() {
+                // There are no other nodes to observe.
+                1 => Ok(Vec::new()),
+                _ => self.fanout.liveness().await,
+            };
+            if let Ok(liveness) = liveness {
+                let peers = PeerState::new(&liveness, self.peers.open_breakers());
+                self.events.observe(&self.broker, Some(peers));
+                tokio::select! {
+                    _ = stopping.wait_for(|stopping| *stopping) => return,
+                    () = self.fanout.refresh_endpoints(&liveness) => {}
+                }
+            }
+        }
+    }
+
+    async fn assemble_view(&self, request: &HealthRequest) -> Result<ClusterView, AdminError> {
+        let responses = self.fanout.collect_reports().await?;
+        let reports = reports_of(&responses);
+        let view = self.broker.view();
+        let catalog = &view.catalog;
+        let assignments = names::assignments(catalog);
+        let groups = health::assess_groups(&assignments, &reports, request.max_lag_entries);
+        let unreachable_ms = self.unreachable_ms(&reports);
+        let nodes = responses.iter().map(|(node, response)| {
+            let member = catalog.nodes.get(node);
+            let report = response.result.as_ref().ok();
+            NodeRow {
+                node_id: node.0,
+                reachable: report.is_some(),
+                error: response.result.as_ref().err().cloned(),
+                unreachable_ms: unreachable_ms.get(&node.0).copied(),
+                response_time_ms: report.map(|_| response.elapsed.as_millis() as u64),
+                kafka_address: member
+                    .map(|member| format!("{}:{}", member.kafka_host, member.kafka_port))
+                    .unwrap_or_default(),
+                peer_address: member
+                    .map(|member| member.peer_address.clone())
+                    .unwrap_or_default(),
+                status: report.and_then(|report| report.status.clone()),
+                drained: catalog.drained.contains(node),
+            }
+        });
+        let nodes: Vec<NodeRow> = nodes.collect();
+        let cluster_id = catalog.cluster_id.to_string();
+        let mut health = health::assess_cluster(request, &cluster_id, &nodes, &groups);
+        let foreign = self.peers.foreign_clusters();
+        if let Some(reason) = health::find_only_copy(&cluster_id, &nodes, &foreign) {
+            health.healthy = false;
+            health.reasons.insert(0, reason);
+        }
+        let metadata = groups.first();
+        Ok(ClusterView {
+            cluster_id,
+            queried_node: self.fanout.local_id().0,
+            catalog_version: catalog.version,
+            metadata_leader: metadata.and_then(|group| {
+                Some(Leader {
+                    node_id: group.leader,
+                    term: group.term?,
+                })
+            }),
+            topics: catalog.topics.len() as u64,
+            partitions: catalog.partition_count() as u64,
+            nodes,
+            health: Some(health),
+            worst_lag: health::worst_lag(&groups),
+        })
+    }
+
+    /// Returns for how long this node has considered each unreachable node dead.
+    fn unreachable_ms(&self, reports: &Reports<'_>) -> BTreeMap<u64, u64> {
+        let local = reports.get(&self.fanout.local_id());
+        let status = local.and_then(|report| report.ok()?.status.as_ref());
+        let peers = status.into_iter().flat_map(|status| &status.peers);
+        peers
+            .filter(|peer| !peer.alive)
+            .filter_map(|peer| Some((peer.node_id, peer.since_ms?)))
+            .collect()
+    }
+}

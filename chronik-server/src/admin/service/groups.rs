@@ -1,0 +1,512 @@
+//! The `Groups` service: describes, resets and deletes consumer groups, by way of each group's coordinator.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chronik_admin::v1::*;
+use chronik_admin::{AdminError, Code};
+use chronik_core::catalog::Catalog;
+use chronik_core::consumer_group::GroupError;
+use chronik_core::consumer_group::message::{
+    CommitRequest, CommittedPartition, CommittedTopic, FetchRequest, FetchedTopic,
+    GroupDescription, GroupState, MemberRef, Stability,
+};
+use chronik_core::ids::{GroupUid, NodeId};
+use futures_util::{StreamExt, stream};
+use tracing::info;
+
+use crate::admin::errors::{blocked, check_cluster};
+use crate::admin::fanout::Fanout;
+use crate::admin::names;
+use crate::broker::Broker;
+use crate::coordinator::CoordinatorHandle;
+use crate::limits;
+
+/// Generation of an offset commit that does not come from a member.
+const NO_GENERATION: i32 = -1;
+const NO_EPOCH: i32 = -1;
+
+pub(in crate::admin) struct GroupService {
+    fanout: Arc<Fanout>,
+    broker: Broker,
+    coordinator: CoordinatorHandle,
+}
+
+/// The offset to reset a consumer group to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SeekTarget {
+    Start,
+    End,
+    Offset(i64),
+}
+
+impl GroupService {
+    pub(super) fn new(fanout: Arc<Fanout>, broker: Broker, coordinator: CoordinatorHandle) -> Self {
+        GroupService {
+            fanout,
+            broker,
+            coordinator,
+        }
+    }
+
+    pub(in crate::admin) async fn list(
+        &self,
+        request: GroupListRequest,
+    ) -> Result<GroupList, AdminError> {
+        let mut list = self.list_local().await?;
+        for (node, response) in self.fanout.broadcast(request).await? {
+            match response.result {
+                Ok(remote) => list.groups.extend(remote.groups),
+                Err(_) => list.unreachable_nodes.push(node.0),
+            }
+        }
+        list.groups.sort_by(|a, b| a.group.cmp(&b.group));
+        Ok(list)
+    }
+
+    /// Lists the groups that this node coordinates.
+    pub(super) async fn list_local(&self) -> Result<GroupList, AdminError> {
+        let listings = self.coordinator.list().await.map_err(group_error)?;
+        let groups = listings.into_iter().map(|listing| GroupSummary {
+            group: listing.group,
+            state: listing.state.name().to_owned(),
+            protocol_type: listing.protocol_type,
+            coordinator: self.fanout.local_id().0,
+        });
+        Ok(GroupList {
+            cluster_id: self.broker.view().catalog.cluster_id.to_string(),
+            groups: groups.collect(),
+            unreachable_nodes: Vec::new(),
+        })
+    }
+
+    pub(in crate::admin) async fn describe(
+        &self,
+        request: GroupDescribeRequest,
+    ) -> Result<Group, AdminError> {
+        let mut group = match self.remote_coordinator(&request.group)? {
+            Some(node) => self.fanout.forward(node, request).await?,
+            None => self.describe_local(&request.group).await?,
+        };
+        self.compute_lag(&mut group).await;
+        Ok(group)
+    }
+
+    /// Returns the members and committed offsets of a group that this node coordinates, without its lag.
+    pub(super) async fn describe_local(&self, name: &str) -> Result<Group, AdminError> {
+        let description = self.coordinator.describe(name.to_owned()).await;
+        let description = description.map_err(group_error)?;
+        let request = FetchRequest {
+            group: name.to_owned(),
+            topics: None,
+            stability: Stability::Any,
+        };
+        let topics = self.coordinator.fetch_offsets(request).await;
+        let topics = topics.map_err(group_error)?;
+        if description.is_none() && topics.is_empty() {
+            return Err(unknown_group(name));
+        }
+        let mut group = Group {
+            group: name.to_owned(),
+            state: GroupState::Dead.name().to_owned(),
+            coordinator: self.fanout.local_id().0,
+            offsets: topics.into_iter().flat_map(committed_offsets).collect(),
+            ..Group::default()
+        };
+        if let Some(description) = description {
+            add_description(&mut group, description);
+        }
+        Ok(group)
+    }
+
+    pub(in crate::admin) async fn lag(
+        &self,
+        request: GroupLagRequest,
+    ) -> Result<GroupLags, AdminError> {
+        if !request.group.is_empty() {
+            let group = request.group;
+            let group = self.describe(GroupDescribeRequest { group }).await?;
+            return Ok(GroupLags {
+                cluster_id: self.broker.view().catalog.cluster_id.to_string(),
+                groups: vec![summarize_lag(&group)],
+                unreachable_nodes: Vec::new(),
+            });
+        }
+        let list = self.list(GroupListRequest {}).await?;
+        let describe = |GroupSummary { group, .. }| self.describe(GroupDescribeRequest { group });
+        // Limit the concurrency to leave capacity for other requests.
+        let results: Vec<_> = stream::iter(list.groups.into_iter().map(describe))
+            .buffered(limits::ADMIN_GROUPS_AT_ONCE)
+            .collect()
+            .await;
+        Ok(GroupLags {
+            cluster_id: list.cluster_id,
+            // An error means that the group or its coordinator has gone away in the meantime.
+            groups: results.iter().flatten().map(summarize_lag).collect(),
+            unreachable_nodes: list.unreachable_nodes,
+        })
+    }
+
+    pub(in crate::admin) async fn seek(
+        &self,
+        request: GroupSeekRequest,
+    ) -> Result<Group, AdminError> {
+        check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
+        // Report an invalid target even if the group has no coordinator.
+        parse_target(&request.to)?;
+        match self.remote_coordinator(&request.group)? {
+            Some(node) => self.fanout.forward(node, request).await,
+            None => self.seek_local(&request).await,
+        }
+    }
+
+    pub(super) async fn seek_local(&self, request: &GroupSeekRequest) -> Result<Group, AdminError> {
+        let target = parse_target(&request.to)?;
+        let mut group = self.describe_local(&request.group).await?;
+        check_empty(&group)?;
+        if !request.topic.is_empty() {
+            add_missing_partitions(&mut group, &self.broker.view().catalog, &request.topic)?;
+            group.offsets.retain(|offset| offset.topic == request.topic);
+        }
+        if let Some(partition) = request.partition {
+            group.offsets.retain(|offset| offset.partition == partition);
+        }
+        if group.offsets.is_empty() {
+            let message = format!("group {} has no matching committed offsets", request.group);
+            return Err(AdminError::new(Code::NotFound, message).hint("specify a topic"));
+        }
+        self.compute_lag(&mut group).await;
+        for offset in &mut group.offsets {
+            offset.committed = resolve_target(offset, target)?;
+        }
+        if !request.dry_run {
+            self.commit_offsets(&group).await?;
+            info!(request = request.request_id, group = %request.group, to = request.to, "consumer group offsets reset by an operator");
+        }
+        self.compute_lag(&mut group).await;
+        group.dry_run = request.dry_run;
+        Ok(group)
+    }
+
+    pub(in crate::admin) async fn delete(
+        &self,
+        request: GroupDeleteRequest,
+    ) -> Result<GroupDeleted, AdminError> {
+        check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
+        match self.remote_coordinator(&request.group)? {
+            Some(node) => self.fanout.forward(node, request).await,
+            None => self.delete_local(&request).await,
+        }
+    }
+
+    pub(super) async fn delete_local(
+        &self,
+        request: &GroupDeleteRequest,
+    ) -> Result<GroupDeleted, AdminError> {
+        let group = self.describe_local(&request.group).await?;
+        check_empty(&group)?;
+        if !request.dry_run {
+            let result = self.coordinator.delete_group(request.group.clone()).await;
+            result.map_err(group_error)?;
+            info!(request = request.request_id, group = %request.group, "consumer group deleted by an operator");
+        }
+        Ok(GroupDeleted {
+            group: group.group,
+            offsets: group.offsets.len() as u64,
+            dry_run: request.dry_run,
+        })
+    }
+
+    /// Returns the offset bounds of the requested partitions that this node leads.
+    pub(super) async fn bounds_local(&self, request: &OffsetBoundsRequest) -> OffsetBounds {
+        let ids: Vec<GroupUid> = request.group_ids.iter().copied().map(GroupUid).collect();
+        let descriptions = self.broker.describe(ids.clone()).await;
+        let partitions = ids
+            .into_iter()
+            .zip(descriptions)
+            .filter_map(|(id, description)| {
+                let bounds = description.filter(|description| description.leads)?.bounds;
+                Some(PartitionBounds {
+                    group_id: id.0,
+                    start: bounds.start_offset,
+                    end: bounds.high_watermark,
+                })
+            });
+        OffsetBounds {
+            partitions: partitions.collect(),
+        }
+    }
+
+    /// Returns a group's coordinator if it is not this node.
+    fn remote_coordinator(&self, group: &str) -> Result<Option<NodeId>, AdminError> {
+        let partition = self.coordinator.place(group);
+        let partition = partition.ok_or_else(|| unknown_group(group))?;
+        let leader = self.broker.view().leader(partition).node.ok_or_else(|| {
+            let message = format!("the coordinator of group {group} is not available");
+            AdminError::new(Code::NoLeader, message)
+                .hint(format!("chronikctl raft status --group {partition}"))
+        })?;
+        Ok(Some(leader).filter(|leader| *leader != self.fanout.local_id()))
+    }
+
+    /// Adds offset bounds and lag for those partitions whose leaders respond.
+    async fn compute_lag(&self, group: &mut Group) {
+        let view = self.broker.view();
+        let raft_group = |offset: &GroupOffset| {
+            let topic = view.catalog.topic(&offset.topic)?;
+            Some(topic.partitions.get(offset.partition as usize)?.group)
+        };
+        let partitions = group.offsets.iter().filter_map(raft_group).collect();
+        let bounds = self.fetch_bounds(partitions).await;
+        for offset in &mut group.offsets {
+            if let Some(bounds) = raft_group(offset).and_then(|id| bounds.get(&id)) {
+                set_bounds(offset, bounds);
+            }
+        }
+        group.lag = group.offsets.iter().filter_map(|offset| offset.lag).sum();
+    }
+
+    async fn fetch_bounds(
+        &self,
+        partitions: BTreeSet<GroupUid>,
+    ) -> BTreeMap<GroupUid, PartitionBounds> {
+        let view = self.broker.view();
+        let mut requests: BTreeMap<NodeId, OffsetBoundsRequest> = BTreeMap::new();
+        for partition in partitions {
+            if let Some(leader) = view.leader(partition).node {
+                requests
+                    .entry(leader)
+                    .or_default()
+                    .group_ids
+                    .push(partition.0);
+            }
+        }
+        let fetch = |(leader, request): (NodeId, OffsetBoundsRequest)| async move {
+            match leader == self.fanout.local_id() {
+                true => self.bounds_local(&request).await,
+                // The missing entries are enough to show a failure.
+                false => self
+                    .fanout
+                    .forward(leader, request)
+                    .await
+                    .unwrap_or_default(),
+            }
+        };
+        let responses = futures_util::future::join_all(requests.into_iter().map(fetch)).await;
+        let bounds = responses
+            .into_iter()
+            .flat_map(|response| response.partitions);
+        bounds
+            .map(|bounds| (GroupUid(bounds.group_id), bounds))
+            .collect()
+    }
+
+    async fn commit_offsets(&self, group: &Group) -> Result<(), AdminError> {
+        let mut topics: Vec<CommittedTopic> = Vec::new();
+        for offset in &group.offsets {
+            let partition = CommittedPartition {
+                partition: offset.partition.cast_signed(),
+                offset: offset.committed,
+                leader_epoch: NO_EPOCH,
+                metadata: String::new(),
+            };
+            match topics.last_mut() {
+                Some(topic) if topic.topic == offset.topic => topic.partitions.push(partition),
+                _ => topics.push(CommittedTopic {
+                    topic: offset.topic.clone(),
+                    partitions: vec![partition],
+                }),
+            }
+        }
+        let request = CommitRequest {
+            group: group.group.clone(),
+            member: MemberRef::default(),
+            generation: NO_GENERATION,
+            retention_ms: None,
+            topics,
+        };
+        let results = self.coordinator.commit_offsets(request).await;
+        let results = results.map_err(group_error)?.into_iter();
+        match results
+            .flat_map(|topic| topic.partitions)
+            .find_map(|(_, error)| error)
+        {
+            Some(error) => Err(group_error(error)),
+            None => Ok(()),
+        }
+    }
+}
+
+fn group_error(error: GroupError) -> AdminError {
+    let code = match error {
+        GroupError::NonEmptyGroup => {
+            return blocked("GROUP_NOT_EMPTY", error).hint("stop its consumers first");
+        }
+        GroupError::CoordinatorLoadInProgress
+        | GroupError::CoordinatorNotAvailable
+        | GroupError::NotCoordinator
+        | GroupError::RebalanceInProgress => Code::NotLeader,
+        GroupError::GroupIdNotFound => Code::NotFound,
+        _ => Code::InvalidArgument,
+    };
+    AdminError::new(code, error.to_string()).hint("chronikctl group list")
+}
+
+fn unknown_group(group: &str) -> AdminError {
+    let message = format!("there is no group {group:?}");
+    AdminError::new(Code::NotFound, message).hint("chronikctl group list")
+}
+
+fn check_empty(group: &Group) -> Result<(), AdminError> {
+    if group.members.is_empty() {
+        return Ok(());
+    }
+    let members = names::plural(group.members.len(), "member");
+    let message = format!("group {} has {members}", group.group);
+    Err(blocked("GROUP_NOT_EMPTY", message).hint("stop its consumers first"))
+}
+
+fn add_description(group: &mut Group, description: GroupDescription) {
+    group.state = description.state.name().to_owned();
+    group.protocol_type = description.protocol_type;
+    group.protocol = description.protocol_name;
+    let members = description.members.into_iter().map(|it| GroupMember {
+        member_id: it.member.member_id,
+        instance_id: it.member.instance_id,
+        client_id: it.client_id,
+        client_host: it.client_host,
+    });
+    group.members = members.collect();
+}
+
+/// Adds the partitions of a topic in which the group has no committed offset yet.
+fn add_missing_partitions(
+    group: &mut Group,
+    catalog: &Catalog,
+    topic: &str,
+) -> Result<(), AdminError> {
+    for partition in 0..names::find_topic(catalog, topic)?.partitions.len() as u32 {
+        let mut offsets = group.offsets.iter();
+        if !offsets.any(|offset| offset.topic == topic && offset.partition == partition) {
+            group.offsets.push(GroupOffset {
+                topic: topic.to_owned(),
+                partition,
+                ..GroupOffset::default()
+            });
+        }
+    }
+    Ok(())
+}
+
+fn committed_offsets(fetched: FetchedTopic) -> impl Iterator<Item = GroupOffset> {
+    let topic = fetched.topic;
+    let committed = fetched.partitions.into_iter().filter(|it| it.offset >= 0);
+    committed.map(move |committed| GroupOffset {
+        topic: topic.clone(),
+        partition: committed.partition.unsigned_abs(),
+        committed: committed.offset,
+        ..GroupOffset::default()
+    })
+}
+
+fn set_bounds(offset: &mut GroupOffset, bounds: &PartitionBounds) {
+    offset.start = Some(bounds.start);
+    offset.end = Some(bounds.end);
+    let lag = bounds.end - offset.committed.max(bounds.start);
+    offset.lag = Some(u64::try_from(lag).unwrap_or_default());
+    offset.below_start = offset.committed < bounds.start;
+}
+
+fn summarize_lag(group: &Group) -> GroupLag {
+    let offsets = || group.offsets.iter();
+    let behind = offsets().filter(|offset| offset.lag.is_some_and(|lag| lag > 0));
+    GroupLag {
+        group: group.group.clone(),
+        state: group.state.clone(),
+        members: group.members.len() as u64,
+        lag: group.lag,
+        behind: behind.count() as u64,
+        below_start: offsets().filter(|offset| offset.below_start).count() as u64,
+    }
+}
+
+fn parse_target(text: &str) -> Result<SeekTarget, AdminError> {
+    match (text, text.parse::<i64>()) {
+        ("start", _) => Ok(SeekTarget::Start),
+        ("end", _) => Ok(SeekTarget::End),
+        (_, Ok(offset)) if offset >= 0 => Ok(SeekTarget::Offset(offset)),
+        _ => {
+            let message = format!("invalid target {text:?}: expected start, end or an offset");
+            Err(AdminError::new(Code::InvalidArgument, message))
+        }
+    }
+}
+
+/// Returns the target offset, clamped to the partition's offset bounds, which must be known.
+fn resolve_target(offset: &GroupOffset, target: SeekTarget) -> Result<i64, AdminError> {
+    let Some((start, end)) = offset.start.zip(offset.end) else {
+        let name = format!("{}/{}", offset.topic, offset.partition);
+        return Err(
+            AdminError::new(Code::NoLeader, format!("{name} has no reachable leader"))
+                .hint(format!("chronikctl raft status --group {name}")),
+        );
+    };
+    Ok(match target {
+        SeekTarget::Start => start,
+        SeekTarget::End => end,
+        SeekTarget::Offset(offset) => offset.clamp(start, end),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_records_do_not_count_as_lag() {
+        let bounds = PartitionBounds {
+            group_id: 1024,
+            start: 40,
+            end: 100,
+        };
+        let mut offset = GroupOffset {
+            committed: 10,
+            ..GroupOffset::default()
+        };
+        set_bounds(&mut offset, &bounds);
+        assert_eq!((offset.lag, offset.below_start), (Some(60), true));
+        offset.committed = 120;
+        set_bounds(&mut offset, &bounds);
+        assert_eq!((offset.lag, offset.below_start), (Some(0), false));
+        let lag = summarize_lag(&Group {
+            offsets: vec![offset],
+            ..Group::default()
+        });
+        assert_eq!((lag.behind, lag.below_start), (0, 0));
+    }
+
+    #[test]
+    fn seek_targets_are_clamped_to_the_log() {
+        let offset = GroupOffset {
+            start: Some(40),
+            end: Some(100),
+            ..GroupOffset::default()
+        };
+        for (text, expected) in [
+            ("start", 40),
+            ("end", 100),
+            ("7", 40),
+            ("60", 60),
+            ("900", 100),
+        ] {
+            let target = parse_target(text).unwrap();
+            assert_eq!(resolve_target(&offset, target).unwrap(), expected, "{text}");
+        }
+        for text in ["", "-1", "soon", "1e9", "99999999999999999999"] {
+            let error = parse_target(text).unwrap_err();
+            assert_eq!(error.code, Code::InvalidArgument, "{text}");
+        }
+        let error = resolve_target(&GroupOffset::default(), SeekTarget::End).unwrap_err();
+        assert_eq!(error.code, Code::NoLeader);
+    }
+}

@@ -1,0 +1,199 @@
+//! The admin services: one struct per gRPC service, independent of the transport.
+//!
+//! A method named after an RPC accepts the request on any node and forwards it if necessary. A method ending in
+//! `_local` does this node's part and never forwards the request, so requests do not cascade.
+
+mod cluster;
+mod configs;
+mod groups;
+mod node;
+mod placement;
+mod raft;
+mod snapshots;
+mod startup;
+mod topics;
+
+use std::sync::Arc;
+
+use chronik_admin::v1::peer_request::Request;
+use chronik_admin::v1::peer_response::Response;
+use chronik_admin::v1::{ClusterEvent, EventsRequest, PeerRequest, PeerResponse};
+use chronik_admin::{AdminError, Code};
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use prost::Message;
+use tokio::sync::watch;
+
+use super::events::EventLog;
+use super::fanout::Fanout;
+use super::local_node::LocalNode;
+use crate::backup::Snapshots;
+use crate::broker::Broker;
+use crate::coordinator::CoordinatorHandle;
+use crate::peer::Peers;
+use crate::shard::ShardRouter;
+use cluster::ClusterService;
+use configs::ConfigService;
+use groups::GroupService;
+use node::NodeService;
+use placement::PlacementService;
+use raft::RaftService;
+use snapshots::SnapshotService;
+use topics::TopicService;
+
+pub use snapshots::{inspect_file, verify_file};
+pub(super) use startup::StartupService;
+
+/// What currently handles admin requests.
+#[derive(Clone)]
+pub(super) enum Api {
+    Starting(Arc<StartupService>),
+    Running(Arc<AdminServices>),
+}
+
+impl Api {
+    pub(super) fn services(&self) -> Result<&AdminServices, AdminError> {
+        match self {
+            Api::Starting(_) => Err(startup::not_ready()),
+            Api::Running(services) => Ok(services),
+        }
+    }
+
+    pub(super) fn events(&self, request: &EventsRequest) -> BoxStream<'static, ClusterEvent> {
+        match self {
+            Api::Starting(startup) => startup.events(request).boxed(),
+            Api::Running(services) => services.cluster.events(request).boxed(),
+        }
+    }
+}
+
+/// The components of a node that exist once recovery has finished.
+pub(crate) struct Components {
+    pub(crate) shard: ShardRouter,
+    pub(crate) broker: Broker,
+    pub(crate) peers: Peers,
+    pub(crate) coordinator: CoordinatorHandle,
+    pub(crate) snapshots: Snapshots,
+}
+
+/// All admin services of a running node.
+pub(crate) struct AdminServices {
+    local: Arc<LocalNode>,
+    fanout: Arc<Fanout>,
+    node: NodeService,
+    cluster: ClusterService,
+    raft: RaftService,
+    placement: PlacementService,
+    topics: TopicService,
+    configs: ConfigService,
+    groups: GroupService,
+    snapshots: SnapshotService,
+}
+
+macro_rules! accessors {
+    ($($field:ident: $service:ty),+) => {
+        $(pub(super) fn $field(&self) -> &$service {
+            &self.$field
+        })+
+    };
+}
+
+impl AdminServices {
+    pub(super) fn new(local: Arc<LocalNode>, events: EventLog, components: Components) -> Self {
+        let Components {
+            shard,
+            broker,
+            peers,
+            coordinator,
+            snapshots,
+        } = components;
+        let fanout = Fanout::new(local.clone(), shard.clone(), broker.clone(), peers.clone());
+        let fanout = Arc::new(fanout);
+        AdminServices {
+            node: NodeService::new(fanout.clone(), broker.clone(), local.clone()),
+            cluster: ClusterService::new(fanout.clone(), broker.clone(), peers, events),
+            raft: RaftService::new(fanout.clone(), broker.clone(), shard),
+            placement: PlacementService::new(fanout.clone(), broker.clone()),
+            topics: TopicService::new(fanout.clone(), broker.clone()),
+            configs: ConfigService::new(fanout.clone(), broker.clone(), local.clone()),
+            groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
+            snapshots: SnapshotService::new(fanout.clone(), broker, snapshots),
+            local,
+            fanout,
+        }
+    }
+
+    accessors!(
+        node: NodeService,
+        cluster: ClusterService,
+        raft: RaftService,
+        placement: PlacementService,
+        topics: TopicService,
+        configs: ConfigService,
+        groups: GroupService,
+        snapshots: SnapshotService
+    );
+
+    /// Records cluster events and the other nodes' admin addresses until the node stops.
+    pub(crate) async fn monitor_cluster(self: Arc<Self>, stopping: watch::Receiver<bool>) {
+        self.cluster.monitor(stopping).await;
+    }
+
+    /// Serves an encoded request that another node sends on an operator's behalf.
+    pub(crate) async fn handle_peer_request(&self, request: &[u8]) -> Vec<u8> {
+        let response = match PeerRequest::decode(request).unwrap_or_default().request {
+            Some(request) => self.handle_local(request).await,
+            None => Err(AdminError::new(
+                Code::InvalidArgument,
+                "this server version does not support the request",
+            )),
+        };
+        let response = Some(response.unwrap_or_else(|error| Response::Error(error.to_json())));
+        PeerResponse { response }.encode_to_vec()
+    }
+
+    async fn handle_local(&self, request: Request) -> Result<Response, AdminError> {
+        let AdminServices {
+            local,
+            raft,
+            topics,
+            groups,
+            snapshots,
+            ..
+        } = self;
+        Ok(match request {
+            Request::Report(_) => Response::Report(self.fanout.local_report().await?),
+            Request::AdminEndpoint(_) => Response::AdminEndpoint(local.admin_endpoint()),
+            Request::Config(_) => Response::Config(local.config()),
+            Request::System(_) => Response::System(local.system().await),
+            Request::Clock(_) => Response::Clock(local.clock()),
+            Request::LogDigest(it) => Response::LogDigest(local.log_digest(&it)),
+            Request::SetLogLevel(it) => Response::LogLevel(local.set_log_level(&it)?),
+            Request::History(_) => Response::History(raft.history_local().await?),
+            Request::StepDown(it) => Response::Transfer(raft.step_down_local(&it).await?),
+            Request::Transfer(it) => Response::Transfer(raft.transfer_local(&it).await?),
+            Request::LeaderHold(it) => Response::LeaderHold(raft.hold_local(&it)),
+            Request::Producers(it) => Response::Producers(topics.producers_local(&it).await?),
+            Request::Trim(it) => Response::Trimmed(topics.trim_local(&it).await?),
+            Request::OffsetBounds(it) => Response::OffsetBounds(groups.bounds_local(&it).await),
+            Request::Groups(_) => Response::Groups(groups.list_local().await?),
+            Request::Group(it) => Response::Group(groups.describe_local(&it.group).await?),
+            Request::Seek(it) => Response::Group(groups.seek_local(&it).await?),
+            Request::DeleteGroup(it) => Response::GroupDeleted(groups.delete_local(&it).await?),
+            Request::ListSnapshots(_) => Response::Snapshots(snapshots.list_local(None)),
+            Request::CreateSnapshot(it) => Response::Snapshots(snapshots.create_local(&it)?),
+            Request::InspectSnapshot(it) => {
+                Response::SnapshotContent(snapshots.inspect_local(it.snapshot_id).await?)
+            }
+            Request::VerifySnapshot(it) => {
+                Response::SnapshotVerification(snapshots.verify_local(it.snapshot_id).await?)
+            }
+            Request::SnapshotChunk(it) => {
+                Response::SnapshotChunk(snapshots.read_chunk_local(&it).await?)
+            }
+            Request::DeleteSnapshot(it) => {
+                Response::SnapshotDeleted(snapshots.delete_local(&it).await?)
+            }
+        })
+    }
+}

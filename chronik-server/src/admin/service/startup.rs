@@ -1,0 +1,85 @@
+//! Serves the admin API until recovery has finished: requests about this node alone succeed, all others are not ready.
+
+use std::sync::Arc;
+
+use chronik_admin::v1::*;
+use chronik_admin::{AdminError, Code};
+use futures_util::Stream;
+
+use crate::admin::events::EventLog;
+use crate::admin::local_node::LocalNode;
+use crate::shard::inspect::Inspection;
+
+pub(in crate::admin) struct StartupService {
+    local: Arc<LocalNode>,
+    events: EventLog,
+}
+
+impl StartupService {
+    pub(in crate::admin) fn new(local: Arc<LocalNode>, events: EventLog) -> Self {
+        StartupService { local, events }
+    }
+
+    pub(in crate::admin) async fn status(
+        &self,
+        _: NodeStatusRequest,
+    ) -> Result<NodeStatus, AdminError> {
+        Ok(self.local.status(&Inspection::default(), None).await)
+    }
+
+    pub(in crate::admin) async fn config(
+        &self,
+        request: NodeConfigRequest,
+    ) -> Result<NodeConfig, AdminError> {
+        Ok(self.target(request.node_id)?.config())
+    }
+
+    pub(in crate::admin) async fn system(
+        &self,
+        request: SystemRequest,
+    ) -> Result<System, AdminError> {
+        Ok(self.target(request.node_id)?.system().await)
+    }
+
+    pub(in crate::admin) async fn clock(&self, _: ClockRequest) -> Result<Clocks, AdminError> {
+        Err(not_ready())
+    }
+
+    pub(in crate::admin) async fn log_digest(
+        &self,
+        request: LogDigestRequest,
+    ) -> Result<LogDigest, AdminError> {
+        Ok(self.target(request.node_id)?.log_digest(&request))
+    }
+
+    pub(in crate::admin) async fn set_log_level(
+        &self,
+        request: SetLogLevelRequest,
+    ) -> Result<LogLevel, AdminError> {
+        match &request.expect {
+            // The cluster id is not known yet, so it cannot be checked.
+            Some(expect) if expect.cluster_id.is_some() => Err(not_ready()),
+            _ => self.target(request.node_id)?.set_log_level(&request),
+        }
+    }
+
+    /// The stream stays open, and delivers events once recovery has finished.
+    pub(in crate::admin) fn events(
+        &self,
+        request: &EventsRequest,
+    ) -> impl Stream<Item = ClusterEvent> + Send + use<> {
+        self.events.subscribe(request)
+    }
+
+    fn target(&self, node: Option<u64>) -> Result<&LocalNode, AdminError> {
+        match node {
+            Some(node) if node != self.local.id().0 => Err(not_ready()),
+            _ => Ok(&self.local),
+        }
+    }
+}
+
+pub(super) fn not_ready() -> AdminError {
+    AdminError::new(Code::NotReady, "the node is starting: recovering its log")
+        .hint("chronikctl health --wait")
+}

@@ -1,0 +1,343 @@
+//! The `Topics` service: describes, creates, extends, trims and deletes topics.
+
+use std::sync::Arc;
+
+use chronik_admin::v1::*;
+use chronik_admin::{AdminError, Code};
+use chronik_core::catalog::{self, NewTopic, Refused};
+use chronik_core::partition::producers;
+use tracing::info;
+
+use crate::admin::errors::{PROPOSE_TIMEOUT, blocked, catalog_error, check_cluster, propose_error};
+use crate::admin::fanout::Fanout;
+use crate::admin::names::{find_partition, find_topic, raw_ids};
+use crate::broker::{Broker, CreateRefused, ExtendRefused, ReadError, TopicSpec, TrimError, View};
+
+/// Trim offset that means all committed records.
+const HIGH_WATERMARK: i64 = -1;
+
+pub(in crate::admin) struct TopicService {
+    fanout: Arc<Fanout>,
+    broker: Broker,
+}
+
+impl TopicService {
+    pub(super) fn new(fanout: Arc<Fanout>, broker: Broker) -> Self {
+        TopicService { fanout, broker }
+    }
+
+    pub(in crate::admin) async fn list(
+        &self,
+        request: TopicListRequest,
+    ) -> Result<TopicList, AdminError> {
+        let view = self.broker.view();
+        let topics = view.catalog.topics.values();
+        let topics = topics.filter(|topic| request.internal || !topic.internal);
+        Ok(TopicList {
+            topics: topics.map(|topic| summarize_topic(&view, topic)).collect(),
+        })
+    }
+
+    pub(in crate::admin) async fn describe(
+        &self,
+        request: TopicDescribeRequest,
+    ) -> Result<Topic, AdminError> {
+        let view = self.broker.view();
+        let topic = find_topic(&view.catalog, &request.name)?;
+        Ok(describe_topic(&view, topic))
+    }
+
+    pub(in crate::admin) async fn producers(
+        &self,
+        request: ProducersRequest,
+    ) -> Result<ProducerList, AdminError> {
+        let local = || self.producers_local(&request);
+        self.fanout
+            .run_on_leader(&request.group, &request, local)
+            .await
+    }
+
+    pub(super) async fn producers_local(
+        &self,
+        request: &ProducersRequest,
+    ) -> Result<ProducerList, AdminError> {
+        let broker = &self.broker;
+        let view = broker.view();
+        let (topic, number, partition) = find_partition(&view.catalog, &request.group)?;
+        let name = format!("{}/{number}", topic.name);
+        let states = broker.producers(partition.group).await;
+        let states = states.map_err(|error| self.fanout.partition_error(&name, error))?;
+        let states = states
+            .iter()
+            .map(|(id, producer)| producer_to_proto(*id, producer));
+        Ok(ProducerList {
+            group: name,
+            producers: states.collect(),
+        })
+    }
+
+    pub(in crate::admin) async fn create(
+        &self,
+        request: CreateTopicRequest,
+    ) -> Result<Topic, AdminError> {
+        check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
+        let broker = &self.broker;
+        let spec = TopicSpec {
+            name: request.name.clone(),
+            partitions: request.partitions,
+            replication_factor: request.replication_factor,
+            configs: request.configs.into_iter().collect(),
+            ..TopicSpec::default()
+        };
+        if request.dry_run {
+            return Ok(describe_planned_topic(
+                &broker.plan_topic(&spec).map_err(create_error)?,
+            ));
+        }
+        let created = broker.create_topics(&[spec], PROPOSE_TIMEOUT).await.pop();
+        let created = created.expect("one result for one topic");
+        let topic = created.map_err(create_error)?;
+        info!(
+            request = request.request_id,
+            topic = request.name,
+            "topic created by an operator"
+        );
+        Ok(describe_topic(&broker.view(), &topic))
+    }
+
+    pub(in crate::admin) async fn delete(
+        &self,
+        request: DeleteTopicRequest,
+    ) -> Result<TopicDeleted, AdminError> {
+        check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
+        let broker = &self.broker;
+        let view = broker.view();
+        let topic = find_topic(&view.catalog, &request.name)?;
+        check_not_internal(topic)?;
+        if !request.dry_run {
+            let deleted = broker.delete_topics(vec![topic.id], PROPOSE_TIMEOUT).await;
+            let deleted = deleted.map_err(propose_error)?.pop();
+            deleted
+                .expect("one result for one topic")
+                .map_err(catalog_error)?;
+            info!(
+                request = request.request_id,
+                topic = request.name,
+                "topic deleted by an operator"
+            );
+        }
+        Ok(TopicDeleted {
+            name: request.name,
+            partitions: topic.partitions.len() as u32,
+            dry_run: request.dry_run,
+        })
+    }
+
+    pub(in crate::admin) async fn add_partitions(
+        &self,
+        request: AddPartitionsRequest,
+    ) -> Result<Topic, AdminError> {
+        check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
+        let broker = &self.broker;
+        let view = broker.view();
+        let topic = find_topic(&view.catalog, &request.name)?;
+        check_not_internal(topic)?;
+        if request.dry_run {
+            let plan = broker.plan_partitions(topic, request.total, &[]);
+            plan.map_err(add_partitions_error)?;
+            return Ok(describe_topic(&view, topic));
+        }
+        let extended = broker
+            .add_partitions(topic, request.total, &[], PROPOSE_TIMEOUT)
+            .await;
+        let topic = extended.map_err(add_partitions_error)?;
+        info!(
+            request = request.request_id,
+            topic = request.name,
+            total = request.total,
+            "partitions added by an operator"
+        );
+        Ok(describe_topic(&broker.view(), &topic))
+    }
+
+    pub(in crate::admin) async fn trim(&self, request: TrimRequest) -> Result<Trimmed, AdminError> {
+        check_cluster(&self.broker.view().catalog, request.expect.as_ref())?;
+        let local = || self.trim_local(&request);
+        self.fanout
+            .run_on_leader(&request.group, &request, local)
+            .await
+    }
+
+    pub(super) async fn trim_local(&self, request: &TrimRequest) -> Result<Trimmed, AdminError> {
+        let broker = &self.broker;
+        let view = broker.view();
+        let (topic, number, partition) = find_partition(&view.catalog, &request.group)?;
+        check_not_internal(topic)?;
+        let name = format!("{}/{number}", topic.name);
+        let group = partition.group;
+        let offset = match request.before_offset {
+            None => HIGH_WATERMARK,
+            Some(offset) => i64::try_from(offset).unwrap_or(i64::MAX),
+        };
+        let bounds = broker.bounds(group, None).await;
+        let bounds = bounds.map_err(|error| {
+            let leader = match &error {
+                ReadError::NotLeader(hint) => hint.leader,
+                _ => None,
+            };
+            self.fanout
+                .not_leader(&name, leader, format!("{name}: {error}"))
+        })?;
+        let (start, end) = (bounds.start_offset, bounds.high_watermark);
+        if offset > end {
+            return Err(above_high_watermark(&name, end));
+        }
+        let start_after = match (request.dry_run, offset) {
+            (true, HIGH_WATERMARK) => end,
+            (true, offset) => offset.max(start),
+            (false, offset) => {
+                let trimmed = broker.trim(group, offset).await;
+                let trimmed = trimmed.map_err(|error| match error {
+                    TrimError::AboveHighWatermark(end) => above_high_watermark(&name, end),
+                    TrimError::Group(error) => self.fanout.partition_error(&name, error),
+                })?;
+                info!(
+                    request = request.request_id,
+                    partition = name,
+                    start = trimmed,
+                    "records deleted by an operator"
+                );
+                trimmed
+            }
+        };
+        Ok(Trimmed {
+            group: name,
+            start_before: start.unsigned_abs(),
+            start_after: start_after.unsigned_abs(),
+            end: end.unsigned_abs(),
+            dry_run: request.dry_run,
+        })
+    }
+}
+
+/// Operators may not change internal topics.
+fn check_not_internal(topic: &catalog::Topic) -> Result<(), AdminError> {
+    match topic.internal {
+        false => Ok(()),
+        true => {
+            let message = format!("{} is an internal topic and cannot be changed", topic.name);
+            Err(blocked("INTERNAL_TOPIC", message).hint("chronikctl topic list"))
+        }
+    }
+}
+
+fn create_error(error: CreateRefused) -> AdminError {
+    match error {
+        CreateRefused::Propose(error) => propose_error(error),
+        CreateRefused::Catalog(Refused::TopicExists(_)) => {
+            AdminError::new(Code::AlreadyExists, error.to_string()).hint("chronikctl topic list")
+        }
+        CreateRefused::Catalog(error) => catalog_error(error),
+        CreateRefused::ReplicationFactor { .. } => {
+            AdminError::new(Code::InvalidArgument, error.to_string()).hint("chronikctl node list")
+        }
+        _ => AdminError::new(Code::InvalidArgument, error.to_string())
+            .hint("see GET /openapi.json for the request format"),
+    }
+}
+
+fn add_partitions_error(error: ExtendRefused) -> AdminError {
+    match error {
+        ExtendRefused::Propose(error) => propose_error(error),
+        ExtendRefused::Catalog(error @ Refused::NotMorePartitions { .. }) => {
+            AdminError::new(Code::InvalidArgument, error.to_string())
+                .hint("chronikctl topic describe shows the current partition count")
+        }
+        ExtendRefused::Catalog(error) => catalog_error(error),
+        _ => AdminError::new(Code::InvalidArgument, error.to_string()).hint("chronikctl node list"),
+    }
+}
+
+fn above_high_watermark(name: &str, end: i64) -> AdminError {
+    let message = format!("the offset is above the high watermark of {name}, which is {end}");
+    AdminError::new(Code::InvalidArgument, message).hint("omit the offset to delete all records")
+}
+
+/// Describes an existing topic.
+fn describe_topic(view: &View, topic: &catalog::Topic) -> Topic {
+    let configs = topic.configs.iter();
+    Topic {
+        name: topic.name.to_string(),
+        topic_id: topic.id.to_string(),
+        internal: topic.internal,
+        configs: configs
+            .map(|(key, value)| (key.to_string(), value.to_string()))
+            .collect(),
+        partitions: describe_partitions(view, topic).collect(),
+    }
+}
+
+/// Describes a topic as it would be created.
+fn describe_planned_topic(topic: &NewTopic) -> Topic {
+    let numbered = topic.partitions.iter().enumerate();
+    let partitions = numbered.map(|(number, replicas)| Partition {
+        partition: number as u32,
+        replicas: raw_ids(replicas),
+        ..Partition::default()
+    });
+    Topic {
+        name: topic.name.clone(),
+        internal: topic.internal,
+        configs: topic.configs.iter().cloned().collect(),
+        partitions: partitions.collect(),
+        ..Topic::default()
+    }
+}
+
+fn summarize_topic(view: &View, topic: &catalog::Topic) -> TopicSummary {
+    let mut summary = TopicSummary {
+        name: topic.name.to_string(),
+        topic_id: topic.id.to_string(),
+        internal: topic.internal,
+        partitions: topic.partitions.len() as u32,
+        ..TopicSummary::default()
+    };
+    for partition in describe_partitions(view, topic) {
+        let replicas = partition.replicas.len();
+        summary.replication_factor = summary.replication_factor.max(replicas as u32);
+        summary.leaderless += u32::from(partition.leader.is_none());
+        summary.under_replicated += u32::from(partition.in_sync.len() < replicas);
+    }
+    summary
+}
+
+fn describe_partitions<'a>(
+    view: &'a View,
+    topic: &'a catalog::Topic,
+) -> impl Iterator<Item = Partition> + 'a {
+    let numbered = topic.partitions.iter().enumerate();
+    numbered.map(|(number, partition)| {
+        let leader = view.leader(partition.group);
+        let in_sync = partition.replicas.iter();
+        let in_sync = in_sync.filter(|node| view.is_in_sync(partition.group, **node));
+        Partition {
+            partition: number as u32,
+            group_id: partition.group.0,
+            leader: leader.node.map(|node| node.0),
+            term: u64::try_from(leader.epoch).unwrap_or_default(),
+            replicas: raw_ids(&partition.replicas),
+            in_sync: in_sync.map(|node| node.0).collect(),
+        }
+    })
+}
+
+fn producer_to_proto(producer_id: i64, producer: &producers::Producer) -> Producer {
+    let last = producer.batches.back();
+    Producer {
+        producer_id,
+        epoch: producer.epoch.into(),
+        last_sequence: last.map_or(-1, |batch| batch.last_sequence),
+        last_offset: last.map_or(-1, |batch| batch.last_offset),
+        last_timestamp_ms: last.map_or(-1, |batch| batch.max_timestamp),
+    }
+}

@@ -1,0 +1,280 @@
+//! The admin port over plain HTTP: probes and metrics, and the admin API as JSON.
+
+use bytes::Bytes;
+use chronik_admin::{AdminError, Code, Form, METHODS, Method, Verb, openapi};
+use futures_util::{StreamExt, TryStreamExt};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use hyper::{Request, StatusCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::methods::{dispatch, for_each_method};
+use super::{Response, State};
+use crate::admin::service::Api;
+use crate::limits;
+
+const SEE_OPENAPI: &str = "see GET /openapi.json for the request format";
+
+/// Every route that is not an admin API method, with its description.
+const ROUTES: &[(&str, &str)] = &[
+    ("/", "this list"),
+    ("/metrics", "metrics in the Prometheus text format"),
+    ("/healthz", "200 while the process is running"),
+    (
+        "/readyz",
+        "200 while the node serves clients, 503 with reasons otherwise",
+    ),
+    (
+        "/openapi.json",
+        "the OpenAPI description of the routes under /v1",
+    ),
+];
+
+/// A request that has not been parsed yet.
+enum RawRequest {
+    Query(String),
+    Body(Bytes),
+}
+
+/// Serves the routes that are not admin API methods.
+pub(super) async fn serve_page(state: &State, request: &Request<Incoming>) -> Response {
+    let (path, verb) = (request.uri().path(), request.method());
+    if !matches!(*verb, hyper::Method::GET | hyper::Method::HEAD) {
+        return method_not_allowed(verb, "GET, HEAD", "use GET");
+    }
+    match path {
+        "/" => index(),
+        "/metrics" => metrics(state).await,
+        "/healthz" => text(StatusCode::OK, "text/plain; charset=utf-8", "alive\n"),
+        "/readyz" => readiness(state),
+        "/openapi.json" => {
+            let document = openapi(env!("CARGO_PKG_VERSION"));
+            text(StatusCode::OK, "application/json", format!("{document}\n"))
+        }
+        _ => not_found(path),
+    }
+}
+
+/// Serves an admin API method.
+pub(super) async fn serve_method(
+    api: &Api,
+    method: &Method,
+    request: Request<Incoming>,
+) -> Response {
+    let expected = match method.verb {
+        Verb::Get => "GET",
+        Verb::Post => "POST",
+    };
+    if request.method().as_str() != expected {
+        let hint = format!("use {expected}");
+        return method_not_allowed(request.method(), expected, &hint);
+    }
+    let raw = match expected {
+        "GET" => RawRequest::Query(request.uri().query().unwrap_or_default().to_owned()),
+        _ => match read_body(request).await {
+            Ok(body) => RawRequest::Body(body),
+            Err(error) => return error,
+        },
+    };
+    let result = match method.form {
+        Form::Object => call_unary(api, method, raw)
+            .await
+            .map(|response| text(StatusCode::OK, "application/json", format!("{response}\n"))),
+        Form::Lines => stream_events(api, &raw)
+            .map(|body| response_with(StatusCode::OK, "application/x-ndjson", body)),
+        Form::Bytes => stream_file(api, &raw)
+            .await
+            .map(|body| response_with(StatusCode::OK, "application/octet-stream", body)),
+    };
+    result.unwrap_or_else(|error| error_response(&error))
+}
+
+async fn call_unary(api: &Api, method: &Method, raw: RawRequest) -> Result<String, AdminError> {
+    macro_rules! call {
+        ($($service:ident in $field:ident {
+            $($name:ident: $rpc:ident($request:ident) -> $response:ident;)+
+        })+) => {
+            match (method.service, method.rpc) {
+                $($((stringify!($service), stringify!($name)) => {
+                    to_json(dispatch!(api, $field.$rpc(parse(&raw)?))?)
+                })+)+
+                (service, rpc) => Err(AdminError::new(
+                    Code::Internal,
+                    format!("{service}.{rpc} is not implemented"),
+                )),
+            }
+        };
+    }
+    for_each_method!(call)
+}
+
+/// Streams events, one line of JSON each, until the client disconnects.
+fn stream_events(api: &Api, raw: &RawRequest) -> Result<Body, AdminError> {
+    let events = api.events(&parse(raw)?);
+    let lines = events.map(|event| {
+        let line = to_json(event).map(|line| Frame::data(Bytes::from(format!("{line}\n"))));
+        line.map_err(Status::from)
+    });
+    Ok(Body::new(StreamBody::new(lines)))
+}
+
+/// Streams a file in chunks. Awaits the first chunk, so that an error can be returned as an error response.
+async fn stream_file(api: &Api, raw: &RawRequest) -> Result<Body, AdminError> {
+    let request = parse(raw)?;
+    let chunks = api.services()?.snapshots().download(request);
+    let mut chunks = Box::pin(chunks.map_ok(|chunk| Bytes::from(chunk.data)));
+    let first = chunks.next().await.transpose()?;
+    let first = futures_util::stream::iter(first.map(Ok));
+    let frames = first.chain(chunks).map(|bytes| bytes.map(Frame::data));
+    Ok(Body::new(StreamBody::new(frames.map_err(Status::from))))
+}
+
+fn parse<T: DeserializeOwned>(raw: &RawRequest) -> Result<T, AdminError> {
+    let parsed = match raw {
+        RawRequest::Query(query) => {
+            serde_urlencoded::from_str(query).map_err(|error| error.to_string())
+        }
+        RawRequest::Body(body) => serde_json::from_slice(body).map_err(|error| error.to_string()),
+    };
+    parsed.map_err(|error| {
+        AdminError::new(Code::InvalidArgument, format!("invalid request: {error}"))
+            .hint(SEE_OPENAPI)
+    })
+}
+
+fn to_json(response: impl Serialize) -> Result<String, AdminError> {
+    let text = serde_json::to_string(&response);
+    text.map_err(|error| AdminError::new(Code::Internal, error.to_string()))
+}
+
+async fn read_body(request: Request<Incoming>) -> Result<Bytes, Response> {
+    let max_bytes = match request.uri().path() {
+        "/v1/placement/apply" | "/v1/placement/verify" => limits::ADMIN_PLAN_BYTES,
+        _ => limits::ADMIN_BODY_BYTES,
+    };
+    let body = Limited::new(request.into_body(), max_bytes);
+    match body.collect().await {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(failed) => Err(http_error(
+            match failed.is::<LengthLimitError>() {
+                true => StatusCode::PAYLOAD_TOO_LARGE,
+                false => StatusCode::BAD_REQUEST,
+            },
+            HttpError {
+                code: "INVALID_ARGUMENT",
+                message: format!("cannot read the request body: {failed}"),
+                hint: SEE_OPENAPI,
+                is_retryable: false,
+            },
+        )),
+    }
+}
+
+fn index() -> Response {
+    let pages = ROUTES.iter().copied();
+    let methods = METHODS.iter().map(|method| (method.path, method.summary));
+    let lines: String = pages
+        .chain(methods)
+        .map(|(path, summary)| format!("{path:<22} {summary}\n"))
+        .collect();
+    text(StatusCode::OK, "text/plain; charset=utf-8", lines)
+}
+
+async fn metrics(state: &State) -> Response {
+    let metrics = state.metrics.clone();
+    metrics.node.ready.set(state.local.readiness().ready.into());
+    // Process metrics come from files, and reading them may block.
+    match tokio::task::spawn_blocking(move || metrics.render()).await {
+        Ok(lines) => text(
+            StatusCode::OK,
+            "text/plain; version=0.0.4; charset=utf-8",
+            lines,
+        ),
+        Err(_) => http_error(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            HttpError {
+                code: "METRICS_UNAVAILABLE",
+                message: "the metrics could not be collected".to_owned(),
+                hint: "try again, and check the server's log",
+                is_retryable: true,
+            },
+        ),
+    }
+}
+
+fn readiness(state: &State) -> Response {
+    let readiness = state.local.readiness();
+    let status = if readiness.ready {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
+    let body = json!({ "ready": readiness.ready, "reasons": readiness.reasons });
+    text(status, "application/json", format!("{body}\n"))
+}
+
+fn method_not_allowed(verb: &hyper::Method, allowed: &'static str, hint: &str) -> Response {
+    let error = HttpError {
+        code: "METHOD_NOT_ALLOWED",
+        message: format!("method {verb} is not allowed on this path"),
+        hint,
+        is_retryable: false,
+    };
+    let mut response = http_error(StatusCode::METHOD_NOT_ALLOWED, error);
+    response
+        .headers_mut()
+        .insert(ALLOW, HeaderValue::from_static(allowed));
+    response
+}
+
+fn not_found(path: &str) -> Response {
+    let error = HttpError {
+        code: "NOT_FOUND",
+        message: format!("no route for {path}"),
+        hint: "GET / lists every route",
+        is_retryable: false,
+    };
+    http_error(StatusCode::NOT_FOUND, error)
+}
+
+/// An error for a request that fails before it reaches the admin API.
+struct HttpError<'a> {
+    code: &'static str,
+    message: String,
+    hint: &'a str,
+    is_retryable: bool,
+}
+
+fn http_error(status: StatusCode, error: HttpError<'_>) -> Response {
+    let body = json!({
+        "code": error.code,
+        "message": error.message,
+        "hint": error.hint,
+        "retryable": error.is_retryable,
+    });
+    text(status, "application/json", format!("{body}\n"))
+}
+
+pub(super) fn error_response(error: &AdminError) -> Response {
+    let status = StatusCode::from_u16(error.code.http());
+    let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    text(status, "application/json", format!("{}\n", error.to_json()))
+}
+
+fn text(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
+    response_with(status, content_type, Body::new(Full::new(body.into())))
+}
+
+fn response_with(status: StatusCode, content_type: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}

@@ -1,0 +1,86 @@
+//! The table of unary admin methods, from which both the gRPC and the HTTP/JSON endpoints are generated.
+
+/// Passes the table to a macro. A section names the gRPC service and the accessor of its struct in `AdminServices`; a
+/// row names the RPC, the struct's method, and the request and response types.
+macro_rules! for_each_method {
+    ($generate:ident) => {
+        $generate! {
+            Node in node {
+                Status: status(NodeStatusRequest) -> NodeStatus;
+                Config: config(NodeConfigRequest) -> NodeConfig;
+                System: system(SystemRequest) -> System;
+                Clock: clock(ClockRequest) -> Clocks;
+                LogDigest: log_digest(LogDigestRequest) -> LogDigest;
+                SetLogLevel: set_log_level(SetLogLevelRequest) -> LogLevel;
+            }
+            Cluster in cluster {
+                View: view(ClusterViewRequest) -> ClusterView;
+                Health: health(HealthRequest) -> Health;
+            }
+            Raft in raft {
+                Status: status(RaftStatusRequest) -> RaftStatus;
+                History: history(RaftHistoryRequest) -> RaftHistory;
+                StepDown: step_down(StepDownRequest) -> Transfer;
+                Transfer: transfer(TransferRequest) -> Transfer;
+                ChangeMember: change_member(ChangeMemberRequest) -> MemberChange;
+            }
+            Placement in placement {
+                Plan: plan(PlanRequest) -> PlacementPlan;
+                Apply: apply(ApplyRequest) -> Operation;
+                Operations: operations(OperationsRequest) -> OperationList;
+                Throttle: throttle(ThrottleRequest) -> Throttle;
+                Pause: pause(OperationRequest) -> Operation;
+                Resume: resume(OperationRequest) -> Operation;
+                Cancel: cancel(OperationRequest) -> Operation;
+                Rollback: rollback(OperationRequest) -> Operation;
+                Verify: verify(VerifyRequest) -> Verification;
+                RemoveNode: remove_node(RemoveNodeRequest) -> NodeRemoved;
+                BalanceLeaders: balance_leaders(BalanceLeadersRequest) -> LeadersBalanced;
+            }
+            Topics in topics {
+                List: list(TopicListRequest) -> TopicList;
+                Describe: describe(TopicDescribeRequest) -> Topic;
+                Producers: producers(ProducersRequest) -> ProducerList;
+                Create: create(CreateTopicRequest) -> Topic;
+                Delete: delete(DeleteTopicRequest) -> TopicDeleted;
+                AddPartitions: add_partitions(AddPartitionsRequest) -> Topic;
+                Trim: trim(TrimRequest) -> Trimmed;
+            }
+            Configs in configs {
+                Describe: describe(ConfigDescribeRequest) -> TopicConfig;
+                Diff: diff(ConfigDiffRequest) -> ConfigDiff;
+                Alter: alter(ConfigAlterRequest) -> TopicConfig;
+            }
+            Groups in groups {
+                List: list(GroupListRequest) -> GroupList;
+                Describe: describe(GroupDescribeRequest) -> Group;
+                Lag: lag(GroupLagRequest) -> GroupLags;
+                Seek: seek(GroupSeekRequest) -> Group;
+                Delete: delete(GroupDeleteRequest) -> GroupDeleted;
+            }
+            Snapshots in snapshots {
+                List: list(SnapshotListRequest) -> SnapshotList;
+                Inspect: inspect(SnapshotInspectRequest) -> SnapshotContent;
+                Verify: verify(SnapshotVerifyRequest) -> SnapshotVerification;
+                Create: create(SnapshotCreateRequest) -> SnapshotList;
+                Delete: delete(SnapshotDeleteRequest) -> SnapshotDeleted;
+            }
+        }
+    };
+}
+
+/// Calls a method on an `Api`. Until recovery has finished, only the `Node` service is available.
+macro_rules! dispatch {
+    ($api:expr, node.$method:ident($request:expr)) => {
+        match $api {
+            Api::Starting(startup) => startup.$method($request).await,
+            Api::Running(services) => services.node().$method($request).await,
+        }
+    };
+    ($api:expr, $service:ident.$method:ident($request:expr)) => {{
+        let request = $request;
+        $api.services()?.$service().$method(request).await
+    }};
+}
+
+pub(super) use {dispatch, for_each_method};
