@@ -265,9 +265,9 @@ fn plan_verification_and_diff() {
                 &plan.reassignments[0],
                 &[4, 2, 3],
                 "done",
-                "it is where the plan wants it",
+                "matches the plan",
             ),
-            check(&plan.reassignments[1], &[1, 2, 3], "pending", "not begun"),
+            check(&plan.reassignments[1], &[1, 2, 3], "pending", "not started"),
         ],
         ..Verification::default()
     };
@@ -277,8 +277,8 @@ fn plan_verification_and_diff() {
 1/2 reassignments done, 1 pending, 0 differ
 
 PARTITION  STATE    FROM   TO     CURRENT  DETAIL
-a/0        done     1,2,3  4,2,3  4,2,3    it is where the plan wants it
-a/1        pending  1,2,3  1,4,3  1,2,3    not begun
+a/0        done     1,2,3  4,2,3  4,2,3    matches the plan
+a/1        pending  1,2,3  1,4,3  1,2,3    not started
 ";
     assert_eq!(printed(&verified), expected);
 
@@ -288,14 +288,14 @@ a/1        pending  1,2,3  1,4,3  1,2,3    not begun
 the plan is stale: 1 difference
 
 PARTITION  KIND   FROM   TO     CURRENT  DETAIL
-a/0        moved  1,2,3  4,2,3  4,2,3    it is where the plan wants it
+a/0        moved  1,2,3  4,2,3  4,2,3    matches the plan
 ";
     assert_eq!(printed(&diff), expected);
     let untouched = Verification {
         reassignments: plan
             .reassignments
             .iter()
-            .map(|one| check(one, &one.from, "pending", "not begun"))
+            .map(|one| check(one, &one.from, "pending", "not started"))
             .collect(),
         ..found
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use chronik_local::{ChronikOptions, wait};
 use serde_json::{Value, json};
 
-use super::{ALL, CHANGE_BOUND, Three, mirror};
+use super::{ALL, CHANGE_BOUND, Three, http_api};
 use crate::storage::{load_into, small_disk};
 use crate::support::{drive, server, test_dir};
 

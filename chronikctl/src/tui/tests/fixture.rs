@@ -221,7 +221,7 @@ pub(super) fn with(data: Data, screen: Screen) -> State {
             NOW_MS - 4_000,
             "LEADER_CHANGED",
             Some("orders/1"),
-            "orders/1: node 2 leads in term 7, node 3 did before",
+            "orders/1: leader changed from node 3 to node 2 in term 7",
         ),
     ])));
     state

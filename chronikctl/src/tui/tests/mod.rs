@@ -35,7 +35,7 @@ Overview  3 rows
       2  ready                2           4            0   41 %   64.0 MiB    1h01m  127.0.0.1:9092
       3  UNREACHABLE          -           -            -      -          -        -  127.0.0.1:9093
 Recent events
-  18:55:36.000  LEADER_CHANGED  orders/1: node 2 leads in term 7, node 3 did before
+  18:55:36.000  LEADER_CHANGED  orders/1: leader changed from node 3 to node 2 in term 7
   18:55:35.000  NODE_UNREACHABLE     node 3 is unreachable
 ";
     let shown = snapshot::text(&frame(&state, 100, 24));

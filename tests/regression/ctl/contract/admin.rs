@@ -141,7 +141,7 @@ fn node_config(request: NodeConfigRequest) -> NodeConfig {
         default: default.to_owned(),
         source: from.to_owned(),
         change: change.to_owned(),
-        description: "What it is for.".to_owned(),
+        description: "A description.".to_owned(),
     };
     NodeConfig {
         node_id: request.node_id.unwrap_or(1),
@@ -199,7 +199,7 @@ fn log_digest(cluster: &FakeCluster, node: u64) -> LogDigest {
     let summary = LogSummary {
         level: "WARN".to_owned(),
         target: "chronik_server::peer::link".to_owned(),
-        message: "the node is suspected".to_owned(),
+        message: "peer is unreachable".to_owned(),
         count: 2,
         first_at_ms: FIXED_TIME_MS,
         last_at_ms: FIXED_TIME_MS,
@@ -217,7 +217,7 @@ fn log_digest(cluster: &FakeCluster, node: u64) -> LogDigest {
 
 fn set_log_level(cluster: &FakeCluster, request: SetLogLevelRequest) -> Outcome {
     if request.level == "loudest" {
-        let message = "\"loudest\" is no log level";
+        let message = "\"loudest\" is not a log level";
         return Err(AdminError::new(Code::InvalidArgument, message).hint("try: info, debug"));
     }
     let precondition = (request.expect, request.dry_run);
@@ -234,7 +234,7 @@ fn event() -> ClusterEvent {
     ClusterEvent {
         at_ms: FIXED_TIME_MS,
         kind: "LEADER_CHANGED".to_owned(),
-        message: "orders/0: node 1 leads in term 7, node 3 did before".to_owned(),
+        message: "orders/0: leader changed from node 3 to node 1 in term 7".to_owned(),
         group: Some("orders/0".to_owned()),
         node_id: Some(1),
         term: Some(7),
@@ -258,7 +258,7 @@ pub(super) fn find(cluster: &FakeCluster, name: &str) -> Result<RaftGroup, Admin
         .into_iter()
         .find(|group| group.name == name);
     found.ok_or_else(|| {
-        AdminError::new(Code::NotFound, format!("there is no group {name:?}"))
+        AdminError::new(Code::NotFound, format!("there is no Raft group {name:?}"))
             .hint("chronikctl raft status --all")
     })
 }
@@ -336,13 +336,13 @@ fn transfer_leadership(
     };
     match (to, term) {
         (_, term) if term != 7 => {
-            let message = format!("the group is in term 7, not in term {term}");
+            let message = format!("the Raft group is in term 7, not in term {term}");
             Err(AdminError::new(Code::Stale, message)
                 .hint(format!("chronikctl raft status --group {group}")))
         }
-        (9, _) => blocked("NOT_A_VOTER: node 9 has no vote in the group"),
-        (3, _) if cluster.is_degraded() => blocked("TARGET_UNREACHABLE: node 3 does not answer"),
-        (2, _) if cluster.is_degraded() => blocked("TARGET_LAGGING: node 2 lacks 4000 entries"),
+        (9, _) => blocked("NOT_A_VOTER: node 9 is not a voter of the Raft group"),
+        (3, _) if cluster.is_degraded() => blocked("TARGET_UNREACHABLE: node 3 is unreachable"),
+        (2, _) if cluster.is_degraded() => blocked("TARGET_LAGGING: node 2 is 4000 entries behind"),
         (to, _) => respond(Transfer {
             group_id: 1024,
             group: group.to_owned(),
@@ -379,9 +379,14 @@ fn change_member(cluster: &FakeCluster, request: ChangeMemberRequest) -> Outcome
     };
     let after: &[u64] = match (request.change.as_str(), request.node_id) {
         ("remove", 3) => &[1, 2],
-        ("remove", _) => return blocked("NOT_A_VOTER", "the node has no vote in the group"),
+        ("remove", _) => {
+            return blocked("NOT_A_VOTER", "the node is not a voter of the Raft group");
+        }
         ("promote", _) if request.group != "meta" => {
-            return blocked("NOT_A_LEARNER", "the node does not learn in the group");
+            return blocked(
+                "NOT_A_LEARNER",
+                "the node is not a learner of the Raft group",
+            );
         }
         (_, 9) => {
             return Err(

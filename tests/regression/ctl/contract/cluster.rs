@@ -262,14 +262,14 @@ impl FakeCluster {
                 reason(
                     "NODE_UNREACHABLE",
                     1,
-                    "node 3 does not answer",
-                    "look at the process and the log of node 3",
+                    "node 3 is unreachable",
+                    "check the process and the log of node 3",
                     &["3"],
                 ),
                 reason(
                     "LEADERLESS",
                     1,
-                    "1 of 5 groups are led by no node that answers, so nothing can be written to them",
+                    "1 partition has no leader and cannot accept writes",
                     "chronikctl raft status",
                     &["orders/1"],
                 ),

@@ -99,7 +99,7 @@ fn operation(id: u64, is_over: bool) -> Operation {
             removing: vec![2],
             entries_total: Some(100),
             entries_done: Some(40),
-            waiting_for: "node 3 does not answer".to_owned(),
+            waiting_for: "node 3 is unreachable".to_owned(),
             bytes_total: Some(4_000),
             bytes_done: Some(1_600),
         }],
@@ -189,8 +189,8 @@ fn throttle(cluster: &FakeCluster, request: ThrottleRequest) -> Outcome {
 fn verify(request: VerifyRequest) -> Verification {
     let check = |wanted: Reassignment| {
         let (state, message) = match (&*wanted.from, &*wanted.to) {
-            (_, [1, 2]) => ("done", "it is where the plan wants it"),
-            ([1, 2], _) => ("pending", "not begun"),
+            (_, [1, 2]) => ("done", "matches the plan"),
+            ([1, 2], _) => ("pending", "not started"),
             _ => ("differs", "it is on 1,2"),
         };
         ReassignmentCheck {

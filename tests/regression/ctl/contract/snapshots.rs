@@ -123,8 +123,8 @@ fn verify(request: SnapshotVerifyRequest) -> Outcome {
         valid: true,
         checks: vec![
             check("FORMAT", "version 1"),
-            check("CHECKSUMS", "every block has its own"),
-            check("CONTENT", "5 groups"),
+            check("CHECKSUMS", "all blocks match"),
+            check("CONTENT", "5 Raft groups"),
         ],
         bytes: file.bytes,
         sha256: file.sha256,
