@@ -16,7 +16,6 @@ pub mod limits;
 pub mod metadata;
 pub mod node;
 pub mod peer;
-pub mod records;
 pub mod rpc;
 mod shard;
 pub mod storage;

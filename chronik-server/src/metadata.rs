@@ -84,7 +84,7 @@ impl View {
         };
         let is_available =
             |node: &&NodeId| !is_failover_pending(node) && !self.unreachable.contains_key(node);
-        let holders = partition.holders();
+        let holders = partition.all_replicas();
         let leader = self.leader(partition.group).node;
         leader.as_ref().is_none_or(is_failover_pending)
             && 2 * holders.iter().filter(is_available).count() > holders.len()
@@ -186,11 +186,11 @@ mod tests {
         let partition = Partition {
             group: GROUP,
             replicas: nodes.to_vec(),
-            born: Vec::new(),
-            before: Vec::new(),
-            home: Vec::new(),
-            moved_at: 0,
-            left: Vec::new(),
+            initial_voters: Vec::new(),
+            original_replicas: Vec::new(),
+            stable_replicas: Vec::new(),
+            reassigned_at: 0,
+            removal_counts: Vec::new(),
         };
         (view, partition)
     }

@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::BytesMut;
 use chronik_server::kafka::{dispatch, frame};
 use chronik_server::limits::{LARGE_BATCH_BYTES, SMALL_BATCH_BYTES};
-use chronik_server::records;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
@@ -178,7 +177,8 @@ fn bombs() {
             (SMALL_BATCH_BYTES, SLACK_BYTES),
             (LARGE_BATCH_BYTES, LARGE_BATCH_BYTES / 2 + SLACK_BYTES),
         ] {
-            let peak = ALLOCATOR.peak_of(|| records::first_at_or_after(&batch, 0, i64::MAX, limit));
+            let peak = ALLOCATOR
+                .peak_of(|| chronik_records::first_at_or_after(&batch, 0, i64::MAX, limit));
             assert!(peak <= allowed, "codec {codec}: {peak} of {allowed} bytes");
         }
     }

@@ -13,7 +13,7 @@ use source::{Source, impl_files, is_identifier_char};
 const CORE_DEPENDENCIES: [&str; 9] = [
     "bytes",
     "chronik-fault",
-    "crc-fast",
+    "chronik-records",
     "imbl",
     "protobuf",
     "raft",

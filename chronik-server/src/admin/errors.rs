@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chronik_admin::v1::Expect;
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{Catalog, Command, Outcome, Refused};
+use chronik_core::catalog::{Catalog, CatalogError, Command, Outcome};
 use chronik_core::ids::NodeId;
 
 use crate::broker::ProposeError;
@@ -28,7 +28,7 @@ pub(super) fn check_cluster(catalog: &Catalog, expect: Option<&Expect>) -> Resul
 /// Applies a command to a copy of the catalog, to find out whether it would be rejected.
 pub(super) fn validate(catalog: &Catalog, command: Command) -> Result<(), AdminError> {
     match catalog.clone().apply(command) {
-        Outcome::Refused(error) => Err(catalog_error(error)),
+        Outcome::Rejected(error) => Err(catalog_error(error)),
         _ => Ok(()),
     }
 }
@@ -52,25 +52,29 @@ pub(super) fn stale_plan(difference: impl Display) -> AdminError {
 }
 
 /// The catalog has rejected a command.
-pub(super) fn catalog_error(error: Refused) -> AdminError {
+pub(super) fn catalog_error(error: CatalogError) -> AdminError {
     let with_code = |code| AdminError::new(code, error.to_string());
     match &error {
-        Refused::UnknownNode(_) => with_code(Code::NotFound).hint("chronikctl node list"),
-        Refused::UnknownTopic => with_code(Code::NotFound).hint("chronikctl topic list"),
-        Refused::UnknownPartition | Refused::Elsewhere { .. } | Refused::MovesAlready { .. } => {
-            stale_plan(&error)
-        }
-        Refused::Drained(node) => {
+        CatalogError::UnknownNode(_) => with_code(Code::NotFound).hint("chronikctl node list"),
+        CatalogError::UnknownTopic => with_code(Code::NotFound).hint("chronikctl topic list"),
+        CatalogError::UnknownPartition
+        | CatalogError::AssignmentChanged { .. }
+        | CatalogError::AlreadyReassigning { .. } => stale_plan(&error),
+        CatalogError::Drained(node) => {
             blocked("DRAINED", &error).hint(format!("chronikctl node undrain {node}"))
         }
-        Refused::TooManyPartitions { .. } => {
+        CatalogError::TooManyPartitions { .. } => {
             blocked("TOO_MANY_PARTITIONS", &error).hint("chronikctl topic list")
         }
-        Refused::StillHolds { node, .. } => {
+        CatalogError::NodeHasReplicas { node, .. } => {
             blocked("NODE_HAS_REPLICAS", &error).hint(format!("chronikctl node drain {node}"))
         }
-        Refused::OtherVoters => with_code(Code::Stale).hint("chronikctl raft status --group meta"),
-        Refused::NoMove | Refused::NoOperation(_) | Refused::OtherThrottle => {
+        CatalogError::VotersChanged => {
+            with_code(Code::Stale).hint("chronikctl raft status --group meta")
+        }
+        CatalogError::NotReassigning
+        | CatalogError::NoOperation(_)
+        | CatalogError::ThrottleChanged => {
             with_code(Code::Stale).hint("chronikctl rebalance status")
         }
         _ => with_code(Code::Blocked),

@@ -315,18 +315,22 @@ fn catalog_events(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
         let pairs = known.partitions.iter().zip(&topic.partitions);
         for (number, (old, new)) in pairs.enumerate() {
             let group = format!("{}/{number}", topic.name);
-            let (from, to) = (replica_list(new.way_back()), replica_list(&new.replicas));
-            let (kind, message) = match (old.moved_at == new.moved_at, new.is_moving()) {
-                (false, _) => (
-                    "REASSIGNMENT_STARTED",
-                    format!("{group} is being reassigned from {from} to {to}"),
-                ),
-                (true, false) if old.is_moving() => (
-                    "REASSIGNMENT_COMPLETED",
-                    format!("{group} was reassigned to {to}"),
-                ),
-                _ => continue,
-            };
+            let (from, to) = (
+                replica_list(new.rollback_replicas()),
+                replica_list(&new.replicas),
+            );
+            let (kind, message) =
+                match (old.reassigned_at == new.reassigned_at, new.is_reassigning()) {
+                    (false, _) => (
+                        "REASSIGNMENT_STARTED",
+                        format!("{group} is being reassigned from {from} to {to}"),
+                    ),
+                    (true, false) if old.is_reassigning() => (
+                        "REASSIGNMENT_COMPLETED",
+                        format!("{group} was reassigned to {to}"),
+                    ),
+                    _ => continue,
+                };
             events.push(ClusterEvent {
                 group: Some(group),
                 ..event(kind, message)
@@ -369,8 +373,8 @@ fn reassignment_events(before: &Catalog, after: &Catalog) -> Vec<ClusterEvent> {
         ));
     }
     let is_resumed = |id: &&u64| {
-        let mut moving = after.moving();
-        !is.contains(*id) && moving.any(|(_, _, partition)| partition.moved_at == **id)
+        let mut moving = after.reassigning();
+        !is.contains(*id) && moving.any(|(_, _, partition)| partition.reassigned_at == **id)
     };
     for id in was.iter().filter(is_resumed) {
         events.push(event(

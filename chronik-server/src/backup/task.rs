@@ -387,6 +387,6 @@ impl SnapshotBuilder<'_> {
 /// Returns the groups that a node should hold.
 fn groups_of_node(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = GroupUid> {
     let partitions = catalog.topics.values().flat_map(|topic| &topic.partitions);
-    let held = partitions.filter(move |partition| partition.holders().contains(&node));
+    let held = partitions.filter(move |partition| partition.all_replicas().contains(&node));
     held.map(|partition| partition.group)
 }

@@ -3,7 +3,8 @@
 use bytes::BytesMut;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::{Acks, BatchHeader, batch};
+use chronik_core::partition::Acks;
+use chronik_records::{BatchHeader, batch};
 use tokio::sync::oneshot;
 
 use super::{AppendError, Appended, Broker};
@@ -41,7 +42,7 @@ impl Appends {
     ) -> Result<PendingAppend, AppendError> {
         check_batch_size(config, bytes.len())?;
         if config.log_append_time {
-            batch::stamp(&mut bytes, now_ms);
+            batch::set_log_append_time(&mut bytes, now_ms);
             header.max_timestamp = now_ms;
         }
         let (sender, reply) = oneshot::channel();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::partition::batch;
+use chronik_records::batch;
 use chronik_wal::{Plan, StoredEntry};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -198,7 +198,7 @@ fn visible(bounds: Bounds, entries: Vec<StoredEntry>, offset: i64) -> Fetched {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::partition::batch::HEADER_LEN;
+    use chronik_records::batch::HEADER_LEN;
     use chronik_wal::Row;
 
     use super::*;
@@ -210,7 +210,7 @@ mod tests {
             batch[8..12].copy_from_slice(&(HEADER_LEN as i32 - 12).to_be_bytes());
             batch[16] = 2;
             batch[23..27].copy_from_slice(&1_i32.to_be_bytes());
-            batch::place(batch, base_offset as i64 + offset, 1);
+            batch::assign_offset(batch, base_offset as i64 + offset, 1);
         }
         stored(base_offset, 4, bytes)
     }

@@ -30,7 +30,7 @@ pub use chronik_core::partition::Acks;
 pub use chronik_wal::ReadSession;
 pub use fetch::{FetchLimits, Fetched};
 pub use offsets::{BatchFound, EpochEnd};
-pub use topics::{CreateRefused, ExtendRefused, MIN_INSYNC_REPLICAS, TopicSpec};
+pub use topics::{AddPartitionsError, CreateTopicError, MIN_INSYNC_REPLICAS, TopicSpec};
 
 use crate::peer::Peers;
 use crate::shard::ShardRouter;

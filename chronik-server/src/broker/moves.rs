@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::catalog::{Command, Move, Order, Outcome, Refused, Topic, TopicOutcome};
+use chronik_core::catalog::{
+    CatalogError, Command, Outcome, Reassignment, ReassignmentPlan, Topic, TopicOutcome,
+};
 use chronik_core::ids::NodeId;
 
 use super::{Broker, ProposeError};
@@ -13,16 +15,16 @@ impl Broker {
     /// carries the updated topic.
     pub async fn move_replicas(
         &self,
-        moves: Vec<Move>,
+        moves: Vec<Reassignment>,
         timeout: Duration,
-    ) -> Result<Vec<Result<Arc<Topic>, Refused>>, ProposeError> {
+    ) -> Result<Vec<Result<Arc<Topic>, CatalogError>>, ProposeError> {
         if moves.is_empty() {
             return Ok(Vec::new());
         }
         let count = moves.len();
-        let order = Order {
+        let order = ReassignmentPlan {
             moves,
-            ..Order::default()
+            ..ReassignmentPlan::default()
         };
         match self.order(order, timeout).await? {
             Ok(outcomes) => Ok(outcomes.into_iter().map(result).collect()),
@@ -34,9 +36,9 @@ impl Broker {
     /// Starts all reassignments of a plan, or none.
     pub async fn carry_out(
         &self,
-        order: Order,
+        order: ReassignmentPlan,
         timeout: Duration,
-    ) -> Result<Result<Vec<Arc<Topic>>, Refused>, ProposeError> {
+    ) -> Result<Result<Vec<Arc<Topic>>, CatalogError>, ProposeError> {
         let ordered = self.order(order, timeout).await?;
         Ok(ordered.and_then(|outcomes| outcomes.into_iter().map(result).collect()))
     }
@@ -47,7 +49,7 @@ impl Broker {
         limit: Option<u64>,
         expected: Option<Option<u64>>,
         timeout: Duration,
-    ) -> Result<Result<(), Refused>, ProposeError> {
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
         let command = Command::SetThrottle { limit, expected };
         self.propose_plain(command, timeout).await
     }
@@ -58,8 +60,8 @@ impl Broker {
         operation: u64,
         is_paused: bool,
         timeout: Duration,
-    ) -> Result<Result<(), Refused>, ProposeError> {
-        let command = Command::PauseMoves {
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
+        let command = Command::PauseReassignments {
             operation,
             is_paused,
         };
@@ -68,12 +70,12 @@ impl Broker {
 
     async fn order(
         &self,
-        order: Order,
+        order: ReassignmentPlan,
         timeout: Duration,
-    ) -> Result<Result<Vec<TopicOutcome>, Refused>, ProposeError> {
-        match self.propose(Command::MoveReplicas(order), timeout).await? {
+    ) -> Result<Result<Vec<TopicOutcome>, CatalogError>, ProposeError> {
+        match self.propose(Command::Reassign(order), timeout).await? {
             Outcome::Topics(outcomes) => Ok(Ok(outcomes)),
-            Outcome::Refused(refused) => Ok(Err(refused)),
+            Outcome::Rejected(refused) => Ok(Err(refused)),
             other => unreachable!("moves were proposed, not {other:?}"),
         }
     }
@@ -84,7 +86,7 @@ impl Broker {
         present: Vec<NodeId>,
         wanted: Vec<NodeId>,
         timeout: Duration,
-    ) -> Result<Result<(), Refused>, ProposeError> {
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
         let command = Command::SetMetaVoters { present, wanted };
         self.propose_plain(command, timeout).await
     }
@@ -94,15 +96,15 @@ impl Broker {
         &self,
         node: NodeId,
         timeout: Duration,
-    ) -> Result<Result<(), Refused>, ProposeError> {
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
         self.propose_plain(Command::RemoveNode(node), timeout).await
     }
 }
 
-fn result(outcome: TopicOutcome) -> Result<Arc<Topic>, Refused> {
+fn result(outcome: TopicOutcome) -> Result<Arc<Topic>, CatalogError> {
     match outcome {
-        TopicOutcome::Moved(topic) => Ok(topic),
-        TopicOutcome::Refused(refused) => Err(refused),
+        TopicOutcome::Reassigned(topic) => Ok(topic),
+        TopicOutcome::Rejected(refused) => Err(refused),
         other => unreachable!("a move was proposed, not {other:?}"),
     }
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::catalog::name::{self, NameRefused};
-use chronik_core::catalog::topic_config::{self, ConfigRefused, Row};
-use chronik_core::catalog::{Command, NewTopic, Outcome, Refused, Topic, TopicOutcome};
+use chronik_core::catalog::name::{self, InvalidTopicName};
+use chronik_core::catalog::topic_config::{self, ConfigKey, InvalidConfig};
+use chronik_core::catalog::{CatalogError, Command, NewTopic, Outcome, Topic, TopicOutcome};
 use chronik_core::ids::{NodeId, TopicId};
 use chronik_core::plan::placement::{self, Placer};
 use tracing::{info, warn};
@@ -26,9 +26,9 @@ pub struct TopicSpec {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CreateRefused {
+pub enum CreateTopicError {
     #[error(transparent)]
-    Name(#[from] NameRefused),
+    Name(#[from] InvalidTopicName),
     #[error("a topic has at least one partition and at most {MAX_PARTITIONS}, not {0}")]
     Partitions(u32),
     #[error(
@@ -38,23 +38,23 @@ pub enum CreateRefused {
     #[error("the assignment is not one of known, distinct nodes for each partition")]
     Assignment,
     #[error(transparent)]
-    Config(#[from] ConfigRefused),
+    Config(#[from] InvalidConfig),
     #[error("the request names {0:?} more than once")]
     Repeated(String),
     #[error(transparent)]
-    Catalog(#[from] Refused),
+    Catalog(#[from] CatalogError),
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ExtendRefused {
+pub enum AddPartitionsError {
     #[error("a topic has at most {MAX_PARTITIONS} partitions, not {0}")]
     Partitions(u32),
     #[error("the assignment is not one of known, distinct nodes for each new partition")]
     Assignment,
     #[error(transparent)]
-    Catalog(#[from] Refused),
+    Catalog(#[from] CatalogError),
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
@@ -65,13 +65,13 @@ pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 impl Broker {
     /// Validates a topic creation and fills in defaults, without executing it.
-    pub fn plan_topic(&self, spec: &TopicSpec) -> Result<NewTopic, CreateRefused> {
+    pub fn plan_topic(&self, spec: &TopicSpec) -> Result<NewTopic, CreateTopicError> {
         let view = self.view();
         self.plan_with(&view, &mut Placer::new(&view.catalog), spec)
     }
 
     /// Plans all topics of a request together, so that their replicas are balanced across the nodes.
-    pub fn plan_topics(&self, specs: &[TopicSpec]) -> Vec<Result<NewTopic, CreateRefused>> {
+    pub fn plan_topics(&self, specs: &[TopicSpec]) -> Vec<Result<NewTopic, CreateTopicError>> {
         let view = self.view();
         let mut placer = Placer::new(&view.catalog);
         let plan = |spec| self.plan_with(&view, &mut placer, spec);
@@ -83,20 +83,22 @@ impl Broker {
         view: &View,
         placer: &mut Placer<'_>,
         spec: &TopicSpec,
-    ) -> Result<NewTopic, CreateRefused> {
+    ) -> Result<NewTopic, CreateTopicError> {
         name::check(&spec.name)?;
         if let Some(topic) = view.catalog.topic(&spec.name) {
-            return Err(Refused::TopicExists(topic.name.clone()).into());
+            return Err(CatalogError::TopicExists(topic.name.clone()).into());
         }
         if let Some(other) = view.catalog.collision(&spec.name) {
-            return Err(Refused::NameCollides(other.clone()).into());
+            return Err(CatalogError::NameCollides(other.clone()).into());
         }
         for (key, value) in &spec.configs {
             topic_config::check(key, value)?;
         }
         let partitions = match spec.assignments.is_empty() {
             true => self.place(view, placer, spec)?,
-            false => check_assignments(view, &spec.assignments).ok_or(CreateRefused::Assignment)?,
+            false => {
+                check_assignments(view, &spec.assignments).ok_or(CreateTopicError::Assignment)?
+            }
         };
         self.check_partition_cap(view, &spec.name, spec.internal, partitions.len())?;
         Ok(NewTopic {
@@ -113,7 +115,7 @@ impl Broker {
         &self,
         specs: &[TopicSpec],
         timeout: Duration,
-    ) -> Vec<Result<Arc<Topic>, CreateRefused>> {
+    ) -> Vec<Result<Arc<Topic>, CreateTopicError>> {
         let plans = self.plan_topics(specs);
         let wanted: Vec<NewTopic> = plans
             .iter()
@@ -139,7 +141,7 @@ impl Broker {
                 (Ok(_), Err(error)) => Err(error.clone().into()),
                 (Ok(_), Ok(outcomes)) => match outcomes.next() {
                     Some(TopicOutcome::Created(topic)) => Ok(topic),
-                    Some(TopicOutcome::Refused(refused)) => Err(refused.into()),
+                    Some(TopicOutcome::Rejected(refused)) => Err(refused.into()),
                     other => unreachable!("a creation was proposed, not {other:?}"),
                 },
             });
@@ -187,13 +189,13 @@ impl Broker {
         &self,
         ids: Vec<TopicId>,
         timeout: Duration,
-    ) -> Result<Vec<Result<Arc<Topic>, Refused>>, ProposeError> {
+    ) -> Result<Vec<Result<Arc<Topic>, CatalogError>>, ProposeError> {
         let outcomes = self
             .propose_topics(Command::DeleteTopics(ids), timeout)
             .await?;
         let result = |outcome| match outcome {
             TopicOutcome::Deleted(topic) => Ok(topic),
-            TopicOutcome::Refused(refused) => Err(refused),
+            TopicOutcome::Rejected(refused) => Err(refused),
             other => unreachable!("a deletion was proposed, not {other:?}"),
         };
         Ok(outcomes.into_iter().map(result).collect())
@@ -205,13 +207,13 @@ impl Broker {
         topic: &Topic,
         total: u32,
         assignments: &[Vec<NodeId>],
-    ) -> Result<Vec<Vec<NodeId>>, ExtendRefused> {
+    ) -> Result<Vec<Vec<NodeId>>, AddPartitionsError> {
         let present = topic.partitions.len();
         if total > MAX_PARTITIONS {
-            return Err(ExtendRefused::Partitions(total));
+            return Err(AddPartitionsError::Partitions(total));
         }
         if total as usize <= present {
-            return Err(Refused::NotMorePartitions {
+            return Err(CatalogError::NotMorePartitions {
                 present,
                 wanted: total as usize,
             }
@@ -227,10 +229,10 @@ impl Broker {
                 .map_or(1, |partition| partition.replicas.len());
             let is_away = |node: &NodeId| view.unreachable.contains_key(node);
             let placed = placement::place(&view.catalog, is_away, added, factor);
-            return placed.ok_or(ExtendRefused::Assignment);
+            return placed.ok_or(AddPartitionsError::Assignment);
         }
         let placed = check_assignments(&view, assignments).filter(|placed| placed.len() == added);
-        placed.ok_or(ExtendRefused::Assignment)
+        placed.ok_or(AddPartitionsError::Assignment)
     }
 
     /// Brings a topic to `total` partitions.
@@ -240,7 +242,7 @@ impl Broker {
         total: u32,
         assignments: &[Vec<NodeId>],
         timeout: Duration,
-    ) -> Result<Arc<Topic>, ExtendRefused> {
+    ) -> Result<Arc<Topic>, AddPartitionsError> {
         let replicas = self.plan_partitions(topic, total, assignments)?;
         let command = Command::AddPartitions {
             topic: topic.id,
@@ -250,7 +252,7 @@ impl Broker {
         };
         match self.propose_topics(command, timeout).await?.pop() {
             Some(TopicOutcome::Extended { topic, .. }) => Ok(topic),
-            Some(TopicOutcome::Refused(refused)) => Err(refused.into()),
+            Some(TopicOutcome::Rejected(refused)) => Err(refused.into()),
             other => unreachable!("more partitions were proposed, not {other:?}"),
         }
     }
@@ -261,7 +263,7 @@ impl Broker {
         topic: TopicId,
         changes: Vec<(String, Option<String>)>,
         timeout: Duration,
-    ) -> Result<Result<(), Refused>, ProposeError> {
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
         if let Some(known) = self.topic_by_id(topic) {
             for (key, value) in &changes {
                 log_config_warning(&known.name, key, value.as_deref().unwrap_or_default());
@@ -276,16 +278,16 @@ impl Broker {
         &self,
         command: Command,
         timeout: Duration,
-    ) -> Result<Result<(), Refused>, ProposeError> {
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
         match self.propose(command, timeout).await? {
             Outcome::Done => Ok(Ok(())),
-            Outcome::Refused(refused) => Ok(Err(refused)),
+            Outcome::Rejected(refused) => Ok(Err(refused)),
             other => unreachable!("a plain change was proposed, not {other:?}"),
         }
     }
 
     /// Returns the value that applies to a topic that does not set the key.
-    pub fn default_of(&self, row: &Row) -> String {
+    pub fn default_of(&self, row: &ConfigKey) -> String {
         match row.name {
             MIN_INSYNC_REPLICAS => self.settings.min_insync_replicas.to_string(),
             _ => row.default.to_owned(),
@@ -300,7 +302,7 @@ impl Broker {
         topic: &str,
         is_internal: bool,
         added: usize,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), CatalogError> {
         let checked =
             view.catalog
                 .check_partition_cap(is_internal, added, self.settings.max_partitions);
@@ -329,10 +331,10 @@ impl Broker {
         view: &View,
         placer: &mut Placer<'_>,
         spec: &TopicSpec,
-    ) -> Result<Vec<Vec<NodeId>>, CreateRefused> {
+    ) -> Result<Vec<Vec<NodeId>>, CreateTopicError> {
         let count = spec.partitions.unwrap_or(self.settings.default_partitions);
         if count == 0 || count > MAX_PARTITIONS {
-            return Err(CreateRefused::Partitions(count));
+            return Err(CreateTopicError::Partitions(count));
         }
         let catalog = &view.catalog;
         let mut factor = self.requested_factor(spec);
@@ -346,7 +348,7 @@ impl Broker {
         let is_away = |node: &NodeId| view.unreachable.contains_key(node);
         let placed = placer.place(is_away, count as usize, factor as usize);
         let gets_some = |node: &&NodeId| !catalog.drained.contains(*node);
-        placed.ok_or_else(|| CreateRefused::ReplicationFactor {
+        placed.ok_or_else(|| CreateTopicError::ReplicationFactor {
             wanted: factor,
             nodes: catalog.nodes.keys().filter(gets_some).count(),
         })

@@ -19,13 +19,13 @@ pub fn reference() -> String {
         }
     }
     text.push_str(TOPIC_CONFIGS_HEAD);
-    for row in topic_config::ROWS {
+    for row in topic_config::KEYS {
         let default = match (row.name, row.default) {
             ("min.insync.replicas", _) => String::from("as `cluster.min_insync_replicas`"),
             (_, "") => String::from("none"),
             (_, default) => format!("`{default}`"),
         };
-        let _ = writeln!(text, "| `{}` | {default} | {} |", row.name, row.sentence);
+        let _ = writeln!(text, "| `{}` | {default} | {} |", row.name, row.description);
     }
     text
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chronik_core::consumer_group::{Image, RestoreError};
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::batch as batches;
+use chronik_records::batch as batches;
 
 use super::batch;
 use crate::broker::{
@@ -171,7 +171,7 @@ impl Loaded {
                 match batch::decode(&header, batch) {
                     Ok(records) => records
                         .iter()
-                        .for_each(|(key, value)| self.apply(group, key, value.as_deref())),
+                        .for_each(|(key, value)| self.apply(group, key, *value)),
                     Err(error) => {
                         tracing::warn!(%group, offset = header.base_offset, %error, "a batch of group state is passed over");
                     }

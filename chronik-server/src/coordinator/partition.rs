@@ -7,7 +7,7 @@ use chronik_core::consumer_group::{
     Action, AppendError, Coordinator, Event, GroupError, RawRecord, Reply, Request, Ticket, Token,
 };
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::BatchHeader;
+use chronik_records::BatchHeader;
 use tokio::sync::oneshot;
 
 use super::load::Loaded;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::catalog::{Partition, Refused, Topic};
+use chronik_core::catalog::{CatalogError, Partition, Topic};
 use chronik_core::ids::GroupUid;
 
-use crate::broker::{Broker, CreateRefused, TopicSpec};
+use crate::broker::{Broker, CreateTopicError, TopicSpec};
 
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +34,7 @@ pub(super) fn partition<'a>(topic: &'a Topic, group: &str) -> Option<&'a Partiti
 }
 
 /// Returns the topic, creating it on first use.
-pub(super) async fn ensure_topic(broker: &Broker) -> Result<Arc<Topic>, CreateRefused> {
+pub(super) async fn ensure_topic(broker: &Broker) -> Result<Arc<Topic>, CreateTopicError> {
     if let Some(topic) = broker.topic(OFFSETS_TOPIC) {
         return Ok(topic);
     }
@@ -53,11 +53,11 @@ pub(super) async fn ensure_topic(broker: &Broker) -> Result<Arc<Topic>, CreateRe
         .pop()
         .expect("one result for one topic");
     match created {
-        Err(CreateRefused::Catalog(refused @ Refused::TopicExists(_))) => {
+        Err(CreateTopicError::Catalog(refused @ CatalogError::TopicExists(_))) => {
             // A concurrent request created it.
             broker
                 .topic(OFFSETS_TOPIC)
-                .ok_or(CreateRefused::Catalog(refused))
+                .ok_or(CreateTopicError::Catalog(refused))
         }
         other => other,
     }

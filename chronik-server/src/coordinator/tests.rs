@@ -8,7 +8,7 @@ use chronik_core::consumer_group::message::{
 };
 use chronik_core::consumer_group::{GroupError, Image, RawRecord, Reply, Request};
 use chronik_core::ids::{GroupUid, TopicId};
-use chronik_core::partition::BatchHeader;
+use chronik_records::BatchHeader;
 use proptest::prelude::*;
 use tokio::sync::oneshot;
 
@@ -32,7 +32,7 @@ proptest! {
         let header = BatchHeader::check(&encoded).unwrap();
         prop_assert_eq!(header.max_timestamp, now_ms);
         let decoded = batch::decode(&header, &encoded).unwrap();
-        let expected: Vec<_> = records.into_iter().map(|record| (record.key, record.value)).collect();
+        let expected: Vec<_> = records.iter().map(|record| (&record.key[..], record.value.as_deref())).collect();
         prop_assert_eq!(decoded, expected);
     }
 

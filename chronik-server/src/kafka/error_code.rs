@@ -1,14 +1,15 @@
 //! Kafka's error codes. No other file contains their numbers.
 
-use chronik_core::catalog::Refused;
+use chronik_core::catalog::CatalogError;
 use chronik_core::consumer_group;
-use chronik_core::partition::BatchError;
 use chronik_core::partition::producers::SequenceRefused;
+use chronik_records::BatchError;
+use chronik_records::{InvalidBatch, RecordsError};
 
 use crate::broker::{
-    AppendError, CreateRefused, ExtendRefused, GroupError, ProposeError, ReadError, TrimError,
+    AddPartitionsError, AppendError, CreateTopicError, GroupError, ProposeError, ReadError,
+    TrimError,
 };
-use crate::records::{InvalidBatch, RecordsError};
 
 /// The Kafka error codes that this node returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -95,7 +96,7 @@ impl From<&BatchError> for ErrorCode {
 impl From<&InvalidBatch> for ErrorCode {
     fn from(error: &InvalidBatch) -> Self {
         match error {
-            InvalidBatch::Records(RecordsError::Greedy(_)) => ErrorCode::MessageTooLarge,
+            InvalidBatch::Records(RecordsError::TooLarge(_)) => ErrorCode::MessageTooLarge,
             InvalidBatch::Records(_) | InvalidBatch::MissingKey(_) => ErrorCode::InvalidRecord,
             InvalidBatch::Timestamp(_) | InvalidBatch::TimestampType => ErrorCode::InvalidTimestamp,
         }
@@ -173,55 +174,57 @@ impl From<&ProposeError> for ErrorCode {
     }
 }
 
-impl From<&Refused> for ErrorCode {
-    fn from(refused: &Refused) -> Self {
+impl From<&CatalogError> for ErrorCode {
+    fn from(refused: &CatalogError) -> Self {
         match refused {
-            Refused::TopicExists(_) => ErrorCode::TopicAlreadyExists,
-            Refused::NameCollides(_) => ErrorCode::InvalidTopic,
-            Refused::UnknownTopic => ErrorCode::UnknownTopicOrPartition,
-            Refused::NotMorePartitions { .. } => ErrorCode::InvalidPartitions,
-            Refused::UnknownPartition => ErrorCode::UnknownTopicOrPartition,
-            Refused::Placement | Refused::Drained(_) => ErrorCode::InvalidReplicaAssignment,
-            Refused::NoMove => ErrorCode::NoReassignmentInProgress,
-            Refused::UnknownNode(_) => ErrorCode::BrokerIdNotRegistered,
-            Refused::StillHolds { .. } | Refused::TooManyPartitions { .. } => {
+            CatalogError::TopicExists(_) => ErrorCode::TopicAlreadyExists,
+            CatalogError::NameCollides(_) => ErrorCode::InvalidTopic,
+            CatalogError::UnknownTopic => ErrorCode::UnknownTopicOrPartition,
+            CatalogError::NotMorePartitions { .. } => ErrorCode::InvalidPartitions,
+            CatalogError::UnknownPartition => ErrorCode::UnknownTopicOrPartition,
+            CatalogError::Placement | CatalogError::Drained(_) => {
+                ErrorCode::InvalidReplicaAssignment
+            }
+            CatalogError::NotReassigning => ErrorCode::NoReassignmentInProgress,
+            CatalogError::UnknownNode(_) => ErrorCode::BrokerIdNotRegistered,
+            CatalogError::NodeHasReplicas { .. } | CatalogError::TooManyPartitions { .. } => {
                 ErrorCode::PolicyViolation
             }
             // Errors about reassignment plans and operations, which the Kafka protocol does not have.
-            Refused::Elsewhere { .. }
-            | Refused::MovesAlready { .. }
-            | Refused::NoHome { .. }
-            | Refused::NoOperation(_)
-            | Refused::OtherThrottle => ErrorCode::UnknownServerError,
-            Refused::AlreadyBorn(_) | Refused::EndedLife { .. } | Refused::OtherVoters => {
-                ErrorCode::UnknownServerError
-            }
+            CatalogError::AssignmentChanged { .. }
+            | CatalogError::AlreadyReassigning { .. }
+            | CatalogError::NoPreviousAssignment { .. }
+            | CatalogError::NoOperation(_)
+            | CatalogError::ThrottleChanged => ErrorCode::UnknownServerError,
+            CatalogError::AlreadyBootstrapped(_)
+            | CatalogError::StaleIncarnation { .. }
+            | CatalogError::VotersChanged => ErrorCode::UnknownServerError,
         }
     }
 }
 
-impl From<&CreateRefused> for ErrorCode {
-    fn from(refused: &CreateRefused) -> Self {
+impl From<&CreateTopicError> for ErrorCode {
+    fn from(refused: &CreateTopicError) -> Self {
         match refused {
-            CreateRefused::Name(_) => ErrorCode::InvalidTopic,
-            CreateRefused::Partitions(_) => ErrorCode::InvalidPartitions,
-            CreateRefused::ReplicationFactor { .. } => ErrorCode::InvalidReplicationFactor,
-            CreateRefused::Assignment => ErrorCode::InvalidReplicaAssignment,
-            CreateRefused::Config(_) => ErrorCode::InvalidConfig,
-            CreateRefused::Repeated(_) => ErrorCode::InvalidRequest,
-            CreateRefused::Catalog(refused) => refused.into(),
-            CreateRefused::Propose(error) => error.into(),
+            CreateTopicError::Name(_) => ErrorCode::InvalidTopic,
+            CreateTopicError::Partitions(_) => ErrorCode::InvalidPartitions,
+            CreateTopicError::ReplicationFactor { .. } => ErrorCode::InvalidReplicationFactor,
+            CreateTopicError::Assignment => ErrorCode::InvalidReplicaAssignment,
+            CreateTopicError::Config(_) => ErrorCode::InvalidConfig,
+            CreateTopicError::Repeated(_) => ErrorCode::InvalidRequest,
+            CreateTopicError::Catalog(refused) => refused.into(),
+            CreateTopicError::Propose(error) => error.into(),
         }
     }
 }
 
-impl From<&ExtendRefused> for ErrorCode {
-    fn from(refused: &ExtendRefused) -> Self {
+impl From<&AddPartitionsError> for ErrorCode {
+    fn from(refused: &AddPartitionsError) -> Self {
         match refused {
-            ExtendRefused::Partitions(_) => ErrorCode::InvalidPartitions,
-            ExtendRefused::Assignment => ErrorCode::InvalidReplicaAssignment,
-            ExtendRefused::Catalog(refused) => refused.into(),
-            ExtendRefused::Propose(error) => error.into(),
+            AddPartitionsError::Partitions(_) => ErrorCode::InvalidPartitions,
+            AddPartitionsError::Assignment => ErrorCode::InvalidReplicaAssignment,
+            AddPartitionsError::Catalog(refused) => refused.into(),
+            AddPartitionsError::Propose(error) => error.into(),
         }
     }
 }

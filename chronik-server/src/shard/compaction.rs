@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::compaction::{
-    Candidate, Cleaning, Keys, Pass, Piece, Told, next_pass, tombstones_below,
+    Candidate, CleanProgress, CompactionConfig, OffsetMap, Pass, Segment, next_pass,
+    tombstones_below,
 };
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_inbox::Sender;
@@ -49,7 +50,7 @@ pub(super) struct Compaction {
 struct Running {
     group: GroupUid,
     candidate: Candidate,
-    cleaning: Cleaning,
+    cleaning: CompactionConfig,
     cleaner: Option<Arc<Cleaner>>,
     since: Instant,
 }
@@ -99,7 +100,7 @@ impl Shard {
             return;
         }
         let now_ms = clock::wall_ms();
-        let mut best: Option<(GroupUid, Candidate, Cleaning)> = None;
+        let mut best: Option<(GroupUid, Candidate, CompactionConfig)> = None;
         for (group, cleaning) in self.compacted_groups() {
             let Some(candidate) = self.candidate(group, &cleaning, now_ms) else {
                 continue;
@@ -201,7 +202,7 @@ impl Shard {
         }
     }
 
-    fn compacted_groups(&self) -> impl Iterator<Item = (GroupUid, Cleaning)> {
+    fn compacted_groups(&self) -> impl Iterator<Item = (GroupUid, CompactionConfig)> {
         let topics = self
             .meta()
             .into_iter()
@@ -214,13 +215,18 @@ impl Shard {
         })
     }
 
-    fn candidate(&self, group: GroupUid, cleaning: &Cleaning, now_ms: i64) -> Option<Candidate> {
+    fn candidate(
+        &self,
+        group: GroupUid,
+        cleaning: &CompactionConfig,
+        now_ms: i64,
+    ) -> Option<Candidate> {
         let replica = self.replicas.get(&group)?;
         // A pass over a damaged log would fail every time and starve other partitions.
         if self.compaction.too_large.contains(&group) || self.damaged.local(group).is_some() {
             return None;
         }
-        let pieces: Vec<Piece> = self.index.sealed(group.0).map(piece).collect();
+        let pieces: Vec<Segment> = self.index.sealed(group.0).map(piece).collect();
         let may_drop_tombstones = self.compaction.left.get(&group).is_some_and(|left| {
             let is_due = left.until_ms <= now_ms;
             is_due
@@ -231,9 +237,9 @@ impl Shard {
         next_pass(&pieces, committed, cleaning, now_ms, may_drop_tombstones)
     }
 
-    fn begin_pass(&mut self, group: GroupUid, candidate: Candidate, cleaning: Cleaning) {
+    fn begin_pass(&mut self, group: GroupUid, candidate: Candidate, cleaning: CompactionConfig) {
         let seed = uuid::Uuid::new_v4().as_u64_pair();
-        let keys = Keys::new(seed, self.compaction.key_bytes);
+        let keys = OffsetMap::new(seed, self.compaction.key_bytes);
         self.compaction.running = Some(Running {
             group,
             candidate,
@@ -261,7 +267,7 @@ impl Shard {
 
     fn clean(
         &mut self,
-        keys: Keys,
+        keys: OffsetMap,
         now_ms: i64,
         tombstones_below: i64,
         producers: HashMap<i64, Vec<i64>>,
@@ -320,13 +326,13 @@ impl Shard {
         }
         let members_as_of = replica.members_as_of();
         let told = |member: u64| match member == replica.replica() {
-            true => Some(Told {
+            true => Some(CleanProgress {
                 members_as_of,
                 clean_offset: self.clean_offset(group),
             }),
             false => {
                 let told = self.compaction.told.get(&(group, member))?;
-                Some(Told {
+                Some(CleanProgress {
                     members_as_of: told.members_as_of,
                     clean_offset: told.offset,
                 })
@@ -351,8 +357,8 @@ impl Shard {
     }
 }
 
-fn piece(piece: SealedPiece) -> Piece {
-    Piece {
+fn piece(piece: SealedPiece) -> Segment {
+    Segment {
         first_index: piece.first_index,
         last_index: piece.last_index,
         next_offset: piece.next_offset as i64,

@@ -354,7 +354,7 @@ fn first_offset(entries: &[Entry], log: &Log) -> i64 {
 fn records_entry(
     group: GroupUid,
     entry: Entry,
-    header: Option<chronik_core::partition::BatchHeader>,
+    header: Option<chronik_records::BatchHeader>,
     next_offset: i64,
 ) -> Record {
     let mut record = bare_entry(group, entry);

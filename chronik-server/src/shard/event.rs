@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{Outcome, Proposal};
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::partition::Acks;
 use chronik_core::partition::producers::{Producer, SequenceRefused};
-use chronik_core::partition::{Acks, BatchHeader};
 use chronik_core::raft::Fetch;
 use chronik_core::raft::eraftpb::Entry;
+use chronik_records::BatchHeader;
 use tokio::sync::{Notify, oneshot};
 
 use super::compaction::Surveyed;

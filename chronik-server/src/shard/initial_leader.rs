@@ -11,7 +11,7 @@ impl Shard {
         let me = self.belong.as_ref().map(|belong| belong.replica);
         for partition in created {
             let group = partition.group;
-            if partition.born.first().copied() == me
+            if partition.initial_voters.first().copied() == me
                 && self.comes_first(group)
                 && let Some(replica) = self.replicas.get_mut(&group)
             {

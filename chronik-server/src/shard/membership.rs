@@ -53,11 +53,11 @@ impl Shard {
         let node = self.settings.node;
         for (number, partition) in topic.partitions.iter().enumerate().skip(first) {
             let group = partition.group;
-            let me = me.again(partition.times_left(node));
+            let me = me.again(partition.removal_count(node));
             // A replica that left the group must no longer take part in it. This catalog may be older than the replica,
             // as after a restart, so a replica is destroyed only if the catalog records that it left.
             let is_stale = |replica: &Replica| {
-                ReplicaId(replica.group().replica()).times() < partition.times_left(node)
+                ReplicaId(replica.group().replica()).times() < partition.removal_count(node)
             };
             if self.replicas.get(&group).is_some_and(is_stale) {
                 tracing::info!(%group, "a replica that moved away is destroyed");
@@ -67,7 +67,7 @@ impl Shard {
                 replica.follow(topic, partition);
                 continue;
             }
-            let is_founder = partition.born.contains(&me);
+            let is_founder = partition.initial_voters.contains(&me);
             // A new cluster starts with one node that holds all data, until the other nodes have joined.
             let has_all_of_it = is_founder && self.seeds.has(group);
             if !partition.replicas.contains(&node) && !has_all_of_it {
@@ -79,7 +79,7 @@ impl Shard {
                 partition: number as u32,
                 replica: me,
                 voters: match is_founder {
-                    true => partition.born.clone(),
+                    true => partition.initial_voters.clone(),
                     false => Vec::new(),
                 },
             };
@@ -259,9 +259,9 @@ impl Shard {
         };
         let is_over = |partition: &Partition| {
             let told = news.iter().find(|told| told.group == partition.group);
-            told.is_some_and(|told| told.settled == partition.moved_at)
+            told.is_some_and(|told| told.settled == partition.reassigned_at)
         };
-        let moving = meta.catalog.moving();
+        let moving = meta.catalog.reassigning();
         let over = moving.filter(|(_, _, partition)| is_over(partition));
         let finish = |(topic, number, partition): (&Arc<Topic>, usize, &Partition)| Proposal {
             // No caller waits for the outcome.
@@ -269,10 +269,10 @@ impl Shard {
                 boot: self.settings.boot,
                 number: 0,
             },
-            command: Command::FinishMove {
+            command: Command::FinishReassignment {
                 topic: topic.id,
                 partition: number as u32,
-                moved_at: partition.moved_at,
+                reassigned_at: partition.reassigned_at,
             },
         };
         let proposals: Vec<Proposal> = over.map(finish).collect();

@@ -294,7 +294,7 @@ impl Shard {
                 boot: self.settings.boot,
                 number: 0,
             },
-            command: Command::Found {
+            command: Command::Bootstrap {
                 cluster_id,
                 voters: founders,
                 seen,
@@ -390,8 +390,8 @@ impl Shard {
                     self.statuses.remove(&partition.group);
                 }
             }
-            TopicOutcome::Moved(topic) => self.host(topic, 0),
-            TopicOutcome::Refused(_) => {}
+            TopicOutcome::Reassigned(topic) => self.host(topic, 0),
+            TopicOutcome::Rejected(_) => {}
         }
     }
 
@@ -472,7 +472,7 @@ fn new_groups(outcome: &TopicOutcome) -> Vec<GroupUid> {
     let (topic, first) = match outcome {
         TopicOutcome::Created(topic) => (topic, 0),
         TopicOutcome::Extended { topic, first } => (topic, *first),
-        TopicOutcome::Deleted(_) | TopicOutcome::Moved(_) | TopicOutcome::Refused(_) => {
+        TopicOutcome::Deleted(_) | TopicOutcome::Reassigned(_) | TopicOutcome::Rejected(_) => {
             return Vec::new();
         }
     };

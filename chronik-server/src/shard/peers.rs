@@ -6,11 +6,11 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::partition::batch;
 use chronik_core::raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use chronik_core::raft::{Fetch, InvalidMessage, announces_initial_leader, asks_for_vote};
 use chronik_fault::{Fault, Planted};
 use chronik_inbox::Sender;
+use chronik_records::batch;
 use chronik_wal::{From, Plan, ReadError, Reader};
 use tracing::warn;
 

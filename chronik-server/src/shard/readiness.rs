@@ -139,8 +139,8 @@ impl Readiness {
     /// Partitions that are being moved to or from this node and may still count on data that it lost in a wipe.
     fn may_have_old_voter(&self, me: ReplicaId, replicas: &Replicas) -> FxHashSet<GroupUid> {
         let meta = meta_of(replicas).filter(|_| me.incarnation() > 1);
-        let moving = meta.into_iter().flat_map(|meta| meta.catalog.moving());
-        let here = moving.filter(|(_, _, partition)| partition.holders().contains(&me.node()));
+        let moving = meta.into_iter().flat_map(|meta| meta.catalog.reassigning());
+        let here = moving.filter(|(_, _, partition)| partition.all_replicas().contains(&me.node()));
         let is_open = |group: &GroupUid| {
             let votes = replicas.get(group).is_some_and(|own| is_voter(own.group()));
             !votes && !self.without_old_voter.contains(group)

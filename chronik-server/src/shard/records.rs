@@ -4,10 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_core::partition::{self, Answer, Control, Log, batch};
+use chronik_core::partition::{self, Answer, Control, Log};
 use chronik_core::raft::changes_members;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_fault::Fault;
+use chronik_records::batch;
 use tokio::sync::oneshot;
 
 use super::event::{Append, AppendError, Appended, GroupError, Hint, TrimError, Waiter};

@@ -8,13 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
-use chronik_core::partition::{Restore, batch};
+use chronik_core::partition::Restore;
 use chronik_core::raft::eraftpb::{Entry, EntryType};
 use chronik_core::raft::{
     HardState, Install, Members, RaftGroup, Settings as GroupSettings, Stored, Trim,
 };
 use chronik_core::wire::{Reader, WireError};
 use chronik_fault::Planted;
+use chronik_records::batch;
 use chronik_wal::{RecoveredGroup, Row, Visitor, WalEvent};
 use imbl::OrdMap;
 use rustc_hash::FxHashMap;

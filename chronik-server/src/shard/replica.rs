@@ -89,8 +89,10 @@ impl Replica {
     pub(super) fn follow(&mut self, topic: &Topic, partition: &Partition) {
         self.is_internal = topic.internal;
         self.preference.clone_from(&partition.replicas);
-        self.left.clone_from(&partition.left);
-        self.moving = partition.is_moving().then_some(partition.moved_at);
+        self.left.clone_from(&partition.removal_counts);
+        self.moving = partition
+            .is_reassigning()
+            .then_some(partition.reassigned_at);
         self.coming = partition.adding();
     }
 

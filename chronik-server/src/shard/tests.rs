@@ -3,9 +3,10 @@
 use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{Catalog, Command, Origin, Proposal};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
-use chronik_core::partition::{Acks, Action, BatchHeader, Control, Restore, batch};
+use chronik_core::partition::{Acks, Action, Control, Restore};
 use chronik_core::raft::{Lag, RaftAction, RaftGroup, Settings, Stored};
 use chronik_fault::Planted;
+use chronik_records::{BatchHeader, batch};
 use chronik_wal::{RecoveredGroup, Trim, Visitor};
 use proptest::prelude::*;
 use tokio::sync::oneshot;
@@ -81,7 +82,7 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
     bytes[43..51].copy_from_slice(&producer.to_be_bytes());
     bytes[53..57].copy_from_slice(&sequence.to_be_bytes());
     bytes[57..61].copy_from_slice(&count.to_be_bytes());
-    batch::stamp(&mut bytes, 5);
+    batch::set_log_append_time(&mut bytes, 5);
     let header = BatchHeader::check(&bytes).expect("a whole batch");
     let (reply, _) = oneshot::channel();
     replica.records().expect("a partition").append(Append {
@@ -184,7 +185,7 @@ fn a_replica_that_begins_again_has_nothing_of_the_one_before() {
 
 #[test]
 fn the_catalog_comes_back_with_proposals_that_were_not_applied() {
-    let command = Command::Found {
+    let command = Command::Bootstrap {
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(7)],
         seen: Vec::new(),

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use chronik_core::partition::batch::{self, BatchHeader};
+use chronik_records::batch::{self, BatchHeader};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Topic;
-use chronik_core::catalog::topic_config::{self, ROWS, Row};
+use chronik_core::catalog::topic_config::{self, ConfigKey, KEYS};
 use tracing::info;
 
 use crate::admin::errors::{PROPOSE_TIMEOUT, catalog_error, check_cluster, propose_error};
@@ -115,7 +115,7 @@ impl ConfigService {
     }
 
     fn topic_config(&self, topic: &Topic) -> TopicConfig {
-        let setting = |row: &Row| {
+        let setting = |row: &ConfigKey| {
             let set = topic.configs.get(row.name);
             let default = self.broker.default_of(row);
             Setting {
@@ -124,12 +124,12 @@ impl ConfigService {
                 default,
                 source: if set.is_some() { "topic" } else { "default" }.to_owned(),
                 change: "nothing".to_owned(),
-                description: row.sentence.to_owned(),
+                description: row.description.to_owned(),
             }
         };
         TopicConfig {
             topic: topic.name.to_string(),
-            settings: ROWS.iter().map(setting).collect(),
+            settings: KEYS.iter().map(setting).collect(),
             dry_run: false,
         }
     }
@@ -146,7 +146,7 @@ fn parse_changes(
     for (name, value) in &request.set {
         topic_config::check(name, value).map_err(|error| invalid(error.to_string()))?;
     }
-    let is_known = |name: &String| ROWS.iter().any(|row| row.name == name);
+    let is_known = |name: &String| KEYS.iter().any(|row| row.name == name);
     if let Some(name) = request.reset.iter().find(|name| !is_known(name)) {
         return Err(invalid(format!("unknown topic config {name:?}")));
     }

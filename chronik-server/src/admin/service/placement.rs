@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use chronik_admin::v1::{self, *};
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{Command, Destination, DrainMark, Order};
+use chronik_core::catalog::{Command, Destination, DrainMark, ReassignmentPlan};
 use chronik_core::ids::NodeId;
 use tracing::info;
 
@@ -75,15 +75,15 @@ impl PlacementService {
             node: NodeId(mark.node_id),
             is_drained: mark.drained,
         });
-        let order = Order {
+        let order = ReassignmentPlan {
             moves: plan::to_catalog(&view.catalog, &request.reassignments)?,
             mark,
             throttle,
-            ..Order::default()
+            ..ReassignmentPlan::default()
         };
         let partitions = request.reassignments.len() as u64;
         if request.dry_run {
-            validate(&view.catalog, Command::MoveReplicas(order))?;
+            validate(&view.catalog, Command::Reassign(order))?;
             return Ok(Operation {
                 partitions,
                 ..Operation::default()
@@ -180,14 +180,14 @@ impl PlacementService {
         if request.dry_run {
             return Ok(running);
         }
-        let order = Order {
+        let order = ReassignmentPlan {
             moves: revert::redirect(
                 &view.catalog,
                 id,
                 &running.reassignments,
                 &Destination::Back,
             )?,
-            ..Order::default()
+            ..ReassignmentPlan::default()
         };
         let operation = submit_reassignments(&self.broker, order).await?;
         info!(
@@ -211,12 +211,12 @@ impl PlacementService {
         let id = request.operation_id;
         let reassignments = revert::plan_rollback(catalog, id)?;
         let mark = revert::node_to_undrain(catalog, &reassignments)?;
-        let order = Order {
+        let order = ReassignmentPlan {
             moves: revert::redirect(catalog, id, &reassignments, &Destination::Home)?,
             mark,
-            ..Order::default()
+            ..ReassignmentPlan::default()
         };
-        validate(catalog, Command::MoveReplicas(order.clone()))?;
+        validate(catalog, Command::Reassign(order.clone()))?;
         let mark = mark.map(|mark| v1::DrainMark {
             node_id: mark.node.0,
             drained: mark.is_drained,
@@ -375,12 +375,15 @@ impl PlacementService {
 }
 
 /// Submits reassignments as one proposal. Returns the operation id, or zero if there are none.
-pub(super) async fn submit_reassignments(broker: &Broker, order: Order) -> Result<u64, AdminError> {
+pub(super) async fn submit_reassignments(
+    broker: &Broker,
+    order: ReassignmentPlan,
+) -> Result<u64, AdminError> {
     let last = order.moves.last().map(|last| last.partition as usize);
     let result = broker.carry_out(order, PROPOSE_TIMEOUT).await;
     let topics = result.map_err(propose_error)?.map_err(catalog_error)?;
     let last = topics.last().zip(last);
-    Ok(last.map_or(0, |(topic, number)| topic.partitions[number].moved_at))
+    Ok(last.map_or(0, |(topic, number)| topic.partitions[number].reassigned_at))
 }
 
 /// A rate near zero is rejected, since that would be a pause.

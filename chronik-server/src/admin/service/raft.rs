@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{Destination, Expected, Move, Order};
+use chronik_core::catalog::{Destination, Precondition, Reassignment, ReassignmentPlan};
 use chronik_core::ids::{GroupUid, NodeId};
 use tracing::info;
 
@@ -226,14 +226,14 @@ impl RaftService {
     async fn set_replicas(&self, name: &str, replicas: Vec<NodeId>) -> Result<u64, AdminError> {
         let view = self.broker.view();
         let (topic, partition, current) = names::find_partition(&view.catalog, name)?;
-        let order = Order {
-            moves: vec![Move {
+        let order = ReassignmentPlan {
+            moves: vec![Reassignment {
                 topic: topic.id,
                 partition,
                 to: Destination::Nodes(replicas),
-                expected: Expected::At(current.replicas.clone()),
+                expected: Precondition::At(current.replicas.clone()),
             }],
-            ..Order::default()
+            ..ReassignmentPlan::default()
         };
         submit_reassignments(&self.broker, order).await
     }

@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{self, NewTopic, Refused};
+use chronik_core::catalog::{self, CatalogError, NewTopic};
 use chronik_core::partition::producers;
 use tracing::info;
 
 use crate::admin::errors::{PROPOSE_TIMEOUT, blocked, catalog_error, check_cluster, propose_error};
 use crate::admin::fanout::Fanout;
 use crate::admin::names::{find_partition, find_topic, raw_ids};
-use crate::broker::{Broker, CreateRefused, ExtendRefused, ReadError, TopicSpec, TrimError, View};
+use crate::broker::{
+    AddPartitionsError, Broker, CreateTopicError, ReadError, TopicSpec, TrimError, View,
+};
 
 /// Trim offset that means all committed records.
 const HIGH_WATERMARK: i64 = -1;
@@ -231,14 +233,14 @@ fn check_not_internal(topic: &catalog::Topic) -> Result<(), AdminError> {
     }
 }
 
-fn create_error(error: CreateRefused) -> AdminError {
+fn create_error(error: CreateTopicError) -> AdminError {
     match error {
-        CreateRefused::Propose(error) => propose_error(error),
-        CreateRefused::Catalog(Refused::TopicExists(_)) => {
+        CreateTopicError::Propose(error) => propose_error(error),
+        CreateTopicError::Catalog(CatalogError::TopicExists(_)) => {
             AdminError::new(Code::AlreadyExists, error.to_string()).hint("chronikctl topic list")
         }
-        CreateRefused::Catalog(error) => catalog_error(error),
-        CreateRefused::ReplicationFactor { .. } => {
+        CreateTopicError::Catalog(error) => catalog_error(error),
+        CreateTopicError::ReplicationFactor { .. } => {
             AdminError::new(Code::InvalidArgument, error.to_string()).hint("chronikctl node list")
         }
         _ => AdminError::new(Code::InvalidArgument, error.to_string())
@@ -246,14 +248,14 @@ fn create_error(error: CreateRefused) -> AdminError {
     }
 }
 
-fn add_partitions_error(error: ExtendRefused) -> AdminError {
+fn add_partitions_error(error: AddPartitionsError) -> AdminError {
     match error {
-        ExtendRefused::Propose(error) => propose_error(error),
-        ExtendRefused::Catalog(error @ Refused::NotMorePartitions { .. }) => {
+        AddPartitionsError::Propose(error) => propose_error(error),
+        AddPartitionsError::Catalog(error @ CatalogError::NotMorePartitions { .. }) => {
             AdminError::new(Code::InvalidArgument, error.to_string())
                 .hint("chronikctl topic describe shows the current partition count")
         }
-        ExtendRefused::Catalog(error) => catalog_error(error),
+        AddPartitionsError::Catalog(error) => catalog_error(error),
         _ => AdminError::new(Code::InvalidArgument, error.to_string()).hint("chronikctl node list"),
     }
 }

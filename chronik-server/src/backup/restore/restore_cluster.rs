@@ -67,14 +67,14 @@ pub(super) fn new_cluster_parts(
     let meta = parts.get(&GroupUid::META);
     let meta = meta.expect("the catalog came from its part");
     let consumed = consumed(parts)?;
-    let catalog_after = catalog.reborn(&cluster.cluster_id, cluster.first, &cluster.nodes);
+    let catalog_after = catalog.restore_cluster(&cluster.cluster_id, cluster.first, &cluster.nodes);
     let mut restored = Vec::with_capacity(parts.len());
     let (mut absent, mut holders) = (Vec::new(), Vec::new());
     for topic in catalog.topics.values() {
         for (number, partition) in topic.partitions.iter().enumerate() {
             let Some(part) = parts.get(&partition.group) else {
                 absent.push(format!("{}/{number}", topic.name));
-                holders.extend(partition.holders());
+                holders.extend(partition.all_replicas());
                 continue;
             };
             let topic_partition = (topic.name.to_string(), number as i32);

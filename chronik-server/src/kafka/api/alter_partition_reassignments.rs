@@ -1,6 +1,6 @@
 //! AlterPartitionReassignments: assigns partitions to nodes. The membership of their Raft groups changes step by step.
 
-use chronik_core::catalog::{Destination, Expected, Move, Refused};
+use chronik_core::catalog::{CatalogError, Destination, Precondition, Reassignment};
 use kafka_protocol::messages::alter_partition_reassignments_request::ReassignablePartition;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
@@ -48,7 +48,7 @@ pub(in crate::kafka) async fn handle(
     let mut row = |(index, is_known): (i32, bool)| {
         let result = match is_known {
             true => results.next().expect("one result for one move"),
-            false => Err(Refused::UnknownPartition),
+            false => Err(CatalogError::UnknownPartition),
         };
         let row = ReassignablePartitionResponse::default().with_partition_index(index);
         match result {
@@ -66,15 +66,15 @@ pub(in crate::kafka) async fn handle(
     response.with_responses(responses.collect())
 }
 
-fn wanted(view: &View, topic: &TopicName, asked: ReassignablePartition) -> Option<Move> {
+fn wanted(view: &View, topic: &TopicName, asked: ReassignablePartition) -> Option<Reassignment> {
     let to = match asked.replicas {
         Some(nodes) => Destination::Nodes(nodes.into_iter().map(node_id).collect()),
         None => Destination::Back,
     };
-    Some(Move {
+    Some(Reassignment {
         topic: view.catalog.topic(topic)?.id,
         partition: u32::try_from(asked.partition_index).ok()?,
         to,
-        expected: Expected::Anything,
+        expected: Precondition::Anything,
     })
 }

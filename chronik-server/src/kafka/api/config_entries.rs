@@ -1,7 +1,7 @@
 //! The configs of topics and nodes as clients see them: name, value, where it comes from.
 
 use chronik_core::catalog::Topic;
-use chronik_core::catalog::topic_config::{Kind, ROWS, Row};
+use chronik_core::catalog::topic_config::{ConfigKey, KEYS, Kind};
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsSynonym,
 };
@@ -53,7 +53,7 @@ pub(super) fn of_topic(
     broker: &Broker,
     detail: Detail,
 ) -> Vec<DescribeConfigsResourceResult> {
-    ROWS.iter()
+    KEYS.iter()
         .map(|row| topic_entry(row, topic, broker, detail))
         .collect()
 }
@@ -63,7 +63,7 @@ pub(super) fn of_topic(
 pub(super) fn of_node(broker: &Broker, detail: Detail) -> Vec<DescribeConfigsResourceResult> {
     let settings = broker.settings();
     let of_topics = |key| {
-        ROWS.iter()
+        KEYS.iter()
             .find(|row| row.name == key)
             .map_or("", |row| row.default)
     };
@@ -112,7 +112,7 @@ pub(super) fn of_node(broker: &Broker, detail: Detail) -> Vec<DescribeConfigsRes
 }
 
 fn topic_entry(
-    row: &Row,
+    row: &ConfigKey,
     topic: &Topic,
     broker: &Broker,
     detail: Detail,
@@ -135,7 +135,7 @@ fn topic_entry(
         .with_config_source(source.number())
         .with_synonyms(synonyms)
         .with_config_type(type_number(row.kind))
-        .with_documentation(detail.documentation.then(|| text(row.sentence)))
+        .with_documentation(detail.documentation.then(|| text(row.description)))
 }
 
 fn node_entry(

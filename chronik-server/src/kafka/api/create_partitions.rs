@@ -9,7 +9,7 @@ use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse
 use tokio::time::Instant;
 
 use super::convert::{node_id, repeated, text, timeout};
-use crate::broker::ExtendRefused;
+use crate::broker::AddPartitionsError;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -58,7 +58,7 @@ async fn extend(
     let assignments: Vec<Vec<_>> = nodes
         .map(|assignment| assignment.broker_ids.iter().copied().map(node_id).collect())
         .collect();
-    let refusal = |refused: ExtendRefused| ((&refused).into(), refused.to_string());
+    let refusal = |refused: AddPartitionsError| ((&refused).into(), refused.to_string());
     match validate_only {
         true => call
             .broker()

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::catalog::topic_config::{ROWS, Row};
+use chronik_core::catalog::topic_config::{ConfigKey, KEYS};
 use chronik_core::catalog::{NewTopic, Topic};
 use chronik_core::ids::{NodeId, TopicId};
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
@@ -13,7 +13,7 @@ use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, TopicN
 
 use super::config_entries::Source;
 use super::convert::{node_id, repeated, text, timeout, uuid};
-use crate::broker::{Broker, CreateRefused, TopicSpec};
+use crate::broker::{Broker, CreateTopicError, TopicSpec};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -182,7 +182,7 @@ fn affordable(
     Ok(spec)
 }
 
-fn settled(broker: &Broker, created: Result<Arc<Topic>, CreateRefused>) -> Created {
+fn settled(broker: &Broker, created: Result<Arc<Topic>, CreateTopicError>) -> Created {
     let topic = created.map_err(|refused| ((&refused).into(), refused.to_string()))?;
     Ok(Shape {
         id: topic.id,
@@ -197,7 +197,7 @@ fn settled(broker: &Broker, created: Result<Arc<Topic>, CreateRefused>) -> Creat
     })
 }
 
-fn planned(broker: &Broker, plan: Result<NewTopic, CreateRefused>) -> Created {
+fn planned(broker: &Broker, plan: Result<NewTopic, CreateTopicError>) -> Created {
     let topic = plan.map_err(|refused| ((&refused).into(), refused.to_string()))?;
     let set = |key: &str| {
         topic
@@ -215,7 +215,7 @@ fn planned(broker: &Broker, plan: Result<NewTopic, CreateRefused>) -> Created {
 }
 
 fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<CreatableTopicConfigs> {
-    let entry = |row: &'static Row| {
+    let entry = |row: &'static ConfigKey| {
         let (value, source) = match set(row.name) {
             Some(value) => (value, Source::Topic),
             None => (broker.default_of(row), Source::Default),
@@ -225,7 +225,7 @@ fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<Creatab
             .with_value(Some(text(&value)))
             .with_config_source(source.number())
     };
-    ROWS.iter().map(entry).collect()
+    KEYS.iter().map(entry).collect()
 }
 
 /// `notice` goes into the message field of a successful result.

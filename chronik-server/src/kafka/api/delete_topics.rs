@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::catalog::Refused;
+use chronik_core::catalog::CatalogError;
 use chronik_core::ids::TopicId;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
@@ -60,7 +60,7 @@ async fn delete(
     call: &RequestContext,
     ids: Vec<TopicId>,
     timeout_ms: i32,
-) -> Result<BTreeMap<TopicId, Option<Refused>>, ProposeError> {
+) -> Result<BTreeMap<TopicId, Option<CatalogError>>, ProposeError> {
     if ids.is_empty() {
         return Ok(BTreeMap::new());
     }
@@ -136,7 +136,7 @@ fn deletable(id: TopicId, internal: bool) -> Result<TopicId, Refusal> {
 
 fn result(
     asked: Asked,
-    deleted: &Result<BTreeMap<TopicId, Option<Refused>>, ProposeError>,
+    deleted: &Result<BTreeMap<TopicId, Option<CatalogError>>, ProposeError>,
 ) -> DeletableTopicResult {
     let refusal = match (asked.found, deleted) {
         (Err(refusal), _) => Some(refusal),

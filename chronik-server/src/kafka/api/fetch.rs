@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::Topic;
-use chronik_core::partition::batch::{self, Compression};
+use chronik_records::batch::{self, Compression};
 
 use super::convert::broker_id;
 use super::redirect;

@@ -100,7 +100,7 @@ fn edit(topic: &Topic, config: &AlterableConfig, changes: &mut Changes) -> Resul
         changes.insert(name.to_owned(), None);
         return Ok(());
     }
-    let row = topic_config::row(name)
+    let row = topic_config::definition(name)
         .map_err(|refused| (ErrorCode::InvalidConfig, refused.to_string()))?;
     let Some(value) = config.value.as_deref() else {
         return Err((ErrorCode::InvalidRequest, format!("{name} has no value")));

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use chronik_core::catalog::Topic;
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::{BatchHeader, batch};
+use chronik_records::{BatchHeader, batch};
+use chronik_records::{OffsetAndTimestamp, RecordsError};
 use futures_util::stream::{self, StreamExt};
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{
@@ -16,7 +17,6 @@ use crate::broker::{Bounds, ReadError};
 use crate::kafka::decompression::Lane;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
-use crate::records::{self, RecordHead, RecordsError};
 
 /// Sentinel timestamps that select a position instead of a time.
 const LATEST: i64 = -1;
@@ -222,25 +222,25 @@ fn first_record(
 ) -> Result<Option<Place>, Lane> {
     let is_newer = |(header, _): &(BatchHeader, &[u8])| header.max_timestamp >= timestamp_ms;
     for (header, batch) in readable(bytes, bounds).filter(is_newer) {
-        let head = match records::first_at_or_after(
+        let head = match chronik_records::first_at_or_after(
             batch,
             bounds.start_offset,
             timestamp_ms,
             lane.limit_bytes(),
         ) {
             Ok(head) => head,
-            Err(RecordsError::Greedy(_)) if lane == Lane::Small => return Err(Lane::Large),
+            Err(RecordsError::TooLarge(_)) if lane == Lane::Small => return Err(Lane::Large),
             Err(error) => {
                 // The checksum is valid, so the producer wrote it this way. The start of the batch is early enough in
                 // any case.
                 debug!(%error, base_offset = header.base_offset, "cannot look inside a batch");
-                Some(RecordHead {
+                Some(OffsetAndTimestamp {
                     offset: header.base_offset.max(bounds.start_offset),
                     timestamp_ms: header.base_timestamp,
                 })
             }
         };
-        if let Some(RecordHead {
+        if let Some(OffsetAndTimestamp {
             offset,
             timestamp_ms,
         }) = head

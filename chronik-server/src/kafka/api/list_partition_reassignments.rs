@@ -22,7 +22,7 @@ pub(in crate::kafka) async fn handle(
 ) -> ListPartitionReassignmentsResponse {
     let view = call.broker().view();
     let mut topics: BTreeMap<Arc<str>, Vec<OngoingPartitionReassignment>> = BTreeMap::new();
-    for (topic, number, partition) in view.catalog.moving() {
+    for (topic, number, partition) in view.catalog.reassigning() {
         let index = number as i32;
         if is_asked(request.topics.as_deref(), &topic.name, index) {
             let rows = topics.entry(topic.name.clone()).or_default();
@@ -57,7 +57,7 @@ fn ongoing(index: i32, partition: &Partition) -> OngoingPartitionReassignment {
         |nodes: &[NodeId]| -> Vec<BrokerId> { nodes.iter().copied().map(broker_id).collect() };
     OngoingPartitionReassignment::default()
         .with_partition_index(index)
-        .with_replicas(ids(&partition.holders()))
+        .with_replicas(ids(&partition.all_replicas()))
         .with_adding_replicas(ids(&partition.adding()))
         .with_removing_replicas(ids(&partition.removing()))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::catalog::{Node, Partition, Refused, Topic, name};
+use chronik_core::catalog::{CatalogError, Node, Partition, Topic, name};
 use chronik_core::ids::{GroupUid, TopicId};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::{
@@ -17,7 +17,7 @@ use super::convert::{
     CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS, broker_id, once, text, topic_id,
     topic_name, uuid,
 };
-use crate::broker::{CreateRefused, Settings, TopicSpec, View};
+use crate::broker::{CreateTopicError, Settings, TopicSpec, View};
 use crate::coordinator::OFFSETS_TOPIC;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
@@ -150,11 +150,11 @@ async fn create_missing(
     };
     let specs: Vec<TopicSpec> = missing.iter().map(spec).collect();
     let created = call.broker().create_topics(&specs, CREATION_TIMEOUT).await;
-    let refused = |result: Result<Arc<Topic>, CreateRefused>| match result {
+    let refused = |result: Result<Arc<Topic>, CreateTopicError>| match result {
         // The topic exists, possibly created by a concurrent request.
-        Ok(_) | Err(CreateRefused::Catalog(Refused::TopicExists(_))) => None,
+        Ok(_) | Err(CreateTopicError::Catalog(CatalogError::TopicExists(_))) => None,
         // Retriable: the topic will exist soon, or another node can create it.
-        Err(CreateRefused::Propose(_)) => Some(ErrorCode::LeaderNotAvailable),
+        Err(CreateTopicError::Propose(_)) => Some(ErrorCode::LeaderNotAvailable),
         Err(error) => Some((&error).into()),
     };
     let pairs = missing.into_iter().zip(created);
@@ -252,7 +252,7 @@ impl Answer<'_> {
 
     fn partition(&self, index: usize, partition: &Partition) -> MetadataResponsePartition {
         let leader = self.view.reachable_leader(partition.group);
-        let holders = partition.holders();
+        let holders = partition.all_replicas();
         let replicas: Vec<_> = holders.iter().map(|node| broker_id(*node)).collect();
         let error = if leader.node.is_some() {
             ErrorCode::None

@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::LogConfig;
-use chronik_core::partition::BatchHeader;
-use chronik_core::partition::batch::Compression;
+use chronik_records::BatchHeader;
+use chronik_records::batch::Compression;
 use tokio::time::{Instant, timeout_at};
 
 use super::redirect;

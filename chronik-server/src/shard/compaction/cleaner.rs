@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
-use chronik_core::compaction::{Left, Outcome, Pass, without_records};
-use chronik_core::partition::{BatchHeader, Control, batch};
+use chronik_core::compaction::{Outcome, Pass, Retained, without_records};
+use chronik_core::partition::Control;
+use chronik_records::{BatchHeader, Compression, batch, compress, decompress_records};
 use chronik_wal::{Rewrite, Rewritten, Row};
 
-use crate::records::{fold, unfolded};
+use crate::limits::LARGE_BATCH_BYTES;
 use crate::shard::effects::CHANGES_MEMBERS;
 
 /// Decides whether each log entry is kept, rewritten or erased.
@@ -39,29 +40,29 @@ impl Rewrite for Cleaner {
         if header.len() != stored.len() || header.crc != batch::checksum(stored) {
             return Rewritten::Unchanged;
         }
-        let Ok(records) = unfolded(stored) else {
+        let Ok(records) = decompress_records(stored, LARGE_BATCH_BYTES) else {
             return Rewritten::Unchanged;
         };
         let Outcome {
-            left,
+            retained,
             tombstones_until_ms,
         } = self.pass.clean(&header, &records);
         if let Some(until_ms) = tombstones_until_ms {
             self.tombstones_until_ms
                 .fetch_min(until_ms, Ordering::Relaxed);
         }
-        match left {
-            Left::AsItIs => Rewritten::Unchanged,
-            Left::Nothing if !self.keeps_place(&header) => Rewritten::Erased,
-            Left::Nothing if header.record_count == 0 => Rewritten::Unchanged,
-            Left::Nothing => whole(&without_records(&header), &[]),
-            Left::Records(header, records) => {
-                let compression = header.compression();
-                match compression.ok().and_then(|kind| fold(kind, &records)) {
-                    Some(folded) => whole(&header, &folded),
-                    None => whole(&header.uncompressed(), &records),
+        match retained {
+            Retained::Unchanged => Rewritten::Unchanged,
+            Retained::Nothing if !self.keeps_place(&header) => Rewritten::Erased,
+            Retained::Nothing if header.record_count == 0 => Rewritten::Unchanged,
+            Retained::Nothing => whole(&without_records(&header), &[]),
+            Retained::Records(header, records) => match header.compression() {
+                Ok(codec @ (Compression::Gzip | Compression::Snappy | Compression::Lz4)) => {
+                    whole(&header, &compress(codec, &records))
                 }
-            }
+                // The zstd encoder is young, and a rewritten batch may become the only copy of its records.
+                _ => whole(&header.uncompressed(), &records),
+            },
         }
     }
 }

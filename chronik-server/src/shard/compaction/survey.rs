@@ -3,14 +3,15 @@
 use std::ops::ControlFlow;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use chronik_core::compaction::{self, Full, Keys};
+use chronik_core::compaction::{self, OffsetMap, OffsetMapFull};
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::{BatchHeader, Control};
+use chronik_core::partition::Control;
 use chronik_inbox::Sender;
+use chronik_records::{BatchHeader, decompress_records};
 use chronik_wal::{Plan, Reader, StoredEntry};
 use tracing::warn;
 
-use crate::records::unfolded;
+use crate::limits::LARGE_BATCH_BYTES;
 use crate::shard::effects::CHANGES_MEMBERS;
 use crate::shard::event::{Event, LogEvent};
 
@@ -18,7 +19,7 @@ use crate::shard::event::{Event, LogEvent};
 #[derive(Debug)]
 pub(crate) struct Surveyed {
     pub(super) group: GroupUid,
-    pub(super) keys: Keys,
+    pub(super) keys: OffsetMap,
     /// The last index covered by the keys; `None` if the log could not be read.
     pub(super) reached_index: Option<u64>,
 }
@@ -28,7 +29,7 @@ pub(super) struct Job {
     pub(super) group: GroupUid,
     pub(super) plan: Plan,
     pub(super) last_index: u64,
-    pub(super) keys: Keys,
+    pub(super) keys: OffsetMap,
 }
 
 /// Starts the thread, which scans one log at a time.
@@ -77,11 +78,11 @@ fn survey(reader: &Reader, job: Job) -> Surveyed {
     }
 }
 
-fn look_at(entry: &StoredEntry, keys: &mut Keys) -> Result<(), Full> {
+fn look_at(entry: &StoredEntry, keys: &mut OffsetMap) -> Result<(), OffsetMapFull> {
     let has_records = entry.row.flags & CHANGES_MEMBERS == 0 && !Control::is(&entry.bytes);
     let header = BatchHeader::read(&entry.bytes).ok().filter(|_| has_records);
-    match (header, unfolded(&entry.bytes)) {
-        (Some(header), Ok(records)) => compaction::survey(&header, &records, keys),
+    match (header, decompress_records(&entry.bytes, LARGE_BATCH_BYTES)) {
+        (Some(header), Ok(records)) => compaction::index_keys(&header, &records, keys),
         _ => Ok(()),
     }
 }

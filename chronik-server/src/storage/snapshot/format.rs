@@ -7,13 +7,12 @@
 use std::io::{self, Read, Write};
 
 use chronik_core::ids::{GroupUid, NodeId};
-use chronik_core::partition::batch::Compression;
 use chronik_core::wire::{self, WireError};
+use chronik_records::batch::Compression;
 use sha2::{Digest, Sha256};
 
 use super::part::{self, Part};
 use crate::config::SnapshotCompression;
-use crate::records;
 
 /// The format version that is written. A release reads its own and every earlier one.
 pub const VERSION: u32 = 1;
@@ -392,7 +391,7 @@ fn block(input: &mut impl Read, written: &mut Written) -> Result<(u8, Vec<u8>), 
         2 => Compression::Zstd,
         other => return Err(damaged(format!("a block of the unknown codec {other}"))),
     };
-    let decompressed = records::unfold(compression, &stored, BLOCK_BYTES_MAX);
+    let decompressed = chronik_records::decompress(compression, &stored, BLOCK_BYTES_MAX);
     let decompressed = decompressed.map_err(|error| damaged(error.to_string()))?;
     let mut plain = Vec::new();
     let mut bounded = decompressed.take(plain_len as u64 + 1);
@@ -407,11 +406,10 @@ fn block(input: &mut impl Read, written: &mut Written) -> Result<(u8, Vec<u8>), 
 }
 
 fn compress(codec: SnapshotCompression, plain: &[u8]) -> Option<Vec<u8>> {
-    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
     match codec {
         SnapshotCompression::None => None,
-        SnapshotCompression::Gzip => records::fold(Compression::Gzip, plain),
-        SnapshotCompression::Zstd => Some(compress_to_vec(plain, CompressionLevel::Fastest)),
+        SnapshotCompression::Gzip => Some(chronik_records::compress(Compression::Gzip, plain)),
+        SnapshotCompression::Zstd => Some(chronik_records::compress(Compression::Zstd, plain)),
     }
 }
 

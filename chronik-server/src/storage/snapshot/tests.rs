@@ -55,7 +55,7 @@ pub(crate) fn part(group: u64, committed: u64, high_watermark: i64) -> Part {
 /// The metadata group of a cluster with one topic of two partitions.
 pub(crate) fn meta() -> Part {
     let mut catalog = Catalog::default();
-    catalog.apply(Command::Found {
+    catalog.apply(Command::Bootstrap {
         cluster_id: "green".to_owned(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: Vec::new(),

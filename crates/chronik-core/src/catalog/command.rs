@@ -9,7 +9,7 @@ use crate::wire::{Reader, WireError, Writer};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Bootstraps the cluster: sets its id, once.
-    Found {
+    Bootstrap {
         cluster_id: String,
         /// The voters of the metadata group.
         voters: Vec<NodeId>,
@@ -45,12 +45,12 @@ pub enum Command {
     TakeProducerIds {
         count: u32,
     },
-    MoveReplicas(Order),
+    Reassign(ReassignmentPlan),
     /// Proposed by the leader of the metadata group once the partition's leader has completed the membership change.
-    FinishMove {
+    FinishReassignment {
         topic: TopicId,
         partition: u32,
-        moved_at: u64,
+        reassigned_at: u64,
     },
     /// Removes the node permanently.
     RemoveNode(NodeId),
@@ -61,7 +61,7 @@ pub enum Command {
         expected: Option<Option<u64>>,
     },
     /// Pauses or resumes the reassignments of an operation.
-    PauseMoves {
+    PauseReassignments {
         operation: u64,
         is_paused: bool,
     },
@@ -75,23 +75,23 @@ pub enum Command {
 /// Reassignments that start together. Those planned for a specific assignment start only if all their preconditions
 /// hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Order {
-    pub moves: Vec<Move>,
+pub struct ReassignmentPlan {
+    pub moves: Vec<Reassignment>,
     /// A drain mark that is set or cleared together with the reassignments.
     pub mark: Option<DrainMark>,
     /// The new throttle, if it changes.
     pub throttle: Option<Option<u64>>,
     /// Set for log entries that predate partition homes: they record no home, so that all nodes keep the same state.
-    pub is_homeless: bool,
+    pub is_legacy: bool,
 }
 
 /// The reassignment of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Move {
+pub struct Reassignment {
     pub topic: TopicId,
     pub partition: u32,
     pub to: Destination,
-    pub expected: Expected,
+    pub expected: Precondition,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,12 +106,12 @@ pub enum Destination {
 
 /// The precondition for a reassignment to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub enum Precondition {
     Anything,
     /// The partition is on these nodes, in this order, and is not being reassigned.
     At(Vec<NodeId>),
     /// Its latest reassignment is the one that started at this catalog version.
-    Moving {
+    Reassigning {
         since: u64,
     },
 }
@@ -175,7 +175,7 @@ impl Command {
         let mut out = Writer::new();
         out.u8(VERSION);
         match self {
-            Command::Found {
+            Command::Bootstrap {
                 cluster_id,
                 voters,
                 seen,
@@ -224,16 +224,16 @@ impl Command {
             Command::TakeProducerIds { count } => {
                 out.u8(7).u32(*count);
             }
-            Command::MoveReplicas(order) => {
-                assert!(!order.is_homeless, "only old logs have such orders");
-                write_order(out.u8(13), order);
+            Command::Reassign(plan) => {
+                assert!(!plan.is_legacy, "only old logs have such orders");
+                write_plan(out.u8(13), plan);
             }
-            Command::FinishMove {
+            Command::FinishReassignment {
                 topic,
                 partition,
-                moved_at,
+                reassigned_at,
             } => {
-                out.u8(10).raw(&topic.0).u32(*partition).u64(*moved_at);
+                out.u8(10).raw(&topic.0).u32(*partition).u64(*reassigned_at);
             }
             Command::RemoveNode(node) => {
                 out.u8(11).u64(node.0);
@@ -242,7 +242,7 @@ impl Command {
                 write_limit(out.u8(14), *limit);
                 write_optional_limit(&mut out, *expected);
             }
-            Command::PauseMoves {
+            Command::PauseReassignments {
                 operation,
                 is_paused,
             } => {
@@ -264,7 +264,7 @@ impl Command {
         }
         let command = match input.u8()? {
             // Legacy format from before late bootstrap voters.
-            1 => Command::Found {
+            1 => Command::Bootstrap {
                 cluster_id: input.text()?,
                 voters: read_replicas(&mut input)?,
                 seen: Vec::new(),
@@ -297,30 +297,30 @@ impl Command {
                 count: input.u32()?,
             },
             // Legacy format from before reassignment preconditions.
-            9 => Command::MoveReplicas(Order {
-                moves: read_all(&mut input, 21, read_bare_move)?,
-                is_homeless: true,
-                ..Order::default()
+            9 => Command::Reassign(ReassignmentPlan {
+                moves: read_all(&mut input, 21, read_bare_reassignment)?,
+                is_legacy: true,
+                ..ReassignmentPlan::default()
             }),
-            10 => Command::FinishMove {
+            10 => Command::FinishReassignment {
                 topic: TopicId(input.array()?),
                 partition: input.u32()?,
-                moved_at: input.u64()?,
+                reassigned_at: input.u64()?,
             },
             11 => Command::RemoveNode(NodeId(input.u64()?)),
             // Legacy format from before partition homes.
-            12 => Command::MoveReplicas(Order {
-                moves: read_all(&mut input, 22, read_move)?,
+            12 => Command::Reassign(ReassignmentPlan {
+                moves: read_all(&mut input, 22, read_reassignment)?,
                 mark: read_mark(&mut input)?,
-                is_homeless: true,
-                ..Order::default()
+                is_legacy: true,
+                ..ReassignmentPlan::default()
             }),
-            13 => Command::MoveReplicas(read_order(&mut input)?),
+            13 => Command::Reassign(read_plan(&mut input)?),
             14 => Command::SetThrottle {
                 limit: read_limit(&mut input)?,
                 expected: read_optional_limit(&mut input)?,
             },
-            15 => Command::PauseMoves {
+            15 => Command::PauseReassignments {
                 operation: input.u64()?,
                 is_paused: input.u8()? != 0,
             },
@@ -328,7 +328,7 @@ impl Command {
                 present: read_replicas(&mut input)?,
                 wanted: read_replicas(&mut input)?,
             },
-            17 => Command::Found {
+            17 => Command::Bootstrap {
                 cluster_id: input.text()?,
                 voters: read_replicas(&mut input)?,
                 seen: read_all(&mut input, 24, |input| {
@@ -392,25 +392,24 @@ fn read_new_topic(input: &mut Reader<'_>) -> Result<NewTopic, WireError> {
     })
 }
 
-fn write_order(out: &mut Writer, order: &Order) {
-    out.count(order.moves.len());
-    order
-        .moves
+fn write_plan(out: &mut Writer, plan: &ReassignmentPlan) {
+    out.count(plan.moves.len());
+    plan.moves
         .iter()
-        .for_each(|wanted| write_move(out, wanted));
-    match order.mark {
+        .for_each(|wanted| write_reassignment(out, wanted));
+    match plan.mark {
         Some(mark) => _ = out.u8(1).u64(mark.node.0).u8(mark.is_drained.into()),
         None => _ = out.u8(0),
     }
-    write_optional_limit(out, order.throttle);
+    write_optional_limit(out, plan.throttle);
 }
 
-fn read_order(input: &mut Reader<'_>) -> Result<Order, WireError> {
-    Ok(Order {
-        moves: read_all(input, 22, read_move)?,
+fn read_plan(input: &mut Reader<'_>) -> Result<ReassignmentPlan, WireError> {
+    Ok(ReassignmentPlan {
+        moves: read_all(input, 22, read_reassignment)?,
         mark: read_mark(input)?,
         throttle: read_optional_limit(input)?,
-        is_homeless: false,
+        is_legacy: false,
     })
 }
 
@@ -444,7 +443,7 @@ fn read_optional_limit(input: &mut Reader<'_>) -> Result<Option<Option<u64>>, Wi
     }
 }
 
-fn write_move(out: &mut Writer, wanted: &Move) {
+fn write_reassignment(out: &mut Writer, wanted: &Reassignment) {
     out.raw(&wanted.topic.0).u32(wanted.partition);
     match &wanted.to {
         Destination::Back => _ = out.u8(0),
@@ -452,23 +451,23 @@ fn write_move(out: &mut Writer, wanted: &Move) {
         Destination::Home => _ = out.u8(2),
     }
     match &wanted.expected {
-        Expected::Anything => _ = out.u8(0),
-        Expected::At(nodes) => write_replicas(out.u8(1), nodes),
-        Expected::Moving { since } => _ = out.u8(2).u64(*since),
+        Precondition::Anything => _ = out.u8(0),
+        Precondition::At(nodes) => write_replicas(out.u8(1), nodes),
+        Precondition::Reassigning { since } => _ = out.u8(2).u64(*since),
     }
 }
 
-fn read_move(input: &mut Reader<'_>) -> Result<Move, WireError> {
-    let bare = read_bare_move(input)?;
+fn read_reassignment(input: &mut Reader<'_>) -> Result<Reassignment, WireError> {
+    let bare = read_bare_reassignment(input)?;
     let expected = match input.u8()? {
-        0 => Expected::Anything,
-        1 => Expected::At(read_replicas(input)?),
-        2 => Expected::Moving {
+        0 => Precondition::Anything,
+        1 => Precondition::At(read_replicas(input)?),
+        2 => Precondition::Reassigning {
             since: input.u64()?,
         },
         other => return Err(input.unknown("expectation", other.into())),
     };
-    Ok(Move { expected, ..bare })
+    Ok(Reassignment { expected, ..bare })
 }
 
 fn read_mark(input: &mut Reader<'_>) -> Result<Option<DrainMark>, WireError> {
@@ -482,8 +481,8 @@ fn read_mark(input: &mut Reader<'_>) -> Result<Option<DrainMark>, WireError> {
     }
 }
 
-fn read_bare_move(input: &mut Reader<'_>) -> Result<Move, WireError> {
-    Ok(Move {
+fn read_bare_reassignment(input: &mut Reader<'_>) -> Result<Reassignment, WireError> {
+    Ok(Reassignment {
         topic: TopicId(input.array()?),
         partition: input.u32()?,
         to: match input.u8()? {
@@ -492,7 +491,7 @@ fn read_bare_move(input: &mut Reader<'_>) -> Result<Move, WireError> {
             2 => Destination::Home,
             other => return Err(input.unknown("destination", other.into())),
         },
-        expected: Expected::Anything,
+        expected: Precondition::Anything,
     })
 }
 
@@ -520,10 +519,8 @@ fn read_option(input: &mut Reader<'_>) -> Result<Option<String>, WireError> {
 
 pub(super) fn read_all<'a, T>(
     input: &mut Reader<'a>,
-    least_bytes: usize,
+    min_bytes: usize,
     read: impl Fn(&mut Reader<'a>) -> Result<T, WireError>,
 ) -> Result<Vec<T>, WireError> {
-    (0..input.count(least_bytes)?)
-        .map(|_| read(input))
-        .collect()
+    (0..input.count(min_bytes)?).map(|_| read(input)).collect()
 }

@@ -3,8 +3,8 @@
 //! Cloning a [`Catalog`] is cheap (the maps share their parts), so that every change can be published whole.
 
 pub mod command;
-mod moves;
 pub mod name;
+mod reassignment;
 mod restore_cluster;
 pub mod topic_config;
 
@@ -20,7 +20,8 @@ use imbl::{OrdMap, OrdSet};
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::wire::{Reader, WireError, Writer};
 pub use command::{
-    Command, Destination, DrainMark, Expected, Move, NewTopic, Order, Origin, Proposal,
+    Command, Destination, DrainMark, NewTopic, Origin, Precondition, Proposal, Reassignment,
+    ReassignmentPlan,
 };
 
 /// The cluster metadata. `version` increases with every applied command.
@@ -43,7 +44,7 @@ pub struct Catalog {
     /// Paused reassignment operations, identified by the catalog version at which they started.
     pub paused: OrdSet<u64>,
     /// The latest incarnation of each node that was ever a member.
-    lives: OrdMap<NodeId, Incarnation>,
+    incarnations: OrdMap<NodeId, Incarnation>,
     next_uid: u64,
     next_producer_id: i64,
 }
@@ -96,15 +97,15 @@ pub struct Partition {
     pub group: GroupUid,
     pub replicas: Vec<NodeId>,
     /// The initial voters; a node that was wiped since then has a different replica id.
-    pub born: Vec<ReplicaId>,
+    pub initial_voters: Vec<ReplicaId>,
     /// The replica nodes before the reassignment in progress; empty when there is none.
-    pub before: Vec<NodeId>,
+    pub original_replicas: Vec<NodeId>,
     /// The last stable assignment before the latest reassignment; empty if it was never recorded.
-    pub home: Vec<NodeId>,
+    pub stable_replicas: Vec<NodeId>,
     /// The catalog version at which the latest reassignment started.
-    pub moved_at: u64,
+    pub reassigned_at: u64,
     /// Nodes whose replicas of this group were destroyed, and how often.
-    pub left: Vec<(NodeId, u32)>,
+    pub removal_counts: Vec<(NodeId, u32)>,
 }
 
 /// The result of a command. It names the Raft groups to create or destroy, so that callers need not diff catalogs.
@@ -120,7 +121,7 @@ pub enum Outcome {
     Admitted {
         incarnation: u64,
     },
-    Refused(Refused),
+    Rejected(CatalogError),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,12 +134,12 @@ pub enum TopicOutcome {
     },
     Deleted(Arc<Topic>),
     /// A reassignment of one of its partitions has started or finished.
-    Moved(Arc<Topic>),
-    Refused(Refused),
+    Reassigned(Arc<Topic>),
+    Rejected(CatalogError),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum CatalogError {
     #[error("topic {0} exists already")]
     TopicExists(Arc<str>),
     #[error(
@@ -158,42 +159,42 @@ pub enum Refused {
         max: u32,
     },
     #[error("the cluster has the id {0} already")]
-    AlreadyBorn(Arc<str>),
+    AlreadyBootstrapped(Arc<str>),
     #[error("there is no such partition")]
     UnknownPartition,
     #[error("replicas are distinct nodes of the cluster, and at least one")]
     Placement,
     #[error("the partition does not move")]
-    NoMove,
+    NotReassigning,
     #[error("it is not known where {topic}/{partition} was before")]
-    NoHome { topic: Arc<str>, partition: u32 },
+    NoPreviousAssignment { topic: Arc<str>, partition: u32 },
     #[error("no partition of operation {0} is under way")]
     NoOperation(u64),
     #[error("the throttle was changed concurrently")]
-    OtherThrottle,
+    ThrottleChanged,
     #[error("{topic}/{partition} is not on the nodes any more that the plan was made for")]
-    Elsewhere { topic: Arc<str>, partition: u32 },
+    AssignmentChanged { topic: Arc<str>, partition: u32 },
     #[error("{topic}/{partition} moves already")]
-    MovesAlready { topic: Arc<str>, partition: u32 },
+    AlreadyReassigning { topic: Arc<str>, partition: u32 },
     #[error("node {0} is drained: it gets no replicas")]
     Drained(NodeId),
     #[error("there is no node {0}")]
     UnknownNode(NodeId),
     #[error("node {node} still holds {partitions} partitions: move them to other nodes first")]
-    StillHolds { node: NodeId, partitions: usize },
+    NodeHasReplicas { node: NodeId, partitions: usize },
     #[error("other nodes vote in the metadata group by now")]
-    OtherVoters,
+    VotersChanged,
     #[error("incarnation {got} of node {node} has ended: {newest} is its newest")]
-    EndedLife { node: NodeId, got: u64, newest: u64 },
+    StaleIncarnation { node: NodeId, got: u64, newest: u64 },
 }
 
 const SNAPSHOT_VERSION: u8 = 5;
 /// Format from before partition homes, the reassignment throttle and pauses.
-const SNAPSHOT_WITHOUT_HOMES: u8 = 4;
+const SNAPSHOT_WITHOUT_STABLE_REPLICAS: u8 = 4;
 /// Before nodes could be marked as drained.
 const SNAPSHOT_WITHOUT_DRAINED: u8 = 3;
 /// Format from before partition reassignment.
-const SNAPSHOT_WITHOUT_MOVES: u8 = 2;
+const SNAPSHOT_WITHOUT_REASSIGNMENTS: u8 = 2;
 
 impl Default for Catalog {
     fn default() -> Self {
@@ -208,7 +209,7 @@ impl Default for Catalog {
             drained: OrdSet::new(),
             throttle: None,
             paused: OrdSet::new(),
-            lives: OrdMap::new(),
+            incarnations: OrdMap::new(),
             next_uid: GroupUid::FIRST_PARTITION.0,
             next_producer_id: 1,
         }
@@ -249,11 +250,11 @@ impl Catalog {
         is_internal: bool,
         added: usize,
         max: u32,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), CatalogError> {
         let present = self.user_partitions;
         match is_internal || present + added <= max as usize {
             true => Ok(()),
-            false => Err(Refused::TooManyPartitions {
+            false => Err(CatalogError::TooManyPartitions {
                 present,
                 added,
                 max,
@@ -263,15 +264,17 @@ impl Catalog {
 
     /// Returns the latest incarnation of a node, or 1 for an unknown node.
     pub fn incarnation(&self, node: NodeId) -> u64 {
-        self.lives.get(&node).map_or(1, |life| life.incarnation)
+        self.incarnations
+            .get(&node)
+            .map_or(1, |latest| latest.incarnation)
     }
 
     /// Whether this incarnation of a node has ended, and how. The answer never changes back, so any node may give it.
     pub fn ending(&self, node: NodeId, incarnation: u64) -> Option<Ending> {
-        let life = self.lives.get(&node)?;
-        match incarnation.cmp(&life.incarnation) {
+        let latest = self.incarnations.get(&node)?;
+        match incarnation.cmp(&latest.incarnation) {
             Ordering::Greater => None,
-            _ if life.has_ended => Some(Ending::Removed),
+            _ if latest.has_ended => Some(Ending::Removed),
             Ordering::Less => Some(Ending::Replaced),
             Ordering::Equal => None,
         }
@@ -284,34 +287,35 @@ impl Catalog {
 
     /// Returns the current replica id of a partition on a node.
     pub fn replica_in(&self, partition: &Partition, node: NodeId) -> ReplicaId {
-        self.replica_on(node).again(partition.times_left(node))
+        self.replica_on(node).again(partition.removal_count(node))
     }
 
     /// Returns the learners of the metadata group: admitted nodes that are not voters.
     pub fn meta_learners(&self) -> impl Iterator<Item = NodeId> {
         let learns = |node: &NodeId| !self.meta_voters.contains(node);
-        let is_there = |(node, life): (&NodeId, &Incarnation)| (!life.has_ended).then_some(*node);
-        self.lives.iter().filter_map(is_there).filter(learns)
+        let is_there =
+            |(node, latest): (&NodeId, &Incarnation)| (!latest.has_ended).then_some(*node);
+        self.incarnations.iter().filter_map(is_there).filter(learns)
     }
 
     /// Returns the partitions that are being reassigned.
-    pub fn moving(&self) -> impl Iterator<Item = (&Arc<Topic>, usize, &Partition)> {
+    pub fn reassigning(&self) -> impl Iterator<Item = (&Arc<Topic>, usize, &Partition)> {
         let partitions = self.topics.values().flat_map(|topic| {
             let numbered = topic.partitions.iter().enumerate();
             numbered.map(move |(number, partition)| (topic, number, partition))
         });
-        partitions.filter(|(_, _, partition)| partition.is_moving())
+        partitions.filter(|(_, _, partition)| partition.is_reassigning())
     }
 
     /// Applies one committed command. The only way to change a catalog.
     pub fn apply(&mut self, command: Command) -> Outcome {
         self.version += 1;
         match command {
-            Command::Found {
+            Command::Bootstrap {
                 cluster_id,
                 voters,
                 seen,
-            } => self.found(cluster_id, voters, &seen),
+            } => self.bootstrap(cluster_id, voters, &seen),
             Command::Admit { node, directory } => self.admit(node, directory),
             Command::RegisterNode(node) => self.register(node),
             Command::CreateTopics {
@@ -336,18 +340,22 @@ impl Catalog {
                 max_partitions,
             )]),
             Command::SetConfigs { topic, changes } => self.set_configs(topic, changes),
-            Command::MoveReplicas(order) => self.move_replicas(order),
-            Command::FinishMove {
+            Command::Reassign(plan) => self.start_reassignments(plan),
+            Command::FinishReassignment {
                 topic,
                 partition,
-                moved_at,
-            } => Outcome::Topics(vec![self.finish_move(topic, partition, moved_at)]),
+                reassigned_at,
+            } => Outcome::Topics(vec![self.finish_reassignment(
+                topic,
+                partition,
+                reassigned_at,
+            )]),
             Command::RemoveNode(node) => self.remove_node(node),
             Command::SetThrottle { limit, expected } => self.set_throttle(limit, expected),
-            Command::PauseMoves {
+            Command::PauseReassignments {
                 operation,
                 is_paused,
-            } => self.pause_moves(operation, is_paused),
+            } => self.pause_reassignments(operation, is_paused),
             Command::SetMetaVoters { present, wanted } => self.set_meta_voters(&present, wanted),
             Command::TakeProducerIds { count } => {
                 let first = self.next_producer_id;
@@ -365,12 +373,12 @@ impl Catalog {
             .text(&self.cluster_id);
         out.u64(self.next_uid).i64(self.next_producer_id);
         command::write_replicas(&mut out, &self.meta_voters);
-        out.count(self.lives.len());
-        for (node, life) in &self.lives {
+        out.count(self.incarnations.len());
+        for (node, latest) in &self.incarnations {
             out.u64(node.0)
-                .u64(life.incarnation)
-                .raw(&life.directory)
-                .u8(life.has_ended.into());
+                .u64(latest.incarnation)
+                .raw(&latest.directory)
+                .u8(latest.has_ended.into());
         }
         out.count(self.nodes.len());
         for node in self.nodes.values() {
@@ -391,10 +399,10 @@ impl Catalog {
     pub fn decode(bytes: &[u8]) -> Result<Catalog, WireError> {
         let mut input = Reader::new(bytes);
         let version = input.u8()?;
-        if !(SNAPSHOT_WITHOUT_MOVES..=SNAPSHOT_VERSION).contains(&version) {
+        if !(SNAPSHOT_WITHOUT_REASSIGNMENTS..=SNAPSHOT_VERSION).contains(&version) {
             return Err(input.unknown("catalog version", version.into()));
         }
-        let knows_moves = version > SNAPSHOT_WITHOUT_MOVES;
+        let has_reassignments = version > SNAPSHOT_WITHOUT_REASSIGNMENTS;
         let mut catalog = Catalog {
             version: input.u64()?,
             cluster_id: input.text()?.into(),
@@ -405,12 +413,12 @@ impl Catalog {
         catalog.meta_voters = command::read_replicas(&mut input)?;
         for _ in 0..input.count(32)? {
             let node = NodeId(input.u64()?);
-            let life = Incarnation {
+            let latest = Incarnation {
                 incarnation: input.u64()?,
                 directory: input.array()?,
-                has_ended: knows_moves && input.u8()? != 0,
+                has_ended: has_reassignments && input.u8()? != 0,
             };
-            catalog.lives.insert(node, life);
+            catalog.incarnations.insert(node, latest);
         }
         for _ in 0..input.count(16)? {
             let node = command::read_node(&mut input)?;
@@ -425,7 +433,7 @@ impl Catalog {
         if version > SNAPSHOT_WITHOUT_DRAINED {
             catalog.drained = command::read_replicas(&mut input)?.into_iter().collect();
         }
-        if version > SNAPSHOT_WITHOUT_HOMES {
+        if version > SNAPSHOT_WITHOUT_STABLE_REPLICAS {
             catalog.throttle = command::read_limit(&mut input)?;
             let paused = command::read_all(&mut input, 8, |input| input.u64())?;
             catalog.paused = paused.into_iter().collect();
@@ -434,24 +442,24 @@ impl Catalog {
         Ok(catalog)
     }
 
-    fn found(
+    fn bootstrap(
         &mut self,
         cluster_id: String,
         voters: Vec<NodeId>,
         seen: &[(NodeId, [u8; 16])],
     ) -> Outcome {
         if !self.cluster_id.is_empty() {
-            return Outcome::Refused(Refused::AlreadyBorn(self.cluster_id.clone()));
+            return Outcome::Rejected(CatalogError::AlreadyBootstrapped(self.cluster_id.clone()));
         }
         self.cluster_id = cluster_id.into();
         for node in &voters {
-            let directory = seen.iter().find(|(founder, _)| founder == node);
+            let directory = seen.iter().find(|(voter, _)| voter == node);
             let first = Incarnation {
                 incarnation: 1,
                 directory: directory.map_or([0; 16], |(_, directory)| *directory),
                 has_ended: false,
             };
-            self.lives.insert(*node, first);
+            self.incarnations.insert(*node, first);
         }
         self.meta_voters = voters;
         Outcome::Done
@@ -459,25 +467,28 @@ impl Catalog {
 
     /// Starts a new incarnation for a node with an empty data directory; repeated requests are idempotent.
     fn admit(&mut self, node: NodeId, directory: [u8; 16]) -> Outcome {
-        let before = self.lives.get(&node);
+        let before = self.incarnations.get(&node);
         let incarnation = match before {
-            Some(life) if life.directory == directory => life.incarnation,
-            before => before.map_or(0, |life| life.incarnation) + 1,
+            Some(latest) if latest.directory == directory => latest.incarnation,
+            before => before.map_or(0, |latest| latest.incarnation) + 1,
         };
-        let life = Incarnation {
+        let latest = Incarnation {
             incarnation,
             directory,
             has_ended: false,
         };
-        self.lives.insert(node, life);
+        self.incarnations.insert(node, latest);
         Outcome::Admitted { incarnation }
     }
 
     fn register(&mut self, node: Node) -> Outcome {
         let newest = self.incarnation(node.id);
-        let has_ended = self.lives.get(&node.id).is_some_and(|life| life.has_ended);
+        let has_ended = self
+            .incarnations
+            .get(&node.id)
+            .is_some_and(|latest| latest.has_ended);
         if node.incarnation != newest || has_ended {
-            return Outcome::Refused(Refused::EndedLife {
+            return Outcome::Rejected(CatalogError::StaleIncarnation {
                 node: node.id,
                 got: node.incarnation,
                 newest,
@@ -490,18 +501,18 @@ impl Catalog {
     fn create(&mut self, new: NewTopic, max_partitions: u32) -> TopicOutcome {
         let name: Arc<str> = new.name.into();
         if self.topics.contains_key(&name) {
-            return TopicOutcome::Refused(Refused::TopicExists(name));
+            return TopicOutcome::Rejected(CatalogError::TopicExists(name));
         }
         if let Some(other) = self.collision(&name) {
-            return TopicOutcome::Refused(Refused::NameCollides(other.clone()));
+            return TopicOutcome::Rejected(CatalogError::NameCollides(other.clone()));
         }
         if let Some(node) = self.drained_among(new.partitions.iter().flatten()) {
-            return TopicOutcome::Refused(Refused::Drained(node));
+            return TopicOutcome::Rejected(CatalogError::Drained(node));
         }
-        if let Err(refused) =
+        if let Err(error) =
             self.check_partition_cap(new.internal, new.partitions.len(), max_partitions)
         {
-            return TopicOutcome::Refused(refused);
+            return TopicOutcome::Rejected(error);
         }
         let partitions = new
             .partitions
@@ -537,7 +548,7 @@ impl Catalog {
                 self.forget_pauses();
                 TopicOutcome::Deleted(topic)
             }
-            None => TopicOutcome::Refused(Refused::UnknownTopic),
+            None => TopicOutcome::Rejected(CatalogError::UnknownTopic),
         }
     }
 
@@ -549,22 +560,21 @@ impl Catalog {
         max_partitions: u32,
     ) -> TopicOutcome {
         let Some(topic) = self.topic_by_id(id).cloned() else {
-            return TopicOutcome::Refused(Refused::UnknownTopic);
+            return TopicOutcome::Rejected(CatalogError::UnknownTopic);
         };
         let first = topic.partitions.len();
         if total <= first || total - first != replicas.len() {
-            return TopicOutcome::Refused(Refused::NotMorePartitions {
+            return TopicOutcome::Rejected(CatalogError::NotMorePartitions {
                 present: first,
                 wanted: total,
             });
         }
         if let Some(node) = self.drained_among(replicas.iter().flatten()) {
-            return TopicOutcome::Refused(Refused::Drained(node));
+            return TopicOutcome::Rejected(CatalogError::Drained(node));
         }
-        if let Err(refused) =
-            self.check_partition_cap(topic.internal, replicas.len(), max_partitions)
+        if let Err(error) = self.check_partition_cap(topic.internal, replicas.len(), max_partitions)
         {
-            return TopicOutcome::Refused(refused);
+            return TopicOutcome::Rejected(error);
         }
         self.user_partitions -= topic.user_partitions();
         let mut topic = (*topic).clone();
@@ -580,7 +590,7 @@ impl Catalog {
 
     fn set_configs(&mut self, id: TopicId, changes: Vec<(String, Option<String>)>) -> Outcome {
         let Some(topic) = self.topic_by_id(id) else {
-            return Outcome::Refused(Refused::UnknownTopic);
+            return Outcome::Rejected(CatalogError::UnknownTopic);
         };
         let mut topic = (**topic).clone();
         for (key, value) in changes {
@@ -596,15 +606,15 @@ impl Catalog {
     fn place(&mut self, replicas: Vec<NodeId>) -> Partition {
         let group = GroupUid(self.next_uid);
         self.next_uid += 1;
-        let born = replicas.iter().map(|node| self.replica_on(*node)).collect();
+        let initial_voters = replicas.iter().map(|node| self.replica_on(*node)).collect();
         Partition {
             group,
             replicas,
-            born,
-            before: Vec::new(),
-            home: Vec::new(),
-            moved_at: 0,
-            left: Vec::new(),
+            initial_voters,
+            original_replicas: Vec::new(),
+            stable_replicas: Vec::new(),
+            reassigned_at: 0,
+            removal_counts: Vec::new(),
         }
     }
 }
@@ -628,12 +638,16 @@ fn write_topic(out: &mut Writer, topic: &Topic) {
     for partition in &topic.partitions {
         out.u64(partition.group.0);
         command::write_replicas(out, &partition.replicas);
-        out.count(partition.born.len());
-        partition.born.iter().for_each(|born| _ = out.u64(born.0));
-        command::write_replicas(out, &partition.before);
-        command::write_replicas(out, &partition.home);
-        out.u64(partition.moved_at).count(partition.left.len());
-        for (node, times) in &partition.left {
+        out.count(partition.initial_voters.len());
+        partition
+            .initial_voters
+            .iter()
+            .for_each(|initial_voters| _ = out.u64(initial_voters.0));
+        command::write_replicas(out, &partition.original_replicas);
+        command::write_replicas(out, &partition.stable_replicas);
+        out.u64(partition.reassigned_at)
+            .count(partition.removal_counts.len());
+        for (node, times) in &partition.removal_counts {
             out.u64(node.0).u32(*times);
         }
     }
@@ -652,19 +666,19 @@ fn read_topic(input: &mut Reader<'_>, version: u8) -> Result<Topic, WireError> {
         let mut partition = Partition {
             group: GroupUid(input.u64()?),
             replicas: command::read_replicas(input)?,
-            born: command::read_all(input, 8, |input| Ok(ReplicaId(input.u64()?)))?,
-            before: Vec::new(),
-            home: Vec::new(),
-            moved_at: 0,
-            left: Vec::new(),
+            initial_voters: command::read_all(input, 8, |input| Ok(ReplicaId(input.u64()?)))?,
+            original_replicas: Vec::new(),
+            stable_replicas: Vec::new(),
+            reassigned_at: 0,
+            removal_counts: Vec::new(),
         };
-        if version > SNAPSHOT_WITHOUT_MOVES {
-            partition.before = command::read_replicas(input)?;
-            if version > SNAPSHOT_WITHOUT_HOMES {
-                partition.home = command::read_replicas(input)?;
+        if version > SNAPSHOT_WITHOUT_REASSIGNMENTS {
+            partition.original_replicas = command::read_replicas(input)?;
+            if version > SNAPSHOT_WITHOUT_STABLE_REPLICAS {
+                partition.stable_replicas = command::read_replicas(input)?;
             }
-            partition.moved_at = input.u64()?;
-            partition.left =
+            partition.reassigned_at = input.u64()?;
+            partition.removal_counts =
                 command::read_all(input, 12, |input| Ok((NodeId(input.u64()?), input.u32()?)))?;
         }
         partitions.push(partition);

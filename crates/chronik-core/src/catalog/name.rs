@@ -1,7 +1,7 @@
 //! Which topic names are legal, by Kafka's rules.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NameRefused {
+pub enum InvalidTopicName {
     #[error("a topic name must not be empty")]
     Empty,
     #[error("a topic name must not be '.' or '..'")]
@@ -14,18 +14,18 @@ pub enum NameRefused {
 
 const MAX_LEN: usize = 249;
 
-pub fn check(name: &str) -> Result<(), NameRefused> {
+pub fn check(name: &str) -> Result<(), InvalidTopicName> {
     match name {
-        "" => return Err(NameRefused::Empty),
-        "." | ".." => return Err(NameRefused::Dots),
-        _ if name.len() > MAX_LEN => return Err(NameRefused::TooLong(name.len())),
+        "" => return Err(InvalidTopicName::Empty),
+        "." | ".." => return Err(InvalidTopicName::Dots),
+        _ if name.len() > MAX_LEN => return Err(InvalidTopicName::TooLong(name.len())),
         _ => {}
     }
     match name
         .chars()
         .find(|c| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-'))
     {
-        Some(character) => Err(NameRefused::Character(character)),
+        Some(character) => Err(InvalidTopicName::Character(character)),
         None => Ok(()),
     }
 }

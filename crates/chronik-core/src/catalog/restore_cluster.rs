@@ -19,15 +19,15 @@ impl Catalog {
     /// Returns the catalog of a new cluster of these `nodes`, in which `first` holds all data until the others join.
     /// Replicas of nodes that are not among them are reassigned to those that are.
     #[must_use]
-    pub fn reborn(&self, cluster_id: &str, first: NodeId, nodes: &[NodeId]) -> Catalog {
+    pub fn restore_cluster(&self, cluster_id: &str, first: NodeId, nodes: &[NodeId]) -> Catalog {
         let version = self.version + 1;
-        let mut turn = 0;
+        let mut rotation = 0;
         let mut place = |partition: &Partition| {
-            turn += 1;
-            let replicas = places(partition, nodes, turn);
+            rotation += 1;
+            let replicas = assign_replicas(partition, nodes, rotation);
             let is_elsewhere = !replicas.contains(&first);
             // The partition reaches its target replicas through an ordinary reassignment.
-            let before = if is_elsewhere {
+            let original_replicas = if is_elsewhere {
                 vec![first]
             } else {
                 Vec::new()
@@ -35,11 +35,11 @@ impl Catalog {
             Partition {
                 group: partition.group,
                 replicas,
-                born: vec![ReplicaId::new(first, 1)],
-                home: before.clone(),
-                before,
-                moved_at: if is_elsewhere { version } else { 0 },
-                left: Vec::new(),
+                initial_voters: vec![ReplicaId::new(first, 1)],
+                stable_replicas: original_replicas.clone(),
+                original_replicas,
+                reassigned_at: if is_elsewhere { version } else { 0 },
+                removal_counts: Vec::new(),
             }
         };
         let topics = self.topics.iter().map(|(name, topic)| {
@@ -50,7 +50,7 @@ impl Catalog {
             (name.clone(), Arc::new(topic))
         });
         let topics = topics.collect();
-        let life = Incarnation {
+        let latest = Incarnation {
             incarnation: 1,
             directory: [0; 16],
             has_ended: false,
@@ -66,7 +66,7 @@ impl Catalog {
             drained: OrdSet::new(),
             throttle: self.throttle,
             paused: OrdSet::new(),
-            lives: OrdMap::unit(first, life),
+            incarnations: OrdMap::unit(first, latest),
             next_uid: self.next_uid,
             next_producer_id: self.next_producer_id + SKIPPED_PRODUCER_IDS,
         }
@@ -75,11 +75,11 @@ impl Catalog {
 
 /// Returns the partition's previous nodes that still exist, filled up round-robin with others to the previous
 /// replication factor.
-fn places(partition: &Partition, nodes: &[NodeId], turn: usize) -> Vec<NodeId> {
+fn assign_replicas(partition: &Partition, nodes: &[NodeId], rotation: usize) -> Vec<NodeId> {
     let factor = partition.replicas.len().min(nodes.len());
     let held = partition.replicas.iter().copied();
     let mut replicas: Vec<NodeId> = held.filter(|node| nodes.contains(node)).collect();
-    let others = nodes.iter().cycle().skip(turn).take(nodes.len());
+    let others = nodes.iter().cycle().skip(rotation).take(nodes.len());
     for node in others {
         if replicas.len() < factor && !replicas.contains(node) {
             replicas.push(*node);

@@ -57,19 +57,19 @@ fn one_bad_topic_does_not_stop_the_others() {
     };
     assert_eq!(
         topics[0],
-        TopicOutcome::Refused(Refused::NameCollides("a.b".into()))
+        TopicOutcome::Rejected(CatalogError::NameCollides("a.b".into()))
     );
     assert!(matches!(&topics[1], TopicOutcome::Created(t) if &*t.name == "c"));
     assert_eq!(
         topics[2],
-        TopicOutcome::Refused(Refused::TopicExists("a.b".into()))
+        TopicOutcome::Rejected(CatalogError::TopicExists("a.b".into()))
     );
 }
 
 #[test]
 fn a_founder_that_comes_late_is_one_unless_it_was_wiped() {
     let mut catalog = Catalog::default();
-    catalog.apply(Command::Found {
+    catalog.apply(Command::Bootstrap {
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: vec![(NodeId(3), [3; 16])],
@@ -87,7 +87,7 @@ fn a_founder_that_comes_late_is_one_unless_it_was_wiped() {
 #[test]
 fn a_wiped_node_begins_another_life_and_the_old_one_never_returns() {
     let mut catalog = Catalog::default();
-    catalog.apply(Command::Found {
+    catalog.apply(Command::Bootstrap {
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(1), NodeId(2)],
         seen: Vec::new(),
@@ -108,7 +108,7 @@ fn a_wiped_node_begins_another_life_and_the_old_one_never_returns() {
     }
     assert_eq!(
         catalog.apply(Command::RegisterNode(node(1))),
-        Outcome::Refused(Refused::EndedLife {
+        Outcome::Rejected(CatalogError::StaleIncarnation {
             node: NodeId(2),
             got: 1,
             newest: 2
@@ -145,7 +145,7 @@ fn configs_are_checked_with_a_reason() {
             reason
         );
     }
-    for row in topic_config::ROWS {
+    for row in topic_config::KEYS {
         assert_eq!(
             topic_config::check(row.name, row.default),
             Ok(()),
@@ -161,13 +161,13 @@ fn a_replica_that_comes_back_has_another_number() {
     let at = |catalog: &Catalog| catalog.topic("moved").unwrap().partitions[0].clone();
     let first = catalog.replica_in(&at(&catalog), NodeId(1));
     move_to(&mut catalog, &[2, 3, 4]);
-    let moving = at(&catalog);
-    assert_eq!(moving.adding(), [NodeId(4)]);
-    assert_eq!(moving.removing(), [NodeId(1)]);
-    assert_eq!(moving.holders(), [2, 3, 4, 1].map(NodeId));
-    assert_eq!(catalog.replica_in(&moving, NodeId(1)), first);
+    let reassigning = at(&catalog);
+    assert_eq!(reassigning.adding(), [NodeId(4)]);
+    assert_eq!(reassigning.removing(), [NodeId(1)]);
+    assert_eq!(reassigning.all_replicas(), [2, 3, 4, 1].map(NodeId));
+    assert_eq!(catalog.replica_in(&reassigning, NodeId(1)), first);
     finish(&mut catalog);
-    assert!(!at(&catalog).is_moving());
+    assert!(!at(&catalog).is_reassigning());
     move_to(&mut catalog, &[1, 2, 3]);
     let back = catalog.replica_in(&at(&catalog), NodeId(1));
     assert_ne!(back, first);
@@ -187,10 +187,10 @@ fn a_move_that_is_given_up_ends_where_it_began() {
     assert_eq!(partition.replicas, [1, 2, 3].map(NodeId));
     assert_eq!(partition.removing(), [NodeId(4)]);
     finish(&mut catalog);
-    let refused = catalog.apply(unmarked(vec![heading(&catalog, Destination::Back)]));
+    let error = catalog.apply(unmarked(vec![heading(&catalog, Destination::Back)]));
     assert_eq!(
-        refused,
-        Outcome::Topics(vec![TopicOutcome::Refused(Refused::NoMove)])
+        error,
+        Outcome::Topics(vec![TopicOutcome::Rejected(CatalogError::NotReassigning)])
     );
 }
 
@@ -204,7 +204,7 @@ fn of_two_plans_for_one_layout_only_one_begins_and_the_other_leaves_no_trace() {
         }],
         max_partitions: u32::MAX,
     });
-    let alone = Move {
+    let alone = Reassignment {
         topic: catalog.topic("alone").unwrap().id,
         ..planned(&catalog, &[4], &[1])
     };
@@ -213,31 +213,31 @@ fn of_two_plans_for_one_layout_only_one_begins_and_the_other_leaves_no_trace() {
     let second = vec![alone.clone(), planned(&catalog, &[1, 2, 4], &[1, 2, 3])];
     assert!(matches!(catalog.apply(unmarked(first)), Outcome::Topics(_)));
     let between = catalog.clone();
-    let elsewhere = |topic: &str| Refused::Elsewhere {
+    let elsewhere = |topic: &str| CatalogError::AssignmentChanged {
         topic: topic.into(),
         partition: 0,
     };
-    let moves_already = Refused::MovesAlready {
+    let moves_already = CatalogError::AlreadyReassigning {
         topic: "moved".into(),
         partition: 0,
     };
-    let late = Command::MoveReplicas(Order {
+    let late = Command::Reassign(ReassignmentPlan {
         moves: second.clone(),
         mark: Some(DrainMark {
             node: NodeId(3),
             is_drained: true,
         }),
         throttle: Some(Some(9)),
-        ..Order::default()
+        ..ReassignmentPlan::default()
     });
-    assert_eq!(catalog.apply(late), Outcome::Refused(moves_already));
+    assert_eq!(catalog.apply(late), Outcome::Rejected(moves_already));
     assert_eq!(catalog.topics, between.topics);
     assert_eq!(catalog.drained, between.drained);
     assert_eq!(catalog.throttle, None);
     finish(&mut catalog);
     assert_eq!(
         catalog.apply(unmarked(second)),
-        Outcome::Refused(elsewhere("moved"))
+        Outcome::Rejected(elsewhere("moved"))
     );
     assert_eq!(catalog.topic("alone"), between.topic("alone"));
     // A reassignment in progress belongs to the operation that requested it last.
@@ -245,10 +245,10 @@ fn of_two_plans_for_one_layout_only_one_begins_and_the_other_leaves_no_trace() {
     move_to(&mut catalog, &[1, 2, 3]);
     let since = catalog.version;
     move_to(&mut catalog, &[1, 2, 4]);
-    back.expected = Expected::Moving { since };
+    back.expected = Precondition::Reassigning { since };
     assert_eq!(
         catalog.apply(unmarked(vec![back])),
-        Outcome::Refused(Refused::NoMove)
+        Outcome::Rejected(CatalogError::NotReassigning)
     );
 }
 
@@ -256,23 +256,23 @@ fn of_two_plans_for_one_layout_only_one_begins_and_the_other_leaves_no_trace() {
 fn a_drained_node_gets_nothing_until_it_is_not_drained_any_more() {
     let mut catalog = four_nodes();
     assert_eq!(catalog.apply(mark(4, true)), Outcome::Topics(Vec::new()));
-    let drained = Refused::Drained(NodeId(4));
+    let drained = CatalogError::Drained(NodeId(4));
     let to_it = || planned(&four_nodes(), &[4, 2, 3], &[1, 2, 3]);
     assert_eq!(
         catalog.apply(unmarked(vec![to_it()])),
-        Outcome::Refused(drained.clone())
+        Outcome::Rejected(drained.clone())
     );
     let new = NewTopic {
         partitions: vec![vec![NodeId(4)]],
         ..topic("new", 1)
     };
-    let refused = Outcome::Topics(vec![TopicOutcome::Refused(drained.clone())]);
+    let error = Outcome::Topics(vec![TopicOutcome::Rejected(drained.clone())]);
     assert_eq!(
         catalog.apply(Command::CreateTopics {
             topics: vec![new],
             max_partitions: u32::MAX
         }),
-        refused
+        error
     );
     let more = Command::AddPartitions {
         max_partitions: u32::MAX,
@@ -280,18 +280,18 @@ fn a_drained_node_gets_nothing_until_it_is_not_drained_any_more() {
         total: 2,
         replicas: vec![vec![NodeId(1), NodeId(4)]],
     };
-    assert_eq!(catalog.apply(more), refused);
+    assert_eq!(catalog.apply(more), error);
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
     // A node that registers again after a restart is still drained; one that is refilled is not.
     catalog.apply(Command::RegisterNode(node(4, 1)));
     assert!(catalog.drained.contains(&NodeId(4)));
-    let fill = Command::MoveReplicas(Order {
+    let fill = Command::Reassign(ReassignmentPlan {
         moves: vec![to_it()],
         mark: Some(DrainMark {
             node: NodeId(4),
             is_drained: false,
         }),
-        ..Order::default()
+        ..ReassignmentPlan::default()
     });
     assert!(matches!(catalog.apply(fill), Outcome::Topics(_)));
     assert!(catalog.drained.is_empty());
@@ -301,7 +301,7 @@ fn a_drained_node_gets_nothing_until_it_is_not_drained_any_more() {
     finish(&mut catalog);
     assert_eq!(
         catalog.apply(mark(9, true)),
-        Outcome::Refused(Refused::UnknownNode(NodeId(9)))
+        Outcome::Rejected(CatalogError::UnknownNode(NodeId(9)))
     );
 }
 
@@ -317,26 +317,26 @@ fn checkpoints_and_logs_of_earlier_versions_are_read() {
         .map(|(key, value)| 8 + key.len() + value.len())
         .sum();
     let behind_home = (8 + 4) + (4 + configs) + 4 + (1 + 4);
-    let home = old.len() - behind_home - 4;
-    old.drain(home..home + 4);
+    let stable_replicas = old.len() - behind_home - 4;
+    old.drain(stable_replicas..stable_replicas + 4);
     old.truncate(old.len() - 5);
-    old[0] = SNAPSHOT_WITHOUT_HOMES;
+    old[0] = SNAPSHOT_WITHOUT_STABLE_REPLICAS;
     assert_eq!(Catalog::decode(&old).unwrap(), catalog);
     old[0] = SNAPSHOT_WITHOUT_DRAINED;
     old.truncate(old.len() - 4);
     assert_eq!(Catalog::decode(&old).unwrap(), catalog);
 
-    let homeless = |to: Destination, expected: Expected| {
-        let moves = vec![Move {
+    let homeless = |to: Destination, expected: Precondition| {
+        let moves = vec![Reassignment {
             topic: TopicId([7; 16]),
             partition: 3,
             to,
             expected,
         }];
-        Command::MoveReplicas(Order {
+        Command::Reassign(ReassignmentPlan {
             moves,
-            is_homeless: true,
-            ..Order::default()
+            is_legacy: true,
+            ..ReassignmentPlan::default()
         })
     };
     let log = |tag: u8, rest: &[u8]| {
@@ -346,11 +346,11 @@ fn checkpoints_and_logs_of_earlier_versions_are_read() {
     };
     assert_eq!(
         log(9, &[0]),
-        homeless(Destination::Back, Expected::Anything)
+        homeless(Destination::Back, Precondition::Anything)
     );
     assert_eq!(
         log(12, &[0, 2, 9, 0, 0, 0, 0, 0, 0, 0, 0]),
-        homeless(Destination::Back, Expected::Moving { since: 9 })
+        homeless(Destination::Back, Precondition::Reassigning { since: 9 })
     );
 }
 
@@ -361,10 +361,10 @@ fn what_moved_in_an_earlier_version_has_no_home_but_finds_back() {
     move_to(&mut catalog, &[4, 2, 3]);
     finish(&mut catalog);
     let old = |catalog: &Catalog, to: &[u64]| {
-        Command::MoveReplicas(Order {
+        Command::Reassign(ReassignmentPlan {
             moves: vec![wanted(catalog, to)],
-            is_homeless: true,
-            ..Order::default()
+            is_legacy: true,
+            ..ReassignmentPlan::default()
         })
     };
     let command = old(&catalog, &[1, 2, 3]);
@@ -373,14 +373,14 @@ fn what_moved_in_an_earlier_version_has_no_home_but_finds_back() {
     begin(&mut cancelled, Destination::Back);
     assert_eq!(replicas(&cancelled), [4, 2, 3]);
     finish(&mut catalog);
-    let home = heading(&catalog, Destination::Home);
-    let refused = Refused::NoHome {
+    let stable_replicas = heading(&catalog, Destination::Home);
+    let error = CatalogError::NoPreviousAssignment {
         topic: "moved".into(),
         partition: 0,
     };
     assert_eq!(
-        catalog.apply(unmarked(vec![home])),
-        Outcome::Topics(vec![TopicOutcome::Refused(refused)])
+        catalog.apply(unmarked(vec![stable_replicas])),
+        Outcome::Topics(vec![TopicOutcome::Rejected(error)])
     );
 }
 
@@ -395,9 +395,9 @@ fn what_goes_back_goes_to_where_it_stood_still() {
     assert_eq!(replicas(&given_up), [1, 2, 3]);
     assert_eq!(partition(&given_up).removing(), [NodeId(4)]);
     finish(&mut catalog);
-    let since = partition(&catalog).moved_at;
-    let back = Move {
-        expected: Expected::Moving { since },
+    let since = partition(&catalog).reassigned_at;
+    let back = Reassignment {
+        expected: Precondition::Reassigning { since },
         ..heading(&catalog, Destination::Home)
     };
     let arrived = catalog.clone();
@@ -412,31 +412,31 @@ fn what_goes_back_goes_to_where_it_stood_still() {
     assert_eq!(replicas(&catalog), [1, 4, 3]);
     assert_eq!(
         catalog.apply(unmarked(vec![back.clone()])),
-        Outcome::Refused(Refused::NoMove)
+        Outcome::Rejected(CatalogError::NotReassigning)
     );
     // It does not revert to a drained or removed node.
     let mut drained = arrived.clone();
     drained.apply(mark(2, true));
     assert_eq!(
         drained.apply(unmarked(vec![back.clone()])),
-        Outcome::Refused(Refused::Drained(NodeId(2)))
+        Outcome::Rejected(CatalogError::Drained(NodeId(2)))
     );
     let mut left = arrived;
     left.apply(Command::RemoveNode(NodeId(2)));
     assert_eq!(
         left.apply(unmarked(vec![back])),
-        Outcome::Refused(Refused::Placement)
+        Outcome::Rejected(CatalogError::Placement)
     );
 }
 
 #[test]
 fn an_operation_is_paused_as_long_as_it_is_under_way() {
     let mut catalog = four_nodes();
-    let pause = |operation, is_paused| Command::PauseMoves {
+    let pause = |operation, is_paused| Command::PauseReassignments {
         operation,
         is_paused,
     };
-    let nothing = Outcome::Refused(Refused::NoOperation(99));
+    let nothing = Outcome::Rejected(CatalogError::NoOperation(99));
     assert_eq!(catalog.apply(pause(99, true)), nothing);
     move_to(&mut catalog, &[4, 2, 3]);
     let id = catalog.version;
@@ -458,7 +458,7 @@ fn an_operation_is_paused_as_long_as_it_is_under_way() {
         assert!(ended.paused.is_empty());
         assert_eq!(
             ended.clone().apply(pause(id, false)),
-            Outcome::Refused(Refused::NoOperation(id))
+            Outcome::Rejected(CatalogError::NoOperation(id))
         );
     }
 }
@@ -470,32 +470,32 @@ fn a_throttle_is_set_by_itself_or_with_moves() {
     catalog.apply(set(Some(1 << 20), None));
     assert_eq!(catalog.throttle, Some(1 << 20));
     // A caller that expects no limit has a stale view and is rejected.
-    let refused = Outcome::Refused(Refused::OtherThrottle);
-    assert_eq!(catalog.apply(set(Some(7), Some(None))), refused);
+    let error = Outcome::Rejected(CatalogError::ThrottleChanged);
+    assert_eq!(catalog.apply(set(Some(7), Some(None))), error);
     assert_eq!(catalog.throttle, Some(1 << 20));
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
-    let order = |throttle| {
-        Command::MoveReplicas(Order {
+    let plan = |throttle| {
+        Command::Reassign(ReassignmentPlan {
             throttle,
-            ..Order::default()
+            ..ReassignmentPlan::default()
         })
     };
-    catalog.apply(order(None));
+    catalog.apply(plan(None));
     assert_eq!(catalog.throttle, Some(1 << 20));
-    catalog.apply(order(Some(None)));
+    catalog.apply(plan(Some(None)));
     assert_eq!(catalog.throttle, None);
 }
 
 #[test]
 fn a_node_leaves_once_it_holds_nothing_and_comes_back_in_another_life() {
     let mut catalog = four_nodes();
-    let still_holds = Refused::StillHolds {
+    let still_holds = CatalogError::NodeHasReplicas {
         node: NodeId(1),
         partitions: 1,
     };
     assert_eq!(
         catalog.apply(Command::RemoveNode(NodeId(1))),
-        Outcome::Refused(still_holds)
+        Outcome::Rejected(still_holds)
     );
     move_to(&mut catalog, &[4, 2, 3]);
     finish(&mut catalog);
@@ -505,7 +505,7 @@ fn a_node_leaves_once_it_holds_nothing_and_comes_back_in_another_life() {
     let back = Command::RegisterNode(node(1, 1));
     assert!(matches!(
         catalog.apply(back),
-        Outcome::Refused(Refused::EndedLife { .. })
+        Outcome::Rejected(CatalogError::StaleIncarnation { .. })
     ));
     catalog.apply(Command::Admit {
         node: NodeId(1),
@@ -531,13 +531,13 @@ fn who_votes_for_the_catalog_is_changed_by_those_who_know_who_does() {
     assert_eq!(catalog.meta_learners().count(), 0);
     assert_eq!(
         catalog.apply(promote),
-        Outcome::Refused(Refused::OtherVoters)
+        Outcome::Rejected(CatalogError::VotersChanged)
     );
     assert_eq!(catalog.apply(set(&[1, 2, 3, 4], &[2, 3, 4])), Outcome::Done);
     assert_eq!(catalog.meta_learners().collect::<Vec<_>>(), [NodeId(1)]);
     for senseless in [&[][..], &[2, 2], &[2, 9]] {
-        let refused = Outcome::Refused(Refused::Placement);
-        assert_eq!(catalog.apply(set(&[2, 3, 4], senseless)), refused);
+        let error = Outcome::Rejected(CatalogError::Placement);
+        assert_eq!(catalog.apply(set(&[2, 3, 4], senseless)), error);
     }
 }
 
@@ -545,7 +545,7 @@ fn who_votes_for_the_catalog_is_changed_by_those_who_know_who_does() {
 fn four_nodes() -> Catalog {
     let mut catalog = Catalog::default();
     let voters = [1, 2, 3].map(NodeId).to_vec();
-    catalog.apply(Command::Found {
+    catalog.apply(Command::Bootstrap {
         cluster_id: "c".to_owned(),
         voters: voters.clone(),
         seen: Vec::new(),
@@ -576,42 +576,42 @@ fn node(id: u64, incarnation: u64) -> Node {
     }
 }
 
-fn wanted(catalog: &Catalog, replicas: &[u64]) -> Move {
+fn wanted(catalog: &Catalog, replicas: &[u64]) -> Reassignment {
     let nodes = replicas.iter().copied().map(NodeId).collect();
     heading(catalog, Destination::Nodes(nodes))
 }
 
-fn heading(catalog: &Catalog, to: Destination) -> Move {
-    Move {
+fn heading(catalog: &Catalog, to: Destination) -> Reassignment {
+    Reassignment {
         topic: catalog.topic("moved").unwrap().id,
         partition: 0,
         to,
-        expected: Expected::Anything,
+        expected: Precondition::Anything,
     }
 }
 
 /// A planned reassignment that expects the given current assignment.
-fn planned(catalog: &Catalog, replicas: &[u64], from: &[u64]) -> Move {
-    Move {
-        expected: Expected::At(from.iter().copied().map(NodeId).collect()),
+fn planned(catalog: &Catalog, replicas: &[u64], from: &[u64]) -> Reassignment {
+    Reassignment {
+        expected: Precondition::At(from.iter().copied().map(NodeId).collect()),
         ..wanted(catalog, replicas)
     }
 }
 
-fn unmarked(moves: Vec<Move>) -> Command {
-    Command::MoveReplicas(Order {
+fn unmarked(moves: Vec<Reassignment>) -> Command {
+    Command::Reassign(ReassignmentPlan {
         moves,
-        ..Order::default()
+        ..ReassignmentPlan::default()
     })
 }
 
 fn mark(node: u64, is_drained: bool) -> Command {
-    Command::MoveReplicas(Order {
+    Command::Reassign(ReassignmentPlan {
         mark: Some(DrainMark {
             node: NodeId(node),
             is_drained,
         }),
-        ..Order::default()
+        ..ReassignmentPlan::default()
     })
 }
 
@@ -634,15 +634,15 @@ fn begin(catalog: &mut Catalog, to: Destination) {
     let Outcome::Topics(outcomes) = moved else {
         panic!("{moved:?}")
     };
-    assert!(matches!(outcomes[..], [TopicOutcome::Moved(_)]));
+    assert!(matches!(outcomes[..], [TopicOutcome::Reassigned(_)]));
 }
 
 fn finish(catalog: &mut Catalog) {
     let topic = catalog.topic("moved").unwrap();
-    let command = Command::FinishMove {
+    let command = Command::FinishReassignment {
         topic: topic.id,
         partition: 0,
-        moved_at: topic.partitions[0].moved_at,
+        reassigned_at: topic.partitions[0].reassigned_at,
     };
     catalog.apply(command);
 }
@@ -651,30 +651,30 @@ proptest! {
     #[test]
     fn a_catalog_survives_its_bytes(names in prop::collection::btree_set("[a-z]{1,9}", 0..9), count in 1usize..5) {
         let mut catalog = Catalog::default();
-        catalog.apply(Command::Found { cluster_id: "c".to_owned(), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new() });
+        catalog.apply(Command::Bootstrap { cluster_id: "c".to_owned(), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new() });
         catalog.apply(Command::Admit { node: NodeId(2), directory: [7; 16] });
         let create = Command::CreateTopics { topics: names.iter().map(|name| topic(name, count)).collect(), max_partitions: u32::MAX };
         prop_assert_eq!(&Command::decode(&create.encode()).unwrap(), &create);
         catalog.apply(create);
         catalog.apply(Command::TakeProducerIds { count: 7 });
         for command in [
-            Command::MoveReplicas(Order {
+            Command::Reassign(ReassignmentPlan {
                 moves: vec![
-                    Move { topic: TopicId([1; 16]), partition: 3, to: Destination::Nodes(vec![NodeId(4)]), expected: Expected::Anything },
-                    Move { topic: TopicId([1; 16]), partition: 0, to: Destination::Back, expected: Expected::Moving { since: 7 } },
-                    Move { topic: TopicId([1; 16]), partition: 1, to: Destination::Home, expected: Expected::At(vec![NodeId(2)]) },
+                    Reassignment { topic: TopicId([1; 16]), partition: 3, to: Destination::Nodes(vec![NodeId(4)]), expected: Precondition::Anything },
+                    Reassignment { topic: TopicId([1; 16]), partition: 0, to: Destination::Back, expected: Precondition::Reassigning { since: 7 } },
+                    Reassignment { topic: TopicId([1; 16]), partition: 1, to: Destination::Home, expected: Precondition::At(vec![NodeId(2)]) },
                 ],
                 mark: Some(DrainMark { node: NodeId(4), is_drained: true }),
                 throttle: Some(Some(77)),
-                ..Order::default()
+                ..ReassignmentPlan::default()
             }),
             Command::SetThrottle { limit: None, expected: Some(Some(9)) },
             Command::SetThrottle { limit: Some(7), expected: None },
-            Command::PauseMoves { operation: 7, is_paused: true },
+            Command::PauseReassignments { operation: 7, is_paused: true },
             unmarked(Vec::new()),
-            Command::FinishMove { topic: TopicId([1; 16]), partition: 3, moved_at: 9 },
+            Command::FinishReassignment { topic: TopicId([1; 16]), partition: 3, reassigned_at: 9 },
             Command::RemoveNode(NodeId(4)),
-            Command::Found { cluster_id: "d".to_owned(), voters: vec![NodeId(3)], seen: vec![(NodeId(3), [3; 16])] },
+            Command::Bootstrap { cluster_id: "d".to_owned(), voters: vec![NodeId(3)], seen: vec![(NodeId(3), [3; 16])] },
         ] {
             prop_assert_eq!(&Command::decode(&command.encode()).unwrap(), &command);
             catalog.apply(command);
@@ -692,7 +692,7 @@ proptest! {
 #[test]
 fn a_new_cluster_begins_on_one_node_and_grows_to_what_was() {
     let mut catalog = Catalog::default();
-    catalog.apply(Command::Found {
+    catalog.apply(Command::Bootstrap {
         cluster_id: "old".to_owned(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: Vec::new(),
@@ -713,30 +713,36 @@ fn a_new_cluster_begins_on_one_node_and_grows_to_what_was() {
         panic!("ids were taken")
     };
     let nodes = [NodeId(1), NodeId(2), NodeId(3)];
-    let mut reborn = catalog.reborn("new", NodeId(1), &nodes);
-    assert_eq!(Catalog::decode(&reborn.encode()).unwrap(), reborn);
+    let mut restored = catalog.restore_cluster("new", NodeId(1), &nodes);
+    assert_eq!(Catalog::decode(&restored.encode()).unwrap(), restored);
     assert_eq!(
-        (&*reborn.cluster_id, reborn.version, reborn.nodes.len()),
+        (
+            &*restored.cluster_id,
+            restored.version,
+            restored.nodes.len()
+        ),
         ("new", catalog.version + 1, 0)
     );
-    assert_eq!(reborn.meta_voters, nodes);
-    let partitions = &reborn.topic("orders").unwrap().partitions;
+    assert_eq!(restored.meta_voters, nodes);
+    let partitions = &restored.topic("orders").unwrap().partitions;
     assert!(partitions.iter().all(|partition| {
-        partition.born == [ReplicaId::new(NodeId(1), 1)] && partition.holders().contains(&NodeId(1))
+        partition.initial_voters == [ReplicaId::new(NodeId(1), 1)]
+            && partition.all_replicas().contains(&NodeId(1))
     }));
     assert_eq!(partitions[0].replicas, [NodeId(3), NodeId(1), NodeId(2)]);
-    assert!(!partitions[0].is_moving());
+    assert!(!partitions[0].is_reassigning());
     assert_eq!(partitions[1].replicas.len(), 2);
     assert_eq!(partitions[2].removing(), [NodeId(1)]);
     // Every node joins with incarnation 1, and the first node with incarnation 2 if it was wiped.
     let mut admit = |node| {
         let directory = [7; 16];
         let node = NodeId(node);
-        reborn.apply(Command::Admit { node, directory })
+        restored.apply(Command::Admit { node, directory })
     };
     assert_eq!(admit(2), Outcome::Admitted { incarnation: 1 });
     assert_eq!(admit(1), Outcome::Admitted { incarnation: 2 });
-    let Outcome::ProducerIds { first } = reborn.apply(Command::TakeProducerIds { count: 1 }) else {
+    let Outcome::ProducerIds { first } = restored.apply(Command::TakeProducerIds { count: 1 })
+    else {
         panic!("ids were taken")
     };
     assert!(first > last_before + 1000);
@@ -750,14 +756,14 @@ fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
         else {
             panic!("topics were changed");
         };
-        let refusal = |outcome| match outcome {
-            TopicOutcome::Refused(refused) => Some(refused),
+        let rejection = |outcome| match outcome {
+            TopicOutcome::Rejected(error) => Some(error),
             _ => None,
         };
-        outcomes.into_iter().map(refusal).collect::<Vec<_>>()
+        outcomes.into_iter().map(rejection).collect::<Vec<_>>()
     };
     let too_many = |present, added| {
-        Some(Refused::TooManyPartitions {
+        Some(CatalogError::TooManyPartitions {
             present,
             added,
             max: 5,

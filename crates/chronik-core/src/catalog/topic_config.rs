@@ -4,7 +4,7 @@
 //! says why: rejecting the value would stop MirrorMaker or an operator's manifest from creating the topic at all.
 
 use super::Topic;
-use crate::compaction::Cleaning;
+use crate::compaction::CompactionConfig;
 
 /// The type of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,23 +20,23 @@ pub enum Kind {
 
 /// One topic config key.
 #[derive(Clone, Copy, Debug)]
-pub struct Row {
+pub struct ConfigKey {
     pub name: &'static str,
     pub kind: Kind,
     pub default: &'static str,
     pub allowed: Allowed,
     /// What the key does in Chronik; for keys accepted without effect, why none is needed.
-    pub sentence: &'static str,
+    pub description: &'static str,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub enum Allowed {
     Range {
-        least: i64,
-        most: i64,
+        min: i64,
+        max: i64,
     },
     /// Only these values.
-    Words(&'static [&'static str]),
+    OneOf(&'static [&'static str]),
     Any,
 }
 
@@ -46,7 +46,7 @@ pub struct LogConfig {
     /// Whether old records are deleted; if not, `retention_ms` and `retention_bytes` have no effect.
     pub deletes: bool,
     /// Set if the log is compacted: the newest record of each key is kept.
-    pub compaction: Option<Cleaning>,
+    pub compaction: Option<CompactionConfig>,
     pub retention_ms: Option<u64>,
     pub retention_bytes: Option<u64>,
     pub max_message_bytes: u32,
@@ -61,7 +61,7 @@ pub struct LogConfig {
 const MAX_BATCH_BYTES: i64 = 64 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigRefused {
+pub enum InvalidConfig {
     #[error("topics have no config {0:?} here")]
     Unknown(String),
     #[error("{key}={value:?} is not {expected}")]
@@ -70,342 +70,342 @@ pub enum ConfigRefused {
         value: String,
         expected: &'static str,
     },
-    #[error("{key}={value} is outside {least}..={most}")]
+    #[error("{key}={value} is outside {min}..={max}")]
     OutOfRange {
         key: &'static str,
         value: i64,
-        least: i64,
-        most: i64,
+        min: i64,
+        max: i64,
     },
-    #[error("{key}={value:?} is not supported; supported: {}", words.join(", "))]
+    #[error("{key}={value:?} is not supported; supported: {}", allowed.join(", "))]
     Unsupported {
         key: &'static str,
         value: String,
-        words: &'static [&'static str],
+        allowed: &'static [&'static str],
     },
 }
 
-pub const ROWS: &[Row] = &[
-    Row {
+pub const KEYS: &[ConfigKey] = &[
+    ConfigKey {
         name: "cleanup.policy",
         kind: Kind::List,
         default: "delete",
-        allowed: Allowed::Words(&["delete", "compact"]),
-        sentence: "Old records are deleted, or the newest record of each key is kept, or both; an empty list keeps everything.",
+        allowed: Allowed::OneOf(&["delete", "compact"]),
+        description: "Old records are deleted, or the newest record of each key is kept, or both; an empty list keeps everything.",
     },
-    Row {
+    ConfigKey {
         name: "compression.gzip.level",
         kind: Kind::Int,
         default: "-1",
-        allowed: Allowed::Range { least: -1, most: 9 },
-        sentence: "No effect: batches are stored as the producer compressed them.",
+        allowed: Allowed::Range { min: -1, max: 9 },
+        description: "No effect: batches are stored as the producer compressed them.",
     },
-    Row {
+    ConfigKey {
         name: "compression.lz4.level",
         kind: Kind::Int,
         default: "9",
-        allowed: Allowed::Range { least: 1, most: 17 },
-        sentence: "No effect: batches are stored as the producer compressed them.",
+        allowed: Allowed::Range { min: 1, max: 17 },
+        description: "No effect: batches are stored as the producer compressed them.",
     },
-    Row {
+    ConfigKey {
         name: "compression.type",
         kind: Kind::Text,
         default: "producer",
-        allowed: Allowed::Words(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
-        sentence: "No effect: batches are stored as the producer compressed them.",
+        allowed: Allowed::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
+        description: "No effect: batches are stored as the producer compressed them.",
     },
-    Row {
+    ConfigKey {
         name: "compression.zstd.level",
         kind: Kind::Int,
         default: "3",
         allowed: Allowed::Range {
-            least: -131_072,
-            most: 22,
+            min: -131_072,
+            max: 22,
         },
-        sentence: "No effect: batches are stored as the producer compressed them.",
+        description: "No effect: batches are stored as the producer compressed them.",
     },
-    Row {
+    ConfigKey {
         name: "delete.retention.ms",
         kind: Kind::Long,
         default: "86400000",
         allowed: Allowed::Range {
-            least: 0,
-            most: i64::MAX,
+            min: 0,
+            max: i64::MAX,
         },
-        sentence: "How long a compacted topic keeps a tombstone after compaction first went over it.",
+        description: "How long a compacted topic keeps a tombstone after compaction first went over it.",
     },
-    Row {
+    ConfigKey {
         name: "file.delete.delay.ms",
         kind: Kind::Long,
         default: "60000",
         allowed: Allowed::Range {
-            least: 0,
-            most: i64::MAX,
+            min: 0,
+            max: i64::MAX,
         },
-        sentence: "No effect: segments are recycled, not deleted.",
+        description: "No effect: segments are recycled, not deleted.",
     },
-    Row {
+    ConfigKey {
         name: "flush.messages",
         kind: Kind::Long,
         default: "1",
         allowed: Allowed::Range {
-            least: 1,
-            most: i64::MAX,
+            min: 1,
+            max: i64::MAX,
         },
-        sentence: "No effect: every acknowledged record is already on disk.",
+        description: "No effect: every acknowledged record is already on disk.",
     },
-    Row {
+    ConfigKey {
         name: "flush.ms",
         kind: Kind::Long,
         default: "0",
         allowed: Allowed::Range {
-            least: 0,
-            most: i64::MAX,
+            min: 0,
+            max: i64::MAX,
         },
-        sentence: "No effect: every acknowledged record is already on disk.",
+        description: "No effect: every acknowledged record is already on disk.",
     },
-    Row {
+    ConfigKey {
         name: "follower.replication.throttled.replicas",
         kind: Kind::List,
         default: "",
         allowed: Allowed::Any,
-        sentence: "No effect: reassignments are throttled with chronikctl rebalance throttle.",
+        description: "No effect: reassignments are throttled with chronikctl rebalance throttle.",
     },
-    Row {
+    ConfigKey {
         name: "index.interval.bytes",
         kind: Kind::Int,
         default: "4096",
         allowed: Allowed::Range {
-            least: 0,
-            most: i32::MAX as i64,
+            min: 0,
+            max: i32::MAX as i64,
         },
-        sentence: "No effect: every batch is indexed.",
+        description: "No effect: every batch is indexed.",
     },
-    Row {
+    ConfigKey {
         name: "leader.replication.throttled.replicas",
         kind: Kind::List,
         default: "",
         allowed: Allowed::Any,
-        sentence: "No effect: reassignments are throttled with chronikctl rebalance throttle.",
+        description: "No effect: reassignments are throttled with chronikctl rebalance throttle.",
     },
-    Row {
+    ConfigKey {
         name: "local.retention.bytes",
         kind: Kind::Long,
         default: "-2",
         allowed: Allowed::Range {
-            least: -2,
-            most: i64::MAX,
+            min: -2,
+            max: i64::MAX,
         },
-        sentence: "No effect: there is no tiered storage; retention.ms and retention.bytes alone decide what is kept.",
+        description: "No effect: there is no tiered storage; retention.ms and retention.bytes alone decide what is kept.",
     },
-    Row {
+    ConfigKey {
         name: "local.retention.ms",
         kind: Kind::Long,
         default: "-2",
         allowed: Allowed::Range {
-            least: -2,
-            most: i64::MAX,
+            min: -2,
+            max: i64::MAX,
         },
-        sentence: "No effect: there is no tiered storage; retention.ms and retention.bytes alone decide what is kept.",
+        description: "No effect: there is no tiered storage; retention.ms and retention.bytes alone decide what is kept.",
     },
-    Row {
+    ConfigKey {
         name: "max.compaction.lag.ms",
         kind: Kind::Long,
         default: "9223372036854775807",
         allowed: Allowed::Range {
-            least: 1,
-            most: i64::MAX,
+            min: 1,
+            max: i64::MAX,
         },
-        sentence: "A compacted topic is compacted when its oldest new record is this old, however little is new. It needs a full segment: see wal.segment_size.",
+        description: "A compacted topic is compacted when its oldest new record is this old, however little is new. It needs a full segment: see wal.segment_size.",
     },
-    Row {
+    ConfigKey {
         name: "max.message.bytes",
         kind: Kind::Int,
         default: "1048588",
         allowed: Allowed::Range {
-            least: 0,
-            most: i32::MAX as i64,
+            min: 0,
+            max: i32::MAX as i64,
         },
-        sentence: "The largest record batch that is accepted, after compression. Values above 64 MiB act as 64 MiB.",
+        description: "The largest record batch that is accepted, after compression. Values above 64 MiB act as 64 MiB.",
     },
-    Row {
+    ConfigKey {
         name: "message.timestamp.after.max.ms",
         kind: Kind::Long,
         default: "3600000",
         allowed: Allowed::Range {
-            least: 0,
-            most: i64::MAX,
+            min: 0,
+            max: i64::MAX,
         },
-        sentence: "With CreateTime, a record whose timestamp is further ahead of the leader's clock is refused.",
+        description: "With CreateTime, a record whose timestamp is further ahead of the leader's clock is refused.",
     },
-    Row {
+    ConfigKey {
         name: "message.timestamp.before.max.ms",
         kind: Kind::Long,
         default: "9223372036854775807",
         allowed: Allowed::Range {
-            least: 0,
-            most: i64::MAX,
+            min: 0,
+            max: i64::MAX,
         },
-        sentence: "With CreateTime, a record whose timestamp is further behind the leader's clock is refused.",
+        description: "With CreateTime, a record whose timestamp is further behind the leader's clock is refused.",
     },
-    Row {
+    ConfigKey {
         name: "message.timestamp.type",
         kind: Kind::Text,
         default: "CreateTime",
-        allowed: Allowed::Words(&["CreateTime", "LogAppendTime"]),
-        sentence: "Whose time a record carries: the producer's, or the leader's when it appends.",
+        allowed: Allowed::OneOf(&["CreateTime", "LogAppendTime"]),
+        description: "Whose time a record carries: the producer's, or the leader's when it appends.",
     },
-    Row {
+    ConfigKey {
         name: "min.cleanable.dirty.ratio",
         kind: Kind::Double,
         default: "0.5",
         allowed: Allowed::Any,
-        sentence: "A partition is compacted once this share of its bytes is new since the last time.",
+        description: "A partition is compacted once this share of its bytes is new since the last time.",
     },
-    Row {
+    ConfigKey {
         name: "min.compaction.lag.ms",
         kind: Kind::Long,
         default: "0",
         allowed: Allowed::Range {
-            least: 0,
-            most: i64::MAX,
+            min: 0,
+            max: i64::MAX,
         },
-        sentence: "Records of a compacted topic stay at least so long.",
+        description: "Records of a compacted topic stay at least so long.",
     },
-    Row {
+    ConfigKey {
         name: "min.insync.replicas",
         kind: Kind::Int,
         default: "1",
         allowed: Allowed::Range {
-            least: 1,
-            most: i32::MAX as i64,
+            min: 1,
+            max: i32::MAX as i64,
         },
-        sentence: "How many replicas must hold a record before acks=all is answered.",
+        description: "How many replicas must hold a record before acks=all is answered.",
     },
-    Row {
+    ConfigKey {
         name: "preallocate",
         kind: Kind::Boolean,
         default: "true",
         allowed: Allowed::Any,
-        sentence: "No effect: segments are always written before they are used.",
+        description: "No effect: segments are always written before they are used.",
     },
-    Row {
+    ConfigKey {
         name: "remote.log.copy.disable",
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
-        sentence: "No effect: there is no tiered storage.",
+        description: "No effect: there is no tiered storage.",
     },
-    Row {
+    ConfigKey {
         name: "remote.log.delete.on.disable",
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
-        sentence: "No effect: there is no tiered storage.",
+        description: "No effect: there is no tiered storage.",
     },
-    Row {
+    ConfigKey {
         name: "remote.storage.enable",
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
-        sentence: "No effect: there is no tiered storage, so the topic's whole retention must fit on the local disks.",
+        description: "No effect: there is no tiered storage, so the topic's whole retention must fit on the local disks.",
     },
-    Row {
+    ConfigKey {
         name: "retention.bytes",
         kind: Kind::Long,
         default: "-1",
         allowed: Allowed::Range {
-            least: i64::MIN,
-            most: i64::MAX,
+            min: i64::MIN,
+            max: i64::MAX,
         },
-        sentence: "How many bytes of a partition are kept; a negative value keeps all.",
+        description: "How many bytes of a partition are kept; a negative value keeps all.",
     },
-    Row {
+    ConfigKey {
         name: "retention.ms",
         kind: Kind::Long,
         default: "604800000",
         allowed: Allowed::Range {
-            least: -1,
-            most: i64::MAX,
+            min: -1,
+            max: i64::MAX,
         },
-        sentence: "How long records are kept; -1 keeps them for ever.",
+        description: "How long records are kept; -1 keeps them for ever.",
     },
-    Row {
+    ConfigKey {
         name: "segment.bytes",
         kind: Kind::Int,
         default: "1073741824",
         allowed: Allowed::Range {
-            least: 14,
-            most: i32::MAX as i64,
+            min: 14,
+            max: i32::MAX as i64,
         },
-        sentence: "No effect: all partitions of a node share its segments (wal.segment_size), and retention cuts between batches.",
+        description: "No effect: all partitions of a node share its segments (wal.segment_size), and retention cuts between batches.",
     },
-    Row {
+    ConfigKey {
         name: "segment.index.bytes",
         kind: Kind::Int,
         default: "10485760",
         allowed: Allowed::Range {
-            least: 4,
-            most: i32::MAX as i64,
+            min: 4,
+            max: i32::MAX as i64,
         },
-        sentence: "No effect: index files are as large as they need to be.",
+        description: "No effect: index files are as large as they need to be.",
     },
-    Row {
+    ConfigKey {
         name: "segment.jitter.ms",
         kind: Kind::Long,
         default: "0",
         allowed: Allowed::Range {
-            least: 0,
-            most: i64::MAX,
+            min: 0,
+            max: i64::MAX,
         },
-        sentence: "No effect: partitions do not roll segments.",
+        description: "No effect: partitions do not roll segments.",
     },
-    Row {
+    ConfigKey {
         name: "segment.ms",
         kind: Kind::Long,
         default: "604800000",
         allowed: Allowed::Range {
-            least: 1,
-            most: i64::MAX,
+            min: 1,
+            max: i64::MAX,
         },
-        sentence: "No effect: retention cuts between batches and needs no roll.",
+        description: "No effect: retention cuts between batches and needs no roll.",
     },
-    Row {
+    ConfigKey {
         name: "unclean.leader.election.enable",
         kind: Kind::Boolean,
         default: "false",
         allowed: Allowed::Any,
-        sentence: "No effect: a leader always holds every acknowledged record.",
+        description: "No effect: a leader always holds every acknowledged record.",
     },
 ];
 
 /// The row of a key, or why it may not be set.
-pub fn row(name: &str) -> Result<&'static Row, ConfigRefused> {
-    ROWS.iter()
-        .find(|row| row.name == name)
-        .ok_or_else(|| ConfigRefused::Unknown(name.to_owned()))
+pub fn definition(name: &str) -> Result<&'static ConfigKey, InvalidConfig> {
+    KEYS.iter()
+        .find(|key| key.name == name)
+        .ok_or_else(|| InvalidConfig::Unknown(name.to_owned()))
 }
 
 /// Checks one assignment.
-pub fn check(name: &str, value: &str) -> Result<(), ConfigRefused> {
-    let row = row(name)?;
-    check_kind(row, value)?;
-    match row.allowed {
+pub fn check(name: &str, value: &str) -> Result<(), InvalidConfig> {
+    let key = definition(name)?;
+    check_kind(key, value)?;
+    match key.allowed {
         Allowed::Any => Ok(()),
-        Allowed::Words(words) => check_words(row, value, words),
-        Allowed::Range { least, most } => {
+        Allowed::OneOf(allowed) => check_one_of(key, value, allowed),
+        Allowed::Range { min, max } => {
             let number = value
                 .trim()
                 .parse()
-                .map_err(|_| malformed(row, value, "a whole number"))?;
-            if (least..=most).contains(&number) {
+                .map_err(|_| malformed(key, value, "a whole number"))?;
+            if (min..=max).contains(&number) {
                 Ok(())
             } else {
-                Err(ConfigRefused::OutOfRange {
-                    key: row.name,
+                Err(InvalidConfig::OutOfRange {
+                    key: key.name,
                     value: number,
-                    least,
-                    most,
+                    min,
+                    max,
                 })
             }
         }
@@ -424,7 +424,7 @@ impl LogConfig {
     pub fn of(topic: &Topic, min_insync_replicas: u32) -> LogConfig {
         let value = |key: &str| {
             let set = topic.configs.get(key).map(|value| value.trim());
-            set.unwrap_or_else(|| row(key).expect("a key of this table").default)
+            set.unwrap_or_else(|| definition(key).expect("a key of this table").default)
         };
         const CHECKED: &str = "values are checked before they enter the catalog";
         let long = |key: &str| -> i64 { value(key).parse().expect(CHECKED) };
@@ -432,10 +432,10 @@ impl LogConfig {
             let policies = value("cleanup.policy").split(',');
             policies.map(str::trim).any(|policy| policy == wanted)
         };
-        let compaction = has_policy("compact").then(|| Cleaning {
+        let compaction = has_policy("compact").then(|| CompactionConfig {
             dirty_ratio: value("min.cleanable.dirty.ratio").parse().expect(CHECKED),
-            least_lag_ms: long("min.compaction.lag.ms").unsigned_abs(),
-            most_lag_ms: long("max.compaction.lag.ms").unsigned_abs(),
+            min_lag_ms: long("min.compaction.lag.ms").unsigned_abs(),
+            max_lag_ms: long("max.compaction.lag.ms").unsigned_abs(),
             delete_retention_ms: long("delete.retention.ms"),
         });
         LogConfig {
@@ -455,9 +455,9 @@ impl LogConfig {
     }
 }
 
-fn check_kind(row: &'static Row, value: &str) -> Result<(), ConfigRefused> {
+fn check_kind(key: &'static ConfigKey, value: &str) -> Result<(), InvalidConfig> {
     let value = value.trim();
-    let (fits, expected) = match row.kind {
+    let (fits, expected) = match key.kind {
         Kind::Boolean => (
             matches!(&*value.to_ascii_lowercase(), "true" | "false"),
             "true or false",
@@ -473,22 +473,22 @@ fn check_kind(row: &'static Row, value: &str) -> Result<(), ConfigRefused> {
     if fits {
         Ok(())
     } else {
-        Err(malformed(row, value, expected))
+        Err(malformed(key, value, expected))
     }
 }
 
-fn check_words(
-    row: &'static Row,
+fn check_one_of(
+    key: &'static ConfigKey,
     value: &str,
-    words: &'static [&'static str],
-) -> Result<(), ConfigRefused> {
-    let unsupported = || ConfigRefused::Unsupported {
-        key: row.name,
+    allowed: &'static [&'static str],
+) -> Result<(), InvalidConfig> {
+    let unsupported = || InvalidConfig::Unsupported {
+        key: key.name,
         value: value.to_owned(),
-        words,
+        allowed,
     };
-    let known = |word: &str| words.contains(&word.trim());
-    let fits = match row.kind {
+    let known = |word: &str| allowed.contains(&word.trim());
+    let fits = match key.kind {
         Kind::List => value.trim().is_empty() || value.split(',').all(known),
         Kind::Boolean => known(&value.to_ascii_lowercase()),
         _ => known(value),
@@ -496,9 +496,9 @@ fn check_words(
     if fits { Ok(()) } else { Err(unsupported()) }
 }
 
-fn malformed(row: &'static Row, value: &str, expected: &'static str) -> ConfigRefused {
-    ConfigRefused::Malformed {
-        key: row.name,
+fn malformed(key: &'static ConfigKey, value: &str, expected: &'static str) -> InvalidConfig {
+    InvalidConfig::Malformed {
+        key: key.name,
         value: value.to_owned(),
         expected,
     }

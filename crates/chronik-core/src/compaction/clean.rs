@@ -1,13 +1,14 @@
 //! Compaction of a single batch within one pass.
 
-use super::keys::{Full, Keys};
-use super::record::{Record, put_varint, records};
-use crate::partition::batch::{BatchHeader, NO_TIMESTAMP};
+use chronik_records::batch::NO_TIMESTAMP;
+use chronik_records::{BatchHeader, Record, records};
+
+use super::offset_map::{OffsetMap, OffsetMapFull};
 
 /// The inputs of one compaction pass over the log.
 #[derive(Clone, Debug)]
 pub struct Pass {
-    pub keys: Keys,
+    pub keys: OffsetMap,
     pub now_ms: i64,
     /// How long tombstones are retained after a pass first processes them.
     pub delete_retention_ms: i64,
@@ -18,16 +19,16 @@ pub struct Pass {
 /// The result of compacting a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    pub left: Left,
+    pub retained: Retained,
     /// When the first retained tombstone may be removed.
     pub tombstones_until_ms: Option<i64>,
 }
 
 /// What is left of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Left {
+pub enum Retained {
     /// Nothing changes.
-    AsItIs,
+    Unchanged,
     /// No record is left.
     Nothing,
     /// These records, uncompressed, under this header.
@@ -35,13 +36,17 @@ pub enum Left {
 }
 
 /// Records the offset of each key in a batch. Unparsable records are skipped, since they are never dropped.
-pub fn survey(header: &BatchHeader, bytes: &[u8], keys: &mut Keys) -> Result<(), Full> {
+pub fn index_keys(
+    header: &BatchHeader,
+    bytes: &[u8],
+    keys: &mut OffsetMap,
+) -> Result<(), OffsetMapFull> {
     if header.is_control() {
         return Ok(());
     }
     for record in records(header, bytes).map_while(Result::ok) {
         if let Some(key) = record.key {
-            keys.put(key, header.base_offset.wrapping_add(record.offset_delta))?;
+            keys.put(key, record.offset(header))?;
         }
     }
     Ok(())
@@ -50,44 +55,44 @@ pub fn survey(header: &BatchHeader, bytes: &[u8], keys: &mut Keys) -> Result<(),
 impl Pass {
     /// Decides which records of a batch to keep; `bytes` is the uncompressed data after its header.
     pub fn clean(&self, header: &BatchHeader, bytes: &[u8]) -> Outcome {
-        let all: Result<Vec<Record<'_>>, _> = records(header, bytes).collect();
+        let all: Result<Vec<Record<&[u8]>>, _> = records(header, bytes).collect();
         // Unparsable batches are kept.
         let Some(all) = all.ok().filter(|_| !header.is_control()) else {
             return Outcome {
-                left: Left::AsItIs,
+                retained: Retained::Unchanged,
                 tombstones_until_ms: None,
             };
         };
-        let is_kept = |record: &&Record<'_>| self.keeps(header, record);
-        let kept: Vec<Record<'_>> = all.iter().filter(is_kept).copied().collect();
-        let has_tombstones = kept.iter().any(|record| record.is_tombstone);
+        let is_kept = |record: &&Record<&[u8]>| self.should_retain(header, record);
+        let kept: Vec<Record<&[u8]>> = all.iter().filter(is_kept).copied().collect();
+        let has_tombstones = kept.iter().any(|record| record.value.is_none());
         let horizon_ms = has_tombstones.then(|| {
             let fresh = self.now_ms.saturating_add(self.delete_retention_ms);
             header.delete_horizon_ms().unwrap_or(fresh)
         });
         let fresh_horizon = horizon_ms.filter(|_| header.delete_horizon_ms().is_none());
-        let left = match kept.len() {
-            0 => Left::Nothing,
-            count if count == all.len() && fresh_horizon.is_none() => Left::AsItIs,
+        let retained = match kept.len() {
+            0 => Retained::Nothing,
+            count if count == all.len() && fresh_horizon.is_none() => Retained::Unchanged,
             _ => rewrite(header, &kept, fresh_horizon),
         };
         Outcome {
-            left,
+            retained,
             tombstones_until_ms: horizon_ms,
         }
     }
 
-    fn keeps(&self, header: &BatchHeader, record: &Record<'_>) -> bool {
+    fn should_retain(&self, header: &BatchHeader, record: &Record<&[u8]>) -> bool {
         let Some(key) = record.key else {
             // Without a key, no later record could ever replace it.
             return false;
         };
-        let offset = header.base_offset.wrapping_add(record.offset_delta);
+        let offset = record.offset(header);
         if self.keys.newest(key).is_some_and(|newest| newest > offset) {
             return false;
         }
         let is_due = |horizon: i64| horizon <= self.now_ms && offset < self.tombstones_below;
-        !(record.is_tombstone && header.delete_horizon_ms().is_some_and(is_due))
+        !(record.value.is_none() && header.delete_horizon_ms().is_some_and(is_due))
     }
 }
 
@@ -100,42 +105,23 @@ pub fn without_records(header: &BatchHeader) -> BatchHeader {
     }
 }
 
-fn rewrite(header: &BatchHeader, left: &[Record<'_>], horizon: Option<i64>) -> Left {
-    let base = header.base_timestamp;
+fn rewrite(header: &BatchHeader, retained: &[Record<&[u8]>], horizon: Option<i64>) -> Retained {
     let rebased = horizon.map_or(*header, |horizon| header.with_delete_horizon(horizon));
-    let newest = left
-        .iter()
-        .map(|record| base.wrapping_add(record.timestamp_delta))
-        .max();
+    let newest = retained.iter().map(|record| record.timestamp_ms).max();
     let max_timestamp = match newest {
         Some(newest @ 0..) if !header.is_log_append_time() => newest,
         // The header has the append time, or a later record time than any that is left.
         _ => header.max_timestamp,
     };
     let header = BatchHeader {
-        record_count: i32::try_from(left.len()).expect("there were no more"),
+        record_count: i32::try_from(retained.len())
+            .expect("the batch had at least as many records"),
         max_timestamp,
         ..rebased
     };
     let mut bytes = Vec::new();
-    for record in left {
-        match horizon {
-            None => bytes.extend_from_slice(record.whole),
-            Some(horizon) => {
-                let delta = base
-                    .wrapping_add(record.timestamp_delta)
-                    .wrapping_sub(horizon);
-                write_again(record, delta, &mut bytes);
-            }
-        }
+    for record in retained {
+        record.write(header.base_timestamp, &mut bytes);
     }
-    Left::Records(header, bytes)
-}
-
-fn write_again(record: &Record<'_>, timestamp_delta: i64, out: &mut Vec<u8>) {
-    let mut body = vec![record.attributes];
-    put_varint(timestamp_delta, &mut body);
-    body.extend_from_slice(record.after_timestamp);
-    put_varint(i64::try_from(body.len()).expect("it was in memory"), out);
-    out.extend_from_slice(&body);
+    Retained::Records(header, bytes)
 }

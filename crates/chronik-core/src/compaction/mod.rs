@@ -1,6 +1,6 @@
 //! The I/O-free part of key compaction: a log keeps the newest record of each key.
 //!
-//! One *pass* first finds the offset of the newest record of each key ([`Keys`]) in the pieces of the log that no pass
+//! One *pass* first finds the offset of the newest record of each key ([`OffsetMap`]) in the segments of the log that no pass
 //! has scanned yet, and then processes the log from its start ([`Pass::clean`]): a record is removed if a newer one
 //! with the same key follows. Offsets never change, and batches keep their position, with fewer records or none.
 //!
@@ -10,14 +10,12 @@
 //! an old record from one member must find the tombstone on every other member.
 
 mod clean;
-mod keys;
+mod offset_map;
 mod plan;
-mod record;
 
 #[cfg(test)]
 mod tests;
 
-pub use clean::{Left, Outcome, Pass, survey, without_records};
-pub use keys::{Full, Keys};
-pub use plan::{Candidate, Cleaning, Piece, Told, next_pass, tombstones_below};
-pub use record::{Malformed, Record, records};
+pub use clean::{Outcome, Pass, Retained, index_keys, without_records};
+pub use offset_map::{OffsetMap, OffsetMapFull};
+pub use plan::{Candidate, CleanProgress, CompactionConfig, Segment, next_pass, tombstones_below};

@@ -1,8 +1,8 @@
 //! Decides which partition is due for a compaction pass, and over which part of its log.
 
-/// A piece of a log that is compacted as a whole or not at all.
+/// The part of a log in one WAL segment, which is compacted as a whole or not at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct Segment {
     pub first_index: u64,
     pub last_index: u64,
     /// The offset after its last record.
@@ -16,13 +16,13 @@ pub struct Piece {
 
 /// A topic's settings for when its partitions are compacted.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Cleaning {
+pub struct CompactionConfig {
     /// The fraction of a log that may be dirty.
     pub dirty_ratio: f64,
     /// Minimum time that a record stays uncompacted.
-    pub least_lag_ms: u64,
+    pub min_lag_ms: u64,
     /// Maximum time before dirty records are compacted, however few they are.
-    pub most_lag_ms: u64,
+    pub max_lag_ms: u64,
     pub delete_retention_ms: i64,
 }
 
@@ -38,48 +38,51 @@ pub struct Candidate {
     pub dirty: f64,
 }
 
-/// Returns the next pass over a log, if one is due. `pieces` begin at the log start; entries above `committed` are
+/// Returns the next pass over a log, if one is due. `segments` begin at the log start; entries above `committed` are
 /// excluded.
 pub fn next_pass(
-    pieces: &[Piece],
+    segments: &[Segment],
     committed: u64,
-    cleaning: &Cleaning,
+    config: &CompactionConfig,
     now_ms: i64,
     may_drop_tombstones: bool,
 ) -> Option<Candidate> {
-    let youngest = now_ms.saturating_sub_unsigned(cleaning.least_lag_ms);
-    let is_settled = |piece: &&Piece| {
-        piece.last_index <= committed && (piece.is_clean || piece.max_timestamp <= youngest)
+    let youngest = now_ms.saturating_sub_unsigned(config.min_lag_ms);
+    let is_settled = |segment: &&Segment| {
+        segment.last_index <= committed && (segment.is_clean || segment.max_timestamp <= youngest)
     };
-    let reach = pieces.iter().take_while(is_settled).count();
-    let pieces = &pieces[..reach];
-    let last = pieces.last()?;
-    let clean = pieces.iter().take_while(|piece| piece.is_clean).count();
-    let bytes = |pieces: &[Piece]| pieces.iter().map(|piece| piece.bytes).sum::<u64>();
-    let (clean_bytes, dirty_bytes) = (bytes(&pieces[..clean]), bytes(&pieces[clean..]));
+    let reach = segments.iter().take_while(is_settled).count();
+    let segments = &segments[..reach];
+    let last = segments.last()?;
+    let clean = segments
+        .iter()
+        .take_while(|segment| segment.is_clean)
+        .count();
+    let bytes = |segments: &[Segment]| segments.iter().map(|segment| segment.bytes).sum::<u64>();
+    let (clean_bytes, dirty_bytes) = (bytes(&segments[..clean]), bytes(&segments[clean..]));
     let dirty = dirty_bytes as f64 / (clean_bytes + dirty_bytes).max(1) as f64;
     let candidate = Candidate {
-        dirty_from: pieces
+        dirty_from: segments
             .get(clean)
-            .map_or(last.last_index + 1, |piece| piece.first_index),
+            .map_or(last.last_index + 1, |segment| segment.first_index),
         last_index: last.last_index,
         next_offset: last.next_offset,
         dirty,
     };
-    if clean == pieces.len() {
+    if clean == segments.len() {
         // Nothing is dirty, but tombstones that no longer supersede any record may be removed.
         return may_drop_tombstones.then_some(candidate);
     }
-    let oldest = now_ms.saturating_sub_unsigned(cleaning.most_lag_ms);
-    let is_late = pieces[clean..]
+    let oldest = now_ms.saturating_sub_unsigned(config.max_lag_ms);
+    let is_late = segments[clean..]
         .iter()
-        .any(|piece| piece.max_timestamp < oldest);
-    (dirty >= cleaning.dirty_ratio || is_late).then_some(candidate)
+        .any(|segment| segment.max_timestamp < oldest);
+    (dirty >= config.dirty_ratio || is_late).then_some(candidate)
 }
 
 /// One replica's report on the compaction progress of its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct CleanProgress {
     /// The Raft membership that the replica knew at the time.
     pub members_as_of: u64,
     /// Below this offset the replica holds no record that is superseded by a newer one below it.
@@ -92,11 +95,11 @@ pub struct Told {
 pub fn tombstones_below(
     members: impl Iterator<Item = u64>,
     members_as_of: u64,
-    told: impl Fn(u64) -> Option<Told>,
+    reported: impl Fn(u64) -> Option<CleanProgress>,
 ) -> i64 {
     let clean = |member| {
-        let counts = told(member).filter(|told| told.members_as_of == members_as_of);
-        counts.map_or(0, |told| told.clean_offset)
+        let counts = reported(member).filter(|reported| reported.members_as_of == members_as_of);
+        counts.map_or(0, |reported| reported.clean_offset)
     };
     members.map(clean).min().unwrap_or(0)
 }

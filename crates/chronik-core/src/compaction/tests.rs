@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use chronik_records::{BatchBuilder, BatchHeader, Header, Record, batch, records};
 use proptest::prelude::*;
 
 use super::*;
-use crate::partition::BatchHeader;
-use crate::partition::batch;
 
+const HEADER: Header<'_> = (b"h", Some(b"x"));
 const KEYS: u8 = 4;
 const NODES: usize = 3;
 
@@ -29,38 +29,29 @@ fn header(base_offset: i64, count: i32) -> BatchHeader {
     }
 }
 
+/// Appends a record with a timestamp delta of 7 and one header, which must be carried along.
 fn record(offset_delta: i64, key: Option<&[u8]>, value: Option<&[u8]>, out: &mut Vec<u8>) {
-    let mut body = vec![0];
-    record::put_varint(7, &mut body);
-    record::put_varint(offset_delta, &mut body);
-    for blob in [key, value] {
-        record::put_varint(blob.map_or(-1, |blob| blob.len() as i64), &mut body);
-        body.extend_from_slice(blob.unwrap_or_default());
-    }
-    // One record header, to be carried along.
-    body.extend_from_slice(&[2, 2, b'h', 2, b'x']);
-    record::put_varint(body.len() as i64, out);
-    out.extend_from_slice(&body);
+    let mut builder = BatchBuilder::default();
+    builder.push(7, key, value, &[HEADER]);
+    let built = builder.build();
+    let header = BatchHeader::read(&built).unwrap();
+    let mut record = records(&header, &built[batch::HEADER_LEN..])
+        .next()
+        .unwrap()
+        .unwrap();
+    record.offset_delta = offset_delta as i32;
+    record.write(0, out);
 }
 
 fn values(stored: &[u8]) -> Vec<(i64, Vec<u8>, Option<u8>, i64)> {
     let header = BatchHeader::read(stored).expect("a batch");
     assert_eq!(header.crc, batch::checksum(stored));
     let body = &stored[batch::HEADER_LEN..];
-    let value = |record: Record<'_>| {
-        let value = match record.is_tombstone {
-            true => None,
-            // The value's byte is in front of the one record header.
-            false => Some(record.whole[record.whole.len() - 6]),
-        };
+    let value = |record: Record<&[u8]>| {
+        assert!(record.headers().eq([HEADER]));
         let key = record.key.expect("a key").to_vec();
-        let timestamp = header.base_timestamp + record.timestamp_delta;
-        (
-            header.base_offset + record.offset_delta,
-            key,
-            value,
-            timestamp,
-        )
+        let value = record.value.map(|value| value[0]);
+        (record.offset(&header), key, value, record.timestamp_ms)
     };
     records(&header, body)
         .map(|record| value(record.expect("a record")))
@@ -80,7 +71,7 @@ enum Step {
         keys: usize,
     },
     /// A node reports its compaction progress to the others.
-    Tell {
+    Report {
         from: usize,
     },
     /// An empty node takes the place of this one.
@@ -101,7 +92,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (node.clone(), 1usize..9).prop_map(|(to, entries)| Step::Replicate { to, entries }),
         4 => (node.clone(), 0usize..40, 1usize..9)
             .prop_map(|(at, entries, keys)| Step::Clean { at, entries, keys }),
-        4 => node.clone().prop_map(|from| Step::Tell { from }),
+        4 => node.clone().prop_map(|from| Step::Report { from }),
         1 => node.clone().prop_map(|at| Step::Replace { at }),
         1 => node.prop_map(|not| Step::Elect { not }),
     ]
@@ -120,7 +111,7 @@ struct Node {
     log: Vec<Slot>,
     /// Number of entries that have been compacted.
     clean: usize,
-    told: BTreeMap<u64, Told>,
+    reported: BTreeMap<u64, CleanProgress>,
 }
 
 struct World {
@@ -181,12 +172,12 @@ impl World {
                 self.nodes[to].log.extend(entries);
             }
             Step::Clean { at, entries, keys } => self.clean(at, entries, keys),
-            Step::Tell { from } => {
-                let told = self.told(from);
+            Step::Report { from } => {
+                let reported = self.reported(from);
                 let id = self.ids[from];
                 self.nodes
                     .iter_mut()
-                    .for_each(|node| _ = node.told.insert(id, told));
+                    .for_each(|node| _ = node.reported.insert(id, reported));
             }
             Step::Replace { at } if self.longest_but(at).1 >= self.promised => {
                 self.nodes[at] = Node::default();
@@ -249,9 +240,9 @@ impl World {
         lists.next().expect("the first entry lists them")
     }
 
-    fn told(&self, node: usize) -> Told {
+    fn reported(&self, node: usize) -> CleanProgress {
         let is_empty = self.nodes[node].log.is_empty();
-        Told {
+        CleanProgress {
             members_as_of: if is_empty { 0 } else { self.members(node).1 },
             clean_offset: self.end_offset(self.nodes[node].clean),
         }
@@ -259,12 +250,12 @@ impl World {
 
     fn clean(&mut self, at: usize, entries: usize, most_keys: usize) {
         let reach = self.committed().min(self.nodes[at].log.len()).min(entries);
-        let mut keys = Keys::new((1, 2), most_keys * 24);
+        let mut keys = OffsetMap::new((1, 2), most_keys * 24);
         let mut dirty = self.nodes[at].clean;
         for slot in self.nodes[at].log.iter().take(reach).skip(dirty) {
             if let Slot::Batch(Some(stored)) = slot {
                 let header = BatchHeader::read(stored).expect("a batch");
-                if survey(&header, &stored[batch::HEADER_LEN..], &mut keys).is_err() {
+                if index_keys(&header, &stored[batch::HEADER_LEN..], &mut keys).is_err() {
                     break;
                 }
             }
@@ -274,16 +265,16 @@ impl World {
             return;
         }
         let (ids, as_of) = self.members(at);
-        let own = (self.ids[at], self.told(at));
-        let told = |id: u64| match id == own.0 {
+        let own = (self.ids[at], self.reported(at));
+        let reported = |id: u64| match id == own.0 {
             true => Some(own.1),
-            false => self.nodes[at].told.get(&id).copied(),
+            false => self.nodes[at].reported.get(&id).copied(),
         };
         let pass = Pass {
             keys,
             now_ms: self.now_ms,
             delete_retention_ms: 0,
-            tombstones_below: tombstones_below(ids.into_iter(), as_of, told),
+            tombstones_below: tombstones_below(ids.into_iter(), as_of, reported),
         };
         let node = &mut self.nodes[at];
         for slot in node.log.iter_mut().take(dirty) {
@@ -292,10 +283,10 @@ impl World {
             };
             let header = BatchHeader::read(stored).expect("a batch");
             let before = values(stored);
-            match pass.clean(&header, &stored[batch::HEADER_LEN..]).left {
-                Left::AsItIs => {}
-                Left::Nothing => *slot = Slot::Batch(None),
-                Left::Records(header, bytes) => {
+            match pass.clean(&header, &stored[batch::HEADER_LEN..]).retained {
+                Retained::Unchanged => {}
+                Retained::Nothing => *slot = Slot::Batch(None),
+                Retained::Records(header, bytes) => {
                     *stored = batch::assemble(&header, &bytes);
                     // The remaining records are unchanged, timestamps included.
                     assert!(values(stored).iter().all(|record| before.contains(record)));
@@ -348,15 +339,15 @@ proptest! {
         for record in records(&header, &bytes) {
             let _ = record;
         }
-        let mut keys = Keys::new((0, 0), 1 << 20);
-        let _ = survey(&header, &bytes, &mut keys);
+        let mut keys = OffsetMap::new((0, 0), 1 << 20);
+        let _ = index_keys(&header, &bytes, &mut keys);
         let pass = Pass { keys, now_ms: 0, delete_retention_ms: 0, tombstones_below: 0 };
         pass.clean(&header, &bytes);
     }
 
     #[test]
     fn keys_are_found_as_long_as_they_fit(puts in prop::collection::vec((any::<u16>(), 0i64..9999), 0..3000)) {
-        let mut keys = Keys::new((3, 4), 24 * 2048);
+        let mut keys = OffsetMap::new((3, 4), 24 * 2048);
         let mut expected = BTreeMap::new();
         for (key, offset) in puts {
             if keys.put(&key.to_be_bytes(), offset).is_ok() {
@@ -371,37 +362,37 @@ proptest! {
 }
 
 #[test]
-fn a_tombstone_goes_in_a_later_pass_and_when_nothing_is_hidden() {
+fn a_tombstone_is_removed_after_its_horizon_once_all_replicas_are_clean() {
     let mut bytes = Vec::new();
     record(0, Some(b"k"), None, &mut bytes);
     let first = header(10, 1);
     let mut pass = Pass {
-        keys: Keys::new((0, 0), 1 << 10),
+        keys: OffsetMap::new((0, 0), 1 << 10),
         now_ms: 5_000,
         delete_retention_ms: 100,
         tombstones_below: 100,
     };
     let outcome = pass.clean(&first, &bytes);
     assert_eq!(outcome.tombstones_until_ms, Some(5_100));
-    let Left::Records(marked, bytes) = outcome.left else {
+    let Retained::Records(marked, bytes) = outcome.retained else {
         panic!("its horizon is written down")
     };
     assert_eq!(marked.delete_horizon_ms(), Some(5_100));
     assert_eq!(values(&batch::assemble(&marked, &bytes))[0].3, 1_007);
-    for (now_ms, tombstones_below, left) in [
-        (5_099, 100, Left::AsItIs),
-        (5_100, 10, Left::AsItIs),
-        (5_100, 11, Left::Nothing),
+    for (now_ms, tombstones_below, retained) in [
+        (5_099, 100, Retained::Unchanged),
+        (5_100, 10, Retained::Unchanged),
+        (5_100, 11, Retained::Nothing),
     ] {
         pass.now_ms = now_ms;
         pass.tombstones_below = tombstones_below;
-        assert_eq!(pass.clean(&marked, &bytes).left, left);
+        assert_eq!(pass.clean(&marked, &bytes).retained, retained);
     }
 }
 
 #[test]
 fn a_pass_is_due_when_enough_is_new_or_old_enough() {
-    let piece = |number: u64, max_timestamp: i64, is_clean: bool| Piece {
+    let segment = |number: u64, max_timestamp: i64, is_clean: bool| Segment {
         first_index: number * 10,
         last_index: number * 10 + 9,
         next_offset: number as i64 * 10 + 10,
@@ -409,26 +400,30 @@ fn a_pass_is_due_when_enough_is_new_or_old_enough() {
         max_timestamp,
         is_clean,
     };
-    let cleaning = Cleaning {
+    let config = CompactionConfig {
         dirty_ratio: 0.5,
-        least_lag_ms: 50,
-        most_lag_ms: 1_000,
+        min_lag_ms: 50,
+        max_lag_ms: 1_000,
         delete_retention_ms: 0,
     };
-    let next = |pieces: &[Piece], committed, now_ms| {
-        let found = next_pass(pieces, committed, &cleaning, now_ms, false);
+    let next = |segments: &[Segment], committed, now_ms| {
+        let found = next_pass(segments, committed, &config, now_ms, false);
         found.map(|found| (found.dirty_from, found.last_index))
     };
-    let half = [piece(0, 0, true), piece(1, 100, false)];
+    let half = [segment(0, 0, true), segment(1, 100, false)];
     assert_eq!(next(&half, 99, 200), Some((10, 19)));
     // Too young, or not committed.
     assert_eq!(next(&half, 99, 149), None);
     assert_eq!(next(&half, 18, 200), None);
-    let third = [piece(0, 0, true), piece(1, 0, true), piece(2, 100, false)];
+    let third = [
+        segment(0, 0, true),
+        segment(1, 0, true),
+        segment(2, 100, false),
+    ];
     assert_eq!(next(&third, 99, 200), None);
     assert_eq!(next(&third, 99, 1_101), Some((20, 29)));
     assert_eq!(next(&half[..1], 99, 9_999), None);
-    let found = next_pass(&half[..1], 99, &cleaning, 9_999, true);
+    let found = next_pass(&half[..1], 99, &config, 9_999, true);
     assert_eq!(
         found.map(|found| (found.dirty_from, found.last_index)),
         Some((10, 9))
@@ -447,13 +442,13 @@ fn a_rewritten_batch_without_record_timestamps_keeps_its_append_time() {
         ..header(10, 2)
     };
     let mut pass = Pass {
-        keys: Keys::new((0, 0), 1 << 10),
+        keys: OffsetMap::new((0, 0), 1 << 10),
         now_ms: 5_000,
         delete_retention_ms: 100,
         tombstones_below: 0,
     };
-    survey(&untimed, &bytes, &mut pass.keys).unwrap();
-    let Left::Records(rewritten, _) = pass.clean(&untimed, &bytes).left else {
+    index_keys(&untimed, &bytes, &mut pass.keys).unwrap();
+    let Retained::Records(rewritten, _) = pass.clean(&untimed, &bytes).retained else {
         panic!("the older record is dropped")
     };
     assert_eq!(

@@ -4,11 +4,12 @@
 
 use bytes::Bytes;
 use chronik_fault::Planted;
+use chronik_records::{BatchHeader, batch};
 use protobuf::ProtobufEnum;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::control::Expiry;
-use super::{Acks, Action, BatchHeader, Control, Log, Replica, Restore, batch};
+use super::{Acks, Action, Control, Log, Replica, Restore};
 use crate::ids::GroupUid;
 use crate::raft::{Install, Lag, Members, RaftAction, Settings, Trim};
 

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use chronik_records::batch::{self, BatchHeader};
 
-use super::batch::{self, BatchHeader};
 use super::control::Control;
 use super::producers::{Producers, Seen, SequenceRefused, Undo, Verdict};
 use crate::wire::{Reader, WireError, Writer};

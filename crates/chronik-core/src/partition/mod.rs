@@ -1,6 +1,5 @@
 //! What a Kafka partition adds to a Raft group: batches with offsets, leader epochs and idempotent producers.
 
-pub mod batch;
 pub mod control;
 pub mod fuzz;
 pub mod log;
@@ -12,7 +11,6 @@ mod validate;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{BatchError, BatchHeader};
 pub use control::Control;
 pub use log::{Appended, EpochStart, Log, Refused};
 pub use replica::{Acks, Action, Answer, Replica};

@@ -4,7 +4,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::batch::BatchHeader;
+use chronik_records::batch::BatchHeader;
+
 use super::control::Expiry;
 use crate::wire::{Reader, WireError, Writer};
 

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use chronik_fault::{Fault, Planted};
+use chronik_records::batch::{self, BatchHeader};
 use raft::eraftpb::{Entry, Message};
 
-use super::batch::{self, BatchHeader};
 use super::control::Control;
 use super::log::{Appended, Log, Refused};
 use super::validate::validate;
@@ -375,7 +375,7 @@ impl<T> Replica<T> {
             Ok(Appended::At { base_offset }) => {
                 header.base_offset = base_offset;
                 header.leader_epoch = epoch(self.group.term());
-                batch::place(&mut bytes, header.base_offset, header.leader_epoch);
+                batch::assign_offset(&mut bytes, header.base_offset, header.leader_epoch);
                 self.log.record(&header);
                 let acks = match self.planted.is(Fault::AckBeforeQuorum) {
                     true => Acks::Leader,

@@ -1,11 +1,12 @@
 //! Kafka's rules for idempotent producers, epochs and trimming.
 
 use bytes::Bytes;
+use chronik_records::BatchError;
+use chronik_records::batch::{self, BatchHeader, HEADER_LEN};
 use proptest::prelude::*;
 
-use super::batch::{self, BatchHeader, HEADER_LEN};
 use super::producers::SequenceRefused;
-use super::{Appended, BatchError, Control, Log, Refused};
+use super::{Appended, Control, Log, Refused};
 use crate::wire::{Reader, Writer};
 
 fn header(producer: i64, epoch: i16, sequence: i32, count: i32) -> BatchHeader {
@@ -107,9 +108,9 @@ fn a_batch_is_checked_before_it_is_stored() {
     bytes[8..12].copy_from_slice(&(HEADER_LEN as i32 + 10 - 12).to_be_bytes());
     bytes[16] = 2;
     bytes[57..61].copy_from_slice(&1i32.to_be_bytes());
-    batch::stamp(&mut bytes, 1234);
+    batch::set_log_append_time(&mut bytes, 1234);
     assert_eq!(BatchHeader::check(&bytes).unwrap().max_timestamp, 1234);
-    batch::place(&mut bytes, 99, 7);
+    batch::assign_offset(&mut bytes, 99, 7);
     assert_eq!(BatchHeader::check(&bytes).unwrap().base_offset, 99);
     bytes[70] ^= 1;
     assert!(matches!(
@@ -133,7 +134,7 @@ fn entry(log: &Log, epoch: i32, batches: &[(i64, i32)]) -> Vec<u8> {
         batch[43..51].copy_from_slice(&producer.to_be_bytes());
         batch[53..57].copy_from_slice(&(next_offset as i32).to_be_bytes());
         batch[57..61].copy_from_slice(&count.to_be_bytes());
-        batch::place(&mut batch, next_offset, epoch);
+        batch::assign_offset(&mut batch, next_offset, epoch);
         next_offset += i64::from(*count);
         bytes.extend(batch);
     }

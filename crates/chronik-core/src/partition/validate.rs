@@ -1,8 +1,8 @@
 //! Checks that the entries and snapshots which a peer sends are a valid continuation of a partition's log.
 
+use chronik_records::batch::BatchHeader;
 use raft::eraftpb::{Entry, Message};
 
-use super::batch::BatchHeader;
 use super::control::Control;
 use super::log::Log;
 use crate::raft::{Install, InvalidMessage, MAX_POSITION, RaftGroup, changes_members};

@@ -88,7 +88,7 @@ pub fn without_majority(
     catalog.topics.values().find_map(|topic| {
         let number = topic.partitions.iter().position(|partition| {
             // During a reassignment any mix of the old and the new replicas may be the voters.
-            let sets = [&partition.replicas, &partition.before];
+            let sets = [&partition.replicas, &partition.original_replicas];
             let mut sets = sets.into_iter().filter(|nodes| nodes.contains(&node));
             sets.any(|nodes| !survives(partition.group, nodes))
         })?;

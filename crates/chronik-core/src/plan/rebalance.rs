@@ -37,7 +37,7 @@ pub struct Placed {
     pub topic: usize,
     pub replicas: Vec<NodeId>,
     /// Already being reassigned: it counts as being on its target nodes, and is left out of the plan.
-    pub is_moving: bool,
+    pub is_reassigning: bool,
 }
 
 /// A change of a partition's replicas or preferred leader.
@@ -80,7 +80,7 @@ impl Layout {
                 group: partition.group,
                 topic,
                 replicas: partition.replicas.clone(),
-                is_moving: partition.is_moving(),
+                is_reassigning: partition.is_reassigning(),
             })
         });
         Layout {
@@ -179,7 +179,7 @@ impl<'a> Draft<'a> {
 
     fn rack_repair(&self, at: usize) -> Option<(NodeId, NodeId)> {
         let placed = &self.partitions[at];
-        if placed.is_moving {
+        if placed.is_reassigning {
             return None;
         }
         let racks = self.racks(&placed.replicas);
@@ -242,7 +242,7 @@ impl<'a> Draft<'a> {
             let replicas = &placed.replicas;
             let mut after = without(replicas, source);
             after.push(target);
-            !placed.is_moving
+            !placed.is_reassigning
                 && replicas.contains(&source)
                 && !replicas.contains(&target)
                 && self.racks(&after) >= self.racks(replicas)
@@ -261,7 +261,9 @@ impl<'a> Draft<'a> {
         let held: Vec<usize> = (0..self.partitions.len())
             .filter(|at| holds(&self.partitions[*at]))
             .collect();
-        let moving = held.iter().filter(|at| self.partitions[**at].is_moving);
+        let moving = held
+            .iter()
+            .filter(|at| self.partitions[**at].is_reassigning);
         let moving = moving.count();
         if moving > 0 {
             return Err(Impossible::Moving {
@@ -329,7 +331,7 @@ impl<'a> Draft<'a> {
                 continue;
             };
             let others = others.iter().filter(|node| self.is_there(**node));
-            for other in others.filter(|_| !placed.is_moving) {
+            for other in others.filter(|_| !placed.is_reassigning) {
                 let from = edges.entry(*leader).or_default();
                 from.entry(*other).or_insert(at);
             }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::BytesMut;
-use chronik_core::partition::batch::{self, BatchHeader, HEADER_LEN};
 use chronik_core::partition::{Acks, Answer};
+use chronik_records::batch::{self, BatchHeader, HEADER_LEN};
 
 /// Identifies the request that a response belongs to.
 pub(crate) type Ticket = u64;

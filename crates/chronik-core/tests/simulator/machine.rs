@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use chronik_core::partition::batch::{BatchHeader, HEADER_LEN};
 use chronik_core::partition::{Acks, Action, Answer, Control, Log, Replica, Restore};
 use chronik_core::raft::eraftpb::{Entry, Message};
 use chronik_core::raft::{
@@ -12,6 +11,7 @@ use chronik_core::raft::{
 };
 use chronik_core::wire::{Reader, Writer};
 use chronik_fault::Planted;
+use chronik_records::batch::{BatchHeader, HEADER_LEN};
 
 use crate::clients::Ticket;
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use chronik_core::partition::{Control, batch};
+use chronik_core::partition::Control;
 use chronik_core::raft::Members;
 use chronik_core::raft::changes_members;
 use chronik_core::raft::eraftpb::Entry;
+use chronik_records::batch;
 
 /// The history of one group.
 #[derive(Debug, Default)]

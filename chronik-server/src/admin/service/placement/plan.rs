@@ -4,7 +4,7 @@ use chronik_admin::v1::{
     NodeAssignment, PlacementPlan, PlanRequest, Reassignment, ReassignmentCheck,
 };
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{Catalog, Destination, Expected, Move, Partition};
+use chronik_core::catalog::{Catalog, Destination, Partition, Precondition, Reassignment};
 use chronik_core::ids::NodeId;
 use chronik_core::plan::rebalance::{self, Change, Goal, Impossible, Layout};
 
@@ -43,7 +43,10 @@ pub(super) fn compute(
     };
     let copies = changes.iter().map(|change| change.copies() as u64);
     let reorders = changes.iter().filter(|change| change.copies() == 0);
-    let in_progress = layout.partitions.iter().filter(|placed| placed.is_moving);
+    let in_progress = layout
+        .partitions
+        .iter()
+        .filter(|placed| placed.is_reassigning);
     Ok(PlacementPlan {
         cluster_id: catalog.cluster_id.to_string(),
         catalog_version: catalog.version,
@@ -65,7 +68,7 @@ pub(super) fn check_current(catalog: &Catalog, plan: &[Reassignment]) -> Result<
                 differences.push(format!("{group} no longer exists"));
             }
             Err(error) => return Err(error),
-            Ok((_, _, partition)) if partition.is_moving() => {
+            Ok((_, _, partition)) if partition.is_reassigning() => {
                 differences.push(format!("{group} is already being reassigned"));
             }
             Ok((_, _, partition)) if raw_ids(&partition.replicas) != *from => {
@@ -91,15 +94,15 @@ pub(super) fn check_current(catalog: &Catalog, plan: &[Reassignment]) -> Result<
 pub(super) fn to_catalog(
     catalog: &Catalog,
     plan: &[Reassignment],
-) -> Result<Vec<Move>, AdminError> {
+) -> Result<Vec<Reassignment>, AdminError> {
     let node_ids = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect();
     let converted = plan.iter().map(|planned| {
         let (topic, partition, _) = find_partition(catalog, &planned.group)?;
-        Ok(Move {
+        Ok(Reassignment {
             topic: topic.id,
             partition,
             to: Destination::Nodes(node_ids(&planned.to)),
-            expected: Expected::At(node_ids(&planned.from)),
+            expected: Precondition::At(node_ids(&planned.from)),
         })
     });
     converted.collect()
@@ -119,22 +122,22 @@ pub(super) fn verify(
         Some(partition) => compare(partition, planned),
         None => ("differs", "there is no such partition".to_owned()),
     };
-    let reassigning = partition.filter(|partition| partition.is_moving());
+    let reassigning = partition.filter(|partition| partition.is_reassigning());
     Ok(ReassignmentCheck {
         group: planned.group.clone(),
         from: planned.from.clone(),
         to: planned.to.clone(),
         current: partition.map_or_else(Vec::new, |partition| raw_ids(&partition.replicas)),
         state: state.to_owned(),
-        operation_id: reassigning.map(|partition| partition.moved_at),
+        operation_id: reassigning.map(|partition| partition.reassigned_at),
         message,
     })
 }
 
 fn compare(partition: &Partition, planned: &Reassignment) -> (&'static str, String) {
     let current = raw_ids(&partition.replicas);
-    let (operation, replicas) = (partition.moved_at, replica_list(&partition.replicas));
-    match (partition.is_moving(), current == planned.to) {
+    let (operation, replicas) = (partition.reassigned_at, replica_list(&partition.replicas));
+    match (partition.is_reassigning(), current == planned.to) {
         (false, true) => ("done", "matches the plan".to_owned()),
         (true, true) => ("pending", format!("in progress in operation {operation}")),
         (false, false) if current == planned.from => ("pending", "not started".to_owned()),

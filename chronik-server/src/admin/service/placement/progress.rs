@@ -18,14 +18,14 @@ pub(super) fn operations(
     let mut operations: BTreeMap<u64, Operation> = BTreeMap::new();
     for topic in catalog.topics.values() {
         for (number, partition) in topic.partitions.iter().enumerate() {
-            let id = partition.moved_at;
+            let id = partition.reassigned_at;
             if id == 0 || only.is_some_and(|only| only != id) {
                 continue;
             }
             let operation = operations.entry(id).or_default();
             operation.operation_id = id;
             operation.partitions += 1;
-            if partition.is_moving() {
+            if partition.is_reassigning() {
                 let name = format!("{}/{number}", topic.name);
                 let leader = find_leader(partition, reports);
                 let rate = leader.and_then(|leader| leader.catch_up.as_ref());
@@ -93,7 +93,7 @@ fn progress_of(
     let (adding, removing) = (partition.adding(), partition.removing());
     let state = ReassignmentProgress {
         group,
-        from: raw_ids(partition.way_back()),
+        from: raw_ids(partition.rollback_replicas()),
         to: raw_ids(&partition.replicas),
         adding: raw_ids(&adding),
         removing: raw_ids(&removing),
@@ -180,7 +180,9 @@ mod tests {
     use std::sync::Arc;
 
     use chronik_admin::v1::{NodeReport, Progress};
-    use chronik_core::catalog::{Command, Destination, Expected, Move, NewTopic, Node, Order};
+    use chronik_core::catalog::{
+        Command, Destination, NewTopic, Node, Precondition, Reassignment, ReassignmentPlan,
+    };
     use chronik_core::ids::TopicId;
 
     use super::*;
@@ -215,15 +217,15 @@ mod tests {
             }],
             max_partitions: u32::MAX,
         });
-        let moves = (0..2).map(|partition| Move {
+        let moves = (0..2).map(|partition| Reassignment {
             topic: TOPIC,
             partition,
             to: Destination::Nodes(nodes(&[4, 2, 3])),
-            expected: Expected::Anything,
+            expected: Precondition::Anything,
         });
-        catalog.apply(Command::MoveReplicas(Order {
+        catalog.apply(Command::Reassign(ReassignmentPlan {
             moves: moves.collect(),
-            ..Order::default()
+            ..ReassignmentPlan::default()
         }));
         catalog
     }
@@ -294,10 +296,10 @@ mod tests {
             "node 4 is unreachable"
         );
         for partition in 0..2 {
-            catalog.apply(Command::FinishMove {
+            catalog.apply(Command::FinishReassignment {
                 topic: TOPIC,
                 partition,
-                moved_at: id,
+                reassigned_at: id,
             });
         }
         assert_eq!(operations(&catalog, None, &reports), vec![]);

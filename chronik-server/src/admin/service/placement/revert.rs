@@ -2,7 +2,9 @@
 
 use chronik_admin::AdminError;
 use chronik_admin::v1::ReassignmentProgress;
-use chronik_core::catalog::{Catalog, Destination, DrainMark, Expected, Move, Refused};
+use chronik_core::catalog::{
+    Catalog, CatalogError, Destination, DrainMark, Precondition, Reassignment,
+};
 use chronik_core::ids::NodeId;
 
 use super::unknown_operation;
@@ -15,14 +17,14 @@ pub(super) fn redirect(
     operation: u64,
     reassignments: &[ReassignmentProgress],
     to: &Destination,
-) -> Result<Vec<Move>, AdminError> {
+) -> Result<Vec<Reassignment>, AdminError> {
     let redirected = reassignments.iter().map(|reassignment| {
         let (topic, partition, _) = names::find_partition(catalog, &reassignment.group)?;
-        Ok(Move {
+        Ok(Reassignment {
             topic: topic.id,
             partition,
             to: to.clone(),
-            expected: Expected::Moving { since: operation },
+            expected: Precondition::Reassigning { since: operation },
         })
     });
     redirected.collect()
@@ -34,14 +36,14 @@ pub(super) fn plan_rollback(
     id: u64,
 ) -> Result<Vec<ReassignmentProgress>, AdminError> {
     let mut partitions = names::partitions(catalog)
-        .filter(|(_, partition)| id > 0 && partition.moved_at == id)
+        .filter(|(_, partition)| id > 0 && partition.reassigned_at == id)
         .peekable();
     if partitions.peek().is_none() {
         return Err(unknown_operation(id));
     }
     let mut reassignments = Vec::new();
     for (group, partition) in partitions {
-        let previous = partition.way_back();
+        let previous = partition.rollback_replicas();
         if previous.is_empty() {
             let message = format!("the previous replicas of {group} are not recorded");
             return Err(blocked("PREVIOUS_REPLICAS_UNKNOWN", message)
@@ -50,7 +52,7 @@ pub(super) fn plan_rollback(
         let removed = previous
             .iter()
             .find(|node| !catalog.nodes.contains_key(*node));
-        if let Some(node) = removed.filter(|_| !partition.is_moving()) {
+        if let Some(node) = removed.filter(|_| !partition.is_reassigning()) {
             let message = format!("{group} was on node {node}, which has left the cluster");
             return Err(blocked("NODE_REMOVED", message).hint("chronikctl rebalance plan"));
         }
@@ -87,6 +89,6 @@ pub(super) fn node_to_undrain(
     });
     match drained.next() {
         None => Ok(first),
-        Some(node) => Err(catalog_error(Refused::Drained(*node))),
+        Some(node) => Err(catalog_error(CatalogError::Drained(*node))),
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn current_members(
     }
     let (topic, number, partition) = find_partition(catalog, name)?;
     let name = format!("{}/{number}", topic.name);
-    if partition.is_moving() {
+    if partition.is_reassigning() {
         let message = format!("{name} is already being reassigned");
         return Err(blocked("OPERATION_RUNNING", message).hint("chronikctl rebalance status"));
     }

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::ids::GroupUid;
-use chronik_core::partition::batch::{BatchHeader, Compression};
+use chronik_records::batch::{BatchHeader, Compression};
+use chronik_records::{InvalidBatch, RecordRules, RecordsError};
 
 use super::response::PartitionAnswer;
 use crate::broker::Acks;
 use crate::kafka::decompression::{Decompression, Lane};
 use crate::limits::SMALL_BATCH_BYTES;
-use crate::records::{self, InvalidBatch, RecordRules, RecordsError};
 
 /// A job starts no further batch after this long, so that a request with many batches takes turns with other requests.
 const TIME_SLICE: Duration = Duration::from_millis(2);
@@ -81,14 +81,26 @@ fn validate_row(row: &mut Row, lane: Lane, now_ms: i64) -> bool {
     if lane == Lane::Small && Lane::for_size(batch.bytes.len()) == Lane::Large {
         return false;
     }
-    let rules = RecordRules::new(&batch.config, now_ms);
+    let rules = record_rules(&batch.config, now_ms);
     let limit_bytes = lane.limit_bytes();
-    match records::validate(&mut batch.header, &mut batch.bytes, &rules, limit_bytes) {
+    match chronik_records::validate(&mut batch.header, &mut batch.bytes, &rules, limit_bytes) {
         Ok(()) => {}
-        Err(InvalidBatch::Records(RecordsError::Greedy(_))) if lane == Lane::Small => return false,
+        Err(InvalidBatch::Records(RecordsError::TooLarge(_))) if lane == Lane::Small => {
+            return false;
+        }
         Err(invalid) => *row = Err(refusal(batch.index, invalid)),
     }
     true
+}
+
+fn record_rules(config: &LogConfig, now_ms: i64) -> RecordRules {
+    RecordRules {
+        requires_key: config.compaction.is_some(),
+        log_append_time: config.log_append_time,
+        earliest_timestamp_ms: now_ms.saturating_sub(config.timestamp_before_max_ms),
+        latest_timestamp_ms: now_ms.saturating_add(config.timestamp_after_max_ms),
+        now_ms,
+    }
 }
 
 fn refusal(index: i32, invalid: InvalidBatch) -> PartitionAnswer {

@@ -55,7 +55,7 @@ impl Three {
         bytes[16] = 2;
         bytes[43..51].copy_from_slice(&(-1i64).to_be_bytes());
         bytes[57..61].copy_from_slice(&1i32.to_be_bytes());
-        batch::stamp(&mut bytes, 5);
+        batch::set_log_append_time(&mut bytes, 5);
         let header = BatchHeader::check(&bytes).expect("a whole batch");
         self.replicas[0].produce(ticket, header, bytes, Acks::All { least_replicas }, epoch);
     }

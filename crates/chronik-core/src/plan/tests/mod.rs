@@ -254,7 +254,7 @@ mod rebalance {
                     group: GroupUid(1024 + number as u64),
                     topic,
                     replicas: order.into_iter().take(factor).map(NodeId).collect(),
-                    is_moving: false,
+                    is_reassigning: false,
                 });
                 Layout {
                     nodes: nodes(used + more, racks),
@@ -363,7 +363,7 @@ mod rebalance {
             replicas: (0..3)
                 .map(|place| NodeId((number + place) % 3 + 1))
                 .collect(),
-            is_moving: false,
+            is_reassigning: false,
         };
         Layout {
             nodes: nodes(nodes_there, 0),
@@ -390,7 +390,7 @@ mod rebalance {
         let partitions = 6;
         assert_eq!(refused, Impossible::NoRoom { node, partitions });
         let mut layout = three_of_each(6, 4);
-        layout.partitions[0].is_moving = true;
+        layout.partitions[0].is_reassigning = true;
         let refused = plan(&layout, Goal::Drain(node)).unwrap_err();
         let partitions = 1;
         assert_eq!(refused, Impossible::Moving { node, partitions });

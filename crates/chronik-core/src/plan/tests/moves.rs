@@ -7,7 +7,8 @@ use proptest::prelude::*;
 
 use super::{cluster, make};
 use crate::catalog::{
-    Catalog, Command, Destination, Expected, Move, NewTopic, Order, Outcome, Partition,
+    Catalog, Command, Destination, NewTopic, Outcome, Partition, Precondition, Reassignment,
+    ReassignmentPlan,
 };
 use crate::ids::{NodeId, TopicId};
 use crate::plan::membership;
@@ -89,7 +90,7 @@ impl World {
     }
 
     fn operation(&self, at: usize) -> u64 {
-        self.partition(at).moved_at
+        self.partition(at).reassigned_at
     }
 
     /// Sends all partitions whose latest reassignment is `operation` to the given destination.
@@ -97,39 +98,39 @@ impl World {
         let part = |at: &usize| self.operation(*at) == operation;
         let is_cancel = *to == Destination::Back;
         let wanted = (0..PARTITIONS).filter(part);
-        let wanted = wanted.filter(|at| !is_cancel || self.partition(*at).is_moving());
-        let moves = wanted.map(|at| Move {
+        let wanted = wanted.filter(|at| !is_cancel || self.partition(*at).is_reassigning());
+        let moves = wanted.map(|at| Reassignment {
             topic: TOPIC,
             partition: at as u32,
             to: to.clone(),
-            expected: Expected::Moving { since: operation },
+            expected: Precondition::Reassigning { since: operation },
         });
-        let order = Order {
+        let order = ReassignmentPlan {
             moves: moves.collect(),
-            ..Order::default()
+            ..ReassignmentPlan::default()
         };
-        self.catalog.apply(Command::MoveReplicas(order))
+        self.catalog.apply(Command::Reassign(order))
     }
 
     fn take(&mut self, step: Step) {
         match step {
             Step::Move(at, nodes) => {
                 let from = self.partition(at).replicas.clone();
-                let moves = vec![Move {
+                let moves = vec![Reassignment {
                     topic: TOPIC,
                     partition: at as u32,
                     to: Destination::Nodes(nodes.into_iter().map(NodeId).collect()),
-                    expected: Expected::At(from),
+                    expected: Precondition::At(from),
                 }];
-                let order = Order {
+                let order = ReassignmentPlan {
                     moves,
-                    ..Order::default()
+                    ..ReassignmentPlan::default()
                 };
-                self.catalog.apply(Command::MoveReplicas(order));
+                self.catalog.apply(Command::Reassign(order));
             }
             Step::Pause(at, is_paused) => {
                 let operation = self.operation(at);
-                self.catalog.apply(Command::PauseMoves {
+                self.catalog.apply(Command::PauseReassignments {
                     operation,
                     is_paused,
                 });
@@ -153,7 +154,7 @@ impl World {
             .filter(part)
             .map(|at| {
                 let stood = &self.stood[at];
-                let back = match self.partition(at).is_moving() {
+                let back = match self.partition(at).is_reassigning() {
                     true => stood.len() - 1,
                     false => stood.len() - 2,
                 };
@@ -223,13 +224,13 @@ impl World {
     }
 
     fn finish(&mut self, at: usize) {
-        if !self.partition(at).is_moving() || !self.has_arrived(at) {
+        if !self.partition(at).is_reassigning() || !self.has_arrived(at) {
             return;
         }
-        self.catalog.apply(Command::FinishMove {
+        self.catalog.apply(Command::FinishReassignment {
             topic: TOPIC,
             partition: at as u32,
-            moved_at: self.operation(at),
+            reassigned_at: self.operation(at),
         });
         let place = self.partition(at).replicas.clone();
         self.stood[at].push(place);
@@ -259,7 +260,11 @@ impl World {
             }
             self.take(Step::Finish);
         }
-        assert_eq!(self.catalog.moving().count(), 0, "something never arrives");
+        assert_eq!(
+            self.catalog.reassigning().count(),
+            0,
+            "something never arrives"
+        );
         assert!(self.catalog.paused.is_empty());
         assert!((0..PARTITIONS).all(|at| self.has_arrived(at)));
     }
@@ -294,17 +299,17 @@ fn half_an_operation_is_rolled_back_as_a_whole() {
     let before: Vec<Vec<NodeId>> = (0..PARTITIONS)
         .map(|at| world.partition(at).replicas.clone())
         .collect();
-    let moves = (0..2).map(|at| Move {
+    let moves = (0..2).map(|at| Reassignment {
         topic: TOPIC,
         partition: at,
         to: Destination::Nodes([4, 5, 3].map(NodeId).to_vec()),
-        expected: Expected::At(before[at as usize].clone()),
+        expected: Precondition::At(before[at as usize].clone()),
     });
-    let order = Order {
+    let order = ReassignmentPlan {
         moves: moves.collect(),
-        ..Order::default()
+        ..ReassignmentPlan::default()
     };
-    world.catalog.apply(Command::MoveReplicas(order));
+    world.catalog.apply(Command::Reassign(order));
     let operation = world.operation(0);
     // The first partition completes, the second is half-way: one of its two replicas has been replaced.
     for _ in 0..6 {
@@ -316,7 +321,7 @@ fn half_an_operation_is_rolled_back_as_a_whole() {
         world.take(Step::Copy(1, ENTRIES));
         world.take(Step::Reconcile(1));
     }
-    assert!(!world.partition(0).is_moving());
+    assert!(!world.partition(0).is_reassigning());
     assert_eq!(world.groups[1].members.voters.len(), 3);
     assert!(world.groups[1].members.voters.contains(&4));
     world.take(Step::Pause(1, true));

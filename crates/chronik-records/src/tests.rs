@@ -5,58 +5,62 @@ use std::io::Write;
 use proptest::prelude::*;
 
 use super::*;
-use crate::limits::SMALL_BATCH_BYTES;
+use crate::batch::{HEADER_LEN, assemble};
+use crate::compression::{XERIAL_MAGIC, read_compressed};
+use crate::record::put_varint;
+
+const SMALL_BATCH_BYTES: usize = 2 << 20;
+const LARGE_BATCH_BYTES: usize = 128 << 20;
+const COMPRESSIONS: [Compression; 5] = [
+    Compression::None,
+    Compression::Gzip,
+    Compression::Snappy,
+    Compression::Lz4,
+    Compression::Zstd,
+];
 
 /// Records with the given timestamps (relative to 1000), as a client encodes them.
-fn batch(compression: u8, timestamps: &[i64], fold: impl Fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
+fn batch(compression: u8, timestamps: &[i64], compress: impl Fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
     let mut records = Vec::new();
     for (offset, timestamp) in timestamps.iter().enumerate() {
         let mut body = vec![0];
-        zigzag(&mut body, *timestamp);
-        zigzag(&mut body, offset as i64);
-        zigzag(&mut body, -1);
-        zigzag(&mut body, 300);
+        put_varint(&mut body, *timestamp);
+        put_varint(&mut body, offset as i64);
+        put_varint(&mut body, -1);
+        put_varint(&mut body, 300);
         body.extend([b'v'; 300]);
-        zigzag(&mut body, 0);
-        zigzag(&mut records, body.len() as i64);
+        put_varint(&mut body, 0);
+        put_varint(&mut records, body.len() as i64);
         records.extend(body);
     }
-    header(compression, timestamps.len() as i32, &fold(&records))
+    header(compression, timestamps.len() as i32, &compress(&records))
 }
 
-fn header(compression: u8, count: i32, folded: &[u8]) -> Vec<u8> {
+fn header(compression: u8, count: i32, compressed: &[u8]) -> Vec<u8> {
     let mut batch = vec![0; HEADER_LEN];
     batch[0..8].copy_from_slice(&100i64.to_be_bytes());
-    batch[8..12].copy_from_slice(&((HEADER_LEN - 12 + folded.len()) as i32).to_be_bytes());
+    batch[8..12].copy_from_slice(&((HEADER_LEN - 12 + compressed.len()) as i32).to_be_bytes());
     batch[16] = 2;
     batch[22] = compression;
     batch[23..27].copy_from_slice(&(count - 1).to_be_bytes());
     batch[27..35].copy_from_slice(&1000i64.to_be_bytes());
     batch[57..61].copy_from_slice(&count.to_be_bytes());
-    batch.extend(folded);
+    batch.extend(compressed);
     batch
 }
 
-fn zigzag(out: &mut Vec<u8>, value: i64) {
-    let mut value = ((value << 1) ^ (value >> 63)) as u64;
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
 #[test]
-fn folded_records_unfold() {
+fn compressed_records_can_be_decompressed() {
     let records: Vec<u8> = (0..200_000u32)
         .flat_map(|number| (number / 7).to_le_bytes())
         .collect();
-    for compression in [Compression::Gzip, Compression::Snappy, Compression::Lz4] {
-        let folded = fold(compression, &records).expect("there is an encoder");
-        let batch = header(compression as u8, 1, &folded);
-        assert_eq!(unfolded(&batch).expect("what was folded"), records);
+    for compression in COMPRESSIONS {
+        let batch = header(compression as u8, 1, &compress(compression, &records));
+        assert_eq!(
+            decompress_records(&batch, LARGE_BATCH_BYTES).unwrap(),
+            records
+        );
     }
-    assert_eq!(fold(Compression::Zstd, &records), None);
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -93,8 +97,7 @@ fn zstd(bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn the_first_record_that_is_late_enough_is_found_in_every_codec() {
     let timestamps = [0, 5, 3, 9, 9, 2];
-    type Fold = fn(&[u8]) -> Vec<u8>;
-    let codecs: [(u8, Fold); 6] = [
+    let codecs: [(u8, Compress); 6] = [
         (0, <[u8]>::to_vec),
         (1, gzip),
         (2, snappy),
@@ -102,8 +105,8 @@ fn the_first_record_that_is_late_enough_is_found_in_every_codec() {
         (3, lz4),
         (4, zstd),
     ];
-    for (codec, fold) in codecs {
-        let batch = batch(codec, &timestamps, fold);
+    for (codec, compress) in codecs {
+        let batch = batch(codec, &timestamps, compress);
         let find = |target| {
             first_at_or_after(&batch, 0, target, LARGE_BATCH_BYTES)
                 .unwrap()
@@ -117,11 +120,11 @@ fn the_first_record_that_is_late_enough_is_found_in_every_codec() {
 }
 
 #[test]
-fn the_leaders_time_needs_no_unfolding() {
+fn log_append_time_needs_no_decompression() {
     let mut batch = header(1, 7, b"not gzip");
     batch[22] |= 8;
     batch[35..43].copy_from_slice(&5000i64.to_be_bytes());
-    let first = RecordHead {
+    let first = OffsetAndTimestamp {
         offset: 100,
         timestamp_ms: 5000,
     };
@@ -136,32 +139,32 @@ fn the_leaders_time_needs_no_unfolding() {
 }
 
 #[test]
-fn greedy_blocks_and_windows_are_refused() {
+fn oversized_blocks_and_windows_are_rejected() {
     let mut claims_2_gib = vec![0xff, 0xff, 0xff, 0xff, 0x07];
     claims_2_gib.extend([0; 20]);
     assert!(first_at_or_after(&header(2, 1, &claims_2_gib), 0, 0, LARGE_BATCH_BYTES).is_err());
     let window_of_2_gib = [0x28, 0xb5, 0x2f, 0xfd, 0x00, 21 << 3, 0, 0, 0, 0];
-    let refused = first_at_or_after(&header(4, 1, &window_of_2_gib), 0, 0, LARGE_BATCH_BYTES);
+    let rejected = first_at_or_after(&header(4, 1, &window_of_2_gib), 0, 0, LARGE_BATCH_BYTES);
     assert!(
-        matches!(refused, Err(RecordsError::Greedy(_))),
-        "{refused:?}"
+        matches!(rejected, Err(RecordsError::TooLarge(_))),
+        "{rejected:?}"
     );
     let segment_of_4_gib = [0x28, 0xb5, 0x2f, 0xfd, 0xa0, 0xff, 0xff, 0xff, 0xff, 0];
     assert!(matches!(
         first_at_or_after(&header(4, 1, &segment_of_4_gib), 0, 0, LARGE_BATCH_BYTES),
-        Err(RecordsError::Greedy(_))
+        Err(RecordsError::TooLarge(_))
     ));
 }
 
 #[test]
-fn a_bomb_is_given_up() {
+fn a_decompression_bomb_is_rejected() {
     let bomb = gzip(&vec![0x80; 200 << 20]);
     assert!(
         first_at_or_after(&header(1, i32::MAX, &bomb), 0, i64::MAX, LARGE_BATCH_BYTES).is_err()
     );
     // One record whose length claims all the data.
     let mut long = Vec::new();
-    zigzag(&mut long, 1 << 40);
+    put_varint(&mut long, 1 << 40);
     long.resize(190 << 20, 0);
     assert!(
         first_at_or_after(&header(1, 1, &gzip(&long)), 0, i64::MAX, LARGE_BATCH_BYTES).is_err()
@@ -223,13 +226,16 @@ fn a_compressed_stream_must_end_where_the_batch_ends() {
 }
 
 #[test]
-fn the_limit_is_told_from_malformed_data_in_every_codec() {
+fn the_size_limit_has_its_own_error_in_every_codec() {
     for (codec, compress) in CODECS {
         let batch = batch(codec, &[0; 1000], compress);
         assert!(validated(batch.clone(), 512 << 10).is_ok(), "codec {codec}");
-        let refused = validated(batch, 256 << 10);
-        let is_over_limit = matches!(refused, Err(InvalidBatch::Records(RecordsError::Greedy(_))));
-        assert!(is_over_limit, "codec {codec}: {refused:?}");
+        let rejected = validated(batch, 256 << 10);
+        let is_over_limit = matches!(
+            rejected,
+            Err(InvalidBatch::Records(RecordsError::TooLarge(_)))
+        );
+        assert!(is_over_limit, "codec {codec}: {rejected:?}");
     }
 }
 
@@ -250,7 +256,32 @@ fn zstd_may_have_large_windows_and_several_frames_but_no_wrong_checksum() {
     assert!(validated(wrong_checksum, SMALL_BATCH_BYTES).is_err());
 }
 
+type Blob = Option<Vec<u8>>;
+
 proptest! {
+    #[test]
+    fn a_built_batch_is_valid_and_has_its_records(
+        written in prop::collection::vec((0..1i64 << 50, any::<(Blob, Blob, Option<(Vec<u8>, Blob)>)>()), 1..5),
+        compression in prop::sample::select(&COMPRESSIONS),
+    ) {
+        let mut builder = BatchBuilder::idempotent(7, 1, 40);
+        for (timestamp_ms, (key, value, header)) in &written {
+            let header = header.as_ref().map(|(name, value)| (&name[..], value.as_deref()));
+            builder.push(*timestamp_ms, key.as_deref(), value.as_deref(), header.as_slice());
+        }
+        let batch = builder.build_compressed(compression);
+        let header = BatchHeader::check(&batch).unwrap();
+        prop_assert_eq!(validated(batch.clone(), SMALL_BATCH_BYTES).unwrap(), header);
+        prop_assert_eq!((header.producer_id, header.producer_epoch, header.base_sequence), (7, 1, 40));
+        let bytes = decompress_records(&batch, SMALL_BATCH_BYTES).unwrap();
+        let owned = |field: Option<&[u8]>| field.map(<[u8]>::to_vec);
+        let read = records(&header, &bytes).map(Result::unwrap).map(|record| {
+            let header = record.headers().last().map(|(name, value)| (name.to_vec(), owned(value)));
+            (record.timestamp_ms, (owned(record.key), owned(record.value), header))
+        });
+        prop_assert_eq!(read.collect::<Vec<_>>(), written);
+    }
+
     /// An independent decoder can read every record of a batch that validation accepts.
     #[test]
     fn accepted_records_can_be_decoded(at: prop::sample::Index, byte: u8) {
@@ -260,7 +291,7 @@ proptest! {
         let record_len = (batch.len() - HEADER_LEN) / 3;
         batch[HEADER_LEN + position / 9 * record_len + position % 9] = byte;
         if let Ok(header) = validated(batch.clone(), SMALL_BATCH_BYTES) {
-            let stored = chronik_core::partition::batch::assemble(&header, &batch[HEADER_LEN..]);
+            let stored = assemble(&header, &batch[HEADER_LEN..]);
             let decoded = kafka_protocol::records::RecordBatchDecoder::decode(&mut bytes::Bytes::from(stored)).unwrap();
             let offsets: Vec<i64> = decoded.records.iter().map(|record| record.offset).collect();
             prop_assert_eq!(offsets, [100, 101, 102]);
@@ -281,8 +312,8 @@ proptest! {
 
     #[test]
     fn damaged_records_never_panic(codec in 1u8..5, at: prop::sample::Index, flip in 1u8.., cut: prop::sample::Index) {
-        let fold = [gzip, xerial, lz4, zstd][usize::from(codec) - 1];
-        let mut batch = batch(codec, &[0, 1, 2, 3], fold);
+        let compress = [gzip, xerial, lz4, zstd][usize::from(codec) - 1];
+        let mut batch = batch(codec, &[0, 1, 2, 3], compress);
         let records = HEADER_LEN..batch.len();
         let position = records.start + at.index(records.len());
         batch[position] ^= flip;

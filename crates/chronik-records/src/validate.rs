@@ -1,12 +1,8 @@
 //! Validates the records of a produced batch in one pass, by the rules of Kafka's `LogValidator`.
 
-use std::io::BufRead;
-
-use chronik_core::catalog::topic_config::LogConfig;
-use chronik_core::partition::batch::{self, BatchHeader, Compression, HEADER_LEN, NO_TIMESTAMP};
-
-use super::reader::RecordReader;
-use super::{RecordsError, read_compressed};
+use crate::batch::{self, BatchHeader, Compression, HEADER_LEN, NO_TIMESTAMP};
+use crate::compression::read_compressed;
+use crate::record::{RecordReader, RecordsError, Source};
 
 /// An error names at most this many records: librdkafka's default batch size.
 const MAX_NAMED_RECORDS: usize = 10_000;
@@ -39,16 +35,6 @@ pub enum InvalidBatch {
 }
 
 impl RecordRules {
-    pub fn new(config: &LogConfig, now_ms: i64) -> Self {
-        RecordRules {
-            requires_key: config.compaction.is_some(),
-            log_append_time: config.log_append_time,
-            earliest_timestamp_ms: now_ms.saturating_sub(config.timestamp_before_max_ms),
-            latest_timestamp_ms: now_ms.saturating_add(config.timestamp_after_max_ms),
-            now_ms,
-        }
-    }
-
     fn allows_timestamp(&self, timestamp_ms: i64) -> bool {
         self.log_append_time
             || timestamp_ms == NO_TIMESTAMP
@@ -88,7 +74,7 @@ pub fn validate(
 
 /// Returns the largest timestamp.
 fn check_records(
-    mut records: RecordReader<impl BufRead>,
+    mut records: RecordReader<impl Source>,
     rules: &RecordRules,
 ) -> Result<i64, InvalidBatch> {
     let mut largest = NO_TIMESTAMP;
@@ -99,9 +85,9 @@ fn check_records(
         if record.offset_delta != position {
             return Err(RecordsError::Malformed("offset delta").into());
         }
-        let lacks_key = rules.requires_key && !record.has_key;
-        if lacks_key || !rules.allows_timestamp(record.timestamp_ms) {
-            has_invalid_timestamp |= !lacks_key;
+        let is_key_missing = rules.requires_key && record.key.is_none();
+        if is_key_missing || !rules.allows_timestamp(record.timestamp_ms) {
+            has_invalid_timestamp |= !is_key_missing;
             if invalid.len() < MAX_NAMED_RECORDS {
                 invalid.push(position);
             }

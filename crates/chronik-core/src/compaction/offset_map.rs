@@ -6,11 +6,11 @@ use std::hash::Hasher;
 /// The newest offset of each key, indexed by a 128-bit hash of the key. Colliding keys would be treated as one, which
 /// does not happen by chance, nor on purpose as long as the seed is secret.
 #[derive(Clone, Debug)]
-pub struct Keys {
+pub struct OffsetMap {
     seed: (u64, u64),
     slots: Vec<Slot>,
     used: usize,
-    most_slots: usize,
+    max_slots: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -24,23 +24,23 @@ const EMPTY: Slot = Slot {
     hash: [0; 2],
     offset: -1,
 };
-const LEAST_SLOTS: usize = 64;
+const MIN_SLOTS: usize = 64;
 
-/// There is no room for another key.
+/// No further key fits into the memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there are more keys than the memory for them holds")]
-pub struct Full;
+#[error("the offset map is full")]
+pub struct OffsetMapFull;
 
-impl Keys {
-    pub fn new(seed: (u64, u64), most_bytes: usize) -> Keys {
-        let most_slots = most_bytes / size_of::<Slot>();
+impl OffsetMap {
+    pub fn new(seed: (u64, u64), max_bytes: usize) -> OffsetMap {
+        let max_slots = max_bytes / size_of::<Slot>();
         // A power of two, rounded down.
-        let most_slots = (most_slots / 2 + 1).next_power_of_two();
-        Keys {
+        let max_slots = (max_slots / 2 + 1).next_power_of_two();
+        OffsetMap {
             seed,
-            slots: vec![EMPTY; LEAST_SLOTS],
+            slots: vec![EMPTY; MIN_SLOTS],
             used: 0,
-            most_slots: most_slots.max(LEAST_SLOTS),
+            max_slots: max_slots.max(MIN_SLOTS),
         }
     }
 
@@ -53,9 +53,9 @@ impl Keys {
     }
 
     /// Notes that a record with this key is at `offset`. Offsets must come in log order.
-    pub fn put(&mut self, key: &[u8], offset: i64) -> Result<(), Full> {
+    pub fn put(&mut self, key: &[u8], offset: i64) -> Result<(), OffsetMapFull> {
         let hash = self.hash(key);
-        let at = self.place(hash);
+        let at = self.find_slot(hash);
         if self.slots[at].offset < 0 {
             // A load factor of at most three quarters keeps probe sequences short.
             if (self.used + 1) * 4 > self.slots.len() * 3 {
@@ -70,7 +70,7 @@ impl Keys {
 
     /// Returns the offset of the newest record of a key in the part of the log scanned so far.
     pub fn newest(&self, key: &[u8]) -> Option<i64> {
-        let slot = self.slots[self.place(self.hash(key))];
+        let slot = self.slots[self.find_slot(self.hash(key))];
         (slot.offset >= 0).then_some(slot.offset)
     }
 
@@ -82,7 +82,7 @@ impl Keys {
     }
 
     /// The slot of a key, or the empty one where it would go.
-    fn place(&self, hash: [u64; 2]) -> usize {
+    fn find_slot(&self, hash: [u64; 2]) -> usize {
         let mask = self.slots.len() - 1;
         let mut at = hash[0] as usize & mask;
         while self.slots[at].offset >= 0 && self.slots[at].hash != hash {
@@ -91,14 +91,14 @@ impl Keys {
         at
     }
 
-    fn grow(&mut self) -> Result<(), Full> {
+    fn grow(&mut self) -> Result<(), OffsetMapFull> {
         let slots = self.slots.len() * 2;
-        if slots > self.most_slots {
-            return Err(Full);
+        if slots > self.max_slots {
+            return Err(OffsetMapFull);
         }
         let before = std::mem::replace(&mut self.slots, vec![EMPTY; slots]);
         for slot in before.into_iter().filter(|slot| slot.offset >= 0) {
-            let at = self.place(slot.hash);
+            let at = self.find_slot(slot.hash);
             self.slots[at] = slot;
         }
         Ok(())

@@ -20,6 +20,7 @@ pub struct BatchHeader {
     pub record_count: i32,
 }
 
+/// The codecs, in the order of their ids in the batch attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
     None,
@@ -32,17 +33,17 @@ pub enum Compression {
 /// Why bytes are not a batch that may be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    #[error("a record batch has at least {HEADER_LEN} bytes, these are {0}")]
+    #[error("the record batch has {0} bytes, fewer than its {HEADER_LEN}-byte header")]
     Short(usize),
     #[error("record batches of magic {0} are not supported, only 2")]
     Magic(u8),
-    #[error("the batch says it has {says} bytes, {has} are there")]
-    Length { says: i64, has: usize },
-    #[error("the checksum is {computed:#010x}, the batch says {says:#010x}")]
-    Checksum { says: u32, computed: u32 },
-    #[error("{count} records cannot end at offset delta {last_offset_delta}")]
+    #[error("the record batch declares {declared} bytes but has {actual}")]
+    Length { declared: i64, actual: usize },
+    #[error("the record batch is corrupt: its CRC is {declared:#010x}, computed {computed:#010x}")]
+    Checksum { declared: u32, computed: u32 },
+    #[error("the record count {count} does not match the last offset delta {last_offset_delta}")]
     Count { count: i32, last_offset_delta: i32 },
-    #[error("there is no compression type {0}")]
+    #[error("unknown compression type {0}")]
     Compression(i16),
 }
 
@@ -61,6 +62,7 @@ const DELETE_HORIZON: i16 = 1 << 6;
 
 impl BatchHeader {
     /// Reads the header at the start of `bytes`, and checks only that they hold a batch of the declared length.
+    #[inline]
     pub fn read(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         if bytes.len() < HEADER_LEN {
             return Err(BatchError::Short(bytes.len()));
@@ -82,11 +84,11 @@ impl BatchHeader {
             base_sequence: i32::from_be_bytes(field(bytes, 53)),
             record_count: i32::from_be_bytes(field(bytes, 57)),
         };
-        let says = i64::from(header.batch_length) + LENGTH_PREFIX as i64;
-        if says < HEADER_LEN as i64 || says > bytes.len() as i64 {
+        let declared = i64::from(header.batch_length) + LENGTH_PREFIX as i64;
+        if declared < HEADER_LEN as i64 || declared > bytes.len() as i64 {
             return Err(BatchError::Length {
-                says,
-                has: bytes.len(),
+                declared,
+                actual: bytes.len(),
             });
         }
         if header.last_offset_delta < 0 {
@@ -104,14 +106,14 @@ impl BatchHeader {
         let header = BatchHeader::read(bytes)?;
         if header.len() != bytes.len() {
             return Err(BatchError::Length {
-                says: header.len() as i64,
-                has: bytes.len(),
+                declared: header.len() as i64,
+                actual: bytes.len(),
             });
         }
         let computed = checksum(bytes);
         if computed != header.crc {
             return Err(BatchError::Checksum {
-                says: header.crc,
+                declared: header.crc,
                 computed,
             });
         }
@@ -128,19 +130,23 @@ impl BatchHeader {
 
     /// Returns the size of the whole batch in bytes.
     #[expect(clippy::len_without_is_empty, reason = "a batch is never empty")]
+    #[inline]
     pub fn len(&self) -> usize {
         self.batch_length as usize + LENGTH_PREFIX
     }
 
     /// How many offsets the batch takes. Never the record count: compaction leaves gaps.
+    #[inline]
     pub fn offset_span(&self) -> u32 {
         self.last_offset_delta as u32 + 1
     }
 
+    #[inline]
     pub fn next_offset(&self) -> i64 {
         self.base_offset + i64::from(self.offset_span())
     }
 
+    #[inline]
     pub fn compression(&self) -> Result<Compression, BatchError> {
         match self.attributes & 7 {
             0 => Ok(Compression::None),
@@ -160,14 +166,17 @@ impl BatchHeader {
         }
     }
 
+    #[inline]
     pub fn is_idempotent(&self) -> bool {
         self.producer_id >= 0
     }
 
+    #[inline]
     pub fn is_transactional(&self) -> bool {
         self.attributes & TRANSACTIONAL != 0
     }
 
+    #[inline]
     pub fn is_control(&self) -> bool {
         self.attributes & CONTROL != 0
     }
@@ -187,13 +196,15 @@ impl BatchHeader {
         }
     }
 
+    #[inline]
     pub fn is_log_append_time(&self) -> bool {
         self.attributes & LOG_APPEND_TIME != 0
     }
 }
 
 /// Writes the base offset and leader epoch that the leader assigned to a batch.
-pub fn place(batch: &mut [u8], base_offset: i64, leader_epoch: i32) {
+#[inline]
+pub fn assign_offset(batch: &mut [u8], base_offset: i64, leader_epoch: i32) {
     batch[0..8].copy_from_slice(&base_offset.to_be_bytes());
     batch[12..16].copy_from_slice(&leader_epoch.to_be_bytes());
 }
@@ -222,7 +233,7 @@ pub fn assemble(header: &BatchHeader, records: &[u8]) -> Vec<u8> {
 }
 
 /// Stamps all records of a batch with the leader's time (LogAppendTime).
-pub fn stamp(batch: &mut [u8], now_ms: i64) {
+pub fn set_log_append_time(batch: &mut [u8], now_ms: i64) {
     set_max_timestamp(batch, LOG_APPEND_TIME, now_ms);
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use ruzstd::decoding::errors::FrameDecoderError;
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
-use super::RecordsError;
+use crate::record::RecordsError;
 
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 const LZ4_INDEPENDENT_BLOCKS: u8 = 0x20;
@@ -97,7 +97,7 @@ impl<'a> Zstd<'a> {
             .reset(&mut source)
             .map_err(|error| match error {
                 FrameDecoderError::WindowSizeTooBig { .. } => {
-                    io::Error::other(RecordsError::Greedy(self.max_window_bytes))
+                    io::Error::other(RecordsError::TooLarge(self.max_window_bytes))
                 }
                 other => io::Error::other(other),
             })?;

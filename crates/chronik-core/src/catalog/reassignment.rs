@@ -7,77 +7,78 @@
 use std::sync::Arc;
 
 use super::{
-    Catalog, Destination, Expected, Move, Order, Outcome, Partition, Refused, Topic, TopicOutcome,
+    Catalog, CatalogError, Destination, Outcome, Partition, Precondition, Reassignment,
+    ReassignmentPlan, Topic, TopicOutcome,
 };
 use crate::ids::{NodeId, TopicId};
 
 impl Partition {
-    pub fn is_moving(&self) -> bool {
-        !self.before.is_empty()
+    pub fn is_reassigning(&self) -> bool {
+        !self.original_replicas.is_empty()
     }
 
     /// Returns the nodes that the reassignment adds.
     pub fn adding(&self) -> Vec<NodeId> {
-        match self.is_moving() {
-            true => without(&self.replicas, &self.before),
+        match self.is_reassigning() {
+            true => without(&self.replicas, &self.original_replicas),
             false => Vec::new(),
         }
     }
 
     /// Returns the nodes that keep a replica only until the reassignment is finished.
     pub fn removing(&self) -> Vec<NodeId> {
-        without(&self.before, &self.replicas)
+        without(&self.original_replicas, &self.replicas)
     }
 
     /// Returns all nodes that have a replica or are about to get one, the target replicas first.
-    pub fn holders(&self) -> Vec<NodeId> {
-        let mut holders = self.replicas.clone();
-        holders.extend(self.removing());
-        holders
+    pub fn all_replicas(&self) -> Vec<NodeId> {
+        let mut all_replicas = self.replicas.clone();
+        all_replicas.extend(self.removing());
+        all_replicas
     }
 
     /// Returns the assignment to revert to if the reassignment in progress is cancelled.
-    pub fn way_back(&self) -> &[NodeId] {
-        match self.home.is_empty() {
-            true => &self.before,
-            false => &self.home,
+    pub fn rollback_replicas(&self) -> &[NodeId] {
+        match self.stable_replicas.is_empty() {
+            true => &self.original_replicas,
+            false => &self.stable_replicas,
         }
     }
 
     /// How often the node's replica of this group was destroyed.
-    pub fn times_left(&self, node: NodeId) -> u32 {
-        let left = self.left.iter().find(|(other, _)| *other == node);
+    pub fn removal_count(&self, node: NodeId) -> u32 {
+        let left = self.removal_counts.iter().find(|(other, _)| *other == node);
         left.map_or(0, |(_, times)| *times)
     }
 }
 
-impl Move {
+impl Reassignment {
     /// Whether it was planned for a specific assignment and must not be applied to another.
     fn is_planned(&self) -> bool {
-        self.expected != Expected::Anything
+        self.expected != Precondition::Anything
     }
 }
 
 impl Catalog {
     /// Returns whether the partition's reassignment operation is paused.
     pub fn is_paused(&self, partition: &Partition) -> bool {
-        partition.is_moving() && self.paused.contains(&partition.moved_at)
+        partition.is_reassigning() && self.paused.contains(&partition.reassigned_at)
     }
 
     /// Starts reassignments, marks a node and sets the throttle. A plan is atomic: if the assignment has changed in the
     /// meantime, nothing is applied.
-    pub(super) fn move_replicas(&mut self, order: Order) -> Outcome {
+    pub(super) fn start_reassignments(&mut self, plan: ReassignmentPlan) -> Outcome {
         let untouched = self.clone();
-        let Order {
+        let ReassignmentPlan {
             moves,
             mark,
             throttle,
-            is_homeless,
-        } = order;
-        let is_plan = mark.is_some() || moves.iter().any(Move::is_planned);
+            is_legacy,
+        } = plan;
+        let is_plan = mark.is_some() || moves.iter().any(Reassignment::is_planned);
         if let Some(mark) = mark {
             if !self.nodes.contains_key(&mark.node) {
-                return Outcome::Refused(Refused::UnknownNode(mark.node));
+                return Outcome::Rejected(CatalogError::UnknownNode(mark.node));
             }
             match mark.is_drained {
                 true => self.drained.insert(mark.node),
@@ -89,16 +90,16 @@ impl Catalog {
         }
         let begun = moves
             .into_iter()
-            .map(|wanted| self.begin_move(wanted, is_homeless));
+            .map(|wanted| self.start_reassignment(wanted, is_legacy));
         let outcomes: Vec<TopicOutcome> = begun.collect();
-        let refusal = outcomes.iter().find_map(|outcome| match outcome {
-            TopicOutcome::Refused(refused) => Some(refused.clone()),
+        let rejection = outcomes.iter().find_map(|outcome| match outcome {
+            TopicOutcome::Rejected(error) => Some(error.clone()),
             _ => None,
         });
-        match refusal.filter(|_| is_plan) {
-            Some(refused) => {
+        match rejection.filter(|_| is_plan) {
+            Some(error) => {
                 *self = untouched;
-                Outcome::Refused(refused)
+                Outcome::Rejected(error)
             }
             None => {
                 self.forget_pauses();
@@ -107,30 +108,30 @@ impl Catalog {
         }
     }
 
-    fn begin_move(&mut self, wanted: Move, is_homeless: bool) -> TopicOutcome {
+    fn start_reassignment(&mut self, wanted: Reassignment, is_legacy: bool) -> TopicOutcome {
         let at = wanted.partition as usize;
         let Some(mut topic) = self.topic_with(wanted.topic, at) else {
-            return TopicOutcome::Refused(Refused::UnknownPartition);
+            return TopicOutcome::Rejected(CatalogError::UnknownPartition);
         };
         let replicas = match self.destination(&topic, wanted) {
             Ok(replicas) => replicas,
-            Err(refused) => return TopicOutcome::Refused(refused),
+            Err(error) => return TopicOutcome::Rejected(error),
         };
         let version = self.version;
         let partition = &mut topic.partitions[at];
-        if is_homeless {
-            partition.home.clear();
-        } else if !partition.is_moving() {
-            partition.home.clone_from(&partition.replicas);
+        if is_legacy {
+            partition.stable_replicas.clear();
+        } else if !partition.is_reassigning() {
+            partition.stable_replicas.clone_from(&partition.replicas);
         }
         // Any node that may have created a replica for the superseded reassignment has to destroy it.
-        let mut before = std::mem::take(&mut partition.before);
+        let mut before = std::mem::take(&mut partition.original_replicas);
         let added = without(&partition.replicas, &before);
         before.extend(added);
-        partition.before = before;
+        partition.original_replicas = before;
         partition.replicas = replicas;
-        partition.moved_at = version;
-        TopicOutcome::Moved(self.put(topic))
+        partition.reassigned_at = version;
+        TopicOutcome::Reassigned(self.put(topic))
     }
 
     pub(super) fn set_throttle(
@@ -139,16 +140,16 @@ impl Catalog {
         expected: Option<Option<u64>>,
     ) -> Outcome {
         if expected.is_some_and(|expected| expected != self.throttle) {
-            return Outcome::Refused(Refused::OtherThrottle);
+            return Outcome::Rejected(CatalogError::ThrottleChanged);
         }
         self.throttle = limit;
         Outcome::Done
     }
 
     /// Pauses or resumes the reassignments of an operation, provided that one of them is still in progress.
-    pub(super) fn pause_moves(&mut self, operation: u64, is_paused: bool) -> Outcome {
-        if !self.is_under_way(operation) {
-            return Outcome::Refused(Refused::NoOperation(operation));
+    pub(super) fn pause_reassignments(&mut self, operation: u64, is_paused: bool) -> Outcome {
+        if !self.is_in_progress(operation) {
+            return Outcome::Rejected(CatalogError::NoOperation(operation));
         }
         match is_paused {
             true => self.paused.insert(operation),
@@ -160,57 +161,67 @@ impl Catalog {
     /// Drops the pauses of operations that have no reassignment left.
     pub(super) fn forget_pauses(&mut self) {
         let paused = self.paused.iter().copied();
-        let over: Vec<u64> = paused.filter(|id| !self.is_under_way(*id)).collect();
+        let over: Vec<u64> = paused.filter(|id| !self.is_in_progress(*id)).collect();
         over.iter().for_each(|id| _ = self.paused.remove(id));
     }
 
-    fn is_under_way(&self, operation: u64) -> bool {
-        let is_part = |partition: &Partition| partition.moved_at == operation;
-        self.moving().any(|(_, _, partition)| is_part(partition))
+    fn is_in_progress(&self, operation: u64) -> bool {
+        let is_part = |partition: &Partition| partition.reassigned_at == operation;
+        self.reassigning()
+            .any(|(_, _, partition)| is_part(partition))
     }
 
     /// Finishes the reassignment started at that catalog version, once the Raft membership matches its target.
-    pub(super) fn finish_move(&mut self, id: TopicId, number: u32, moved_at: u64) -> TopicOutcome {
+    pub(super) fn finish_reassignment(
+        &mut self,
+        id: TopicId,
+        number: u32,
+        reassigned_at: u64,
+    ) -> TopicOutcome {
         let at = number as usize;
         let Some(mut topic) = self.topic_with(id, at) else {
-            return TopicOutcome::Refused(Refused::UnknownPartition);
+            return TopicOutcome::Rejected(CatalogError::UnknownPartition);
         };
         let partition = &mut topic.partitions[at];
-        if !partition.is_moving() || partition.moved_at != moved_at {
-            return TopicOutcome::Refused(Refused::NoMove);
+        if !partition.is_reassigning() || partition.reassigned_at != reassigned_at {
+            return TopicOutcome::Rejected(CatalogError::NotReassigning);
         }
         for node in partition.removing() {
-            match partition.left.iter_mut().find(|(other, _)| *other == node) {
+            match partition
+                .removal_counts
+                .iter_mut()
+                .find(|(other, _)| *other == node)
+            {
                 Some((_, times)) => *times += 1,
-                None => partition.left.push((node, 1)),
+                None => partition.removal_counts.push((node, 1)),
             }
         }
-        partition.before.clear();
+        partition.original_replicas.clear();
         let moved = self.put(topic);
         self.forget_pauses();
-        TopicOutcome::Moved(moved)
+        TopicOutcome::Reassigned(moved)
     }
 
     /// Removes a node permanently. If it is a voter of the metadata group, another node replaces it.
     pub(super) fn remove_node(&mut self, node: NodeId) -> Outcome {
         if !self.nodes.contains_key(&node) {
-            return Outcome::Refused(Refused::UnknownNode(node));
+            return Outcome::Rejected(CatalogError::UnknownNode(node));
         }
         let topics = self.topics.values();
         let holds = |partition: &&Partition| {
-            partition.replicas.contains(&node) || partition.before.contains(&node)
+            partition.replicas.contains(&node) || partition.original_replicas.contains(&node)
         };
         let partitions = topics
             .flat_map(|topic| &topic.partitions)
             .filter(holds)
             .count();
         if partitions > 0 {
-            return Outcome::Refused(Refused::StillHolds { node, partitions });
+            return Outcome::Rejected(CatalogError::NodeHasReplicas { node, partitions });
         }
         self.nodes.remove(&node);
         self.drained.remove(&node);
-        if let Some(life) = self.lives.get_mut(&node) {
-            life.has_ended = true;
+        if let Some(latest) = self.incarnations.get_mut(&node) {
+            latest.has_ended = true;
         }
         if let Some(place) = self.meta_voters.iter().position(|voter| *voter == node) {
             let votes = |other: &&NodeId| self.meta_voters.contains(other);
@@ -225,10 +236,10 @@ impl Catalog {
     /// Sets the target voters; the leader of the metadata group changes the membership one step at a time.
     pub(super) fn set_meta_voters(&mut self, present: &[NodeId], wanted: Vec<NodeId>) -> Outcome {
         if self.meta_voters != present {
-            return Outcome::Refused(Refused::OtherVoters);
+            return Outcome::Rejected(CatalogError::VotersChanged);
         }
-        if !self.can_hold(&wanted) {
-            return Outcome::Refused(Refused::Placement);
+        if !self.is_valid_assignment(&wanted) {
+            return Outcome::Rejected(CatalogError::Placement);
         }
         self.meta_voters = wanted;
         Outcome::Done
@@ -243,52 +254,56 @@ impl Catalog {
     }
 
     /// Returns the partition's target replicas, if the precondition holds.
-    fn destination(&self, topic: &Topic, wanted: Move) -> Result<Vec<NodeId>, Refused> {
+    fn destination(
+        &self,
+        topic: &Topic,
+        wanted: Reassignment,
+    ) -> Result<Vec<NodeId>, CatalogError> {
         let partition = &topic.partitions[wanted.partition as usize];
         let (name, number) = (topic.name.clone(), wanted.partition);
         match wanted.expected {
-            Expected::At(_) if partition.is_moving() => {
-                return Err(Refused::MovesAlready {
+            Precondition::At(_) if partition.is_reassigning() => {
+                return Err(CatalogError::AlreadyReassigning {
                     topic: name,
                     partition: number,
                 });
             }
-            Expected::At(nodes) if nodes != partition.replicas => {
-                return Err(Refused::Elsewhere {
+            Precondition::At(nodes) if nodes != partition.replicas => {
+                return Err(CatalogError::AssignmentChanged {
                     topic: name,
                     partition: number,
                 });
             }
-            Expected::Moving { since } if since != partition.moved_at => {
-                return Err(Refused::NoMove);
+            Precondition::Reassigning { since } if since != partition.reassigned_at => {
+                return Err(CatalogError::NotReassigning);
             }
             _ => {}
         }
-        let replicas = match (wanted.to, partition.is_moving()) {
+        let replicas = match (wanted.to, partition.is_reassigning()) {
             (Destination::Nodes(nodes), _) => nodes,
             // Revert to the previous assignment, regardless of the current state of its nodes.
             (Destination::Back | Destination::Home, true) => {
-                return Ok(partition.way_back().to_vec());
+                return Ok(partition.rollback_replicas().to_vec());
             }
-            (Destination::Back, false) => return Err(Refused::NoMove),
-            (Destination::Home, false) if partition.home.is_empty() => {
-                return Err(Refused::NoHome {
+            (Destination::Back, false) => return Err(CatalogError::NotReassigning),
+            (Destination::Home, false) if partition.stable_replicas.is_empty() => {
+                return Err(CatalogError::NoPreviousAssignment {
                     topic: name,
                     partition: number,
                 });
             }
-            (Destination::Home, false) => partition.home.clone(),
+            (Destination::Home, false) => partition.stable_replicas.clone(),
         };
-        if !self.can_hold(&replicas) {
-            return Err(Refused::Placement);
+        if !self.is_valid_assignment(&replicas) {
+            return Err(CatalogError::Placement);
         }
-        match self.drained_among(without(&replicas, &partition.holders()).iter()) {
-            Some(node) => Err(Refused::Drained(node)),
+        match self.drained_among(without(&replicas, &partition.all_replicas()).iter()) {
+            Some(node) => Err(CatalogError::Drained(node)),
             None => Ok(replicas),
         }
     }
 
-    fn can_hold(&self, replicas: &[NodeId]) -> bool {
+    fn is_valid_assignment(&self, replicas: &[NodeId]) -> bool {
         let is_new = |at: usize| !replicas[..at].contains(&replicas[at]);
         !replicas.is_empty()
             && (0..replicas.len()).all(is_new)
