@@ -7,8 +7,8 @@ use chronik_core::partition::Acks;
 use chronik_records::{BatchHeader, batch};
 use tokio::sync::oneshot;
 
-use super::{AppendError, Appended, Broker};
-use crate::shard::event::{Append, DataEvent};
+use super::{AppendError, Appended};
+use crate::shard::event::Append;
 
 /// An in-flight append. Dropping it discards the result but does not cancel the append.
 #[derive(Debug)]
@@ -24,6 +24,10 @@ pub struct Appends {
 }
 
 impl Appends {
+    pub(crate) fn into_batches(self) -> Vec<Append> {
+        self.batches
+    }
+
     /// Batches pushed from now on are rejected unless their partition has this leader epoch.
     pub fn expect_epoch(&mut self, epoch: i32) {
         self.expected_epoch = Some(epoch);
@@ -58,13 +62,6 @@ impl Appends {
     }
 }
 
-#[cfg(test)]
-impl Appends {
-    pub(crate) fn batches(&self) -> &[Append] {
-        &self.batches
-    }
-}
-
 impl PendingAppend {
     /// Waits for the result. If none arrives (the node is stopping), the outcome of the batch is unknown.
     pub async fn wait(self) -> Result<Appended, AppendError> {
@@ -85,14 +82,5 @@ pub fn check_batch_size(config: &LogConfig, bytes: usize) -> Result<(), AppendEr
 pub fn all_replicas(config: &LogConfig, replicas: usize) -> Acks {
     Acks::All {
         least_replicas: (config.min_insync_replicas as usize).min(replicas),
-    }
-}
-
-impl Broker {
-    /// Submits a request's batches immediately and in order: the order of calls is the order in the log.
-    pub fn append(&self, appends: Appends) {
-        if !appends.batches.is_empty() {
-            self.shard.send(DataEvent::Append(appends.batches));
-        }
     }
 }

@@ -9,9 +9,10 @@ use chronik_wal::{Plan, StoredEntry};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Bounds, Broker, ReadError, ReadPartition, ReadSession, Source};
+use super::{Bounds, ReadError, ReadPartition, ReadSession, Source};
+use crate::shard::ShardRouter;
 use crate::shard::event::{Data, DataEvent, Found, Read, Waiter};
-use crate::telemetry::metrics::{FetchPhase, Operation};
+use crate::telemetry::metrics::{FetchPhase, Metrics, Operation};
 
 #[derive(Clone, Copy, Debug)]
 pub struct FetchLimits {
@@ -35,7 +36,27 @@ impl Fetched {
     }
 }
 
-impl Broker {
+/// Reads committed batches.
+#[derive(Clone)]
+pub struct Fetcher {
+    shard: ShardRouter,
+    reader: chronik_wal::Reader,
+    metrics: Arc<Metrics>,
+}
+
+impl Fetcher {
+    pub(super) fn new(
+        shard: ShardRouter,
+        reader: chronik_wal::Reader,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Fetcher {
+            shard,
+            reader,
+            metrics,
+        }
+    }
+
     /// Reads partitions in order; waits until `min_bytes` are available, an error occurs or the timeout expires.
     pub async fn fetch(
         &self,
@@ -49,7 +70,7 @@ impl Broker {
                 !limits.max_wait.is_zero() && limits.min_bytes > 0 && Instant::now() < deadline;
             let waiter = may_wait.then(|| Waiter::new(limits.min_bytes as u64));
             let found = self
-                .look(&partitions, limits.source, limits.max_bytes, waiter.clone())
+                .plan_reads(&partitions, limits.source, limits.max_bytes, waiter.clone())
                 .await;
 
             let Some(waiter) = waiter.filter(|waiter| !waiter.is_settled()) else {
@@ -61,18 +82,18 @@ impl Broker {
             let waiting = self.metrics.fetch.waiting.raise();
             let _ = tokio::time::timeout_at(deadline, waiter.woken()).await;
             drop(waiting);
-            self.note_phase(FetchPhase::Wait, waiting_since);
+            self.observe_phase(FetchPhase::Wait, waiting_since);
         }
     }
 
-    async fn look(
+    async fn plan_reads(
         &self,
         partitions: &[ReadPartition],
         source: Source,
         max_bytes: usize,
         waiter: Option<Arc<Waiter>>,
     ) -> Vec<Result<Found, ReadError>> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let read = Read {
             partitions: partitions.to_vec(),
             source,
@@ -80,11 +101,11 @@ impl Broker {
             waiter,
             reply,
         };
-        let asked_at = Instant::now();
+        let requested_at = Instant::now();
         self.shard.send(DataEvent::Read(Box::new(read)));
-        let answer = answer.await;
-        self.note_phase(FetchPhase::Plan, asked_at);
-        answer.unwrap_or_else(|_| {
+        let response = response.await;
+        self.observe_phase(FetchPhase::Plan, requested_at);
+        response.unwrap_or_else(|_| {
             partitions
                 .iter()
                 .map(|_| Err(ReadError::Stopping))
@@ -92,7 +113,7 @@ impl Broker {
         })
     }
 
-    fn note_phase(&self, phase: FetchPhase, since: Instant) {
+    fn observe_phase(&self, phase: FetchPhase, since: Instant) {
         self.metrics
             .fetch
             .latency
@@ -115,18 +136,18 @@ impl Broker {
         });
         let stored = self.read_stored(plans.collect(), read_session).await;
         let mut stored = stored.into_iter();
-        let answers = found.into_iter().zip(partitions);
-        let answer = |(found, partition): (Result<Found, ReadError>, &ReadPartition)| {
+        let results = found.into_iter().zip(partitions);
+        let response = |(found, partition): (Result<Found, ReadError>, &ReadPartition)| {
             let Found { bounds, data } = found?;
             match data {
                 Data::Cached(batches) => Ok(Fetched { bounds, batches }),
                 Data::Stored(_) => {
                     let entries = stored.next().expect("one result for one plan")?;
-                    Ok(visible(bounds, entries, partition.offset))
+                    Ok(visible_batches(bounds, entries, partition.offset))
                 }
             }
         };
-        answers.map(answer).collect()
+        results.map(response).collect()
     }
 
     pub(super) async fn read_one(&self, plan: Plan) -> Result<Vec<Bytes>, ReadError> {
@@ -148,25 +169,27 @@ impl Broker {
             return Vec::new();
         }
         let reader = self.reader.clone();
-        let begun = Instant::now();
-        let mut company = std::mem::take(read_session);
-        let read = move || (reader.read_together(&plans, &mut company), company);
+        let started_at = Instant::now();
+        let mut session = std::mem::take(read_session);
+        let read = move || (reader.read_together(&plans, &mut session), session);
         let read = tokio::task::spawn_blocking(read).await;
-        self.note_phase(FetchPhase::Read, begun);
+        self.observe_phase(FetchPhase::Read, started_at);
         let duration = &self.metrics.io.duration;
-        duration.at(Operation::LogRead).observe(begun.elapsed());
+        duration
+            .at(Operation::LogRead)
+            .observe(started_at.elapsed());
         let results;
         (results, *read_session) = read.expect("reading does not panic");
-        let told = |error: chronik_wal::ReadError| ReadError::Storage(error.to_string());
+        let to_read_error = |error: chronik_wal::ReadError| ReadError::Storage(error.to_string());
         results
             .into_iter()
-            .map(|result| result.map_err(told))
+            .map(|result| result.map_err(to_read_error))
             .collect()
     }
 }
 
 /// Drops whole batches before the requested offset, and uncommitted batches.
-fn visible(bounds: Bounds, entries: Vec<StoredEntry>, offset: i64) -> Fetched {
+fn visible_batches(bounds: Bounds, entries: Vec<StoredEntry>, offset: i64) -> Fetched {
     let mut batches = Vec::with_capacity(entries.len());
     let wanted = offset.max(0) as u64..=bounds.high_watermark.max(0) as u64;
     for StoredEntry { row, bytes: entry } in entries {
@@ -235,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn only_committed_records_from_the_wanted_one_on_are_shown() {
+    fn only_committed_batches_from_the_requested_offset_are_returned() {
         let members = |offset| stored(offset, 0, vec![0x12; 80]);
         let entries = vec![entry(0), members(4), entry(4), entry(8), members(10)];
         let bounds = Bounds {
@@ -244,9 +267,9 @@ mod tests {
             end_offset: 12,
             epoch: 1,
         };
-        let fetched = visible(bounds, entries, 3);
-        let shown = fetched.batches.iter().flat_map(|bytes| batch::each(bytes));
-        let offsets: Vec<i64> = shown
+        let fetched = visible_batches(bounds, entries, 3);
+        let returned = fetched.batches.iter().flat_map(|bytes| batch::each(bytes));
+        let offsets: Vec<i64> = returned
             .map(|batch| batch.expect("whole batches").0.base_offset)
             .collect();
         assert_eq!(offsets, [2, 4, 6, 8]);

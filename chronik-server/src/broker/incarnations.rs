@@ -6,12 +6,40 @@ use chronik_core::catalog::Ending;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::membership::without_majority;
 
-use super::Broker;
+use super::{Leadership, MetadataWatch};
+use crate::peer::Peers;
 use crate::rpc::{LostEntries, MemberStatus, Reply, Request, RollbackVerdict};
+use crate::shard::ShardRouter;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Broker {
+/// Answers other nodes about the incarnation that they claim.
+#[derive(Clone)]
+pub struct Incarnations {
+    node: NodeId,
+    shard: ShardRouter,
+    peers: Peers,
+    metadata: MetadataWatch,
+    leadership: Leadership,
+}
+
+impl Incarnations {
+    pub(super) fn new(
+        node: NodeId,
+        shard: ShardRouter,
+        peers: Peers,
+        metadata: MetadataWatch,
+        leadership: Leadership,
+    ) -> Self {
+        Incarnations {
+            node,
+            shard,
+            peers,
+            metadata,
+            leadership,
+        }
+    }
+
     /// Whether this node exchanges Raft messages with that one: it is in the catalog or in `cluster.peers`.
     pub(crate) fn is_peer(&self, node: NodeId) -> bool {
         self.peers.is_member(node)
@@ -24,7 +52,7 @@ impl Broker {
         incarnation: u64,
         boot: u64,
     ) -> MemberStatus {
-        let catalog = self.view().catalog.clone();
+        let catalog = self.metadata.view().catalog.clone();
         let ending = catalog.ending(node, incarnation);
         let status = match ending.filter(|_| incarnation > 0) {
             Some(Ending::Removed) => return MemberStatus::Removed,
@@ -57,8 +85,8 @@ impl Broker {
         incarnation: u64,
         lost: Option<LostEntries>,
     ) -> Option<RollbackVerdict> {
-        self.quorum_here().await?;
-        let ending = self.view().catalog.ending(node, incarnation);
+        self.leadership.local_quorum().await?;
+        let ending = self.metadata.view().catalog.ending(node, incarnation);
         let is_confirmed = match (ending, lost) {
             (Some(ending), _) => ending == Ending::Replaced,
             (None, Some(lost)) => self.has_lost_entries(node, incarnation, lost).await,
@@ -69,7 +97,7 @@ impl Broker {
         }
         let groups = self.shard.inspect().await?.groups;
         let meta = groups.iter().find(|view| view.group == GroupUid::META)?;
-        let view = self.view();
+        let view = self.metadata.view();
         let is_in_sync = |group, other| {
             let is_in_isr = match group {
                 GroupUid::META => meta.voters.contains(&view.catalog.replica_on(other)),
@@ -85,7 +113,7 @@ impl Broker {
 
     /// Up to which index a node's replica holds the log: its last index if the replica is here, or the committed part of
     /// what it acknowledged if its leader is here.
-    pub(crate) async fn held_index_here(
+    pub(crate) async fn local_held_index(
         &self,
         group: GroupUid,
         node: NodeId,
@@ -93,7 +121,7 @@ impl Broker {
     ) -> Option<u64> {
         let groups = self.shard.inspect().await?.groups;
         let view = groups.into_iter().find(|view| view.group == group)?;
-        if node == self.settings.node {
+        if node == self.node {
             return Some(view.last);
         }
         let of_node = view.progress.iter().filter(|peer| {
@@ -106,17 +134,17 @@ impl Broker {
 
     /// The leader is asked first: a log never loses a committed entry, so a shorter log afterwards is proof.
     async fn has_lost_entries(&self, node: NodeId, incarnation: u64, lost: LostEntries) -> bool {
-        let held_index = async |asked: NodeId| {
+        let held_index = async |target: NodeId| {
             let group = lost.group;
-            if asked == self.settings.node {
-                return self.held_index_here(group, node, incarnation).await;
+            if target == self.node {
+                return self.local_held_index(group, node, incarnation).await;
             }
             let request = Request::HeldIndex {
                 group,
                 node,
                 incarnation,
             };
-            match request.send(&self.peers, asked, CALL_TIMEOUT).await? {
+            match request.send(&self.peers, target, CALL_TIMEOUT).await? {
                 Reply::HeldIndex(index) => Some(index),
                 _ => None,
             }

@@ -1,23 +1,22 @@
-//! The domain layer between the Kafka listener and the Raft shell: partitions, topics and the operations on them.
+//! The domain layer between the Kafka listener and the shards: partitions, topics and the operations on them.
 //!
-//! Nothing here knows a Kafka version or error code, and only `raft/` touches a Raft group. A [`Broker`] is a cheap
-//! handle; clone it freely.
+//! Nothing here knows a Kafka version or error code, and only `shard/` touches a Raft group. A [`Broker`] is a cheap
+//! handle to its parts, each of which owns the handles that it needs.
 
 mod append;
-mod elect;
 mod fetch;
 mod incarnations;
-mod moves;
+mod leadership;
+mod metadata_watch;
 mod offsets;
 mod proposals;
-mod quorum;
+mod reassignments;
 mod topics;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use chronik_core::catalog::Topic;
-use chronik_core::ids::{NodeId, TopicId};
+use chronik_core::ids::NodeId;
 use tokio::sync::watch;
 
 pub use crate::metadata::{Leader, View};
@@ -28,12 +27,18 @@ pub use crate::shard::event::{
 pub use append::{Appends, PendingAppend, all_replicas, check_batch_size};
 pub use chronik_core::partition::Acks;
 pub use chronik_wal::ReadSession;
-pub use fetch::{FetchLimits, Fetched};
-pub use offsets::{BatchFound, EpochEnd};
-pub use topics::{AddPartitionsError, CreateTopicError, MIN_INSYNC_REPLICAS, TopicSpec};
+pub use fetch::{FetchLimits, Fetched, Fetcher};
+pub use incarnations::Incarnations;
+pub use leadership::Leadership;
+use metadata_watch::MetadataWatch;
+pub use offsets::{BatchFound, EpochEnd, Offsets};
+pub use proposals::Proposals;
+pub use reassignments::Reassignments;
+pub use topics::{AddPartitionsError, CreateTopicError, MIN_INSYNC_REPLICAS, TopicSpec, Topics};
 
 use crate::peer::Peers;
 use crate::shard::ShardRouter;
+use crate::shard::event::DataEvent;
 use crate::telemetry::metrics::Metrics;
 
 /// Broker settings, fixed at startup.
@@ -59,13 +64,15 @@ pub struct Settings {
 pub struct Broker {
     settings: Arc<Settings>,
     shard: ShardRouter,
-    peers: Peers,
-    /// The number of the next proposal.
-    proposals: Arc<AtomicU64>,
-    view: watch::Receiver<Arc<View>>,
-    leader_changes: watch::Receiver<u64>,
-    reader: chronik_wal::Reader,
+    metadata: MetadataWatch,
     metrics: Arc<Metrics>,
+    fetcher: Fetcher,
+    offsets: Offsets,
+    topics: Topics,
+    proposals: Proposals,
+    reassignments: Reassignments,
+    leadership: Leadership,
+    incarnations: Incarnations,
 }
 
 impl Broker {
@@ -78,17 +85,76 @@ impl Broker {
         reader: chronik_wal::Reader,
         metrics: Arc<Metrics>,
     ) -> Broker {
+        let (node, settings) = (settings.node, Arc::new(settings));
+        let metadata = MetadataWatch::new(view, leader_changes);
+        let fetcher = Fetcher::new(shard.clone(), reader, metrics.clone());
+        let proposals = Proposals::new(
+            settings.clone(),
+            shard.clone(),
+            peers.clone(),
+            metadata.clone(),
+        );
+        let leadership = Leadership::new(node, shard.clone(), peers.clone(), metadata.clone());
         Broker {
-            settings: Arc::new(settings),
+            offsets: Offsets::new(shard.clone(), fetcher.clone()),
+            topics: Topics::new(
+                settings.clone(),
+                metadata.clone(),
+                proposals.clone(),
+                metrics.clone(),
+            ),
+            reassignments: Reassignments::new(proposals.clone()),
+            incarnations: Incarnations::new(
+                node,
+                shard.clone(),
+                peers,
+                metadata.clone(),
+                leadership.clone(),
+            ),
+            settings,
             shard,
-            peers,
-            // Proposal 0 bootstraps the cluster.
-            proposals: Arc::new(AtomicU64::new(1)),
-            view,
-            leader_changes,
-            reader,
+            metadata,
             metrics,
+            fetcher,
+            proposals,
+            leadership,
         }
+    }
+
+    /// Submits a request's batches immediately and in order: the order of calls is the order in the log.
+    pub fn append(&self, appends: Appends) {
+        let batches = appends.into_batches();
+        if !batches.is_empty() {
+            self.shard.send(DataEvent::Append(batches));
+        }
+    }
+
+    pub fn fetcher(&self) -> &Fetcher {
+        &self.fetcher
+    }
+
+    pub fn offsets(&self) -> &Offsets {
+        &self.offsets
+    }
+
+    pub fn topics(&self) -> &Topics {
+        &self.topics
+    }
+
+    pub fn proposals(&self) -> &Proposals {
+        &self.proposals
+    }
+
+    pub fn reassignments(&self) -> &Reassignments {
+        &self.reassignments
+    }
+
+    pub fn leadership(&self) -> &Leadership {
+        &self.leadership
+    }
+
+    pub fn incarnations(&self) -> &Incarnations {
+        &self.incarnations
     }
 
     pub fn settings(&self) -> &Settings {
@@ -101,24 +167,20 @@ impl Broker {
 
     /// The state of the cluster as this node knows it now.
     pub fn view(&self) -> Arc<View> {
-        self.view.borrow().clone()
+        self.metadata.view()
     }
 
     /// Returns a receiver that is notified when a group on this node changes leader.
     pub fn leader_changes(&self) -> watch::Receiver<u64> {
-        self.leader_changes.clone()
+        self.metadata.leader_changes()
     }
 
     /// Returns a receiver that is notified when the catalog or the set of groups changes.
     pub fn view_changes(&self) -> watch::Receiver<Arc<View>> {
-        self.view.clone()
+        self.metadata.view_changes()
     }
 
     pub fn topic(&self, name: &str) -> Option<Arc<Topic>> {
-        self.view.borrow().catalog.topic(name).cloned()
-    }
-
-    pub fn topic_by_id(&self, id: TopicId) -> Option<Arc<Topic>> {
-        self.view.borrow().catalog.topic_by_id(id).cloned()
+        self.metadata.topic(name)
     }
 }

@@ -6,8 +6,9 @@ use chronik_core::partition::producers::Producer;
 use tokio::sync::oneshot;
 
 use super::{
-    Bounds, Broker, Description, GroupError, KeptState, OffsetQuery, ReadError, Source, TrimError,
+    Bounds, Description, Fetcher, GroupError, KeptState, OffsetQuery, ReadError, Source, TrimError,
 };
+use crate::shard::ShardRouter;
 use crate::shard::event::{DataEvent, Find, Position, Query};
 
 /// The result of a timestamp lookup: the batch with the matching record.
@@ -25,7 +26,18 @@ pub struct EpochEnd {
     pub end_offset: i64,
 }
 
-impl Broker {
+/// Queries on the offsets and the state of partitions hosted on this node.
+#[derive(Clone)]
+pub struct Offsets {
+    shard: ShardRouter,
+    fetcher: Fetcher,
+}
+
+impl Offsets {
+    pub(super) fn new(shard: ShardRouter, fetcher: Fetcher) -> Self {
+        Offsets { shard, fetcher }
+    }
+
     pub async fn bounds(
         &self,
         group: GroupUid,
@@ -36,7 +48,7 @@ impl Broker {
     }
 
     /// Returns the end of the log. It covers every record acknowledged before this call.
-    pub async fn end(
+    pub async fn log_end(
         &self,
         group: GroupUid,
         expected_epoch: Option<i32>,
@@ -60,10 +72,10 @@ impl Broker {
         };
         let (bounds, plan) = match self.find(group, expected_epoch, what).await? {
             Position::Batch(bounds, plan) => (bounds, plan),
-            other => unreachable!("a batch was asked for, not {other:?}"),
+            other => unreachable!("unexpected result for batch: {other:?}"),
         };
         let batch = match plan {
-            Some(plan) => self.read_one(plan).await?.into_iter().next(),
+            Some(plan) => self.fetcher.read_one(plan).await?.into_iter().next(),
             None => None,
         };
         Ok(BatchFound { bounds, batch })
@@ -83,7 +95,7 @@ impl Broker {
             Position::EpochEnd(end) => {
                 Ok(end.map(|(epoch, end_offset)| EpochEnd { epoch, end_offset }))
             }
-            other => unreachable!("an epoch was asked for, not {other:?}"),
+            other => unreachable!("unexpected result for epoch: {other:?}"),
         }
     }
 
@@ -91,39 +103,39 @@ impl Broker {
     pub async fn epoch_at(&self, group: GroupUid, offset: i64) -> Result<Option<i32>, ReadError> {
         match self.find(group, None, OffsetQuery::EpochAt(offset)).await? {
             Position::Epoch(epoch) => Ok(epoch),
-            other => unreachable!("an epoch was asked for, not {other:?}"),
+            other => unreachable!("unexpected result for epoch: {other:?}"),
         }
     }
 
     /// Drops records below `offset` (-1: all that are committed) and returns the new start of the log.
     pub async fn trim(&self, group: GroupUid, offset: i64) -> Result<i64, TrimError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.shard.send(DataEvent::DeleteRecords {
             group,
             offset,
             reply,
         });
-        answer.await.unwrap_or(Err(GroupError::Stopping.into()))
+        response.await.unwrap_or(Err(GroupError::Stopping.into()))
     }
 
     /// Describes each group, in order; `None` for groups that this node does not host.
     pub async fn describe(&self, groups: Vec<GroupUid>) -> Vec<Option<Description>> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let count = groups.len();
         self.shard.send(Query::Describe { groups, reply });
-        answer.await.unwrap_or_else(|_| vec![None; count])
+        response.await.unwrap_or_else(|_| vec![None; count])
     }
 
     pub async fn producers(&self, group: GroupUid) -> Result<Vec<(i64, Producer)>, GroupError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.shard.send(Query::Producers { group, reply });
-        answer.await.unwrap_or(Err(GroupError::Stopping))
+        response.await.unwrap_or(Err(GroupError::Stopping))
     }
 
     /// Stores a state that replaces all records below `offset`: it is included in the next checkpoint, after which the
     /// records are trimmed. For internal topics, whose coordinator can load from it. It is dropped unless this node
     /// still leads the partition in `epoch`.
-    pub fn keep_state(&self, group: GroupUid, epoch: i32, offset: i64, state: Bytes) {
+    pub fn save_snapshot(&self, group: GroupUid, epoch: i32, offset: i64, state: Bytes) {
         self.shard.send(DataEvent::KeepState {
             group,
             epoch,
@@ -133,18 +145,18 @@ impl Broker {
     }
 
     /// Returns the last stored state; records must be replayed from its offset.
-    pub async fn kept_state(
+    pub async fn load_snapshot(
         &self,
         group: GroupUid,
         source: Source,
     ) -> Result<KeptState, GroupError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.shard.send(Query::KeptState {
             group,
             source,
             reply,
         });
-        answer.await.unwrap_or(Err(GroupError::Stopping))
+        response.await.unwrap_or(Err(GroupError::Stopping))
     }
 
     async fn find_bounds(
@@ -155,7 +167,7 @@ impl Broker {
     ) -> Result<Bounds, ReadError> {
         match self.find(group, expected_epoch, what).await? {
             Position::Bounds(bounds) => Ok(bounds),
-            other => unreachable!("bounds were asked for, not {other:?}"),
+            other => unreachable!("unexpected result for bounds: {other:?}"),
         }
     }
 
@@ -165,13 +177,13 @@ impl Broker {
         expected_epoch: Option<i32>,
         what: OffsetQuery,
     ) -> Result<Position, ReadError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.shard.send(DataEvent::FindOffset(Find {
             group,
             expected_epoch,
             what,
             reply,
         }));
-        answer.await.unwrap_or(Err(ReadError::Stopping))
+        response.await.unwrap_or(Err(ReadError::Stopping))
     }
 }

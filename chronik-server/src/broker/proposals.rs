@@ -3,30 +3,59 @@
 //!
 //! A proposal carries its origin, so resending it is safe: the first copy in the log determines the result.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use chronik_core::catalog::{Command, Origin, Outcome, Proposal};
+use chronik_core::catalog::{CatalogError, Command, Origin, Outcome, Proposal};
 use chronik_core::ids::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Broker, ProposeError};
+use super::{MetadataWatch, ProposeError, Settings};
+use crate::peer::Peers;
 use crate::rpc::{Reply, Request};
+use crate::shard::ShardRouter;
 use crate::shard::event::ControlEvent;
 use crate::storage::DirectoryId;
 
 /// A commit takes milliseconds; after this long the proposal may have been lost in a leader failure.
-const SEND_AGAIN: Duration = Duration::from_secs(1);
+const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry interval while no leader is known. A newly elected leader is tried at once; this covers a leader that only
 /// other nodes know of.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const NO_LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of producer ids that one proposal allocates.
 const PRODUCER_ID_BLOCK: u32 = 1000;
 
-impl Broker {
+/// Submits commands to the metadata log.
+#[derive(Clone)]
+pub struct Proposals {
+    settings: Arc<Settings>,
+    shard: ShardRouter,
+    peers: Peers,
+    metadata: MetadataWatch,
+    next_number: Arc<AtomicU64>,
+}
+
+impl Proposals {
+    pub(super) fn new(
+        settings: Arc<Settings>,
+        shard: ShardRouter,
+        peers: Peers,
+        metadata: MetadataWatch,
+    ) -> Self {
+        Proposals {
+            settings,
+            shard,
+            peers,
+            metadata,
+            // Proposal 0 bootstraps the cluster.
+            next_number: Arc::new(AtomicU64::new(1)),
+        }
+    }
+
     /// Proposes a command to the metadata group and returns once this node has applied it.
     pub async fn propose(
         &self,
@@ -36,7 +65,7 @@ impl Broker {
         let deadline = Instant::now() + timeout;
         let origin = Origin {
             boot: self.settings.boot,
-            number: self.proposals.fetch_add(1, Ordering::Relaxed),
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
         };
         let (reply, outcome) = oneshot::channel();
         self.shard.send(ControlEvent::AwaitProposal {
@@ -44,17 +73,30 @@ impl Broker {
             reply,
         });
         let proposal = Proposal { origin, command };
-        match timeout_at(deadline, self.push(&proposal, outcome)).await {
+        match timeout_at(deadline, self.send_until_applied(&proposal, outcome)).await {
             Ok(result) => result,
             Err(_) => Err(ProposeError::TimedOut),
         }
     }
 
+    /// Proposes a command that either succeeds without a result or is rejected.
+    pub(super) async fn propose_plain(
+        &self,
+        command: Command,
+        timeout: Duration,
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
+        match self.propose(command, timeout).await? {
+            Outcome::Done => Ok(Ok(())),
+            Outcome::Rejected(error) => Ok(Err(error)),
+            other => unreachable!("unexpected result for plain change: {other:?}"),
+        }
+    }
+
     /// Allocates a producer id that is unique for all time.
     pub async fn new_producer_id(&self, timeout: Duration) -> Result<i64, ProposeError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.shard.send(ControlEvent::NextProducerId { reply });
-        if let Some(id) = answer.await.map_err(|_| ProposeError::Stopping)? {
+        if let Some(id) = response.await.map_err(|_| ProposeError::Stopping)? {
             return Ok(id);
         }
         let count = PRODUCER_ID_BLOCK;
@@ -67,13 +109,13 @@ impl Broker {
                 self.shard.send(ControlEvent::AddProducerIds(rest));
                 Ok(first)
             }
-            other => unreachable!("producer ids were proposed, not {other:?}"),
+            other => unreachable!("unexpected result for producer ids: {other:?}"),
         }
     }
 
     /// Accepts a proposal forwarded by another node, if this node leads the metadata group.
-    pub(crate) async fn take(&self, proposal: Proposal) -> Reply {
-        match self.offer_here(proposal).await {
+    pub(crate) async fn accept_forwarded(&self, proposal: Proposal) -> Reply {
+        match self.propose_locally(proposal).await {
             Ok(()) => Reply::Accepted,
             Err(ProposeError::NotLeader(leader)) => Reply::NotLeader(leader),
             Err(error) => Reply::Rejected(error.to_string()),
@@ -86,24 +128,26 @@ impl Broker {
         match self.propose(admit, ADMIT_TIMEOUT).await {
             Ok(Outcome::Admitted { incarnation }) => Reply::Admitted {
                 incarnation,
-                cluster_id: self.view().catalog.cluster_id.clone(),
+                cluster_id: self.metadata.view().catalog.cluster_id.clone(),
             },
-            Ok(other) => unreachable!("admission was proposed, not {other:?}"),
+            Ok(other) => unreachable!("unexpected result for admission: {other:?}"),
             Err(error) => Reply::Rejected(error.to_string()),
         }
     }
 
-    async fn push(
+    async fn send_until_applied(
         &self,
         proposal: &Proposal,
         mut outcome: oneshot::Receiver<Outcome>,
     ) -> Result<Outcome, ProposeError> {
-        let mut leaders = self.leader_changes();
+        let mut leaders = self.metadata.leader_changes();
         loop {
             leaders.mark_unchanged();
             let (pause, is_sent) = match self.send(proposal).await {
-                Ok(()) => (SEND_AGAIN, true),
-                Err(ProposeError::NotLeader(_) | ProposeError::TimedOut) => (LOOK_AGAIN, false),
+                Ok(()) => (RESEND_INTERVAL, true),
+                Err(ProposeError::NotLeader(_) | ProposeError::TimedOut) => {
+                    (NO_LEADER_RETRY_INTERVAL, false)
+                }
                 Err(error) => return Err(error),
             };
             tokio::select! {
@@ -115,7 +159,7 @@ impl Broker {
     }
 
     async fn send(&self, proposal: &Proposal) -> Result<(), ProposeError> {
-        match self.offer_here(proposal.clone()).await {
+        match self.propose_locally(proposal.clone()).await {
             Err(ProposeError::NotLeader(Some(leader))) if leader != self.settings.node => {
                 match self.forward(leader, proposal).await {
                     Err(ProposeError::NotLeader(Some(other))) if other != self.settings.node => {
@@ -124,13 +168,13 @@ impl Broker {
                     result => result,
                 }
             }
-            Err(ProposeError::NotLeader(None)) => self.ask_around(proposal).await,
+            Err(ProposeError::NotLeader(None)) => self.forward_via_peers(proposal).await,
             result => result,
         }
     }
 
     /// A node that just joined does not hear from the leader until it is registered, so it asks its peers.
-    async fn ask_around(&self, proposal: &Proposal) -> Result<(), ProposeError> {
+    async fn forward_via_peers(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         for node in self.settings.peers.iter().copied() {
             match self.forward(node, proposal).await {
                 Err(ProposeError::NotLeader(Some(leader))) if leader != self.settings.node => {
@@ -143,20 +187,23 @@ impl Broker {
         Err(ProposeError::NotLeader(None))
     }
 
-    async fn offer_here(&self, proposal: Proposal) -> Result<(), ProposeError> {
-        let (taken, answer) = oneshot::channel();
+    async fn propose_locally(&self, proposal: Proposal) -> Result<(), ProposeError> {
+        let (taken, response) = oneshot::channel();
         let proposal = Box::new(proposal);
         self.shard.send(ControlEvent::Propose {
             proposal,
             reply: taken,
         });
-        answer.await.unwrap_or(Err(ProposeError::Stopping))
+        response.await.unwrap_or(Err(ProposeError::Stopping))
     }
 
     async fn forward(&self, leader: NodeId, proposal: &Proposal) -> Result<(), ProposeError> {
         let request = Request::Propose(proposal.clone()).encode();
-        let answer = self.peers.call(leader, request, FORWARD_TIMEOUT).await;
-        match answer.ok().and_then(|answer| Reply::decode(&answer).ok()) {
+        let response = self.peers.call(leader, request, FORWARD_TIMEOUT).await;
+        match response
+            .ok()
+            .and_then(|response| Reply::decode(&response).ok())
+        {
             Some(Reply::Accepted) => Ok(()),
             Some(Reply::NotLeader(leader)) => Err(ProposeError::NotLeader(leader)),
             Some(Reply::Rejected(_)) => Err(ProposeError::DiskFull),

@@ -10,7 +10,8 @@ use chronik_core::ids::{NodeId, TopicId};
 use chronik_core::plan::placement::{self, Placer};
 use tracing::{info, warn};
 
-use super::{Broker, ProposeError, View};
+use super::{MetadataWatch, Proposals, ProposeError, Settings, View};
+use crate::telemetry::metrics::Metrics;
 
 /// A topic as a client asks for it.
 #[derive(Clone, Debug, Default)]
@@ -63,16 +64,39 @@ pub(super) const MAX_PARTITIONS: u32 = 10_000;
 /// The only topic config whose default comes from the node's configuration.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
-impl Broker {
+/// Creates, changes and deletes topics.
+#[derive(Clone)]
+pub struct Topics {
+    settings: Arc<Settings>,
+    metadata: MetadataWatch,
+    proposals: Proposals,
+    metrics: Arc<Metrics>,
+}
+
+impl Topics {
+    pub(super) fn new(
+        settings: Arc<Settings>,
+        metadata: MetadataWatch,
+        proposals: Proposals,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Topics {
+            settings,
+            metadata,
+            proposals,
+            metrics,
+        }
+    }
+
     /// Validates a topic creation and fills in defaults, without executing it.
-    pub fn plan_topic(&self, spec: &TopicSpec) -> Result<NewTopic, CreateTopicError> {
-        let view = self.view();
+    pub fn plan(&self, spec: &TopicSpec) -> Result<NewTopic, CreateTopicError> {
+        let view = self.metadata.view();
         self.plan_with(&view, &mut Placer::new(&view.catalog), spec)
     }
 
     /// Plans all topics of a request together, so that their replicas are balanced across the nodes.
-    pub fn plan_topics(&self, specs: &[TopicSpec]) -> Vec<Result<NewTopic, CreateTopicError>> {
-        let view = self.view();
+    pub fn plan_all(&self, specs: &[TopicSpec]) -> Vec<Result<NewTopic, CreateTopicError>> {
+        let view = self.metadata.view();
         let mut placer = Placer::new(&view.catalog);
         let plan = |spec| self.plan_with(&view, &mut placer, spec);
         specs.iter().map(plan).collect()
@@ -111,12 +135,12 @@ impl Broker {
     }
 
     /// Creates topics with one proposal; each has its own result, and success means that leaders exist.
-    pub async fn create_topics(
+    pub async fn create(
         &self,
         specs: &[TopicSpec],
         timeout: Duration,
     ) -> Vec<Result<Arc<Topic>, CreateTopicError>> {
-        let plans = self.plan_topics(specs);
+        let plans = self.plan_all(specs);
         let wanted: Vec<NewTopic> = plans
             .iter()
             .filter_map(|plan| plan.as_ref().ok().cloned())
@@ -137,12 +161,12 @@ impl Broker {
         let mut results = Vec::with_capacity(plans.len());
         for plan in plans {
             results.push(match (plan, &mut created) {
-                (Err(refused), _) => Err(refused),
+                (Err(error), _) => Err(error),
                 (Ok(_), Err(error)) => Err(error.clone().into()),
                 (Ok(_), Ok(outcomes)) => match outcomes.next() {
                     Some(TopicOutcome::Created(topic)) => Ok(topic),
-                    Some(TopicOutcome::Rejected(refused)) => Err(refused.into()),
-                    other => unreachable!("a creation was proposed, not {other:?}"),
+                    Some(TopicOutcome::Rejected(error)) => Err(error.into()),
+                    other => unreachable!("unexpected result for creation: {other:?}"),
                 },
             });
         }
@@ -185,7 +209,7 @@ impl Broker {
     }
 
     /// Deletes topics; each has its own result.
-    pub async fn delete_topics(
+    pub async fn delete(
         &self,
         ids: Vec<TopicId>,
         timeout: Duration,
@@ -195,13 +219,13 @@ impl Broker {
             .await?;
         let result = |outcome| match outcome {
             TopicOutcome::Deleted(topic) => Ok(topic),
-            TopicOutcome::Rejected(refused) => Err(refused),
-            other => unreachable!("a deletion was proposed, not {other:?}"),
+            TopicOutcome::Rejected(error) => Err(error),
+            other => unreachable!("unexpected result for deletion: {other:?}"),
         };
         Ok(outcomes.into_iter().map(result).collect())
     }
 
-    /// Checks what [`Broker::add_partitions`] would do.
+    /// Checks what [`Topics::add_partitions`] would do.
     pub fn plan_partitions(
         &self,
         topic: &Topic,
@@ -220,15 +244,15 @@ impl Broker {
             .into());
         }
         let added = total as usize - present;
-        let view = self.view();
+        let view = self.metadata.view();
         self.check_partition_cap(&view, &topic.name, topic.internal, added)?;
         if assignments.is_empty() {
             let factor = topic
                 .partitions
                 .first()
                 .map_or(1, |partition| partition.replicas.len());
-            let is_away = |node: &NodeId| view.unreachable.contains_key(node);
-            let placed = placement::place(&view.catalog, is_away, added, factor);
+            let is_unreachable = |node: &NodeId| view.unreachable.contains_key(node);
+            let placed = placement::place(&view.catalog, is_unreachable, added, factor);
             return placed.ok_or(AddPartitionsError::Assignment);
         }
         let placed = check_assignments(&view, assignments).filter(|placed| placed.len() == added);
@@ -252,8 +276,8 @@ impl Broker {
         };
         match self.propose_topics(command, timeout).await?.pop() {
             Some(TopicOutcome::Extended { topic, .. }) => Ok(topic),
-            Some(TopicOutcome::Rejected(refused)) => Err(refused.into()),
-            other => unreachable!("more partitions were proposed, not {other:?}"),
+            Some(TopicOutcome::Rejected(error)) => Err(error.into()),
+            other => unreachable!("unexpected result for more partitions: {other:?}"),
         }
     }
 
@@ -264,33 +288,21 @@ impl Broker {
         changes: Vec<(String, Option<String>)>,
         timeout: Duration,
     ) -> Result<Result<(), CatalogError>, ProposeError> {
-        if let Some(known) = self.topic_by_id(topic) {
+        if let Some(known) = self.metadata.view().catalog.topic_by_id(topic) {
             for (key, value) in &changes {
                 log_config_warning(&known.name, key, value.as_deref().unwrap_or_default());
             }
         }
-        self.propose_plain(Command::SetConfigs { topic, changes }, timeout)
+        self.proposals
+            .propose_plain(Command::SetConfigs { topic, changes }, timeout)
             .await
     }
 
-    /// Proposes a command that either succeeds without a result or is rejected.
-    pub(super) async fn propose_plain(
-        &self,
-        command: Command,
-        timeout: Duration,
-    ) -> Result<Result<(), CatalogError>, ProposeError> {
-        match self.propose(command, timeout).await? {
-            Outcome::Done => Ok(Ok(())),
-            Outcome::Rejected(refused) => Ok(Err(refused)),
-            other => unreachable!("a plain change was proposed, not {other:?}"),
-        }
-    }
-
     /// Returns the value that applies to a topic that does not set the key.
-    pub fn default_of(&self, row: &ConfigKey) -> String {
-        match row.name {
+    pub fn default_config(&self, key: &ConfigKey) -> String {
+        match key.name {
             MIN_INSYNC_REPLICAS => self.settings.min_insync_replicas.to_string(),
-            _ => row.default.to_owned(),
+            _ => key.default.to_owned(),
         }
     }
 
@@ -306,11 +318,11 @@ impl Broker {
         let checked =
             view.catalog
                 .check_partition_cap(is_internal, added, self.settings.max_partitions);
-        checked.inspect_err(|refused| {
-            let refusals = &self.metrics.catalog.partition_cap_rejections;
-            refusals.increment();
-            if refusals.get().is_power_of_two() {
-                warn!(topic, "partitions were not created: {refused}");
+        checked.inspect_err(|error| {
+            let rejections = &self.metrics.catalog.partition_cap_rejections;
+            rejections.increment();
+            if rejections.get().is_power_of_two() {
+                warn!(topic, "partitions were not created: {error}");
             }
         })
     }
@@ -320,9 +332,9 @@ impl Broker {
         command: Command,
         timeout: Duration,
     ) -> Result<Vec<TopicOutcome>, ProposeError> {
-        match self.propose(command, timeout).await? {
+        match self.proposals.propose(command, timeout).await? {
             Outcome::Topics(outcomes) => Ok(outcomes),
-            other => unreachable!("topics were proposed, not {other:?}"),
+            other => unreachable!("unexpected result for topics: {other:?}"),
         }
     }
 
@@ -345,12 +357,12 @@ impl Broker {
             // This node does not know its cluster yet.
             return Err(ProposeError::NotLeader(None).into());
         }
-        let is_away = |node: &NodeId| view.unreachable.contains_key(node);
-        let placed = placer.place(is_away, count as usize, factor as usize);
-        let gets_some = |node: &&NodeId| !catalog.drained.contains(*node);
+        let is_unreachable = |node: &NodeId| view.unreachable.contains_key(node);
+        let placed = placer.place(is_unreachable, count as usize, factor as usize);
+        let is_eligible = |node: &&NodeId| !catalog.drained.contains(*node);
         placed.ok_or_else(|| CreateTopicError::ReplicationFactor {
             wanted: factor,
-            nodes: catalog.nodes.keys().filter(gets_some).count(),
+            nodes: catalog.nodes.keys().filter(is_eligible).count(),
         })
     }
 }
@@ -363,7 +375,7 @@ fn log_config_warning(topic: &str, key: &str, value: &str) {
 
 fn check_assignments(view: &View, assignments: &[Vec<NodeId>]) -> Option<Vec<Vec<NodeId>>> {
     let factor = assignments.first()?.len();
-    let fits = |replicas: &Vec<NodeId>| {
+    let is_valid = |replicas: &Vec<NodeId>| {
         let distinct = replicas
             .iter()
             .enumerate()
@@ -373,7 +385,10 @@ fn check_assignments(view: &View, assignments: &[Vec<NodeId>]) -> Option<Vec<Vec
             .all(|node| view.catalog.nodes.contains_key(node));
         factor > 0 && replicas.len() == factor && distinct && known
     };
-    assignments.iter().all(fits).then(|| assignments.to_vec())
+    assignments
+        .iter()
+        .all(is_valid)
+        .then(|| assignments.to_vec())
 }
 
 fn new_topic_id() -> TopicId {

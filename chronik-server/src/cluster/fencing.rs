@@ -104,7 +104,11 @@ impl FenceMonitor {
 
     async fn request_rollback_verdict(&self, lost: Option<LostEntries>) -> Option<RollbackVerdict> {
         let (node, incarnation) = (self.broker.settings().node, self.incarnation);
-        let local = self.broker.confirm_rollback(node, incarnation, lost).await;
+        let local = self
+            .broker
+            .incarnations()
+            .confirm_rollback(node, incarnation, lost)
+            .await;
         if local.is_some() {
             return local;
         }

@@ -158,7 +158,9 @@ async fn register(broker: &Broker, peers: &Peers, node: &Node) {
         status.is_some_and(|status| status != MemberStatus::Current)
     };
     let register = Command::RegisterNode(node.clone());
-    if is_rejected || broker.propose(register, REGISTER_TIMEOUT).await != Ok(Outcome::Done) {
+    if is_rejected
+        || broker.proposals().propose(register, REGISTER_TIMEOUT).await != Ok(Outcome::Done)
+    {
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }

@@ -111,7 +111,9 @@ impl Inbox for PeerRequestHandler {
             let early = Reply::NotLeader(None).encode();
             return std::future::ready(Ok(early)).boxed();
         };
-        if !services.broker.is_peer(from) && !request.is_allowed_from_non_member(from) {
+        if !services.broker.incarnations().is_peer(from)
+            && !request.is_allowed_from_non_member(from)
+        {
             // A node that has just registered elsewhere tries again.
             return std::future::ready(Ok(Reply::NotLeader(None).encode())).boxed();
         }
@@ -136,22 +138,28 @@ impl Inbox for PeerRequestHandler {
                     shard.deliver_update(from, NodeUpdate::Damaged(groups));
                     Reply::Accepted
                 }
-                Request::Join { directory } => broker.admit(from, directory).await,
-                Request::Propose(proposal) => broker.take(proposal).await,
+                Request::Join { directory } => broker.proposals().admit(from, directory).await,
+                Request::Propose(proposal) => broker.proposals().accept_forwarded(proposal).await,
                 Request::TransferLeadership(transfers) => {
                     shard.transfer_to_nodes(transfers);
                     Reply::Accepted
                 }
-                Request::Quorum => match broker.quorum_here().await {
+                Request::Quorum => match broker.leadership().local_quorum().await {
                     Some(quorum) => Reply::Quorum(quorum),
                     None => Reply::NotLeader(None),
                 },
                 Request::Admin(request) => Reply::Admin(admin(request).await),
-                Request::MemberStatus { incarnation, boot } => {
-                    Reply::MemberStatus(broker.member_status(from, incarnation, boot).await)
-                }
+                Request::MemberStatus { incarnation, boot } => Reply::MemberStatus(
+                    broker
+                        .incarnations()
+                        .member_status(from, incarnation, boot)
+                        .await,
+                ),
                 Request::ConfirmRollback { incarnation, lost } => {
-                    let verdict = broker.confirm_rollback(from, incarnation, lost).await;
+                    let verdict = broker
+                        .incarnations()
+                        .confirm_rollback(from, incarnation, lost)
+                        .await;
                     verdict.map_or(Reply::NotLeader(None), Reply::Rollback)
                 }
                 Request::HeldIndex {
@@ -159,7 +167,10 @@ impl Inbox for PeerRequestHandler {
                     node,
                     incarnation,
                 } => {
-                    let index = broker.held_index_here(group, node, incarnation).await;
+                    let index = broker
+                        .incarnations()
+                        .local_held_index(group, node, incarnation)
+                        .await;
                     index.map_or(Reply::NotLeader(None), Reply::HeldIndex)
                 }
             };

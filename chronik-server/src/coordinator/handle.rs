@@ -52,7 +52,10 @@ impl CoordinatorHandle {
             })?;
         let partition =
             placement::partition(&topic, group).ok_or(GroupError::CoordinatorNotAvailable)?;
-        self.broker.await_leaders(vec![partition]).await;
+        self.broker
+            .leadership()
+            .await_leaders(vec![partition])
+            .await;
         let view = self.broker.view();
         let leader = view
             .leader(partition.group)

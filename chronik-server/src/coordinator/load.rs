@@ -93,7 +93,10 @@ async fn read_when_ready(
 }
 
 async fn read_all(broker: &Broker, group: GroupUid, reading: Reading) -> Result<Loaded, LoadError> {
-    let kept = broker.kept_state(group, reading.source).await?;
+    let kept = broker
+        .offsets()
+        .load_snapshot(group, reading.source)
+        .await?;
     let image = kept
         .state
         .as_deref()
@@ -136,6 +139,7 @@ async fn read(
         max_wait: Duration::ZERO,
     };
     broker
+        .fetcher()
         .fetch(vec![partition], limits, &mut ReadSession::default())
         .await
         .pop()

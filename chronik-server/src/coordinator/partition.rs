@@ -289,7 +289,9 @@ impl Serving {
         let state = self.coordinator.image().snapshot();
         self.kept_bytes = state.len() as u64;
         self.bytes_since_kept = 0;
-        broker.keep_state(group, epoch, self.next_offset, state);
+        broker
+            .offsets()
+            .save_snapshot(group, epoch, self.next_offset, state);
     }
 
     pub(super) fn has_work(&self) -> bool {

@@ -48,7 +48,8 @@ pub(super) async fn ensure_topic(broker: &Broker) -> Result<Arc<Topic>, CreateTo
         ..TopicSpec::default()
     };
     let created = broker
-        .create_topics(&[spec], CREATION_TIMEOUT)
+        .topics()
+        .create(&[spec], CREATION_TIMEOUT)
         .await
         .pop()
         .expect("one result for one topic");

@@ -114,7 +114,7 @@ fn committing() -> (
 fn appends_carry_the_epoch_in_which_the_image_was_loaded() {
     let (_, appends, _) = committing();
     let epochs: Vec<_> = appends
-        .batches()
+        .into_batches()
         .iter()
         .map(|append| append.expected_epoch)
         .collect();

@@ -96,7 +96,10 @@ impl ConfigService {
             }
         }
         if !request.dry_run && changed.configs != topic.configs {
-            let altered = self.broker.set_configs(topic.id, changes, PROPOSE_TIMEOUT);
+            let altered = self
+                .broker
+                .topics()
+                .set_configs(topic.id, changes, PROPOSE_TIMEOUT);
             altered
                 .await
                 .map_err(propose_error)?
@@ -117,7 +120,7 @@ impl ConfigService {
     fn topic_config(&self, topic: &Topic) -> TopicConfig {
         let setting = |row: &ConfigKey| {
             let set = topic.configs.get(row.name);
-            let default = self.broker.default_of(row);
+            let default = self.broker.topics().default_config(row);
             Setting {
                 name: row.name.to_owned(),
                 value: set.map_or_else(|| default.clone(), ToString::to_string),

@@ -220,7 +220,7 @@ impl GroupService {
     /// Returns the offset bounds of the requested partitions that this node leads.
     pub(super) async fn bounds_local(&self, request: &OffsetBoundsRequest) -> OffsetBounds {
         let ids: Vec<GroupUid> = request.group_ids.iter().copied().map(GroupUid).collect();
-        let descriptions = self.broker.describe(ids.clone()).await;
+        let descriptions = self.broker.offsets().describe(ids.clone()).await;
         let partitions = ids
             .into_iter()
             .zip(descriptions)

@@ -140,7 +140,8 @@ impl PlacementService {
         } else {
             let result = self
                 .broker
-                .throttle_moves(limit, expected, PROPOSE_TIMEOUT)
+                .reassignments()
+                .set_throttle(limit, expected, PROPOSE_TIMEOUT)
                 .await;
             result.map_err(propose_error)?.map_err(catalog_error)?;
             info!(request = request.request_id, bytes_per_second = ?limit, "reassignment throttle changed by an operator");
@@ -267,7 +268,11 @@ impl PlacementService {
         if request.dry_run {
             validate(&view.catalog, Command::RemoveNode(node))?;
         } else {
-            let result = self.broker.remove_node(node, PROPOSE_TIMEOUT).await;
+            let result = self
+                .broker
+                .reassignments()
+                .remove_node(node, PROPOSE_TIMEOUT)
+                .await;
             result.map_err(propose_error)?.map_err(catalog_error)?;
             info!(request = request.request_id, %node, "node removed from the cluster by an operator");
         }
@@ -312,7 +317,7 @@ impl PlacementService {
                 partitions = eligible.len(),
                 "preferred leader election started by an operator"
             );
-            let timed_out = self.broker.elect(eligible, timeout).await;
+            let timed_out = self.broker.leadership().transfer(eligible, timeout).await;
             for (group, transfer) in &mut transfers {
                 if timed_out.contains(group) {
                     transfer.reason = "the leadership transfer timed out".to_owned();
@@ -342,7 +347,8 @@ impl PlacementService {
         }
         let result = self
             .broker
-            .pause_moves(id, is_paused, PROPOSE_TIMEOUT)
+            .reassignments()
+            .set_paused(id, is_paused, PROPOSE_TIMEOUT)
             .await;
         result.map_err(propose_error)?.map_err(catalog_error)?;
         let action = if is_paused { "paused" } else { "resumed" };
@@ -380,7 +386,10 @@ pub(super) async fn submit_reassignments(
     order: ReassignmentPlan,
 ) -> Result<u64, AdminError> {
     let last = order.moves.last().map(|last| last.partition as usize);
-    let result = broker.carry_out(order, PROPOSE_TIMEOUT).await;
+    let result = broker
+        .reassignments()
+        .start_plan(order, PROPOSE_TIMEOUT)
+        .await;
     let topics = result.map_err(propose_error)?.map_err(catalog_error)?;
     let last = topics.last().zip(last);
     Ok(last.map_or(0, |(topic, number)| topic.partitions[number].reassigned_at))

@@ -199,9 +199,11 @@ impl RaftService {
         let mut operation_id = None;
         if !request.dry_run {
             if group == GroupUid::META {
-                let result = self
-                    .broker
-                    .set_meta_voters(members.voters, voters, PROPOSE_TIMEOUT);
+                let result = self.broker.reassignments().set_meta_voters(
+                    members.voters,
+                    voters,
+                    PROPOSE_TIMEOUT,
+                );
                 result
                     .await
                     .map_err(propose_error)?

@@ -67,7 +67,7 @@ impl TopicService {
         let view = broker.view();
         let (topic, number, partition) = find_partition(&view.catalog, &request.group)?;
         let name = format!("{}/{number}", topic.name);
-        let states = broker.producers(partition.group).await;
+        let states = broker.offsets().producers(partition.group).await;
         let states = states.map_err(|error| self.fanout.partition_error(&name, error))?;
         let states = states
             .iter()
@@ -93,10 +93,10 @@ impl TopicService {
         };
         if request.dry_run {
             return Ok(describe_planned_topic(
-                &broker.plan_topic(&spec).map_err(create_error)?,
+                &broker.topics().plan(&spec).map_err(create_error)?,
             ));
         }
-        let created = broker.create_topics(&[spec], PROPOSE_TIMEOUT).await.pop();
+        let created = broker.topics().create(&[spec], PROPOSE_TIMEOUT).await.pop();
         let created = created.expect("one result for one topic");
         let topic = created.map_err(create_error)?;
         info!(
@@ -117,7 +117,10 @@ impl TopicService {
         let topic = find_topic(&view.catalog, &request.name)?;
         check_not_internal(topic)?;
         if !request.dry_run {
-            let deleted = broker.delete_topics(vec![topic.id], PROPOSE_TIMEOUT).await;
+            let deleted = broker
+                .topics()
+                .delete(vec![topic.id], PROPOSE_TIMEOUT)
+                .await;
             let deleted = deleted.map_err(propose_error)?.pop();
             deleted
                 .expect("one result for one topic")
@@ -145,11 +148,12 @@ impl TopicService {
         let topic = find_topic(&view.catalog, &request.name)?;
         check_not_internal(topic)?;
         if request.dry_run {
-            let plan = broker.plan_partitions(topic, request.total, &[]);
+            let plan = broker.topics().plan_partitions(topic, request.total, &[]);
             plan.map_err(add_partitions_error)?;
             return Ok(describe_topic(&view, topic));
         }
         let extended = broker
+            .topics()
             .add_partitions(topic, request.total, &[], PROPOSE_TIMEOUT)
             .await;
         let topic = extended.map_err(add_partitions_error)?;
@@ -181,7 +185,7 @@ impl TopicService {
             None => HIGH_WATERMARK,
             Some(offset) => i64::try_from(offset).unwrap_or(i64::MAX),
         };
-        let bounds = broker.bounds(group, None).await;
+        let bounds = broker.offsets().bounds(group, None).await;
         let bounds = bounds.map_err(|error| {
             let leader = match &error {
                 ReadError::NotLeader(hint) => hint.leader,
@@ -198,7 +202,7 @@ impl TopicService {
             (true, HIGH_WATERMARK) => end,
             (true, offset) => offset.max(start),
             (false, offset) => {
-                let trimmed = broker.trim(group, offset).await;
+                let trimmed = broker.offsets().trim(group, offset).await;
                 let trimmed = trimmed.map_err(|error| match error {
                     TrimError::AboveHighWatermark(end) => above_high_watermark(&name, end),
                     TrimError::Group(error) => self.fanout.partition_error(&name, error),

@@ -37,7 +37,7 @@ pub(in crate::kafka) async fn handle(
         .collect();
     let time = timeout(request.timeout_ms);
     let response = AlterPartitionReassignmentsResponse::default().with_error_message(None);
-    let mut results = match call.broker().move_replicas(moves, time).await {
+    let mut results = match call.broker().reassignments().start(moves, time).await {
         Ok(results) => results.into_iter(),
         Err(error) => {
             return response

@@ -61,6 +61,7 @@ pub(super) async fn apply(
         return Ok(());
     }
     match broker
+        .topics()
         .set_configs(topic.id, changes.into_iter().collect(), CHANGE_TIMEOUT)
         .await
     {

@@ -117,7 +117,7 @@ fn topic_entry(
     broker: &Broker,
     detail: Detail,
 ) -> DescribeConfigsResourceResult {
-    let default = broker.default_of(row);
+    let default = broker.topics().default_config(row);
     let set = topic.configs.get(row.name);
     let mut synonyms = Vec::new();
     if detail.synonyms {

@@ -62,6 +62,7 @@ async fn extend(
     match validate_only {
         true => call
             .broker()
+            .topics()
             .plan_partitions(&topic, total, &assignments)
             .map(drop)
             .map_err(refusal),
@@ -69,6 +70,7 @@ async fn extend(
             let remaining = deadline.saturating_duration_since(Instant::now());
             let extended = call
                 .broker()
+                .topics()
                 .add_partitions(&topic, total, &assignments, remaining)
                 .await;
             extended.map(drop).map_err(refusal)

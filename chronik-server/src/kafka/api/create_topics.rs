@@ -55,7 +55,8 @@ pub(in crate::kafka) async fn handle(
     let mut made = match request.validate_only {
         true => call
             .broker()
-            .plan_topics(&specs)
+            .topics()
+            .plan_all(&specs)
             .into_iter()
             .map(|plan| planned(call.broker(), plan))
             .collect(),
@@ -70,6 +71,7 @@ pub(in crate::kafka) async fn handle(
             let shape = created?;
             notice = call
                 .broker()
+                .topics()
                 .raised_factor_notice(spec, shape.replication_factor);
             Ok(shape)
         });
@@ -81,7 +83,8 @@ pub(in crate::kafka) async fn handle(
 async fn create(call: &RequestContext, specs: &[TopicSpec], timeout_ms: i32) -> Vec<Created> {
     let created = call
         .broker()
-        .create_topics(specs, timeout(timeout_ms))
+        .topics()
+        .create(specs, timeout(timeout_ms))
         .await;
     created
         .into_iter()
@@ -218,7 +221,7 @@ fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<Creatab
     let entry = |row: &'static ConfigKey| {
         let (value, source) = match set(row.name) {
             Some(value) => (value, Source::Topic),
-            None => (broker.default_of(row), Source::Default),
+            None => (broker.topics().default_config(row), Source::Default),
         };
         CreatableTopicConfigs::default()
             .with_name(text(row.name))

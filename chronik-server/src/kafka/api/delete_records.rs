@@ -63,6 +63,7 @@ async fn trim(
         return Err(ErrorCode::OffsetOutOfRange);
     }
     call.broker()
+        .offsets()
         .trim(group, asked.offset)
         .await
         .map_err(|error| (&error).into())

@@ -66,7 +66,8 @@ async fn delete(
     }
     let results = call
         .broker()
-        .delete_topics(ids.clone(), timeout(timeout_ms))
+        .topics()
+        .delete(ids.clone(), timeout(timeout_ms))
         .await?;
     Ok(ids
         .into_iter()

@@ -24,7 +24,7 @@ pub(in crate::kafka) async fn handle(
     let wanted = wanted(&view, request);
     drop(view);
     let groups: Vec<GroupUid> = wanted.iter().flat_map(groups).collect();
-    let mut described = call.broker().describe(groups).await.into_iter();
+    let mut described = call.broker().offsets().describe(groups).await.into_iter();
     let topic = |(topic, indexes): &Wanted| {
         let partition = |index: &usize| {
             let description = described.next().flatten()?;

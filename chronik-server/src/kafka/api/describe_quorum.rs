@@ -21,7 +21,7 @@ pub(in crate::kafka) async fn handle(
     call: &RequestContext,
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
-    let quorum = call.broker().quorum().await;
+    let quorum = call.broker().leadership().quorum().await;
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|partition| {
             let index = partition.partition_index;

@@ -57,7 +57,11 @@ pub(in crate::kafka) async fn handle(
         Verdict::Known(_) => None,
     });
     let time = timeout(request.timeout_ms);
-    let missing = call.broker().elect(wanted.collect(), time).await;
+    let missing = call
+        .broker()
+        .leadership()
+        .transfer(wanted.collect(), time)
+        .await;
     let result = |(index, verdict): (i32, Verdict)| {
         let error = match verdict {
             Verdict::Known(error) => error,

@@ -157,6 +157,7 @@ async fn fetch(
     };
     let mut fetched = call
         .broker()
+        .fetcher()
         .fetch(reads, limits, read_session)
         .await
         .into_iter();

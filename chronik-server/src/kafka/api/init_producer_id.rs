@@ -19,7 +19,7 @@ pub(in crate::kafka) async fn handle(
         return refused(ErrorCode::InvalidRequest);
     }
     // A client that had an id gets a new one as well: that is always right, and no state is needed for it.
-    match call.broker().new_producer_id(TIMEOUT).await {
+    match call.broker().proposals().new_producer_id(TIMEOUT).await {
         Ok(id) => InitProducerIdResponse::default()
             .with_producer_id(ProducerId(id))
             .with_producer_epoch(FIRST_EPOCH),

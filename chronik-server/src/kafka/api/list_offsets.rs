@@ -104,7 +104,11 @@ async fn locate(
     match asked.timestamp {
         LATEST => {
             // Without transactions the last stable offset is the high watermark.
-            let bounds = broker.end(group, expected_epoch).await.map_err(error)?;
+            let bounds = broker
+                .offsets()
+                .log_end(group, expected_epoch)
+                .await
+                .map_err(error)?;
             Ok(Place {
                 offset: bounds.high_watermark,
                 timestamp_ms: -1,
@@ -112,8 +116,13 @@ async fn locate(
             })
         }
         EARLIEST | EARLIEST_LOCAL => {
-            let bounds = broker.bounds(group, expected_epoch).await.map_err(error)?;
+            let bounds = broker
+                .offsets()
+                .bounds(group, expected_epoch)
+                .await
+                .map_err(error)?;
             let epoch = broker
+                .offsets()
                 .epoch_at(group, bounds.start_offset)
                 .await
                 .map_err(error)?;
@@ -127,6 +136,7 @@ async fn locate(
             .await
             .map_err(error),
         LATEST_TIERED => broker
+            .offsets()
             .bounds(group, expected_epoch)
             .await
             .map(|_| NOWHERE)
@@ -159,6 +169,7 @@ async fn at_time(
     loop {
         let found = call
             .broker()
+            .offsets()
             .batch_at(group, expected_epoch, from, timestamp_ms)
             .await?;
         let Some(bytes) = found.batch else {

@@ -100,7 +100,7 @@ fn asks_again(call: &RequestContext) -> bool {
 /// Returns the cluster view once the partitions of a node that just failed have new leaders.
 async fn settled_view(call: &RequestContext, asked: Option<&[MetadataRequestTopic]>) -> Arc<View> {
     if asks_again(call) {
-        call.broker().await_unrest(NEWS_WITHIN).await;
+        call.broker().leadership().await_failover(NEWS_WITHIN).await;
     }
     let view = call.broker().view();
     let named = |asked: &MetadataRequestTopic| match &asked.name {
@@ -112,7 +112,10 @@ async fn settled_view(call: &RequestContext, asked: Option<&[MetadataRequestTopi
         Some(asked) => asked.iter().filter_map(named).collect(),
     };
     let partitions = topics.iter().flat_map(|topic| &topic.partitions);
-    call.broker().await_leaders(partitions.collect()).await;
+    call.broker()
+        .leadership()
+        .await_leaders(partitions.collect())
+        .await;
     call.broker().view()
 }
 
@@ -149,7 +152,11 @@ async fn create_missing(
         ..TopicSpec::default()
     };
     let specs: Vec<TopicSpec> = missing.iter().map(spec).collect();
-    let created = call.broker().create_topics(&specs, CREATION_TIMEOUT).await;
+    let created = call
+        .broker()
+        .topics()
+        .create(&specs, CREATION_TIMEOUT)
+        .await;
     let refused = |result: Result<Arc<Topic>, CreateTopicError>| match result {
         // The topic exists, possibly created by a concurrent request.
         Ok(_) | Err(CreateTopicError::Catalog(CatalogError::TopicExists(_))) => None,

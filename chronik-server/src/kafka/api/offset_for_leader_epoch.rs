@@ -45,6 +45,7 @@ async fn end_of(
     let expected_epoch = (asked.current_leader_epoch >= 0).then_some(asked.current_leader_epoch);
     let end = call
         .broker()
+        .offsets()
         .epoch_end(group, expected_epoch, asked.leader_epoch)
         .await;
     end.map_err(|error| (&error).into())

@@ -15,7 +15,12 @@ pub(in crate::kafka) async fn handle(
     request: UnregisterBrokerRequest,
 ) -> UnregisterBrokerResponse {
     let node = node_id(request.broker_id);
-    let (error, message) = match call.broker().remove_node(node, TIMEOUT).await {
+    let (error, message) = match call
+        .broker()
+        .reassignments()
+        .remove_node(node, TIMEOUT)
+        .await
+    {
         Ok(Ok(())) => (ErrorCode::None, None),
         Ok(Err(refused)) => (ErrorCode::from(&refused), Some(refused.to_string())),
         Err(error) => (ErrorCode::from(&error), Some(error.to_string())),

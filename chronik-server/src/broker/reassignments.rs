@@ -8,12 +8,22 @@ use chronik_core::catalog::{
 };
 use chronik_core::ids::NodeId;
 
-use super::{Broker, ProposeError};
+use super::{Proposals, ProposeError};
 
-impl Broker {
+/// Changes which nodes host replicas.
+#[derive(Clone)]
+pub struct Reassignments {
+    proposals: Proposals,
+}
+
+impl Reassignments {
+    pub(super) fn new(proposals: Proposals) -> Self {
+        Reassignments { proposals }
+    }
+
     /// Reassigns these partitions; each has its own result. Success means that the reassignment has started, and
     /// carries the updated topic.
-    pub async fn move_replicas(
+    pub async fn start(
         &self,
         moves: Vec<Reassignment>,
         timeout: Duration,
@@ -22,40 +32,40 @@ impl Broker {
             return Ok(Vec::new());
         }
         let count = moves.len();
-        let order = ReassignmentPlan {
+        let plan = ReassignmentPlan {
             moves,
             ..ReassignmentPlan::default()
         };
-        match self.order(order, timeout).await? {
+        match self.propose_plan(plan, timeout).await? {
             Ok(outcomes) => Ok(outcomes.into_iter().map(result).collect()),
             // The reassignments were one plan, so all are rejected.
-            Err(refused) => Ok(vec![Err(refused); count]),
+            Err(error) => Ok(vec![Err(error); count]),
         }
     }
 
     /// Starts all reassignments of a plan, or none.
-    pub async fn carry_out(
+    pub async fn start_plan(
         &self,
-        order: ReassignmentPlan,
+        plan: ReassignmentPlan,
         timeout: Duration,
     ) -> Result<Result<Vec<Arc<Topic>>, CatalogError>, ProposeError> {
-        let ordered = self.order(order, timeout).await?;
-        Ok(ordered.and_then(|outcomes| outcomes.into_iter().map(result).collect()))
+        let outcomes = self.propose_plan(plan, timeout).await?;
+        Ok(outcomes.and_then(|outcomes| outcomes.into_iter().map(result).collect()))
     }
 
     /// Sets the bytes per second that each node may send to replicas being reassigned, or removes the limit.
-    pub async fn throttle_moves(
+    pub async fn set_throttle(
         &self,
         limit: Option<u64>,
         expected: Option<Option<u64>>,
         timeout: Duration,
     ) -> Result<Result<(), CatalogError>, ProposeError> {
         let command = Command::SetThrottle { limit, expected };
-        self.propose_plain(command, timeout).await
+        self.proposals.propose_plain(command, timeout).await
     }
 
     /// Pauses or resumes the reassignments of an operation.
-    pub async fn pause_moves(
+    pub async fn set_paused(
         &self,
         operation: u64,
         is_paused: bool,
@@ -65,18 +75,22 @@ impl Broker {
             operation,
             is_paused,
         };
-        self.propose_plain(command, timeout).await
+        self.proposals.propose_plain(command, timeout).await
     }
 
-    async fn order(
+    async fn propose_plan(
         &self,
-        order: ReassignmentPlan,
+        plan: ReassignmentPlan,
         timeout: Duration,
     ) -> Result<Result<Vec<TopicOutcome>, CatalogError>, ProposeError> {
-        match self.propose(Command::Reassign(order), timeout).await? {
+        match self
+            .proposals
+            .propose(Command::Reassign(plan), timeout)
+            .await?
+        {
             Outcome::Topics(outcomes) => Ok(Ok(outcomes)),
-            Outcome::Rejected(refused) => Ok(Err(refused)),
-            other => unreachable!("moves were proposed, not {other:?}"),
+            Outcome::Rejected(error) => Ok(Err(error)),
+            other => unreachable!("unexpected result for moves: {other:?}"),
         }
     }
 
@@ -88,7 +102,7 @@ impl Broker {
         timeout: Duration,
     ) -> Result<Result<(), CatalogError>, ProposeError> {
         let command = Command::SetMetaVoters { present, wanted };
-        self.propose_plain(command, timeout).await
+        self.proposals.propose_plain(command, timeout).await
     }
 
     /// Permanently removes a node that no longer hosts any replica.
@@ -97,14 +111,16 @@ impl Broker {
         node: NodeId,
         timeout: Duration,
     ) -> Result<Result<(), CatalogError>, ProposeError> {
-        self.propose_plain(Command::RemoveNode(node), timeout).await
+        self.proposals
+            .propose_plain(Command::RemoveNode(node), timeout)
+            .await
     }
 }
 
 fn result(outcome: TopicOutcome) -> Result<Arc<Topic>, CatalogError> {
     match outcome {
         TopicOutcome::Reassigned(topic) => Ok(topic),
-        TopicOutcome::Rejected(refused) => Err(refused),
-        other => unreachable!("a move was proposed, not {other:?}"),
+        TopicOutcome::Rejected(error) => Err(error),
+        other => unreachable!("unexpected result for move: {other:?}"),
     }
 }

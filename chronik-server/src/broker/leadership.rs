@@ -1,55 +1,82 @@
-//! Requests leader elections and waits for their results.
+//! Requests leadership transfers, waits for elections, and queries the metadata quorum.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronik_core::catalog::Partition;
 use chronik_core::ids::{GroupUid, NodeId};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Broker;
-use crate::rpc::Request;
+use super::MetadataWatch;
+use crate::peer::Peers;
+use crate::rpc::{Quorum, Reply, Request};
+use crate::shard::ShardRouter;
+use crate::shard::event::Query;
 
 /// A leadership transfer takes two network hops and an fsync; a lagging target catches up first.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A request that waits for an election blocks all other requests on its connection.
-const LONGEST_ELECTION: Duration = Duration::from_secs(1);
+const MAX_ELECTION_WAIT: Duration = Duration::from_secs(1);
 
-impl Broker {
+/// Leadership of partitions and of the metadata log.
+#[derive(Clone)]
+pub struct Leadership {
+    node: NodeId,
+    shard: ShardRouter,
+    peers: Peers,
+    metadata: MetadataWatch,
+}
+
+impl Leadership {
+    pub(super) fn new(
+        node: NodeId,
+        shard: ShardRouter,
+        peers: Peers,
+        metadata: MetadataWatch,
+    ) -> Self {
+        Leadership {
+            node,
+            shard,
+            peers,
+            metadata,
+        }
+    }
+
     /// Asks the leaders of these groups to transfer leadership to the given nodes, and waits for the transfers. Returns
     /// the groups that were not transferred in time.
-    pub async fn elect(
+    pub async fn transfer(
         &self,
         mut wanted: Vec<(GroupUid, NodeId)>,
         timeout: Duration,
     ) -> Vec<GroupUid> {
         let deadline = Instant::now() + timeout;
-        let mut leaders = self.leader_changes();
-        let mut asked_at: Option<Instant> = None;
+        let mut leaders = self.metadata.leader_changes();
+        let mut requested_at: Option<Instant> = None;
         loop {
             leaders.mark_unchanged();
-            let view = self.view();
+            let view = self.metadata.view();
             wanted.retain(|(group, node)| view.leader(*group).node != Some(*node));
             if wanted.is_empty() || Instant::now() >= deadline {
                 return wanted.into_iter().map(|(group, _)| group).collect();
             }
-            if asked_at.is_none_or(|at| at.elapsed() >= ASK_AGAIN) {
-                self.ask_leaders(&wanted).await;
-                asked_at = Some(Instant::now());
+            if requested_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
+                self.request_transfers(&wanted).await;
+                requested_at = Some(Instant::now());
             }
-            let next = deadline.min(Instant::now() + ASK_AGAIN);
+            let next = deadline.min(Instant::now() + RETRY_INTERVAL);
             // An error means a timeout or a node shutdown; the checks above handle both.
             let _ = timeout_at(next, leaders.changed()).await;
         }
     }
 
     /// Waits briefly until a node is suspected of failure. Returns at once in a single-node cluster.
-    pub async fn await_unrest(&self, max_wait: Duration) {
-        if self.view().catalog.nodes.len() > 1 {
-            let mut views = self.view_changes();
-            let goes = views.wait_for(|view| view.failover_deadline().is_some());
-            let _ = timeout(max_wait, goes).await;
+    pub async fn await_failover(&self, max_wait: Duration) {
+        if self.metadata.view().catalog.nodes.len() > 1 {
+            let mut views = self.metadata.view_changes();
+            let failover = views.wait_for(|view| view.failover_deadline().is_some());
+            let _ = timeout(max_wait, failover).await;
         }
     }
 
@@ -57,11 +84,11 @@ impl Broker {
     /// clients request metadata right after losing a connection, and retry only after a second if the response names
     /// the old leader or none.
     pub async fn await_leaders(&self, mut partitions: Vec<&Partition>) {
-        let end = Instant::now() + LONGEST_ELECTION;
-        let mut leaders = self.leader_changes();
+        let end = Instant::now() + MAX_ELECTION_WAIT;
+        let mut leaders = self.metadata.leader_changes();
         while Instant::now() < end {
             leaders.mark_unchanged();
-            let view = self.view();
+            let view = self.metadata.view();
             while partitions
                 .pop_if(|last| !view.awaits_leader(last))
                 .is_some()
@@ -79,15 +106,36 @@ impl Broker {
         }
     }
 
-    async fn ask_leaders(&self, wanted: &[(GroupUid, NodeId)]) {
-        let view = self.view();
+    /// Queries this node, then the leader; `None` while there is no leader.
+    pub async fn quorum(&self) -> Option<Quorum> {
+        if let Some(quorum) = self.local_quorum().await {
+            return Some(quorum);
+        }
+        let leader = self.metadata.view().leader(GroupUid::META).node?;
+        let request = Request::Quorum.encode();
+        let response = self.peers.call(leader, request, CALL_TIMEOUT).await.ok()?;
+        match Reply::decode(&response) {
+            Ok(Reply::Quorum(quorum)) => Some(quorum),
+            _ => None,
+        }
+    }
+
+    /// None if this node does not lead the metadata group.
+    pub(crate) async fn local_quorum(&self) -> Option<Quorum> {
+        let (reply, response) = oneshot::channel();
+        self.shard.send(Query::Quorum { reply });
+        response.await.ok().flatten()
+    }
+
+    async fn request_transfers(&self, wanted: &[(GroupUid, NodeId)]) {
+        let view = self.metadata.view();
         let mut by_leader: BTreeMap<NodeId, Vec<(GroupUid, NodeId)>> = BTreeMap::new();
         for (group, node) in wanted {
             if let Some(leader) = view.leader(*group).node {
                 by_leader.entry(leader).or_default().push((*group, *node));
             }
         }
-        if let Some(led_here) = by_leader.remove(&self.settings.node) {
+        if let Some(led_here) = by_leader.remove(&self.node) {
             self.shard.transfer_to_nodes(led_here);
         }
         let calls = by_leader.into_iter().map(|(leader, wanted)| {
