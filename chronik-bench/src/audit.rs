@@ -118,7 +118,7 @@ pub(crate) struct Facts {
 
 /// Audits a finished run.
 pub(crate) fn audit(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Audit {
-    judge(&facts(plan, measurement, result))
+    evaluate(&facts(plan, measurement, result))
 }
 
 fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts {
@@ -201,7 +201,7 @@ fn facts(plan: &Plan, measurement: &Measurement, result: &BenchResult) -> Facts 
 }
 
 /// Runs all checks on the facts.
-pub(crate) fn judge(facts: &Facts) -> Audit {
+pub(crate) fn evaluate(facts: &Facts) -> Audit {
     let entries = vec![
         divisors(facts),
         littles_law(facts),
@@ -268,7 +268,10 @@ fn littles_law(facts: &Facts) -> Entry {
         );
     };
     if facts.gauge_samples < LITTLE_MIN_SAMPLES {
-        let detail = format!("only {} looks at the gauge", facts.gauge_samples);
+        let detail = format!(
+            "only {} samples of the in-flight gauge",
+            facts.gauge_samples
+        );
         return entry(name, Light::Skipped, detail);
     }
     if facts.gauge_mean < LITTLE_MIN_IN_FLIGHT {
@@ -281,7 +284,7 @@ fn littles_law(facts: &Facts) -> Entry {
     let allowed = LITTLE_TOLERANCE * facts.gauge_mean + 3.0 * facts.gauge_error;
     let difference = (computed - facts.gauge_mean).abs();
     let detail = format!(
-        "{} x {:.3} ms, {:+.1} s at the edges, over {:.3} s = {computed:.2} in flight; the gauge saw {:.2} +- {:.2}",
+        "{} x {:.3} ms, {:+.1} s at the window boundaries, over {:.3} s = {computed:.2} in flight; the gauge saw {:.2} +- {:.2}",
         facts.service_count,
         mean_us / 1e3,
         facts.flight_untimed_us / 1e6,
@@ -354,7 +357,7 @@ pub(crate) fn offsets(facts: &Facts) -> Entry {
     };
     let stored = growth.saturating_sub(facts.markers);
     let detail = format!(
-        "{} acknowledged, {} more perhaps; end offsets grew by {growth}, {} of it markers",
+        "{} acknowledged, {} with unknown outcome; end offsets grew by {growth}, including {} transaction markers",
         facts.acked_in_all, facts.maybe_stored, facts.markers
     );
     let light = if stored < facts.acked_in_all {
@@ -373,7 +376,7 @@ pub(crate) fn offsets(facts: &Facts) -> Entry {
 fn ranges(facts: &Facts) -> Entry {
     let is_red = facts.clamped + facts.saturated > 0;
     let detail = format!(
-        "{} values beyond the histogram, {} latenesses beyond their 24 bits",
+        "{} latencies exceed the histogram's range, {} send delays exceed 16 s",
         facts.clamped, facts.saturated
     );
     entry("no clamps", red_if(is_red), detail)
@@ -383,14 +386,10 @@ fn ranges(facts: &Facts) -> Entry {
 fn lateness(facts: &Facts) -> Entry {
     let name = SEND_LATENESS;
     let Some(p99_us) = facts.lateness_p99_us.filter(|_| facts.is_open_loop) else {
-        return entry(
-            name,
-            Light::Skipped,
-            "no schedule to be late for".to_owned(),
-        );
+        return entry(name, Light::Skipped, "not an open loop".to_owned());
     };
     let detail = format!(
-        "p99 {:.0} us while there was room (limit {LATENESS_P99_MAX_US:.0})",
+        "p99 {:.0} us without backpressure (limit {LATENESS_P99_MAX_US:.0})",
         p99_us
     );
     entry(name, red_if(p99_us > LATENESS_P99_MAX_US), detail)
@@ -405,7 +404,7 @@ fn achieved(facts: &Facts) -> Entry {
         return entry(name, Light::Skipped, "no complete open loop".to_owned());
     };
     let detail = format!(
-        "{:.2} % of the schedule was sent; {} sends found no room",
+        "{:.2} % of the schedule was sent; {} sends were blocked by a full queue",
         achieved * 100.0,
         facts.blocked
     );
@@ -433,12 +432,12 @@ fn clocks(facts: &Facts) -> Entry {
 }
 
 fn processors(facts: &Facts) -> Entry {
-    let name = "processors are not taken away";
+    let name = "CPU steal";
     let Some(taken) = facts.processors_taken else {
         return entry(name, Light::Skipped, "not measured".to_owned());
     };
     let detail = format!(
-        "other guests of the host had {:.1} % of their time",
+        "the hypervisor gave {:.1} % of the CPU time to other guests",
         taken * 100.0
     );
     entry(name, amber_if(taken > TAKEN_MAX), detail)
@@ -451,7 +450,7 @@ fn wire(facts: &Facts) -> Entry {
         return entry(
             name,
             Light::Skipped,
-            "brokers are local, or no interface says how fast it is".to_owned(),
+            "brokers are local, or no interface reports its speed".to_owned(),
         );
     };
     let detail = format!(
@@ -467,7 +466,7 @@ fn wire(facts: &Facts) -> Entry {
 }
 
 fn generator_cpu(facts: &Facts) -> Entry {
-    let name = "generator has room";
+    let name = "generator CPU headroom";
     let Some(used) = facts.generator_cores else {
         return entry(
             name,
@@ -503,7 +502,7 @@ fn ceiling(facts: &Facts) -> Entry {
 fn poll_threads(facts: &Facts) -> Entry {
     let detail = format!("at most {} callbacks waited", facts.reply_queue_max);
     entry(
-        "acknowledgements are taken at once",
+        "delivery callback backlog",
         amber_if(facts.reply_queue_max > REPLY_QUEUE_AMBER),
         detail,
     )
@@ -514,7 +513,7 @@ fn shared_host(facts: &Facts) -> Entry {
     let is_amber = facts.is_co_located && facts.seeks_maximum;
     let detail = match facts.is_co_located {
         true => format!(
-            "brokers run on the generator's machine ({} cores): a maximum is of both together",
+            "brokers run on the generator's machine ({} cores): the maximum is limited by both",
             facts.cores
         ),
         false => format!(

@@ -40,10 +40,10 @@ impl Calibration {
         let found: Self = around
             .map(path)
             .find_map(|file| store::read_json(&file).ok())?;
-        let is_of_here = found.fingerprint.class == fingerprint::of_this_machine(false).class;
+        let is_same_machine = found.fingerprint.class == fingerprint::of_this_machine(false).class;
         let factor = found.message_bytes / size.mean_bytes();
-        let is_of_size = factor < SIZE_FACTOR_MAX && factor > 1.0 / SIZE_FACTOR_MAX;
-        (is_of_here && is_of_size).then_some(found)
+        let is_similar_size = factor < SIZE_FACTOR_MAX && factor > 1.0 / SIZE_FACTOR_MAX;
+        (is_same_machine && is_similar_size).then_some(found)
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_own_machine_and_the_own_size_count() {
+    fn applies_only_to_the_same_machine_and_a_similar_size() {
         let dir = tempfile::tempdir().unwrap();
         let mut calibration = Calibration {
             measured_utc: "now".to_owned(),

@@ -18,7 +18,7 @@ use crate::workload::{KeySpec, SizeSpec};
 #[command(version, args_conflicts_with_subcommands = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
-    pub(crate) verb: Option<Verb>,
+    pub(crate) action: Option<Action>,
     #[command(flatten)]
     pub(crate) run: RunArguments,
 }
@@ -31,10 +31,10 @@ Example: one load from two hosts, with one result
 
 Any client that reaches the port can make this host load any cluster as hard as it can.
 There is no password: listen only on a trusted network.
-An agent reads no files for others, and writes below --out only.";
+An agent reads no local files for its clients and writes only below --out.";
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Verb {
+pub(crate) enum Action {
     /// Run one load and report (the default subcommand)
     Run(Box<RunArguments>),
     /// Find the highest rate that meets a goal
@@ -457,11 +457,11 @@ pub(crate) struct BaselineArguments {
     )]
     pub(crate) baselines: PathBuf,
     #[command(subcommand)]
-    pub(crate) verb: BaselineVerb,
+    pub(crate) action: BaselineAction,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum BaselineVerb {
+pub(crate) enum BaselineAction {
     /// Save results as a new baseline
     Save(NewBaseline),
     /// List the baselines of this machine
@@ -529,11 +529,11 @@ mod tests {
     }
 
     #[test]
-    fn run_is_the_default_verb() {
+    fn run_is_the_default_subcommand() {
         let line = "chronik-bench --bootstrap-servers localhost:9092 --topic perf-baseline --mode produce \
                     --concurrency 64 --message-size 1024 --duration 60s --acks all";
         let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
-        assert!(cli.verb.is_none());
+        assert!(cli.action.is_none());
         assert_eq!(cli.run.load.concurrency, 64);
         assert_eq!(cli.run.load.duration, Duration::from_secs(60));
     }

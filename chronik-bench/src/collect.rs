@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::recorder::{Counters, Snapshot, Tag, Tracks};
 
 /// Maximum number of seconds that a row waits for slow threads; later data is only counted in the totals.
-const ROW_PATIENCE_S: u64 = 5;
+const ROW_TIMEOUT_S: u64 = 5;
 
 /// One second of a run, as a line of `intervals.ndjson`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -117,7 +117,7 @@ impl Collector {
             .iter()
             .map(|source| self.reported.get(source).copied().unwrap_or_default());
         let known_before = reported.min().unwrap_or(u64::MAX);
-        let is_closed = second < known_before || second + ROW_PATIENCE_S < now_s;
+        let is_closed = second < known_before || second + ROW_TIMEOUT_S < now_s;
         let has_passed = second < now_s || !self.open.is_empty() && self.is_complete();
         if !is_closed || !has_passed {
             return None;
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn seconds_without_news_are_rows_too() {
+    fn idle_seconds_are_rows_too() {
         let mut collector = Collector::new(1);
         collector.add(snapshot(0, 3, 1, true));
         let seconds: Vec<u64> = std::iter::from_fn(|| collector.next_closed(4))
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_waited_for_too_long_and_nothing_is_lost() {
+    fn a_slow_thread_times_out_and_its_counts_are_kept() {
         let mut collector = Collector::new(2);
         collector.add(snapshot(0, 9, 1, false));
         assert!(collector.next_closed(10).is_some());

@@ -200,15 +200,15 @@ fn undisturbed<'a>(
     }
     let mut both = all.iter().zip(&quiet);
     let is_enough = both.all(|(all, quiet)| quiet.len() >= RUNS_MIN.min(all.len()));
-    let (kept, told) = match is_enough {
-        true => (quiet, "they are left out".to_owned()),
+    let (kept, message) = match is_enough {
+        true => (quiet, "they are excluded".to_owned()),
         false => (
             all,
             format!("they count, because fewer than {RUNS_MIN} others remain"),
         ),
     };
     remarks.push(format!(
-        "the host gave over {:.0} % of the processors to others in {disturbed} runs: {told}",
+        "CPU steal exceeded {:.0} % in {disturbed} runs: {message}",
         TAKEN_MAX * 100.0
     ));
     kept
@@ -276,8 +276,7 @@ impl Gate {
             return (Outcome::Pass, "within the threshold".to_owned());
         }
         if base.len() < RUNS_MIN || candidate.len() < RUNS_MIN {
-            let reason =
-                format!("over the threshold, but fewer than {RUNS_MIN} runs prove nothing");
+            let reason = format!("over the threshold, but {RUNS_MIN} runs per side are needed");
             return (Outcome::Inconclusive, reason);
         }
         if !ratio.excludes(1.0) {
@@ -412,13 +411,13 @@ mod tests {
     }
 
     #[test]
-    fn runs_on_taken_processors_are_left_out() {
+    fn runs_with_cpu_steal_are_excluded() {
         let mut base = runs(&[100e3, 101e3, 99e3, 100.5e3, 99.5e3, 70e3]);
         let candidate = base.clone();
         base[5].time.processors_taken = Some(0.2);
         let found = compare(&base, &candidate, None, &Gates::default());
         assert_eq!((found.base_runs, found.candidate_runs), (5, 6));
-        assert!(found.remarks[0].contains("left out"), "{found:?}");
+        assert!(found.remarks[0].contains("excluded"), "{found:?}");
 
         // Only four runs would remain, which is too few, so none is excluded from either set.
         base[0].time.processors_taken = Some(0.2);

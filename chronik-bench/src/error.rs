@@ -24,11 +24,11 @@ pub(crate) enum BenchError {
         #[source]
         source: Box<KafkaError>,
     },
-    #[error("a client cannot be made of this configuration")]
+    #[error("cannot create a Kafka client with this configuration")]
     Client(#[source] Box<KafkaError>),
     #[error("{action} failed: {code}")]
-    Refused { action: String, code: String },
-    #[error("topic {topic} is not there; leave out --no-create, or create it first")]
+    Rejected { action: String, code: String },
+    #[error("topic {topic} does not exist; omit --no-create, or create it first")]
     NoTopic { topic: String },
     #[error("cannot {action} {path}")]
     File {
@@ -37,7 +37,7 @@ pub(crate) enum BenchError {
         #[source]
         source: io::Error,
     },
-    #[error("{path} is not a result of this tool")]
+    #[error("{path} is not a chronik-bench result")]
     NotAResult {
         path: PathBuf,
         #[source]
@@ -49,7 +49,7 @@ pub(crate) enum BenchError {
     Local(Box<LocalError>),
     #[error("interrupted")]
     Interrupted,
-    #[error("no answer from agent {address}, which serves one run at a time")]
+    #[error("no response from agent {address}, which serves one run at a time")]
     Agent {
         address: String,
         #[source]

@@ -49,14 +49,14 @@ impl Exit {
     /// Returns the more severe outcome: lost records rank above invalid numbers, which rank above slow ones.
     #[must_use]
     pub(crate) fn worst(self, other: Self) -> Self {
-        if self.gravity() >= other.gravity() {
+        if self.severity() >= other.severity() {
             self
         } else {
             other
         }
     }
 
-    fn gravity(self) -> u8 {
+    fn severity(self) -> u8 {
         match self {
             Self::Pass => 0,
             Self::Interrupted => 1,
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_wins() {
+    fn the_most_severe_exit_wins() {
         let order = [
             Exit::Integrity,
             Exit::Invalid,

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_is_itself() {
+    fn the_fingerprint_is_stable() {
         let one = of_this_machine(true);
         assert_eq!(one, of_this_machine(true));
         assert_eq!(one.class, of_this_machine(false).class);

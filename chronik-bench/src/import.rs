@@ -14,7 +14,7 @@ use crate::stats;
 const MILLISECOND_US: f64 = 1e3;
 /// Placeholder for the missing fingerprint.
 const UNKNOWN_MACHINE: &str = "unknown";
-const BASIS: &str = "actual send (as told by the tool it was imported from)";
+const BASIS: &str = "actual send (as reported by the original tool)";
 
 /// A result file of OpenMessaging Benchmark. Rates are of intervals, latencies are milliseconds over the whole run.
 #[derive(Debug, Deserialize)]
@@ -162,7 +162,7 @@ impl OlderChronik {
             name: "little's law".to_owned(),
             light,
             detail: format!(
-                "{} outstanding at {rate:.0} per second take {mean_us:.0} us on average; the p99 is said to be {:.0} us",
+                "{} outstanding at {rate:.0} per second take {mean_us:.0} us on average; the reported p99 is {:.0} us",
                 self.concurrency, self.latency_p99_us
             ),
         }
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_not_guessed_at() {
+    fn unknown_formats_are_rejected() {
         for text in ["", "[]", "{}", r#"{"workload": "x", "driver": "y"}"#] {
             assert!(import(text).is_none(), "{text}");
         }

@@ -144,7 +144,7 @@ fn minute_medians(rows: &[&HostRow], of: Reading) -> Vec<(f64, f64)> {
 }
 
 fn hours_left(resource: &str, slope: Slope, latest: &HostRow) -> Option<f64> {
-    let room = match resource {
+    let headroom = match resource {
         _ if slope.low <= 0.0 => None,
         MEMORY => {
             let memory = crate::fingerprint::of_this_machine(false).memory_bytes as f64;
@@ -153,7 +153,7 @@ fn hours_left(resource: &str, slope: Slope, latest: &HostRow) -> Option<f64> {
         DISK => latest.disk_free_bytes,
         _ => None,
     };
-    Some(room?.max(0.0) / slope.value / 60.0)
+    Some(headroom?.max(0.0) / slope.value / 60.0)
 }
 
 #[cfg(test)]

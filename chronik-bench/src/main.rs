@@ -40,7 +40,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::cli::{Cli, Verb};
+use crate::cli::{Action, Cli};
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::signals::Signals;
@@ -54,28 +54,29 @@ fn main() -> ExitCode {
 }
 
 fn dispatch(cli: &Cli) -> Result<Exit, BenchError> {
-    match &cli.verb {
+    match &cli.action {
         None => commands::run::run(&cli.run, &signals()?),
-        Some(Verb::Run(arguments)) => commands::run::run(arguments, &signals()?),
-        Some(Verb::Schema) => commands::schema::run(),
-        Some(Verb::FindMax(arguments)) => commands::find_max::run(arguments, &signals()?),
-        Some(Verb::Soak(arguments)) => commands::soak::run(arguments, &signals()?),
-        Some(Verb::Suite(arguments)) => commands::suite::run(arguments, &signals()?),
-        Some(Verb::Ratio(arguments)) => commands::ratio::run(arguments, &signals()?),
-        Some(Verb::Baseline(arguments)) => commands::baseline::run(arguments),
-        Some(Verb::Trend(arguments)) => commands::trend::run(arguments),
-        Some(Verb::Calibrate(arguments)) => commands::calibrate::run(arguments, &signals()?),
-        Some(Verb::Doctor(arguments)) => commands::doctor::run(arguments),
-        Some(Verb::Compare(arguments)) => commands::compare::run(arguments),
-        Some(Verb::Merge(arguments)) => commands::merge::run(arguments),
-        Some(Verb::Agent(arguments)) => commands::agent::run(arguments),
-        Some(Verb::Report(arguments)) => commands::report::run(arguments),
-        Some(Verb::Verify(arguments)) => commands::verify::run(arguments, &signals()?),
+        Some(Action::Run(arguments)) => commands::run::run(arguments, &signals()?),
+        Some(Action::Schema) => commands::schema::run(),
+        Some(Action::FindMax(arguments)) => commands::find_max::run(arguments, &signals()?),
+        Some(Action::Soak(arguments)) => commands::soak::run(arguments, &signals()?),
+        Some(Action::Suite(arguments)) => commands::suite::run(arguments, &signals()?),
+        Some(Action::Ratio(arguments)) => commands::ratio::run(arguments, &signals()?),
+        Some(Action::Baseline(arguments)) => commands::baseline::run(arguments),
+        Some(Action::Trend(arguments)) => commands::trend::run(arguments),
+        Some(Action::Calibrate(arguments)) => commands::calibrate::run(arguments, &signals()?),
+        Some(Action::Doctor(arguments)) => commands::doctor::run(arguments),
+        Some(Action::Compare(arguments)) => commands::compare::run(arguments),
+        Some(Action::Merge(arguments)) => commands::merge::run(arguments),
+        Some(Action::Agent(arguments)) => commands::agent::run(arguments),
+        Some(Action::Report(arguments)) => commands::report::run(arguments),
+        Some(Action::Verify(arguments)) => commands::verify::run(arguments, &signals()?),
     }
 }
 
 /// Installs handlers for subcommands that check for signals; the others are terminated by them.
 fn signals() -> Result<Signals, BenchError> {
-    Signals::install()
-        .map_err(|problem| BenchError::CouldNotRun(format!("no signal handlers: {problem}")))
+    Signals::install().map_err(|problem| {
+        BenchError::CouldNotRun(format!("cannot install signal handlers: {problem}"))
+    })
 }

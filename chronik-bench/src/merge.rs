@@ -115,7 +115,7 @@ fn latencies(histograms: &[&(String, Histogram<u64>)], prefix: &str) -> BTreeMap
 
 /// Returns the worst status of each check over all parts, and which part had it.
 fn worst_of<'a>(audits: impl Iterator<Item = &'a Audit>, part: &str) -> Audit {
-    let gravity = |light: Light| match light {
+    let severity = |light: Light| match light {
         Light::Skipped => 0,
         Light::Green => 1,
         Light::Amber => 2,
@@ -124,14 +124,14 @@ fn worst_of<'a>(audits: impl Iterator<Item = &'a Audit>, part: &str) -> Audit {
     let mut entries: Vec<Entry> = Vec::new();
     for (number, audit) in audits.enumerate() {
         for entry in &audit.entries {
-            let told = Entry {
+            let message = Entry {
                 detail: format!("{part} {}: {}", number + 1, entry.detail),
                 ..entry.clone()
             };
             match entries.iter_mut().find(|known| known.name == entry.name) {
-                Some(known) if gravity(known.light) >= gravity(entry.light) => {}
-                Some(known) => *known = told,
-                None => entries.push(told),
+                Some(known) if severity(known.light) >= severity(entry.light) => {}
+                Some(known) => *known = message,
+                None => entries.push(message),
             }
         }
     }
@@ -163,14 +163,14 @@ mod tests {
         let mut sum = Sum::default();
         sum.add(part(100, Light::Red), nowhere);
         sum.add(part(50, Light::Green), nowhere);
-        let whole = sum.finish("life").unwrap();
+        let whole = sum.finish("incarnation").unwrap();
         assert_eq!(whole.throughput.acked, 150);
         assert_eq!((whole.errors.failed, whole.errors.by_name["x"]), (2, 4));
         assert_eq!(whole.integrity.lost, Some(15));
         assert_eq!(whole.integrity.read, None);
         assert_eq!(whole.integrity.offset_growth, None);
         assert_eq!(whole.audit.entries[0].light, Light::Red);
-        assert_eq!(whole.audit.entries[0].detail, "life 1: late");
-        assert!(Sum::default().finish("life").is_none());
+        assert_eq!(whole.audit.entries[0].detail, "incarnation 1: late");
+        assert!(Sum::default().finish("incarnation").is_none());
     }
 }

@@ -328,7 +328,7 @@ impl BenchResult {
     }
 
     /// Returns the verdict and reasons that follow from this result's audit and integrity checks.
-    pub(crate) fn doubts(&self) -> (Exit, Vec<String>) {
+    pub(crate) fn problems(&self) -> (Exit, Vec<String>) {
         let audit = self.audit.red().map(|entry| {
             let reason = format!("audit: {}: {}", entry.name, entry.detail);
             (Exit::Invalid, reason)
@@ -337,12 +337,12 @@ impl BenchResult {
         let integrity =
             violations.map(|violation| (Exit::Integrity, format!("integrity: {violation}")));
         // A user who interrupts a run expects it to be unverified.
-        let doubt = match self.is_interrupted() {
+        let problem = match self.is_interrupted() {
             true => Exit::Interrupted,
             false => Exit::Inconclusive,
         };
         let gaps = self.integrity.gaps.iter();
-        let gaps = gaps.map(|gap| (doubt, format!("integrity: {gap}")));
+        let gaps = gaps.map(|gap| (problem, format!("integrity: {gap}")));
         audit.chain(integrity).chain(gaps).fold(
             (Exit::Pass, Vec::new()),
             |(exit, mut reasons), (worse, reason)| {

@@ -9,7 +9,7 @@ use crate::cli::{LoadArguments, Mode, Verify};
 use crate::client::ClientSettings;
 use crate::clock::wall_now;
 use crate::error::BenchError;
-use crate::load::StartLine;
+use crate::load::StartBarrier;
 use crate::pacer::{Arrival, Pacing, Profile};
 use crate::secrets;
 use crate::units::share;
@@ -65,7 +65,7 @@ pub(crate) struct Plan {
     /// Interval at which the interim result is written.
     pub(crate) checkpoint: Duration,
     /// Start barrier shared with the loads on other hosts.
-    pub(crate) start_line: Option<Arc<StartLine>>,
+    pub(crate) start_barrier: Option<Arc<StartBarrier>>,
 }
 
 /// Determines when the next message is sent.
@@ -91,15 +91,13 @@ pub(crate) enum Warmup {
 impl Plan {
     pub(crate) fn of(arguments: &LoadArguments) -> Result<Self, BenchError> {
         if arguments.bootstrap_servers.is_empty() {
-            return Err(usage(
-                "--bootstrap-servers is missing: where are the brokers?",
-            ));
+            return Err(usage("--bootstrap-servers is required"));
         }
         let has_rate = arguments.rate.is_some() || arguments.rate_profile.is_some();
         if has_rate && !takes_rate(arguments.mode) {
             return Err(usage(
-                "--rate and --rate-profile are for --mode produce, e2e, mixed, fanout, backlog and connect; the others go as \
-                 fast as they are answered",
+                "--rate and --rate-profile are for --mode produce, e2e, mixed, fanout, backlog and connect; the others run as \
+                 fast as the cluster responds",
             ));
         }
         let size = arguments.message_size.clone();
@@ -134,11 +132,11 @@ impl Plan {
             || arguments.partitions == 0
         {
             return Err(usage(
-                "--groups, --consumers, --topics and --partitions start at 1",
+                "--groups, --consumers, --topics and --partitions must be at least 1",
             ));
         }
         if !(0.0..=1.0).contains(&arguments.entropy) {
-            return Err(usage("--entropy lies between 0 and 1"));
+            return Err(usage("--entropy must be between 0 and 1"));
         }
         let client = ClientSettings::new(arguments, &drive, producers, idempotent, properties);
         Ok(Self {
@@ -177,12 +175,12 @@ impl Plan {
             run: run_id(),
             incarnation: 0,
             checkpoint: CHECKPOINT,
-            start_line: None,
+            start_barrier: None,
         })
     }
 
     /// Whether acknowledged records must be in the log.
-    pub(crate) fn promises_records(&self) -> bool {
+    pub(crate) fn guarantees_durability(&self) -> bool {
         let client = self.client.effective();
         client.get("producer.acks").is_none_or(|acks| acks != "0")
     }
@@ -238,7 +236,7 @@ fn drive(arguments: &LoadArguments, mean_bytes: f64) -> Result<Drive, BenchError
     let Some(profile) = profile else {
         let concurrency = arguments.concurrency;
         return match concurrency {
-            0 => Err(usage("--concurrency starts at 1")),
+            0 => Err(usage("--concurrency must be at least 1")),
             _ => Ok(Drive::Closed { concurrency }),
         };
     };
@@ -259,7 +257,7 @@ fn producer_count(text: &str, drive: &Drive) -> Result<u32, BenchError> {
             .parse()
             .ok()
             .filter(|count| (1..=PRODUCERS_MAX).contains(count))
-            .ok_or_else(|| usage("--producers is auto or 1 to 256"))?,
+            .ok_or_else(|| usage("--producers must be auto or 1 to 256"))?,
     };
     match drive {
         Drive::Closed { concurrency } => Ok(producers.min(*concurrency)),
@@ -344,11 +342,11 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_refused_where_it_would_be_ignored() {
+    fn a_rate_is_rejected_where_it_would_be_ignored() {
         for mode in ["consume", "round-trip", "metadata"] {
             for rate in ["--rate 5k", "--rate-profile ramp:1k..2k@9s"] {
-                let refused = plan(&format!("--mode {mode} {rate}")).unwrap_err();
-                assert!(matches!(refused, BenchError::Usage(_)), "{refused}");
+                let rejected = plan(&format!("--mode {mode} {rate}")).unwrap_err();
+                assert!(matches!(rejected, BenchError::Usage(_)), "{rejected}");
             }
             assert!(!plan(&format!("--mode {mode}")).unwrap().is_open_loop());
         }

@@ -348,7 +348,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn intervals_leave_when_they_end_and_nothing_is_lost_while_nobody_takes_them() {
+    fn snapshots_are_sent_each_second_and_carried_over_when_the_channel_is_full() {
         let (reports, taken) = sync_channel(1);
         let window = Arc::new(Window::fixed(0, 10 * INTERVAL_NS));
         let mut recorder = Recorder::new(4, window, reports);

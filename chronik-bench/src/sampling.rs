@@ -19,7 +19,7 @@ use crate::topic::BrokerAddress;
 /// Subject name of this process.
 pub(crate) const GENERATOR: &str = "generator";
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Prefixes of the metrics that are kept; a page may have thousands.
 const KEPT_PREFIXES: [&str; 4] = [
     "process_",
@@ -102,7 +102,7 @@ impl Subjects {
             }
             next += SAMPLE_EVERY;
             while Instant::now() < next && !shared.is_finished() {
-                thread::sleep(LOOK_EVERY);
+                thread::sleep(POLL_INTERVAL);
             }
         }
     }
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn data_lie_where_the_largest_file_is_written() {
+    fn the_data_directory_holds_the_largest_written_file() {
         let dir = tempfile::tempdir().unwrap();
         let segment = fs::File::create(dir.path().join("segment")).unwrap();
         segment.set_len(1 << 40).unwrap();

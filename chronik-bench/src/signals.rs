@@ -16,9 +16,9 @@ use crate::exit::Exit;
 /// Maximum time that an interrupted run may still spend on in-flight messages and their verification.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
 /// Interval of signal checks; work that completes within it is never abandoned.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the user has asked for so far.
+/// The signals received so far.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Signals {
     interrupted: Arc<AtomicBool>,
@@ -38,7 +38,7 @@ impl Signals {
     }
 
     /// Makes SIGINT and SIGTERM exit immediately, for a program that needs no cleanup.
-    pub(crate) fn end_at_once() -> io::Result<()> {
+    pub(crate) fn exit_immediately() -> io::Result<()> {
         for signal in [SIGINT, SIGTERM] {
             let always = Arc::new(AtomicBool::new(true));
             let code = Exit::Interrupted.code().into();
@@ -49,11 +49,11 @@ impl Signals {
 
     /// Whether an interrupt has arrived since the last call.
     pub(crate) fn take_interrupt(&self) -> bool {
-        let is_asked = self.interrupted.swap(false, Ordering::Relaxed);
-        if is_asked && self.first.set(Instant::now()).is_err() {
+        let is_signalled = self.interrupted.swap(false, Ordering::Relaxed);
+        if is_signalled && self.first.set(Instant::now()).is_err() {
             self.is_over.store(true, Ordering::Relaxed);
         }
-        is_asked
+        is_signalled
     }
 
     /// Whether an interrupt has ever arrived.
@@ -72,17 +72,17 @@ impl Signals {
     }
 
     /// Runs work that cannot check for signals on its own thread, and abandons it if the run must stop first.
-    pub(crate) fn unless_over<Answer: Send + 'static>(
+    pub(crate) fn run_interruptible<Output: Send + 'static>(
         &self,
-        work: impl FnOnce() -> Result<Answer, BenchError> + Send + 'static,
-    ) -> Result<Answer, BenchError> {
-        let (sender, answer) = sync_channel(1);
+        work: impl FnOnce() -> Result<Output, BenchError> + Send + 'static,
+    ) -> Result<Output, BenchError> {
+        let (sender, receiver) = sync_channel(1);
         thread::spawn(move || {
             // The receiver is gone if the work was abandoned.
             let _ = sender.send(work());
         });
         loop {
-            match answer.recv_timeout(LOOK_EVERY) {
+            match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok(done) => return done,
                 Err(RecvTimeoutError::Timeout) if !self.is_over() => {}
                 Err(RecvTimeoutError::Timeout) => return Err(BenchError::Interrupted),
@@ -97,7 +97,7 @@ impl Signals {
     }
 
     /// Has the same effect as SIGUSR1.
-    pub(crate) fn ask_for_snapshot(&self) {
+    pub(crate) fn request_snapshot(&self) {
         self.snapshot.store(true, Ordering::Relaxed);
     }
 
@@ -122,12 +122,12 @@ mod tests {
     }
 
     #[test]
-    fn work_that_never_ends_is_left_at_the_first_signal() {
+    fn blocked_work_is_abandoned_at_the_first_signal() {
         let signals = Signals::default();
-        assert_eq!(signals.unless_over(|| Ok(7)).unwrap(), 7);
+        assert_eq!(signals.run_interruptible(|| Ok(7)).unwrap(), 7);
         let (held, release) = sync_channel::<()>(0);
         signals.interrupt();
-        let outcome = signals.unless_over(move || {
+        let outcome = signals.run_interruptible(move || {
             let _ = release.recv();
             Ok(())
         });

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_goals_are_refused() {
+    fn invalid_goals_are_rejected() {
         for wrong in ["", "p98<1s", "p99", "p99<fast", "errors<x"] {
             assert!(wrong.parse::<Slo>().is_err(), "{wrong}");
         }

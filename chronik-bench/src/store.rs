@@ -152,7 +152,7 @@ pub(crate) fn create_dir(
     let id = format!("{:04x}", fastrand::u16(..));
     let folder = format!("{}-{}-{id}", clock::utc_compact(started), plain(name));
     let dir = out.join(folder);
-    fs::create_dir_all(&dir).map_err(BenchError::file("make the folder", &dir))?;
+    fs::create_dir_all(&dir).map_err(BenchError::file("create the directory", &dir))?;
     Ok(dir)
 }
 
@@ -164,9 +164,9 @@ pub(crate) fn write_result(path: &Path, result: &BenchResult) -> Result<(), Benc
 /// Writes any state of a command that can be resumed.
 pub(crate) fn write_json(path: &Path, state: &impl Serialize) -> Result<(), BenchError> {
     let text = serde_json::to_string_pretty(state).expect("a state is plain data");
-    let neighbour = path.with_extension("json.part");
-    fs::write(&neighbour, format!("{text}\n")).map_err(BenchError::file("write", &neighbour))?;
-    fs::rename(&neighbour, path).map_err(BenchError::file("rename", &neighbour))
+    let temporary = path.with_extension("json.part");
+    fs::write(&temporary, format!("{text}\n")).map_err(BenchError::file("write", &temporary))?;
+    fs::rename(&temporary, path).map_err(BenchError::file("rename", &temporary))
 }
 
 pub(crate) fn read_json<State: serde::de::DeserializeOwned>(

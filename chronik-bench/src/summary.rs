@@ -275,7 +275,7 @@ fn latency(plan: &Plan, measurement: &Measurement) -> LatencySection {
     let mut section = LatencySection {
         basis: match plan.is_open_loop() {
             true => "intended send",
-            false => "actual send (closed loop: a stall slows the load and hides itself)",
+            false => "actual send (closed loop: a stall slows the load, so latency understates it)",
         }
         .to_owned(),
         clamped: measurement.totals.clamped,
@@ -374,26 +374,32 @@ fn integrity(plan: &Plan, measurement: &Measurement) -> Integrity {
         let growth: i64 = measurement
             .offsets_after
             .iter()
-            .map(|(place, end)| end - measurement.offsets_before.get(place).copied().unwrap_or(0))
+            .map(|(partition_key, end)| {
+                end - measurement
+                    .offsets_before
+                    .get(partition_key)
+                    .copied()
+                    .unwrap_or(0)
+            })
             .sum();
         let growth = u64::try_from(growth).unwrap_or(0);
         integrity.offset_growth = Some(growth);
         let stored = growth.saturating_sub(totals.markers);
         if stored < totals.acked {
-            let told = format!(
+            let message = format!(
                 "{} records were acknowledged, but the logs grew by {stored} only",
                 totals.acked
             );
-            match plan.promises_records() {
-                true => integrity.violations.push(told),
-                false => integrity.allowed.push(told),
+            match plan.guarantees_durability() {
+                true => integrity.violations.push(message),
+                false => integrity.allowed.push(message),
             }
         }
     }
-    if let Some(account) = &measurement.account {
-        judge_account(plan, account, &mut integrity);
+    if let Some(verification) = &measurement.verification {
+        add_verification(plan, verification, &mut integrity);
     }
-    if let (Some(problem), None) = (&measurement.offsets_problem, &measurement.account) {
+    if let (Some(problem), None) = (&measurement.offsets_problem, &measurement.verification) {
         integrity.gaps.push(format!(
             "{} acknowledged records were not compared with the logs: {problem}",
             totals.acked
@@ -402,22 +408,26 @@ fn integrity(plan: &Plan, measurement: &Measurement) -> Integrity {
     integrity
 }
 
-fn judge_account(plan: &Plan, account: &crate::load::AccountReport, integrity: &mut Integrity) {
-    let ledger = &account.ledger;
-    integrity.read = Some(ledger.read);
-    integrity.lost = Some(ledger.lost.count);
-    integrity.duplicated = Some(ledger.duplicated.count);
-    integrity.reordered = Some(ledger.reordered.count);
-    integrity.corrupt = Some(ledger.corrupt.count);
-    integrity.foreign = Some(account.foreign);
-    integrity.unverified = Some(account.unverified);
-    if let Some(problem) = &account.problem {
+fn add_verification(
+    plan: &Plan,
+    verification: &crate::load::Verification,
+    integrity: &mut Integrity,
+) {
+    let counts = &verification.counts;
+    integrity.read = Some(counts.read);
+    integrity.lost = Some(counts.lost.count);
+    integrity.duplicated = Some(counts.duplicated.count);
+    integrity.reordered = Some(counts.reordered.count);
+    integrity.corrupt = Some(counts.corrupt.count);
+    integrity.foreign = Some(verification.foreign);
+    integrity.unverified = Some(verification.unverified);
+    if let Some(problem) = &verification.problem {
         integrity.gaps.push(format!(
             "{} acknowledged records were not verified: {problem}",
-            account.unverified
+            verification.unverified
         ));
     }
-    let mut judge = |what: &str, tally: &chronik_check::Tally, is_promised: bool| {
+    let mut judge = |what: &str, tally: &chronik_check::Tally, is_guaranteed: bool| {
         if tally.count == 0 {
             return;
         }
@@ -427,7 +437,7 @@ fn judge_account(plan: &Plan, account: &crate::load::AccountReport, integrity: &
                 .iter()
                 .map(|example| format!("{what}: {example}")),
         );
-        match is_promised {
+        match is_guaranteed {
             true => integrity
                 .violations
                 .push(format!("{} records {what}", tally.count)),
@@ -437,10 +447,10 @@ fn judge_account(plan: &Plan, account: &crate::load::AccountReport, integrity: &
             )),
         }
     };
-    judge("lost", &ledger.lost, plan.promises_records());
-    judge("corrupt", &ledger.corrupt, true);
-    judge("duplicated", &ledger.duplicated, plan.idempotent);
-    judge("reordered", &ledger.reordered, plan.idempotent);
+    judge("lost", &counts.lost, plan.guarantees_durability());
+    judge("corrupt", &counts.corrupt, true);
+    judge("duplicated", &counts.duplicated, plan.idempotent);
+    judge("reordered", &counts.reordered, plan.idempotent);
 }
 
 /// Returns each process's resource usage between the samples that enclose the window most closely.
@@ -518,14 +528,14 @@ fn verdict(result: &BenchResult, measurement: &Measurement) -> Verdict {
     }
     if measurement.end == EndReason::Silence {
         exit = exit.worst(Exit::Inconclusive);
-        reasons.push("consumers got nothing more before the end of the topic".to_owned());
+        reasons.push("consumers stopped receiving records before the end of the topic".to_owned());
     }
     if !measurement.has_window {
-        reasons.push("the window never opened, so there is no number".to_owned());
+        reasons.push("the measurement window never opened, so nothing was measured".to_owned());
     }
-    let (doubt, doubts) = result.doubts();
-    exit = exit.worst(doubt);
-    reasons.extend(doubts);
+    let (problem, problems) = result.problems();
+    exit = exit.worst(problem);
+    reasons.extend(problems);
     Verdict {
         exit: Some(exit),
         code: exit.code(),

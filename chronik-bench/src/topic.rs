@@ -13,8 +13,8 @@ use rdkafka::error::RDKafkaErrorCode;
 use crate::client::ClientSettings;
 use crate::error::BenchError;
 
-const ANSWER_BOUND: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client for metadata and admin requests; clones share it.
 #[derive(Clone)]
@@ -22,7 +22,7 @@ pub(crate) struct Cluster {
     bootstrap: String,
     admin: Arc<AdminClient<DefaultClientContext>>,
     /// Queries metadata and offsets. A consumer, because a producer's metadata request auto-creates the topic.
-    asker: Arc<BaseConsumer>,
+    metadata_client: Arc<BaseConsumer>,
 }
 
 /// The actual layout of a topic, whether or not this tool created it.
@@ -51,17 +51,17 @@ impl Cluster {
         Ok(Self {
             bootstrap: bootstrap.to_owned(),
             admin: Arc::new(client.admin().create().map_err(BenchError::client)?),
-            asker: Arc::new(client.admin().create().map_err(BenchError::client)?),
+            metadata_client: Arc::new(client.admin().create().map_err(BenchError::client)?),
         })
     }
 
     pub(crate) fn brokers(&self) -> Result<Vec<BrokerAddress>, BenchError> {
         let metadata = self
-            .asker
+            .metadata_client
             .client()
-            .fetch_metadata(Some("__chronik_bench_none"), ANSWER_BOUND)
+            .fetch_metadata(Some("__chronik_bench_none"), REQUEST_TIMEOUT)
             .map_err(BenchError::cluster(
-                "asking for the brokers",
+                "fetching broker metadata",
                 &self.bootstrap,
             ))?;
         let brokers = metadata.brokers().iter().map(|broker| BrokerAddress {
@@ -73,16 +73,21 @@ impl Cluster {
     }
 
     pub(crate) fn id(&self) -> Option<String> {
-        self.asker.client().fetch_cluster_id(ANSWER_BOUND)
+        self.metadata_client
+            .client()
+            .fetch_cluster_id(REQUEST_TIMEOUT)
     }
 
     /// The layout of a topic, or `None` if the cluster does not know it.
     pub(crate) fn layout(&self, name: &str) -> Result<Option<TopicLayout>, BenchError> {
         let metadata = self
-            .asker
+            .metadata_client
             .client()
-            .fetch_metadata(Some(name), ANSWER_BOUND)
-            .map_err(BenchError::cluster("asking for a topic", &self.bootstrap))?;
+            .fetch_metadata(Some(name), REQUEST_TIMEOUT)
+            .map_err(BenchError::cluster(
+                "fetching topic metadata",
+                &self.bootstrap,
+            ))?;
         let Some(topic) = metadata.topics().iter().find(|topic| topic.name() == name) else {
             return Ok(None);
         };
@@ -137,12 +142,12 @@ impl Cluster {
                     ..layout
                 });
             }
-            if begin.elapsed() > ANSWER_BOUND {
+            if begin.elapsed() > REQUEST_TIMEOUT {
                 return Err(BenchError::CouldNotRun(format!(
-                    "topic {name} was created but has no leaders after {ANSWER_BOUND:?}"
+                    "topic {name} was created but has no leaders after {REQUEST_TIMEOUT:?}"
                 )));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -183,13 +188,13 @@ impl Cluster {
     /// from this request but does not retry it, and a broker may not know a new topic yet.
     pub(crate) fn watermarks(&self, topic: &str, partition: i32) -> Result<(i64, i64), BenchError> {
         let begin = Instant::now();
-        let client = self.asker.client();
+        let client = self.metadata_client.client();
         loop {
-            let failed = match client.fetch_watermarks(topic, partition, ANSWER_BOUND) {
-                Ok(edges) => return Ok(edges),
+            let failed = match client.fetch_watermarks(topic, partition, REQUEST_TIMEOUT) {
+                Ok(watermarks) => return Ok(watermarks),
                 Err(failed) => failed,
             };
-            let is_moving = failed.rdkafka_error_code().is_some_and(|code| {
+            let is_retriable = failed.rdkafka_error_code().is_some_and(|code| {
                 matches!(
                     code,
                     RDKafkaErrorCode::NotLeaderForPartition
@@ -198,12 +203,12 @@ impl Cluster {
                         | RDKafkaErrorCode::UnknownTopicOrPartition
                 )
             });
-            if !is_moving || begin.elapsed() > ANSWER_BOUND {
-                return Err(BenchError::cluster("asking for offsets", &self.bootstrap)(
+            if !is_retriable || begin.elapsed() > REQUEST_TIMEOUT {
+                return Err(BenchError::cluster("listing offsets", &self.bootstrap)(
                     failed,
                 ));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -233,8 +238,8 @@ impl Cluster {
 
 fn options() -> AdminOptions {
     AdminOptions::new()
-        .request_timeout(Some(ANSWER_BOUND))
-        .operation_timeout(Some(ANSWER_BOUND))
+        .request_timeout(Some(REQUEST_TIMEOUT))
+        .operation_timeout(Some(REQUEST_TIMEOUT))
 }
 
 fn accepted(
@@ -246,7 +251,7 @@ fn accepted(
         if let Err((_, code)) = result
             && code != as_good
         {
-            return Err(BenchError::Refused {
+            return Err(BenchError::Rejected {
                 action: action.to_owned(),
                 code: code.to_string(),
             });

@@ -4,6 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use bytesize::ByteSize;
+use indicatif::HumanCount;
+
 /// A parse error: the input and the expected format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not {expected}")]
@@ -97,7 +100,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, UnitError> {
 }
 
 /// A duration as a person would write it: `12s`, `1m 5s`, `350ms`.
-pub(crate) fn spell(duration: Duration) -> String {
+pub(crate) fn format_duration(duration: Duration) -> String {
     let coarse = match duration.as_secs() {
         0 => Duration::from_millis(duration.as_millis() as u64),
         seconds => Duration::from_secs(seconds),
@@ -110,18 +113,8 @@ pub(crate) fn grouped(value: f64) -> String {
     if !value.is_finite() {
         return "-".to_owned();
     }
-    let digits = format!("{:.0}", value.abs());
-    let mut text = String::with_capacity(digits.len() * 4 / 3 + 1);
-    if value <= -0.5 {
-        text.push('-');
-    }
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
+    let sign = if value <= -0.5 { "-" } else { "" };
+    format!("{sign}{}", HumanCount(value.abs().round() as u64))
 }
 
 /// Microseconds in the unit that reads best.
@@ -135,20 +128,14 @@ pub(crate) fn latency(us: f64) -> String {
     }
 }
 
+/// A plain number, or one with a decimal (`k`, `M`) or binary (`Ki`, `Mi`) prefix.
 fn scaled(text: &str) -> Option<f64> {
-    const SCALES: [(&[char], f64); 4] = [
-        (&['k', 'K'], 1e3),
-        (&['m', 'M'], 1e6),
-        (&['g', 'G'], 1e9),
-        (&['t', 'T'], 1e12),
-    ];
     let text = text.trim().replace(['_', ','], "");
-    for (letters, factor) in SCALES {
-        if let Some(number) = text.strip_suffix(letters) {
-            return Some(number.trim().parse::<f64>().ok()? * factor);
-        }
-    }
-    text.parse::<f64>().ok().filter(|value| value.is_finite())
+    let prefixed = || Some(text.parse::<ByteSize>().ok()?.as_u64() as f64);
+    text.parse()
+        .ok()
+        .or_else(prefixed)
+        .filter(|value| value.is_finite())
 }
 
 #[cfg(test)]
@@ -170,6 +157,7 @@ mod tests {
     fn counts_are_whole() {
         assert_eq!(count("2k"), Ok(2_000));
         assert_eq!(count("1GB"), Ok(1_000_000_000));
+        assert_eq!(count("1KiB"), Ok(1_024));
         assert!(count("1.5").is_err());
         assert!(count("-1").is_err());
     }

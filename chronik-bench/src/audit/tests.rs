@@ -39,7 +39,7 @@ fn sound() -> Facts {
 fn reds(change: impl FnOnce(&mut Facts)) -> Vec<String> {
     let mut facts = sound();
     change(&mut facts);
-    judge(&facts)
+    evaluate(&facts)
         .red()
         .map(|entry| entry.name.clone())
         .collect()
@@ -48,7 +48,7 @@ fn reds(change: impl FnOnce(&mut Facts)) -> Vec<String> {
 fn ambers(change: impl FnOnce(&mut Facts)) -> Vec<String> {
     let mut facts = sound();
     change(&mut facts);
-    judge(&facts)
+    evaluate(&facts)
         .amber()
         .map(|entry| entry.name.clone())
         .collect()
@@ -61,7 +61,7 @@ fn a_sound_run_is_green() {
 }
 
 #[test]
-fn a_late_divisor_is_caught_twice_over() {
+fn a_late_divisor_fails_two_checks() {
     // The clock was read five seconds after the load had ended.
     let late = |facts: &mut Facts| {
         facts.window_s = 15.0;
@@ -124,10 +124,13 @@ fn a_starved_generator_is_caught() {
         facts.achieved = Some(0.5);
         facts.blocked = 7;
     };
-    assert!(reds(change).is_empty(), "a full queue is the cluster's");
+    assert!(
+        reds(change).is_empty(),
+        "a full queue is caused by the cluster"
+    );
     assert_eq!(
         ambers(|facts| facts.generator_cores = Some(1.5)),
-        ["generator has room"]
+        ["generator CPU headroom"]
     );
 }
 
@@ -152,7 +155,7 @@ fn a_generator_that_measures_itself_is_amber() {
     assert_eq!(ambers(change), ["below the generator's ceiling"]);
     assert_eq!(
         ambers(|facts| facts.reply_queue_max = 1_001),
-        ["acknowledgements are taken at once"]
+        ["delivery callback backlog"]
     );
 }
 
@@ -162,10 +165,10 @@ fn a_stepped_clock_is_caught() {
 }
 
 #[test]
-fn a_host_that_serves_others_is_amber() {
+fn cpu_steal_is_amber() {
     assert_eq!(
         ambers(|facts| facts.processors_taken = Some(0.04)),
-        ["processors are not taken away"]
+        ["CPU steal"]
     );
     assert!(ambers(|facts| facts.processors_taken = Some(0.02)).is_empty());
 }

@@ -13,17 +13,17 @@ use std::time::Duration;
 use crate::cli::{AgentArguments, OutputArguments, ProgressStyle};
 use crate::clock::{unix_s, wall_now};
 use crate::commands::run::run_plan;
-use crate::distributed::{self, Answer, FILES, Question};
+use crate::distributed::{self, FILES, Request, Response};
 use crate::error::BenchError;
 use crate::exit::Exit;
-use crate::load::StartLine;
+use crate::load::StartBarrier;
 use crate::output;
 use crate::plan::Plan;
 use crate::signals::Signals;
 
 /// A run polls several times a second; after this long without a request it is considered dead and its load is stopped.
 const MAX_WAIT: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// State of the work for the connected run.
 enum Work {
@@ -35,7 +35,7 @@ enum Work {
 
 struct Load {
     signals: Signals,
-    start_line: Arc<StartLine>,
+    start_barrier: Arc<StartBarrier>,
     thread: JoinHandle<Result<PathBuf, String>>,
 }
 
@@ -43,28 +43,28 @@ pub(crate) fn run(arguments: &AgentArguments) -> Result<Exit, BenchError> {
     let failed = |problem: io::Error| {
         BenchError::CouldNotRun(format!("cannot listen on {}: {problem}", arguments.listen))
     };
-    Signals::end_at_once().map_err(failed)?;
+    Signals::exit_immediately().map_err(failed)?;
     let listener = TcpListener::bind(&arguments.listen).map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
     output::line(&format!("listening on {address}"));
     loop {
         // Other clients wait in the listen backlog meanwhile.
         let (stream, caller) = listener.accept().map_err(failed)?;
-        output::note(&format!("{caller} is here"));
+        output::note(&format!("{caller} connected"));
         let mut work = Work::None;
         let Err(end) = serve(&stream, &mut work, &arguments.out);
         work.end();
-        output::note(&format!("{caller} left: {end}"));
+        output::note(&format!("{caller} disconnected: {end}"));
     }
 }
 
 /// Serves requests until the connection closes.
 fn serve(mut stream: &TcpStream, work: &mut Work, out: &Path) -> io::Result<Infallible> {
-    distributed::bound(stream, MAX_WAIT)?;
+    distributed::set_timeouts(stream, MAX_WAIT)?;
     loop {
         match (distributed::read(&mut stream)?, &*work) {
-            (Question::Files, Work::Done(dir)) => send_files(stream, dir)?,
-            (question, _) => distributed::write(&mut stream, &work.answer(question, out))?,
+            (Request::Files, Work::Done(dir)) => send_files(stream, dir)?,
+            (request, _) => distributed::write(&mut stream, &work.handle(request, out))?,
         }
     }
 }
@@ -77,63 +77,63 @@ fn send_files(mut stream: &TcpStream, dir: &Path) -> io::Result<()> {
         *length = file.metadata()?.len();
         files.push(file.take(*length));
     }
-    distributed::write(&mut stream, &Answer::Files { lengths })?;
+    distributed::write(&mut stream, &Response::Files { lengths })?;
     files
         .iter_mut()
         .try_for_each(|file| io::copy(file, &mut stream).map(drop))
 }
 
 impl Work {
-    fn answer(&mut self, question: Question, out: &Path) -> Answer {
-        match (question, &*self) {
-            (Question::Clock, _) => Answer::Clock {
+    fn handle(&mut self, request: Request, out: &Path) -> Response {
+        match (request, &*self) {
+            (Request::Clock, _) => Response::Clock {
                 unix_s: unix_s(wall_now()),
             },
             (
-                Question::Load {
-                    words,
+                Request::Load {
+                    args,
                     index,
                     generators,
                 },
                 Self::None | Self::Done(_),
-            ) => match plan(&words, index, generators) {
+            ) => match plan(&args, index, generators) {
                 Ok(plan) => {
                     *self = Self::Load(Load::prepare(plan, out.to_path_buf()));
-                    Answer::Preparing
+                    Response::Preparing
                 }
-                Err(failed) => refuse(output::chain(&failed)),
+                Err(failed) => reject(output::chain(&failed)),
             },
-            (Question::Start, Self::Load(load)) => {
-                load.start_line.open();
-                Answer::Running
+            (Request::Start, Self::Load(load)) => {
+                load.start_barrier.open();
+                Response::Running
             }
-            (Question::Stop, Self::Load(load)) => {
+            (Request::Stop, Self::Load(load)) => {
                 load.signals.interrupt();
                 self.progress()
             }
-            (Question::Progress | Question::Stop, _) => self.progress(),
-            (question, _) => refuse(format!("{question:?} came out of turn")),
+            (Request::Progress | Request::Stop, _) => self.progress(),
+            (request, _) => reject(format!("unexpected request {request:?}")),
         }
     }
 
-    fn progress(&mut self) -> Answer {
+    fn progress(&mut self) -> Response {
         match std::mem::replace(self, Self::None) {
-            Self::None => refuse("there is no load".to_owned()),
+            Self::None => reject("no load is running".to_owned()),
             Self::Load(load) if load.thread.is_finished() => match load.join() {
                 Ok(dir) => {
                     *self = Self::Done(dir);
-                    Answer::Done
+                    Response::Done
                 }
-                Err(why) => refuse(why),
+                Err(reason) => reject(reason),
             },
             Self::Load(load) => {
-                let answer = load.progress();
+                let response = load.progress();
                 *self = Self::Load(load);
-                answer
+                response
             }
             done @ Self::Done(_) => {
                 *self = done;
-                Answer::Done
+                Response::Done
             }
         }
     }
@@ -145,8 +145,8 @@ impl Work {
         };
         while !load.thread.is_finished() {
             load.signals.interrupt();
-            load.start_line.open();
-            thread::sleep(LOOK_EVERY);
+            load.start_barrier.open();
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }
@@ -154,8 +154,8 @@ impl Work {
 impl Load {
     fn prepare(mut plan: Plan, out: PathBuf) -> Self {
         let signals = Signals::default();
-        let start_line = Arc::new(StartLine::default());
-        plan.start_line = Some(Arc::clone(&start_line));
+        let start_barrier = Arc::new(StartBarrier::default());
+        plan.start_barrier = Some(Arc::clone(&start_barrier));
         let output = OutputArguments {
             name: "agent".to_owned(),
             out,
@@ -173,16 +173,19 @@ impl Load {
         });
         Self {
             signals,
-            start_line,
+            start_barrier,
             thread,
         }
     }
 
-    fn progress(&self) -> Answer {
-        match (self.start_line.is_reached(), self.start_line.is_open()) {
-            (false, _) => Answer::Preparing,
-            (true, false) => Answer::Ready,
-            (true, true) => Answer::Running,
+    fn progress(&self) -> Response {
+        match (
+            self.start_barrier.is_reached(),
+            self.start_barrier.is_open(),
+        ) {
+            (false, _) => Response::Preparing,
+            (true, false) => Response::Ready,
+            (true, true) => Response::Running,
         }
     }
 
@@ -192,14 +195,14 @@ impl Load {
     }
 }
 
-fn plan(words: &[String], index: u32, generators: NonZeroU32) -> Result<Plan, BenchError> {
+fn plan(args: &[String], index: u32, generators: NonZeroU32) -> Result<Plan, BenchError> {
     Plan::of(&distributed::share_of(
-        distributed::parse(words)?,
+        distributed::parse(args)?,
         index,
         generators,
     ))
 }
 
-fn refuse(why: String) -> Answer {
-    Answer::Refused { why }
+fn reject(reason: String) -> Response {
+    Response::Rejected { reason }
 }

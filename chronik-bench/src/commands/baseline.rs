@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cli::{BaselineArguments, BaselineVerb, NewBaseline};
+use crate::cli::{BaselineAction, BaselineArguments, NewBaseline};
 use crate::clock::{utc, wall_now};
 use crate::commands::compare::read_group;
 use crate::compare::RUNS_MIN;
@@ -30,32 +30,32 @@ pub(crate) struct Promotion {
 
 pub(crate) fn run(arguments: &BaselineArguments) -> Result<Exit, BenchError> {
     let dir = &arguments.baselines;
-    match &arguments.verb {
-        BaselineVerb::Save(new) => {
+    match &arguments.action {
+        BaselineAction::Save(new) => {
             let name = &new.name;
             if file(dir, name).exists() {
                 return Err(BenchError::Usage(format!(
-                    "baseline {name} is there; `baseline promote` moves it"
+                    "baseline {name} already exists; replace it with `baseline promote`"
                 )));
             }
             append(dir, new)?;
         }
-        BaselineVerb::Promote(new) => append(dir, new)?,
-        BaselineVerb::List => {
+        BaselineAction::Promote(new) => append(dir, new)?,
+        BaselineAction::List => {
             for name in names(dir)? {
                 describe(&name, &history(dir, &name)?);
             }
         }
-        BaselineVerb::Show { name } => {
+        BaselineAction::Show { name } => {
             let text = serde_json::to_string_pretty(&load(dir, name)?.results).expect("plain data");
             output::line(&text);
         }
-        BaselineVerb::History { name } => {
+        BaselineAction::History { name } => {
             for promotion in history(dir, name)? {
                 describe(&promotion.promoted_utc, std::slice::from_ref(&promotion));
             }
         }
-        BaselineVerb::Rm { name } => {
+        BaselineAction::Rm { name } => {
             let path = file(dir, name);
             fs::remove_file(&path).map_err(BenchError::file("remove", &path))?;
         }
@@ -75,7 +75,7 @@ fn append(dir: &Path, new: &NewBaseline) -> Result<(), BenchError> {
     check(&results)?;
     let path = file(dir, name);
     let parent = path.parent().expect("a baseline lies in a folder");
-    fs::create_dir_all(parent).map_err(BenchError::file("make the folder", parent))?;
+    fs::create_dir_all(parent).map_err(BenchError::file("create the directory", parent))?;
     let promotion = Promotion {
         promoted_utc: utc(wall_now()),
         maximum_per_second: new
@@ -96,9 +96,13 @@ fn append(dir: &Path, new: &NewBaseline) -> Result<(), BenchError> {
 
 /// Checks that there are enough runs, all valid and from this machine.
 fn check(results: &[BenchResult]) -> Result<(), BenchError> {
-    let refuse = |why: String| Err(BenchError::Usage(format!("no baseline: {why}")));
+    let reject = |why: String| {
+        Err(BenchError::Usage(format!(
+            "cannot save the baseline: {why}"
+        )))
+    };
     if results.len() < RUNS_MIN {
-        return refuse(format!(
+        return reject(format!(
             "{} runs, at least {RUNS_MIN} are needed",
             results.len()
         ));
@@ -106,16 +110,19 @@ fn check(results: &[BenchResult]) -> Result<(), BenchError> {
     let here = fingerprint::of_this_machine(false).class;
     for result in results {
         if result.fingerprint.class != here {
-            return refuse(format!("{} was measured on another machine", result.name));
+            return reject(format!("{} was measured on another machine", result.name));
         }
         if let Some(entry) = result.audit.red().chain(result.audit.amber()).next() {
-            return refuse(format!(
+            return reject(format!(
                 "audit of {}: {}: {}",
                 result.name, entry.name, entry.detail
             ));
         }
         if !result.complete || !result.integrity.violations.is_empty() {
-            return refuse(format!("{} is incomplete or broke a promise", result.name));
+            return reject(format!(
+                "{} is incomplete or has integrity violations",
+                result.name
+            ));
         }
     }
     Ok(())

@@ -109,5 +109,5 @@ fn print(calibration: &Calibration) {
         latency(calibration.floor_p99_us),
         latency(calibration.lateness_p99_us),
     ));
-    output::line("both are bounds from below: the mock cluster shares the processor");
+    output::line("both understate the generator: the mock cluster shares its CPU");
 }

@@ -53,7 +53,7 @@ pub(crate) fn read_group(paths: &[PathBuf]) -> Result<Vec<BenchResult>, BenchErr
             match result.complete {
                 true => results.push(result),
                 // An incomplete run's rates cover only a moment, or no time at all.
-                false => output::note(&format!("left out, as it did not end: {}", dir.display())),
+                false => output::note(&format!("skipping the incomplete result {}", dir.display())),
             }
         }
     }

@@ -15,15 +15,15 @@ use crate::output;
 use crate::topic::Cluster;
 use crate::units::latency;
 
-const NAP: Duration = Duration::from_micros(100);
-const NAPS: usize = 500;
+const SLEEP: Duration = Duration::from_micros(100);
+const SLEEPS: usize = 500;
 const OVERSHOOT_P99_MAX_US: f64 = 500.0;
 const OPEN_FILES_MIN: u64 = 8_192;
 const CORES_MIN: u32 = 4;
 const DRIFT_MAX_US: f64 = 200.0;
 
 /// Outcome of one check.
-struct Sign {
+struct Check {
     is_good: bool,
     what: String,
     advice: &'static str,
@@ -41,7 +41,7 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<Exit, BenchError> {
         machine.class,
         get_rdkafka_version().1,
     ));
-    let mut signs = vec![
+    let mut checks = vec![
         cores(machine.cores),
         timers(),
         governor(),
@@ -51,54 +51,54 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<Exit, BenchError> {
         drift(),
     ];
     if let Some(bootstrap) = &arguments.bootstrap_servers {
-        signs.push(cluster(bootstrap));
+        checks.push(cluster(bootstrap));
     }
-    for sign in &signs {
-        let word = if sign.is_good { "good" } else { "BAD " };
-        output::line(&format!("  {word} {}", sign.what));
-        if !sign.is_good {
-            output::line(&format!("       {}", sign.advice));
+    for check in &checks {
+        let word = if check.is_good { "good" } else { "BAD " };
+        output::line(&format!("  {word} {}", check.what));
+        if !check.is_good {
+            output::line(&format!("       {}", check.advice));
         }
     }
-    Ok(match signs.iter().all(|sign| sign.is_good) {
+    Ok(match checks.iter().all(|check| check.is_good) {
         true => Exit::Pass,
         false => Exit::Fail,
     })
 }
 
-fn cores(cores: u32) -> Sign {
-    Sign {
+fn cores(cores: u32) -> Check {
+    Check {
         is_good: cores >= CORES_MIN,
         what: format!("{cores} cores"),
-        advice: "caller, poll thread and broker threads want a core each: expect amber audits, gate at fixed rates",
+        advice: "the sender, its poll thread and librdkafka's broker threads each need a core: expect amber audits, gate at fixed rates",
     }
 }
 
-fn timers() -> Sign {
-    let mut overshoots: Vec<f64> = (0..NAPS)
+fn timers() -> Check {
+    let mut overshoots: Vec<f64> = (0..SLEEPS)
         .map(|_| {
             let begin = Instant::now();
-            thread::sleep(NAP);
-            (begin.elapsed() - NAP).as_secs_f64() * 1e6
+            thread::sleep(SLEEP);
+            (begin.elapsed() - SLEEP).as_secs_f64() * 1e6
         })
         .collect();
     overshoots.sort_by(f64::total_cmp);
-    let p99 = overshoots[NAPS * 99 / 100];
-    Sign {
+    let p99 = overshoots[SLEEPS * 99 / 100];
+    Check {
         is_good: p99 <= OVERSHOOT_P99_MAX_US,
         what: format!(
             "a sleep of 100 us is late by p50 {}, p99 {}",
-            latency(overshoots[NAPS / 2]),
+            latency(overshoots[SLEEPS / 2]),
             latency(p99)
         ),
         advice: "sends will be late by as much: use a quieter machine or, with cores to spare, let it spin",
     }
 }
 
-fn governor() -> Sign {
+fn governor() -> Check {
     let path = "/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor";
     let governor = fs::read_to_string(path).map(|text| text.trim().to_owned());
-    Sign {
+    Check {
         is_good: governor
             .as_deref()
             .map_or(true, |found| found == "performance"),
@@ -110,11 +110,11 @@ fn governor() -> Sign {
     }
 }
 
-fn clock_source() -> Sign {
+fn clock_source() -> Check {
     let path = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
     let source =
         fs::read_to_string(path).map_or_else(|_| "?".into(), |text| text.trim().to_owned());
-    Sign {
+    Check {
         is_good: [
             "tsc",
             "kvm-clock",
@@ -127,57 +127,57 @@ fn clock_source() -> Sign {
     }
 }
 
-fn open_files() -> Sign {
+fn open_files() -> Check {
     let text = fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let limit = text
         .lines()
         .find_map(|line| line.strip_prefix("Max open files"))
         .and_then(|rest| rest.split_whitespace().next()?.parse().ok())
         .unwrap_or(u64::MAX);
-    Sign {
+    Check {
         is_good: limit >= OPEN_FILES_MIN,
         what: format!("open files: {limit}"),
         advice: "ulimit -n 65536",
     }
 }
 
-fn load() -> Sign {
+fn load() -> Check {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load: f64 = text
         .split_whitespace()
         .next()
         .and_then(|first| first.parse().ok())
         .unwrap_or(0.0);
-    Sign {
+    Check {
         is_good: load < 0.5,
-        what: format!("load of the last minute: {load}"),
-        advice: "other processes use this machine: wait, or measure in turn and often",
+        what: format!("load average over one minute: {load}"),
+        advice: "other processes use this machine: wait, or use many alternating runs",
     }
 }
 
-fn drift() -> Sign {
+fn drift() -> Check {
     let clock = crate::clock::Clock::start();
     thread::sleep(Duration::from_millis(200));
     let drift_us = clock.drift_us();
-    Sign {
+    Check {
         is_good: drift_us.abs() < DRIFT_MAX_US,
         what: format!("wall against monotonic clock over 200 ms: {drift_us:.0} us"),
-        advice: "the wall clock is being stepped: wait until it is in step",
+        advice: "the wall clock is being stepped: wait until it is synchronized",
     }
 }
 
-fn cluster(bootstrap: &str) -> Sign {
+fn cluster(bootstrap: &str) -> Check {
     let brokers = tool_client(bootstrap, &[])
         .and_then(|client| Cluster::connect(bootstrap, &client))
         .and_then(|cluster| cluster.brokers());
     let (is_good, what) = match brokers {
         Ok(brokers) => (
             true,
-            format!("{} brokers answer at {bootstrap}", brokers.len()),
+            format!("{} brokers reachable through {bootstrap}", brokers.len()),
         ),
         Err(failed) => (false, format!("{bootstrap}: {failed}")),
     };
-    Sign {
+    Check {
         is_good,
         what,
         advice: "check the address, and that the brokers' advertised names resolve here",

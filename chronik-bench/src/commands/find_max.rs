@@ -20,8 +20,8 @@ use crate::units::{Rate, grouped, latency};
 
 /// Relative precision of the result.
 const PRECISION: f64 = 0.03;
-const GALLOP: f64 = 2.0;
-const HOLDS: u32 = 3;
+const GROWTH_FACTOR: f64 = 2.0;
+const CONFIRMATIONS: u32 = 3;
 /// Minimum share of its target rate that a step must achieve.
 const ACHIEVED_MIN: f64 = 0.99;
 const STEPS_MAX: usize = 40;
@@ -58,11 +58,11 @@ struct Search {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Search,
-    Hold,
+    Confirm,
 }
 
 /// A search in progress.
-struct Seeker<'a> {
+struct Searcher<'a> {
     arguments: &'a FindMaxArguments,
     signals: &'a Signals,
     slo: Slo,
@@ -71,7 +71,7 @@ struct Seeker<'a> {
 }
 
 pub(crate) fn run(arguments: &FindMaxArguments, signals: &Signals) -> Result<Exit, BenchError> {
-    let mut seeker = Seeker {
+    let mut searcher = Searcher {
         arguments,
         signals,
         slo: arguments.slo.parse()?,
@@ -81,14 +81,14 @@ pub(crate) fn run(arguments: &FindMaxArguments, signals: &Signals) -> Result<Exi
         },
         exit: Exit::Pass,
     };
-    match seeker.seek() {
+    match searcher.find_maximum() {
         // The completed steps are still reported.
         Ok(()) | Err(BenchError::Interrupted) => {}
         Err(failed) => return Err(failed),
     }
-    let Seeker {
+    let Searcher {
         mut search, exit, ..
-    } = seeker;
+    } = searcher;
     search.knee_per_second = knee(&search.steps);
     conclude(&search, &arguments.output)?;
     Ok(match search.maximum_per_second {
@@ -97,11 +97,11 @@ pub(crate) fn run(arguments: &FindMaxArguments, signals: &Signals) -> Result<Exi
     })
 }
 
-impl Seeker<'_> {
-    fn seek(&mut self) -> Result<(), BenchError> {
+impl Searcher<'_> {
+    fn find_maximum(&mut self) -> Result<(), BenchError> {
         let message_bytes = self.arguments.load.message_size.mean_bytes();
         let start = self.arguments.start.messages_per_second(message_bytes);
-        let (mut good, mut bad) = self.gallop(start)?;
+        let (mut good, mut bad) = self.exponential_search(start)?;
         while bad - good > good * PRECISION && self.has_steps_left() {
             let middle = f64::midpoint(good, bad);
             match self.meets_goal_at(middle, Purpose::Search)? {
@@ -110,8 +110,8 @@ impl Seeker<'_> {
             }
         }
         // Meeting the goal once may be luck: confirm the rate with repeated runs.
-        while good > 0.0 && self.search.held < HOLDS && self.has_steps_left() {
-            match self.meets_goal_at(good, Purpose::Hold)? {
+        while good > 0.0 && self.search.held < CONFIRMATIONS && self.has_steps_left() {
+            match self.meets_goal_at(good, Purpose::Confirm)? {
                 true => self.search.held += 1,
                 false => {
                     self.search.held = 0;
@@ -119,18 +119,18 @@ impl Seeker<'_> {
                 }
             }
         }
-        if self.search.held == HOLDS {
+        if self.search.held == CONFIRMATIONS {
             self.search.maximum_per_second = Some(good);
         }
         Ok(())
     }
 
     /// Doubles until the goal is missed, or halves until it is met.
-    fn gallop(&mut self, start: f64) -> Result<(f64, f64), BenchError> {
+    fn exponential_search(&mut self, start: f64) -> Result<(f64, f64), BenchError> {
         let mut rate = start;
         if self.meets_goal_at(rate, Purpose::Search)? {
             while self.has_steps_left() {
-                let next = rate * GALLOP;
+                let next = rate * GROWTH_FACTOR;
                 if !self.meets_goal_at(next, Purpose::Search)? {
                     return Ok((rate, next));
                 }
@@ -139,7 +139,7 @@ impl Seeker<'_> {
             return Ok((rate, rate));
         }
         while rate > 1.0 && self.has_steps_left() {
-            let next = rate / GALLOP;
+            let next = rate / GROWTH_FACTOR;
             if self.meets_goal_at(next, Purpose::Search)? {
                 return Ok((next, rate));
             }
@@ -204,9 +204,9 @@ fn step(result: &BenchResult, slo: &Slo, rate: f64, purpose: Purpose) -> Step {
     // Latency is measured from the intended send time, so a late generator cannot invalidate a goal that was met.
     let is_met = reasons.is_empty();
     let lateness = format!("audit: {SEND_LATENESS}");
-    let doubts = result.verdict.reasons.iter();
+    let problems = result.verdict.reasons.iter();
     reasons.extend(
-        doubts
+        problems
             .filter(|reason| !(is_met && reason.starts_with(&lateness)))
             .cloned(),
     );
@@ -219,7 +219,7 @@ fn step(result: &BenchResult, slo: &Slo, rate: f64, purpose: Purpose) -> Step {
         p99_us: found.p99,
         max_us: found.max,
         meets_goal: reasons.is_empty(),
-        is_hold: purpose == Purpose::Hold,
+        is_hold: purpose == Purpose::Confirm,
         reasons,
     }
 }
@@ -244,11 +244,11 @@ fn describe(step: &Step) -> String {
 fn conclude(search: &Search, output: &OutputArguments) -> Result<(), BenchError> {
     match search.maximum_per_second {
         Some(rate) => output::line(&format!(
-            "maximum under {}: {} msg/s, held {HOLDS} times",
+            "maximum under {}: {} msg/s, confirmed by {CONFIRMATIONS} runs",
             search.goal,
             grouped(rate)
         )),
-        None => output::line(&format!("no rate under {} could be held", search.goal)),
+        None => output::line(&format!("no rate met {} repeatedly", search.goal)),
     }
     if search.is_generator_bound {
         output::line(
@@ -312,7 +312,7 @@ fn draw(search: &Search) -> String {
     };
     let chart = Chart {
         title: "Latency against rate".to_owned(),
-        x_label: "messages per second, as asked for".to_owned(),
+        x_label: "target rate, messages per second".to_owned(),
         y_label: String::new(),
         is_log_y: true,
         y_text: latency,
@@ -324,16 +324,16 @@ fn draw(search: &Search) -> String {
             line("max", 2, |step| step.max_us),
         ],
     };
-    let answer = match search.maximum_per_second {
+    let maximum = match search.maximum_per_second {
         Some(rate) => format!("{} msg/s", grouped(rate)),
-        None => "none was held".to_owned(),
+        None => "none was confirmed".to_owned(),
     };
     let bound = match search.is_generator_bound {
         true => " A lower bound: at least one step was limited by the generator.",
         false => "",
     };
     let lead = format!(
-        "The highest rate under {}: {answer}.{bound} Shaded: up to the knee.",
+        "The highest rate under {}: {maximum}.{bound} Shaded: up to the knee.",
         search.goal
     );
     sheet("find-max", &lead, vec![chart], &table)
@@ -343,12 +343,15 @@ fn draw(search: &Search) -> String {
 mod tests {
     use super::*;
 
-    fn result(failed: u64, doubts: &[&str]) -> BenchResult {
+    fn result(failed: u64, problems: &[&str]) -> BenchResult {
         let mut result = BenchResult::default();
         result.throughput.headline_per_second = 100.0;
         result.errors.failed = failed;
         result.errors.failed_in_window = failed;
-        result.verdict.reasons = doubts.iter().map(|doubt| (*doubt).to_owned()).collect();
+        result.verdict.reasons = problems
+            .iter()
+            .map(|problem| (*problem).to_owned())
+            .collect();
         result
     }
 
@@ -374,9 +377,9 @@ mod tests {
     }
 
     #[test]
-    fn a_late_generator_spoils_no_goal_that_was_met_and_excuses_none_that_was_not() {
+    fn send_lateness_counts_only_against_a_missed_goal() {
         let slo: Slo = "errors=0".parse().unwrap();
-        let late = "audit: send lateness: p99 2000 us while there was room (limit 1000)";
+        let late = "audit: send lateness: p99 2000 us without backpressure (limit 1000)";
         let met = step(&result(0, &[late]), &slo, 100.0, Purpose::Search);
         assert!(met.meets_goal, "{:?}", met.reasons);
         let missed = step(&result(3, &[late]), &slo, 100.0, Purpose::Search);

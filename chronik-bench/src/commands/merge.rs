@@ -26,7 +26,7 @@ const OVERLAP_MIN: f64 = 0.9;
 /// One generator: its result, and when its load began by its own wall clock.
 pub(crate) struct Part {
     dir: PathBuf,
-    story: RunData,
+    data: RunData,
     pub(crate) started_unix_s: f64,
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn run(arguments: &MergeArguments) -> Result<Exit, BenchError> {
     let whole = merge(&parts, name)?;
     let folder = format!("{}-{}-merged", utc_compact(wall_now()), plain(name));
     let dir = arguments.output.out.join(folder);
-    fs::create_dir_all(&dir).map_err(BenchError::file("make the folder", &dir))?;
+    fs::create_dir_all(&dir).map_err(BenchError::file("create the directory", &dir))?;
     write(&dir, &whole)?;
     output::print_summary(&whole.result);
     output::line(&format!("wrote {}", dir.join("report.html").display()));
@@ -69,23 +69,22 @@ pub(crate) fn write(dir: &Path, whole: &RunData) -> Result<(), BenchError> {
 
 impl Part {
     pub(crate) fn read(dir: PathBuf) -> Result<Self, BenchError> {
-        let story = RunData::read(&dir)?;
-        let started = humantime::parse_rfc3339(&story.result.time.started_utc).map_err(|_| {
-            BenchError::Usage(format!("{} does not say when it began", dir.display()))
-        })?;
+        let data = RunData::read(&dir)?;
+        let started = humantime::parse_rfc3339(&data.result.time.started_utc)
+            .map_err(|_| BenchError::Usage(format!("{} has no valid start time", dir.display())))?;
         Ok(Self {
             started_unix_s: unix_s(started),
-            story,
+            data,
             dir,
         })
     }
 
     pub(crate) fn is_complete(&self) -> bool {
-        self.story.result.complete
+        self.data.result.complete
     }
 
     fn window(&self) -> (f64, f64) {
-        let time = &self.story.result.time;
+        let time = &self.data.result.time;
         let start = self.started_unix_s + time.warmup_s;
         (start, start + time.window_s)
     }
@@ -112,13 +111,13 @@ pub(crate) fn merge(parts: &[Part], name: &str) -> Result<RunData, BenchError> {
     let mut rows: BTreeMap<u64, Row> = BTreeMap::new();
     let mut hosts = Vec::new();
     for (number, part) in parts.iter().enumerate() {
-        sum.add(part.story.result.clone(), &part.dir);
+        sum.add(part.data.result.clone(), &part.dir);
         let shift_s = part.started_unix_s - origin_s;
-        for row in &part.story.rows {
+        for row in &part.data.rows {
             let second = row.second + shift_s.round() as u64;
             add_row(rows.entry(second).or_default(), row, second);
         }
-        hosts.extend(part.story.hosts.iter().cloned().map(|row| HostRow {
+        hosts.extend(part.data.hosts.iter().cloned().map(|row| HostRow {
             at_s: row.at_s + shift_s,
             subject: format!("{} of {}", row.subject, number + 1),
             ..row
@@ -129,7 +128,7 @@ pub(crate) fn merge(parts: &[Part], name: &str) -> Result<RunData, BenchError> {
         .ok_or_else(|| BenchError::NoResults(PathBuf::new()))?;
     name.clone_into(&mut result.name);
     add_rates(&mut result, parts);
-    judge(&mut result, parts);
+    merge_verdicts(&mut result, parts);
     Ok(RunData {
         result,
         rows: rows.into_values().collect(),
@@ -173,7 +172,7 @@ fn add_row(whole: &mut Row, part: &Row, second: u64) {
 /// Sums each generator's rate over its own window, since the generators ran concurrently.
 fn add_rates(whole: &mut BenchResult, parts: &[Part]) {
     let total = |of: fn(&BenchResult) -> f64| -> f64 {
-        parts.iter().map(|part| of(&part.story.result)).sum()
+        parts.iter().map(|part| of(&part.data.result)).sum()
     };
     let throughput = &mut whole.throughput;
     throughput.msgs_per_second = total(|result| result.throughput.msgs_per_second);
@@ -185,15 +184,15 @@ fn add_rates(whole: &mut BenchResult, parts: &[Part]) {
     throughput.headline_per_second = total(|result| result.throughput.headline_per_second);
     let rates = parts
         .iter()
-        .map(|part| part.story.result.workload.target_msgs_per_second);
+        .map(|part| part.data.result.workload.target_msgs_per_second);
     whole.workload.target_msgs_per_second = rates.sum::<Option<f64>>();
     let concurrencies = parts
         .iter()
-        .map(|part| part.story.result.workload.concurrency);
+        .map(|part| part.data.result.workload.concurrency);
     whole.workload.concurrency = concurrencies.sum::<Option<u32>>();
     whole.workload.producers = parts
         .iter()
-        .map(|part| part.story.result.workload.producers)
+        .map(|part| part.data.result.workload.producers)
         .sum();
     // Each generator saw the growth of the whole topic, and its broker samples stay in its own result.
     whole.integrity.offset_growth = None;
@@ -210,7 +209,7 @@ pub(crate) fn check_offsets(whole: &mut BenchResult, parts: &[Part]) {
     // The generator that read the offsets last saw all records.
     let growths = parts
         .iter()
-        .filter_map(|part| part.story.result.integrity.offset_growth);
+        .filter_map(|part| part.data.result.integrity.offset_growth);
     let Some(growth) = growths.max() else {
         return;
     };
@@ -239,15 +238,15 @@ pub(crate) fn check_offsets(whole: &mut BenchResult, parts: &[Part]) {
     entries.push(entry);
 }
 
-fn judge(whole: &mut BenchResult, parts: &[Part]) {
-    whole.complete = parts.iter().all(|part| part.story.result.complete);
+fn merge_verdicts(whole: &mut BenchResult, parts: &[Part]) {
+    whole.complete = parts.iter().all(|part| part.data.result.complete);
     let mut exit = Exit::Pass;
     let mut reasons = Vec::new();
     for (number, part) in parts.iter().enumerate() {
-        let verdict = &part.story.result.verdict;
+        let verdict = &part.data.result.verdict;
         exit = exit.worst(verdict.exit.unwrap_or(Exit::Pass));
-        let told = verdict.reasons.iter();
-        reasons.extend(told.map(|reason| format!("generator {}: {reason}", number + 1)));
+        let own = verdict.reasons.iter();
+        reasons.extend(own.map(|reason| format!("generator {}: {reason}", number + 1)));
     }
     whole.verdict.exit = Some(exit);
     whole.verdict.code = exit.code();
@@ -275,7 +274,7 @@ mod tests {
         };
         Part {
             dir: PathBuf::from("/nowhere"),
-            story: RunData {
+            data: RunData {
                 result,
                 rows: vec![row(4, "warmup"), row(5, "window")],
                 hosts: Vec::new(),
@@ -304,8 +303,8 @@ mod tests {
     fn what_one_generator_lost_is_not_hidden_by_the_other() {
         let mut parts = [part(1_000.0, 100.0), part(1_000.0, 100.0)];
         for part in &mut parts {
-            part.story.result.integrity.acked = 100;
-            part.story.result.integrity.offset_growth = Some(200);
+            part.data.result.integrity.acked = 100;
+            part.data.result.integrity.offset_growth = Some(200);
         }
         let judged = |parts: &[Part]| {
             let mut whole = merge(parts, "both").unwrap().result;
@@ -314,7 +313,7 @@ mod tests {
         };
         assert_eq!(judged(&parts), Some(Exit::Pass));
         for part in &mut parts {
-            part.story.result.integrity.offset_growth = Some(199);
+            part.data.result.integrity.offset_growth = Some(199);
         }
         assert_eq!(judged(&parts), Some(Exit::Integrity));
     }

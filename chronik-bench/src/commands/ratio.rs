@@ -1,7 +1,7 @@
 //! `ratio`: compares a cluster with a single node in alternating runs, with a confidence interval on the ratio.
 
 use crate::cli::{LoadArguments, OutputArguments, RatioArguments};
-use crate::commands::run::{in_turn, publish, run_once};
+use crate::commands::run::{alternate, publish, run_once};
 use crate::compare::RUNS_MIN;
 use crate::error::BenchError;
 use crate::exit::Exit;
@@ -15,7 +15,7 @@ pub(crate) fn run(arguments: &RatioArguments, signals: &Signals) -> Result<Exit,
     let mut clusters = Vec::new();
     let mut singles = Vec::new();
     let sides = [("cluster", true), ("standalone", false)];
-    for turn in in_turn(sides.len(), arguments.repeat) {
+    for turn in alternate(sides.len(), arguments.repeat) {
         let (side, is_cluster) = sides[turn];
         let result = run_side(arguments, side, is_cluster, signals)?;
         if result.is_interrupted() {

@@ -14,7 +14,7 @@ use crate::compare::{Gates, RUNS_MIN, compare};
 use crate::distributed;
 use crate::error::BenchError;
 use crate::exit::Exit;
-use crate::load::{self, Measurement, Sink, Stage};
+use crate::load::{self, LoadContext, Measurement, Sink};
 use crate::model::BenchResult;
 use crate::output::{self, Progress};
 use crate::plan::{Plan, Warmup};
@@ -73,20 +73,20 @@ fn run_sides<'a>(
         true => RUNS_MIN as u32,
         false => 1,
     };
-    for side in in_turn(sides.len(), arguments.repeat.unwrap_or(default)) {
+    for side in alternate(sides.len(), arguments.repeat.unwrap_or(default)) {
         sides[side].run(&arguments.output, signals)?;
         if is_interrupted(&sides) {
             break;
         }
     }
     for side in &mut sides {
-        introduce(&mut side.results, &side.dirs)?;
+        link_repeats(&mut side.results, &side.dirs)?;
     }
     Ok(sides)
 }
 
 /// Returns the side indexes in run order. Machine performance drifts, so the sides alternate, also in which goes first.
-pub(crate) fn in_turn(sides: usize, rounds: u32) -> impl Iterator<Item = usize> {
+pub(crate) fn alternate(sides: usize, rounds: u32) -> impl Iterator<Item = usize> {
     (0..rounds.max(1)).flat_map(move |round| {
         (0..sides).map(move |turn| match round % 2 {
             0 => turn,
@@ -119,7 +119,7 @@ impl<'a> Side<'a> {
                 false => distributed::run(self.agents, &part.plan, &output, signals)?,
             };
             if let Some(slo) = self.slo {
-                judge(slo, &mut done)?;
+                apply_slo(slo, &mut done)?;
             }
             publish(&done.result, &output)?;
             self.results.push(done.result);
@@ -153,7 +153,7 @@ fn exit_of(sides: &[Side<'_>]) -> Exit {
 }
 
 /// Lists all results of the command in each of them.
-fn introduce(results: &mut [BenchResult], dirs: &[PathBuf]) -> Result<(), BenchError> {
+fn link_repeats(results: &mut [BenchResult], dirs: &[PathBuf]) -> Result<(), BenchError> {
     if results.len() < 2 {
         return Ok(());
     }
@@ -237,13 +237,13 @@ pub(crate) fn parts(load: &LoadArguments) -> Result<Vec<Part>, BenchError> {
 }
 
 /// A result and where it is stored.
-pub(crate) struct Done {
+pub(crate) struct FinishedRun {
     pub(crate) result: BenchResult,
     pub(crate) dir: PathBuf,
 }
 
 /// Records a missed goal in the verdict.
-fn judge(slo: &Slo, done: &mut Done) -> Result<(), BenchError> {
+fn apply_slo(slo: &Slo, done: &mut FinishedRun) -> Result<(), BenchError> {
     let missed = slo.missed(&done.result);
     if missed.is_empty() {
         return Ok(());
@@ -264,7 +264,7 @@ pub(crate) fn run_once(
     load: &LoadArguments,
     output: &OutputArguments,
     signals: &Signals,
-) -> Result<Done, BenchError> {
+) -> Result<FinishedRun, BenchError> {
     let plan = Plan::of(load)?;
     run_plan(&plan, output, None, signals)
 }
@@ -275,11 +275,11 @@ pub(crate) fn run_plan(
     output: &OutputArguments,
     software: Option<&str>,
     signals: &Signals,
-) -> Result<Done, BenchError> {
-    let asked = plan.clone();
-    let (cluster, topics, cluster_id) = signals.unless_over(move || {
-        let cluster = Cluster::connect(&asked.bootstrap, &asked.client)?;
-        let topics = topics(&asked, &cluster)?;
+) -> Result<FinishedRun, BenchError> {
+    let owned_plan = plan.clone();
+    let (cluster, topics, cluster_id) = signals.run_interruptible(move || {
+        let cluster = Cluster::connect(&owned_plan.bootstrap, &owned_plan.client)?;
+        let topics = topics(&owned_plan, &cluster)?;
         let id = cluster.id();
         Ok((cluster, topics, id))
     })?;
@@ -297,12 +297,12 @@ pub(crate) fn run_plan(
         store: Store::create(&output.out, &output.name, wall_now())?,
         progress,
     };
-    let stage = Stage {
+    let context = LoadContext {
         cluster: &cluster,
         topics: &topics,
         signals,
     };
-    let measurement = load::execute(plan, &stage, &mut sink)?;
+    let measurement = load::execute(plan, &context, &mut sink)?;
     sink.progress.finish();
     let result = sink.summarize(&measurement);
     sink.store.result(&result)?;
@@ -310,7 +310,7 @@ pub(crate) fn run_plan(
     if output.csv {
         report::write_csv(sink.store.dir())?;
     }
-    Ok(Done {
+    Ok(FinishedRun {
         result,
         dir: sink.store.dir().to_path_buf(),
     })
@@ -369,11 +369,11 @@ impl Sink for RunSink<'_> {
 
     fn snapshot(&mut self, so_far: &Measurement) {
         self.checkpoint(so_far);
-        let told = match report::write(self.store.dir(), &[]) {
+        let message = match report::write(self.store.dir(), &[]) {
             Ok(()) => format!("snapshot in {}", self.store.dir().display()),
             Err(failed) => format!("no snapshot: {failed}"),
         };
-        self.progress.remark(&told);
+        self.progress.remark(&message);
     }
 }
 
@@ -434,8 +434,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sides_take_turns_also_at_going_first() {
-        let turns = |sides, rounds| in_turn(sides, rounds).collect::<Vec<usize>>();
+    fn sides_alternate_their_order() {
+        let turns = |sides, rounds| alternate(sides, rounds).collect::<Vec<usize>>();
         assert_eq!(turns(2, 3), [0, 1, 1, 0, 0, 1]);
         assert_eq!(turns(1, 2), [0, 0]);
         assert_eq!(turns(1, 0), [0]);

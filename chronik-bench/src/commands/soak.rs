@@ -9,11 +9,11 @@ use clap::Parser;
 use rdkafka::producer::{BaseProducer, Producer};
 use serde::{Deserialize, Serialize};
 
-use crate::cli::{Cli, LoadArguments, Mode, OutputArguments, SoakArguments, Verb, Verify};
+use crate::cli::{Action, Cli, LoadArguments, Mode, OutputArguments, SoakArguments, Verify};
 use crate::clock::{unix_s, utc, utc_compact, wall_now};
 use crate::collect::Row;
 use crate::commands::run::run_plan;
-use crate::commands::verify::Reading;
+use crate::commands::verify::TopicVerification;
 use crate::error::BenchError;
 use crate::exit::Exit;
 use crate::leak::{self, LeakLimits};
@@ -27,27 +27,27 @@ use crate::sampling::{GENERATOR, HostRow};
 use crate::secrets;
 use crate::signals::Signals;
 use crate::store::{self, read_json, write_json, write_lines};
-use crate::units::{grouped, spell};
+use crate::units::{format_duration, grouped};
 
 const STATE: &str = "soak.json";
 /// Maximum time without a record while the records of a killed incarnation are read back.
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
-const TRANSACTIONS_ENDED: Duration = Duration::from_secs(30);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// State needed to resume a soak.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct State {
     argv: Vec<String>,
     total_s: f64,
-    lives: Vec<Life>,
+    incarnations: Vec<Incarnation>,
 }
 
 /// One incarnation of the tool.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Life {
+struct Incarnation {
     started_utc: String,
     started_unix_s: f64,
-    incarnation: u32,
+    number: u32,
     /// Set if the incarnation was killed before it could verify its own records.
     read_back: Option<ReadBack>,
 }
@@ -71,24 +71,24 @@ pub(crate) fn run(arguments: &SoakArguments, signals: &Signals) -> Result<Exit, 
         let started = utc_compact(wall_now());
         let folder = format!("{started}-{}-soak", arguments.output.name);
         let dir = arguments.output.out.join(folder);
-        fs::create_dir_all(&dir).map_err(BenchError::file("make the folder", &dir))?;
+        fs::create_dir_all(&dir).map_err(BenchError::file("create the directory", &dir))?;
         let state = State {
             argv: secrets::redacted_argv(),
             total_s: arguments.load.duration.as_secs_f64(),
-            lives: Vec::new(),
+            incarnations: Vec::new(),
         };
-        return live(&dir, state, arguments, signals);
+        return run_incarnation(&dir, state, arguments, signals);
     };
     let state: State = read_json(&dir.join(STATE))?;
     let cli =
         Cli::try_parse_from(&state.argv).map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
-    match cli.verb {
-        Some(Verb::Soak(mut original)) => {
+    match cli.action {
+        Some(Action::Soak(mut original)) => {
             restore_secrets(&mut original.load.properties, &arguments.load.properties)?;
-            live(dir, state, &original, signals)
+            run_incarnation(dir, state, &original, signals)
         }
         _ => Err(BenchError::Usage(
-            "the stored command is no soak".to_owned(),
+            "the stored command is not a soak".to_owned(),
         )),
     }
 }
@@ -112,7 +112,7 @@ fn restore_secrets(stored: &mut [String], given: &[String]) -> Result<(), BenchE
 }
 
 /// Runs the remaining time, then reports over all incarnations.
-fn live(
+fn run_incarnation(
     dir: &Path,
     mut state: State,
     arguments: &SoakArguments,
@@ -123,30 +123,30 @@ fn live(
     let left_s = state.total_s - measured_s(dir, &state);
     if left_s >= 1.0 {
         plan.duration = Duration::from_secs_f64(left_s);
-        plan.incarnation = state.lives.len() as u32;
+        plan.incarnation = state.incarnations.len() as u32;
         plan.checkpoint = arguments.checkpoint;
         let started = wall_now();
-        state.lives.push(Life {
+        state.incarnations.push(Incarnation {
             started_utc: utc(started),
             started_unix_s: unix_s(started),
-            incarnation: plan.incarnation,
+            number: plan.incarnation,
             read_back: None,
         });
         write_json(&dir.join(STATE), &state)?;
         let output = OutputArguments {
-            name: format!("life-{}", plan.incarnation),
+            name: format!("incarnation-{}", plan.incarnation),
             out: dir.to_path_buf(),
             ..arguments.output.clone()
         };
         output::note(&format!(
-            "soak in {}: {} to go, life {} of this soak",
+            "soak in {}: {} remaining, incarnation {}",
             dir.display(),
-            spell(plan.duration),
+            format_duration(plan.duration),
             plan.incarnation + 1
         ));
         run_plan(&plan, &output, None, signals)?;
     }
-    conclude(dir, &state, arguments)
+    write_report(dir, &state, arguments)
 }
 
 fn load(arguments: &SoakArguments) -> Result<LoadArguments, BenchError> {
@@ -155,35 +155,38 @@ fn load(arguments: &SoakArguments) -> Result<LoadArguments, BenchError> {
         return Err(BenchError::Usage("soak needs a fixed --rate".to_owned()));
     }
     if load.mode == Mode::Produce {
-        // Consuming while producing bounds both the memory of the ledger and the retention that is needed.
+        // Consuming while producing bounds both the memory of the verifier and the retention that is needed.
         load.mode = Mode::E2e;
     }
     load.verify = Verify::Full;
     Ok(load)
 }
 
-/// A killed incarnation loses its ledger, but its records identify their writer.
+/// A killed incarnation loses its verifier, but its records identify their writer.
 fn read_back_killed(
     dir: &Path,
     state: &mut State,
     plan: &Plan,
     signals: &Signals,
 ) -> Result<(), BenchError> {
-    for at in 0..state.lives.len() {
-        let Some(life_dir) = life_dir(dir, &state.lives[at]) else {
+    for at in 0..state.incarnations.len() {
+        let Some(incarnation_dir) = incarnation_dir(dir, &state.incarnations[at]) else {
             continue;
         };
-        let result = store::read_result(&life_dir)?;
-        if result.time.window_end != "running" || state.lives[at].read_back.is_some() {
+        let result = store::read_result(&incarnation_dir)?;
+        if result.time.window_end != "running" || state.incarnations[at].read_back.is_some() {
             continue;
         }
-        output::note(&format!("reading back what life {} wrote", at + 1));
+        output::note(&format!(
+            "verifying the records of the killed incarnation {}",
+            at + 1
+        ));
         let read_back = ReadBack::of(plan, &result, signals);
         if signals.is_interrupted() {
             // The next incarnation repeats the read-back.
             return Err(BenchError::Interrupted);
         }
-        state.lives[at].read_back = Some(read_back);
+        state.incarnations[at].read_back = Some(read_back);
         write_json(&dir.join(STATE), state)?;
     }
     Ok(())
@@ -196,7 +199,7 @@ impl ReadBack {
             // The records behind an open transaction cannot be read.
             end_transactions(plan, run);
         }
-        let reading = Reading {
+        let reading = TopicVerification {
             bootstrap: &plan.bootstrap,
             client: &plan.client,
             topics: &plan.topics,
@@ -204,24 +207,24 @@ impl ReadBack {
             max_wait: READ_BACK_TIMEOUT,
             signals,
         };
-        let (accounts, problem) = match reading.accounts() {
-            Ok((outcome, accounts)) => (accounts, outcome.problem),
+        let (verifications, problem) = match reading.run() {
+            Ok((outcome, verifications)) => (verifications, outcome.problem),
             Err(failed) => (Default::default(), Some(output::chain(&failed))),
         };
-        let ledgers = || accounts.runs.values();
+        let reports = || verifications.runs.values();
         Self {
-            read: ledgers().map(|ledger| ledger.read).sum(),
-            duplicated: ledgers().map(|ledger| ledger.duplicated.count).sum(),
-            reordered: ledgers().map(|ledger| ledger.reordered.count).sum(),
-            corrupt: accounts.corrupt.count,
-            missing: ledgers().map(|ledger| ledger.lost.count).sum(),
-            retired: accounts.before_first,
+            read: reports().map(|report| report.read).sum(),
+            duplicated: reports().map(|report| report.duplicated.count).sum(),
+            reordered: reports().map(|report| report.reordered.count).sum(),
+            corrupt: verifications.corrupt.count,
+            missing: reports().map(|report| report.lost.count).sum(),
+            retired: verifications.before_first,
             problem,
         }
     }
 
     /// Adds the read-back findings to the result of the killed incarnation. Records that may be absent explain gaps.
-    fn tell(&self, result: &mut BenchResult, absent: u64, acked: u64) {
+    fn apply_to(&self, result: &mut BenchResult, absent: u64, acked: u64) {
         let integrity = &mut result.integrity;
         let is_idempotent = result
             .workload
@@ -243,15 +246,15 @@ impl ReadBack {
             integrity.lost = None;
             integrity.unverified = Some(lost);
             integrity.gaps.push(format!(
-                "{lost} acknowledged records of a life that was killed were not verified: {problem}"
+                "{lost} acknowledged records of a killed incarnation were not verified: {problem}"
             ));
         }
-        let mut judge = |count: u64, what: &str, is_promised: bool| {
-            let told = format!("{count} records {what} in a life that was killed");
-            match (count, is_promised) {
+        let mut judge = |count: u64, what: &str, is_guaranteed: bool| {
+            let message = format!("{count} records {what} in a killed incarnation");
+            match (count, is_guaranteed) {
                 (0, _) => {}
-                (_, true) => integrity.violations.push(told),
-                (_, false) => integrity.allowed.push(told),
+                (_, true) => integrity.violations.push(message),
+                (_, false) => integrity.allowed.push(message),
             }
         };
         judge(integrity.lost.unwrap_or(0), "lost", true);
@@ -267,7 +270,7 @@ fn end_transactions(plan: &Plan, run: u64) {
     for index in 0..plan.producers {
         let id = transactional_id(run, index);
         let producer: Result<BaseProducer, _> = plan.client.producer(index, Some(id)).create();
-        let ended = producer.and_then(|producer| producer.init_transactions(TRANSACTIONS_ENDED));
+        let ended = producer.and_then(|producer| producer.init_transactions(ABORT_TIMEOUT));
         if let Err(failed) = ended {
             let failed = secrets::redact_error(failed);
             output::note(&format!("a transaction may be open: {failed}"));
@@ -276,8 +279,8 @@ fn end_transactions(plan: &Plan, run: u64) {
 }
 
 /// Returns the newest folder of an incarnation; none if it ended before its load began.
-fn life_dir(dir: &Path, life: &Life) -> Option<PathBuf> {
-    let mark = format!("-life-{}-", life.incarnation);
+fn incarnation_dir(dir: &Path, incarnation: &Incarnation) -> Option<PathBuf> {
+    let mark = format!("-incarnation-{}-", incarnation.number);
     let entries = fs::read_dir(dir).ok()?;
     let dirs = entries.filter_map(|entry| Some(entry.ok()?.path()));
     dirs.filter(|path| store::has_result(path) && path.to_string_lossy().contains(&mark))
@@ -286,7 +289,10 @@ fn life_dir(dir: &Path, life: &Life) -> Option<PathBuf> {
 
 /// Whole seconds of the window that are stored on disk, over all incarnations.
 fn measured_s(dir: &Path, state: &State) -> f64 {
-    let dirs = state.lives.iter().filter_map(|life| life_dir(dir, life));
+    let dirs = state
+        .incarnations
+        .iter()
+        .filter_map(|incarnation| incarnation_dir(dir, incarnation));
     dirs.map(|dir| {
         let rows: Vec<Row> = store::read_rows(&dir, "intervals.ndjson").unwrap_or_default();
         rows.iter().filter(|row| row.phase == "window").count() as f64
@@ -295,7 +301,7 @@ fn measured_s(dir: &Path, state: &State) -> f64 {
 }
 
 /// Writes one report over all incarnations: rows and samples are concatenated, histograms are merged.
-fn conclude(dir: &Path, state: &State, arguments: &SoakArguments) -> Result<Exit, BenchError> {
+fn write_report(dir: &Path, state: &State, arguments: &SoakArguments) -> Result<Exit, BenchError> {
     let mut whole = merge(dir, state)?;
     let limits = LeakLimits {
         bytes_per_minute: arguments.leak_mb_per_minute * 1e6,
@@ -318,56 +324,59 @@ fn conclude(dir: &Path, state: &State, arguments: &SoakArguments) -> Result<Exit
 }
 
 fn merge(dir: &Path, state: &State) -> Result<RunData, BenchError> {
-    let origin_s = state.lives.first().map_or(0.0, |life| life.started_unix_s);
+    let origin_s = state
+        .incarnations
+        .first()
+        .map_or(0.0, |incarnation| incarnation.started_unix_s);
     let mut sum = Sum::default();
     let (mut rows, mut hosts) = (Vec::new(), Vec::new());
     let mut window_s = 0.0;
     let mut repeats = Vec::new();
-    for (number, life) in state.lives.iter().enumerate() {
-        let Some(life_dir) = life_dir(dir, life) else {
+    for (number, incarnation) in state.incarnations.iter().enumerate() {
+        let Some(incarnation_dir) = incarnation_dir(dir, incarnation) else {
             continue;
         };
         let RunData {
             mut result,
-            rows: life_rows,
-            hosts: life_hosts,
-        } = RunData::read(&life_dir)?;
-        let all = |of: fn(&Row) -> u64| life_rows.iter().map(of).sum::<u64>();
-        let counted = || life_rows.iter().filter(|row| row.phase == "window");
+            rows: incarnation_rows,
+            hosts: incarnation_hosts,
+        } = RunData::read(&incarnation_dir)?;
+        let all = |of: fn(&Row) -> u64| incarnation_rows.iter().map(of).sum::<u64>();
+        let counted = || incarnation_rows.iter().filter(|row| row.phase == "window");
         // A killed incarnation kept counting after it last wrote its result.
         result.throughput.acked = counted().map(|row| row.acked).sum();
         result.throughput.consumed = counted().map(|row| row.consumed).sum();
         result.errors.failed = all(|row| row.failed);
-        if let Some(read_back) = &life.read_back {
+        if let Some(read_back) = &incarnation.read_back {
             // Records still queued in the tool when it was killed were never sent, and uncommitted ones are not
             // visible.
-            let queued = life_rows.last().map_or(0, |row| row.outstanding);
+            let queued = incarnation_rows.last().map_or(0, |row| row.outstanding);
             let owed = all(|row| row.owed);
             // A commit may be on disk before the acknowledgements that it covers.
             let uncommitted = all(|row| row.acked).saturating_sub(owed);
             let absent = all(|row| row.failed) + queued + uncommitted;
-            read_back.tell(&mut result, absent, owed);
+            read_back.apply_to(&mut result, absent, owed);
         }
         window_s += counted().count() as f64;
-        sum.add(result, &life_dir);
-        let shift_s = life.started_unix_s - origin_s;
-        rows.extend(life_rows.into_iter().map(|row| Row {
+        sum.add(result, &incarnation_dir);
+        let shift_s = incarnation.started_unix_s - origin_s;
+        rows.extend(incarnation_rows.into_iter().map(|row| Row {
             second: row.second + shift_s.round() as u64,
             ..row
         }));
-        hosts.extend(life_hosts.into_iter().map(|row| HostRow {
+        hosts.extend(incarnation_hosts.into_iter().map(|row| HostRow {
             at_s: row.at_s + shift_s,
             subject: subject(row.subject, number),
             ..row
         }));
         repeats.extend(
-            life_dir
+            incarnation_dir
                 .file_name()
                 .map(|name| name.to_string_lossy().into_owned()),
         );
     }
     let mut result = sum
-        .finish("life")
+        .finish("incarnation")
         .ok_or_else(|| BenchError::NoResults(dir.to_path_buf()))?;
     result.name = "soak".to_owned();
     result.repeats = repeats;
@@ -389,19 +398,19 @@ fn merge(dir: &Path, state: &State) -> Result<RunData, BenchError> {
 }
 
 /// Each incarnation is a new process of the tool; the brokers keep their identity.
-fn subject(name: String, life: usize) -> String {
-    match name == GENERATOR && life > 0 {
-        true => format!("{GENERATOR} of life {}", life + 1),
+fn subject(name: String, incarnation: usize) -> String {
+    match name == GENERATOR && incarnation > 0 {
+        true => format!("{GENERATOR} of incarnation {}", incarnation + 1),
         false => name,
     }
 }
 
 fn judge(result: &mut BenchResult, state: &State) {
-    let (mut exit, mut reasons) = result.doubts();
-    if state.lives.len() > 1 {
+    let (mut exit, mut reasons) = result.problems();
+    if state.incarnations.len() > 1 {
         reasons.push(format!(
-            "{} lives of the tool: the gaps between them are the tool's, not the cluster's",
-            state.lives.len()
+            "{} incarnations of chronik-bench: the gaps between them are not caused by the cluster",
+            state.incarnations.len()
         ));
     }
     for leak in result.leaks.iter().filter(|leak| leak.is_over) {
@@ -410,7 +419,7 @@ fn judge(result: &mut BenchResult, state: &State) {
     }
     if !result.complete {
         exit = exit.worst(Exit::Interrupted);
-        reasons.push("it is not over: --resume goes on".to_owned());
+        reasons.push("the soak is incomplete; continue it with --resume".to_owned());
     }
     result.verdict.exit = Some(exit);
     result.verdict.code = exit.code();

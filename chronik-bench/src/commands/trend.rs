@@ -38,10 +38,10 @@ pub(crate) fn run(arguments: &TrendArguments) -> Result<Exit, BenchError> {
                 .map_or(0.0, |(_, found)| found.p99)
         })
         .collect();
-    let got_slower = tell("throughput, msg/s", &results, &throughput, |ratio| {
+    let got_slower = print_trend("throughput, msg/s", &results, &throughput, |ratio| {
         ratio < 1.0
     });
-    let got_later = tell("p99, us", &results, &p99, |ratio| ratio > 1.0);
+    let got_later = print_trend("p99, us", &results, &p99, |ratio| ratio > 1.0);
     Ok(match got_slower || got_later {
         true => Exit::Fail,
         false => Exit::Pass,
@@ -49,7 +49,12 @@ pub(crate) fn run(arguments: &TrendArguments) -> Result<Exit, BenchError> {
 }
 
 /// Prints the regimes; returns whether the latest change is for the worse.
-fn tell(metric: &str, results: &[BenchResult], values: &[f64], is_worse: fn(f64) -> bool) -> bool {
+fn print_trend(
+    metric: &str,
+    results: &[BenchResult],
+    values: &[f64],
+    is_worse: fn(f64) -> bool,
+) -> bool {
     let points = stats::change_points(values);
     output::line(&format!(
         "{metric}: {} results, {} change points",

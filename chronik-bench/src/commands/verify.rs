@@ -9,15 +9,15 @@ use crate::client::ClientSettings;
 use crate::commands::run::tool_client;
 use crate::error::BenchError;
 use crate::exit::Exit;
-use crate::load::{self, AccountEvent, Outcome, ReadBack, RunAccounts};
+use crate::load::{self, Outcome, ReadBack, RunVerifications, VerifierEvent};
 use crate::output;
 use crate::signals::Signals;
 use crate::topic::{Cluster, Offsets, TopicLayout};
 
-const PIECES_MAX: usize = 256;
+const EVENTS_MAX: usize = 256;
 
 /// What to read, and whose records.
-pub(crate) struct Reading<'a> {
+pub(crate) struct TopicVerification<'a> {
     pub(crate) bootstrap: &'a str,
     pub(crate) client: &'a ClientSettings,
     pub(crate) topics: &'a [String],
@@ -30,7 +30,7 @@ pub(crate) struct Reading<'a> {
 
 pub(crate) fn run(arguments: &VerifyArguments, signals: &Signals) -> Result<Exit, BenchError> {
     let client = tool_client(&arguments.bootstrap_servers, &arguments.properties)?;
-    let reading = Reading {
+    let reading = TopicVerification {
         bootstrap: &arguments.bootstrap_servers,
         client: &client,
         topics: std::slice::from_ref(&arguments.topic),
@@ -38,21 +38,25 @@ pub(crate) fn run(arguments: &VerifyArguments, signals: &Signals) -> Result<Exit
         max_wait: arguments.max_wait,
         signals,
     };
-    let (outcome, mut accounts) = reading.accounts()?;
+    let (outcome, mut verifications) = reading.run()?;
     output::line(&format!(
-        "{}: {} records read, {} of them not of this tool",
-        arguments.topic, outcome.records, accounts.foreign
+        "{}: {} records read, {} of them not written by chronik-bench",
+        arguments.topic, outcome.records, verifications.foreign
     ));
-    let unverified = tell_rest(&outcome, &mut accounts, signals);
-    Ok(print(&accounts).worst(unverified))
+    let unverified = report_unread(&outcome, &mut verifications, signals);
+    Ok(print(&verifications).worst(unverified))
 }
 
 /// Reports records that were not read as unverified, neither intact nor lost.
-fn tell_rest(outcome: &Outcome, accounts: &mut RunAccounts, signals: &Signals) -> Exit {
+fn report_unread(
+    outcome: &Outcome,
+    verifications: &mut RunVerifications,
+    signals: &Signals,
+) -> Exit {
     let (Some(problem), Some(unread)) = (&outcome.problem, outcome.unread) else {
         return Exit::Pass;
     };
-    let missing = accounts.were_cut_short(unread);
+    let missing = verifications.were_cut_short(unread);
     output::line(&format!(
         "  not verified: up to {unread} records were not read ({problem}); {missing} that seem to be missing may be among them"
     ));
@@ -62,37 +66,37 @@ fn tell_rest(outcome: &Outcome, accounts: &mut RunAccounts, signals: &Signals) -
     }
 }
 
-impl Reading<'_> {
+impl TopicVerification<'_> {
     /// Reads everything, and accounts for each run.
-    pub(crate) fn accounts(&self) -> Result<(Outcome, RunAccounts), BenchError> {
+    pub(crate) fn run(&self) -> Result<(Outcome, RunVerifications), BenchError> {
         let cluster = Cluster::connect(self.bootstrap, self.client)?;
-        let (asked, names) = (cluster.clone(), self.topics.to_vec());
-        let (topics, from, to) = self.signals.unless_over(move || {
-            let topics = names.iter().map(|topic| asked.existing_topic(topic));
+        let (client, names) = (cluster.clone(), self.topics.to_vec());
+        let (topics, from, to) = self.signals.run_interruptible(move || {
+            let topics = names.iter().map(|topic| client.existing_topic(topic));
             let topics: Vec<TopicLayout> = topics.collect::<Result<_, _>>()?;
-            let from = asked.start_offsets(&topics)?;
-            let to = asked.end_offsets(&topics)?;
+            let from = client.start_offsets(&topics)?;
+            let to = client.end_offsets(&topics)?;
             Ok((topics, from, to))
         })?;
-        let (pieces, taken) = sync_channel::<AccountEvent>(PIECES_MAX);
+        let (events, receiver) = sync_channel::<VerifierEvent>(EVENTS_MAX);
         thread::scope(|scope| {
-            let keeper = scope.spawn(move || RunAccounts::keep(&taken));
-            let mut outcome = self.read(&topics, &from, &to, &pieces);
+            let verifier_thread = scope.spawn(move || RunVerifications::verify_events(&receiver));
+            let mut outcome = self.read(&topics, &from, &to, &events);
             if outcome.as_ref().is_ok_and(|read| read.problem.is_none()) {
                 // A producer may still be writing: records adjacent to the last ones read may have reached other
                 // partitions later.
-                let ask = {
+                let list_offsets = {
                     let topics = topics.clone();
                     move || cluster.end_offsets(&topics)
                 };
-                let _ = pieces.send(AccountEvent::LaterRecords);
-                let rest = self.signals.unless_over(ask);
-                let rest = rest.and_then(|ends| self.read(&topics, &to, &ends, &pieces));
+                let _ = events.send(VerifierEvent::LaterRecords);
+                let rest = self.signals.run_interruptible(list_offsets);
+                let rest = rest.and_then(|ends| self.read(&topics, &to, &ends, &events));
                 outcome = outcome.and_then(|read| Ok(read.and(rest?)));
             }
-            drop(pieces);
-            let accounts = keeper.join().expect("the account does not panic");
-            Ok((outcome?, accounts))
+            drop(events);
+            let verifications = verifier_thread.join().expect("the verifier does not panic");
+            Ok((outcome?, verifications))
         })
     }
 
@@ -101,41 +105,41 @@ impl Reading<'_> {
         topics: &[TopicLayout],
         from: &Offsets,
         to: &Offsets,
-        pieces: &SyncSender<AccountEvent>,
+        events: &SyncSender<VerifierEvent>,
     ) -> Result<Outcome, BenchError> {
         let read_back = ReadBack {
             client: self.client,
             from,
             to,
             run: self.run,
-            places: &load::places(topics),
+            partition_indexes: &load::partition_indexes(topics),
             max_wait: self.max_wait,
             signals: self.signals,
         };
-        read_back.run(pieces)
+        read_back.run(events)
     }
 }
 
-fn print(accounts: &RunAccounts) -> Exit {
+fn print(verifications: &RunVerifications) -> Exit {
     let mut exit = Exit::Pass;
-    for (run, ledger) in &accounts.runs {
+    for (run, report) in &verifications.runs {
         output::line(&format!(
             "  run {run:016x}: {} records, {} duplicated, {} reordered, {} missing in between",
-            ledger.read, ledger.duplicated.count, ledger.reordered.count, ledger.lost.count
+            report.read, report.duplicated.count, report.reordered.count, report.lost.count
         ));
-        if !ledger.is_clean() {
+        if !report.is_clean() {
             exit = Exit::Integrity;
         }
-        for tally in [&ledger.lost, &ledger.duplicated, &ledger.reordered] {
+        for tally in [&report.lost, &report.duplicated, &report.reordered] {
             for example in &tally.examples {
                 output::line(&format!("    {example}"));
             }
         }
     }
-    if accounts.corrupt.count > 0 {
+    if verifications.corrupt.count > 0 {
         exit = Exit::Integrity;
-        output::line(&format!("  {} corrupt", accounts.corrupt.count));
-        for example in &accounts.corrupt.examples {
+        output::line(&format!("  {} corrupt", verifications.corrupt.count));
+        for example in &verifications.corrupt.examples {
             output::line(&format!("    {example}"));
         }
     }

@@ -20,7 +20,9 @@ pub(crate) fn read<Message: DeserializeOwned>(reader: &mut impl Read) -> io::Res
     reader
         .read_exact(&mut length)
         .map_err(|failed| match failed.kind() {
-            io::ErrorKind::UnexpectedEof => io::Error::new(failed.kind(), "it hung up"),
+            io::ErrorKind::UnexpectedEof => {
+                io::Error::new(failed.kind(), "connection closed by the peer")
+            }
             _ => failed,
         })?;
     let length = u32::from_be_bytes(length);
@@ -45,7 +47,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::distributed::Question;
+    use crate::distributed::Request;
 
     proptest! {
         #[test]
@@ -68,13 +70,13 @@ mod tests {
         }
 
         #[test]
-        fn foreign_bytes_are_refused(
+        fn arbitrary_bytes_are_rejected(
             length in prop_oneof![0..100u32, any::<u32>()],
             bytes in proptest::collection::vec(any::<u8>(), 0..200),
         ) {
             let bytes = [&length.to_be_bytes(), bytes.as_slice()].concat();
             let mut rest = bytes.as_slice();
-            prop_assert!(read::<Question>(&mut rest).is_err());
+            prop_assert!(read::<Request>(&mut rest).is_err());
             // A frame that declares an excessive length is rejected without reading its body.
             prop_assert!(length <= FRAME_BYTES_MAX || rest.len() == bytes.len() - 4);
         }

@@ -1,10 +1,10 @@
 //! Runs one load from several hosts: an agent on each generates its share, and this program merges the results.
 
+mod arguments;
 mod frame;
-mod words;
 
+pub(crate) use arguments::{parse, share_of};
 pub(crate) use frame::{read, write};
-pub(crate) use words::{parse, share_of};
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -20,7 +20,7 @@ use crate::audit::{Entry, Light};
 use crate::cli::OutputArguments;
 use crate::clock::{unix_s, wall_now};
 use crate::commands::merge::{self, Part};
-use crate::commands::run::{Done, topics};
+use crate::commands::run::{FinishedRun, topics};
 use crate::error::BenchError;
 use crate::output;
 use crate::plan::Plan;
@@ -39,18 +39,18 @@ pub(crate) const FILES: [&str; 4] = [
 ];
 /// Several times the size of a day of per-second rows.
 const FILE_BYTES_MAX: u64 = 4 << 30;
-const ANSWER_BOUND: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-const CLOCK_QUESTIONS: usize = 16;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const CLOCK_PROBES: usize = 16;
 
 /// Requests from a run to its agents. Each has one response.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Question {
+pub(crate) enum Request {
     Clock,
     /// Prepare to run share `index` of this load.
     Load {
-        words: Vec<String>,
+        args: Vec<String>,
         index: u32,
         generators: NonZeroU32,
     },
@@ -63,7 +63,7 @@ pub(crate) enum Question {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Clock {
         unix_s: f64,
     },
@@ -75,8 +75,8 @@ pub(crate) enum Answer {
     Files {
         lengths: [u64; FILES.len()],
     },
-    Refused {
-        why: String,
+    Rejected {
+        reason: String,
     },
 }
 
@@ -91,7 +91,7 @@ struct Agent<'a> {
 struct ClockOffset {
     offset_s: f64,
     /// Maximum error of the offset: half of the shortest round trip.
-    bound_s: f64,
+    error_s: f64,
 }
 
 /// Runs a load on all agents at once and stores one merged result.
@@ -100,7 +100,7 @@ pub(crate) fn run(
     plan: &Plan,
     output: &OutputArguments,
     signals: &Signals,
-) -> Result<Done, BenchError> {
+) -> Result<FinishedRun, BenchError> {
     // Create the topics here, or the agent that creates them would treat all records in them as its own.
     topics(plan, &Cluster::connect(&plan.bootstrap, &plan.client)?)?;
     let mut agents: Vec<Agent<'_>> = addresses
@@ -110,18 +110,18 @@ pub(crate) fn run(
     let clocks: Vec<String> = agents.iter().map(Agent::describe_clock).collect();
     clocks.iter().for_each(|clock| output::note(clock));
     prepare(&mut agents, plan)?;
-    await_all(&mut agents, signals, |answer| {
-        matches!(answer, Answer::Preparing)
+    await_all(&mut agents, signals, |response| {
+        matches!(response, Response::Preparing)
     })?;
     for agent in &mut agents {
-        agent.send(&Question::Start)?;
+        agent.send(&Request::Start)?;
     }
     for agent in &mut agents {
-        agent.hear()?;
+        agent.receive()?;
     }
-    output::note("the load began; each agent shows how it goes");
-    await_all(&mut agents, signals, |answer| {
-        matches!(answer, Answer::Running)
+    output::note("load started; each agent prints its own progress");
+    await_all(&mut agents, signals, |response| {
+        matches!(response, Response::Running)
     })?;
 
     let dir = store::create_dir(&output.out, &output.name, wall_now())?;
@@ -132,20 +132,20 @@ pub(crate) fn run(
     if parts.iter().all(Part::is_complete) {
         merge::check_overlap(&parts)?;
     }
-    let mut story = merge::merge(&parts, &output.name)?;
-    merge::check_offsets(&mut story.result, &parts);
-    story.result.argv = secrets::redacted_argv();
-    story.result.audit.entries.push(Entry {
+    let mut data = merge::merge(&parts, &output.name)?;
+    merge::check_offsets(&mut data.result, &parts);
+    data.result.argv = secrets::redacted_argv();
+    data.result.audit.entries.push(Entry {
         name: "clocks of generators".to_owned(),
         light: Light::Green,
         detail: clocks.join("; "),
     });
-    merge::write(&dir, &story)?;
+    merge::write(&dir, &data)?;
     if output.csv {
         report::write_csv(&dir)?;
     }
-    Ok(Done {
-        result: story.result,
+    Ok(FinishedRun {
+        result: data.result,
         dir,
     })
 }
@@ -155,11 +155,11 @@ fn prepare(agents: &mut [Agent<'_>], plan: &Plan) -> Result<(), BenchError> {
         .ok()
         .and_then(NonZeroU32::new)
         .ok_or_else(|| BenchError::Usage("--agents lists no agent".to_owned()))?;
-    let mut words = words::of_this_command();
-    words.push(format!("--bootstrap-servers={}", plan.bootstrap));
+    let mut args = arguments::of_this_command();
+    args.push(format!("--bootstrap-servers={}", plan.bootstrap));
     for (index, agent) in (0..).zip(agents.iter_mut()) {
-        agent.ask(&Question::Load {
-            words: words.clone(),
+        agent.call(&Request::Load {
+            args: args.clone(),
             index,
             generators,
         })?;
@@ -171,21 +171,21 @@ fn prepare(agents: &mut [Agent<'_>], plan: &Plan) -> Result<(), BenchError> {
 fn await_all(
     agents: &mut [Agent<'_>],
     signals: &Signals,
-    is_busy: fn(&Answer) -> bool,
+    is_busy: fn(&Response) -> bool,
 ) -> Result<(), BenchError> {
     loop {
-        let question = match signals.take_interrupt() {
-            true => Question::Stop,
-            false => Question::Progress,
+        let request = match signals.take_interrupt() {
+            true => Request::Stop,
+            false => Request::Progress,
         };
         let mut is_over = true;
         for agent in agents.iter_mut() {
-            is_over &= !is_busy(&agent.ask(&question)?);
+            is_over &= !is_busy(&agent.call(&request)?);
         }
         if is_over {
             return Ok(());
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -196,20 +196,20 @@ impl<'a> Agent<'a> {
             stream: connect(address).map_err(BenchError::agent(address))?,
             clock: ClockOffset {
                 offset_s: 0.0,
-                bound_s: f64::INFINITY,
+                error_s: f64::INFINITY,
             },
         };
-        for _ in 0..CLOCK_QUESTIONS {
-            let asked_s = unix_s(wall_now());
+        for _ in 0..CLOCK_PROBES {
+            let sent_s = unix_s(wall_now());
             let begin = Instant::now();
-            let answer = agent.ask(&Question::Clock)?;
-            let bound_s = begin.elapsed().as_secs_f64() / 2.0;
-            let Answer::Clock { unix_s } = answer else {
-                return Err(agent.out_of_turn(&answer));
+            let response = agent.call(&Request::Clock)?;
+            let error_s = begin.elapsed().as_secs_f64() / 2.0;
+            let Response::Clock { unix_s } = response else {
+                return Err(agent.unexpected(&response));
             };
-            if bound_s < agent.clock.bound_s {
-                let offset_s = unix_s - asked_s - bound_s;
-                agent.clock = ClockOffset { offset_s, bound_s };
+            if error_s < agent.clock.error_s {
+                let offset_s = unix_s - sent_s - error_s;
+                agent.clock = ClockOffset { offset_s, error_s };
             }
         }
         Ok(agent)
@@ -220,42 +220,42 @@ impl<'a> Agent<'a> {
             "clock of {}: {:+.3} ms +- {:.3} ms",
             self.address,
             self.clock.offset_s * 1e3,
-            self.clock.bound_s * 1e3
+            self.clock.error_s * 1e3
         )
     }
 
-    fn ask(&mut self, question: &Question) -> Result<Answer, BenchError> {
-        self.send(question)?;
-        self.hear()
+    fn call(&mut self, request: &Request) -> Result<Response, BenchError> {
+        self.send(request)?;
+        self.receive()
     }
 
-    fn send(&mut self, question: &Question) -> Result<(), BenchError> {
-        write(&mut self.stream, question).map_err(BenchError::agent(self.address))
+    fn send(&mut self, request: &Request) -> Result<(), BenchError> {
+        write(&mut self.stream, request).map_err(BenchError::agent(self.address))
     }
 
-    fn hear(&mut self) -> Result<Answer, BenchError> {
+    fn receive(&mut self) -> Result<Response, BenchError> {
         match read(&mut self.stream).map_err(BenchError::agent(self.address))? {
-            Answer::Refused { why } => Err(BenchError::CouldNotRun(format!(
-                "agent {}: {why}",
+            Response::Rejected { reason } => Err(BenchError::CouldNotRun(format!(
+                "agent {}: {reason}",
                 self.address
             ))),
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 
-    fn out_of_turn(&self, answer: &Answer) -> BenchError {
+    fn unexpected(&self, response: &Response) -> BenchError {
         BenchError::CouldNotRun(format!(
-            "agent {} answered out of turn: {answer:?}",
+            "unexpected response from agent {}: {response:?}",
             self.address
         ))
     }
 
     /// Copies the result of this agent and shifts its times to the local clock.
     fn collect(&mut self, dir: &Path) -> Result<Part, BenchError> {
-        fs::create_dir_all(dir).map_err(BenchError::file("make the folder", dir))?;
-        let answer = self.ask(&Question::Files)?;
-        let Answer::Files { lengths } = answer else {
-            return Err(self.out_of_turn(&answer));
+        fs::create_dir_all(dir).map_err(BenchError::file("create the directory", dir))?;
+        let response = self.call(&Request::Files)?;
+        let Response::Files { lengths } = response else {
+            return Err(self.unexpected(&response));
         };
         for (name, length) in FILES.iter().zip(lengths) {
             let path = dir.join(name);
@@ -277,18 +277,18 @@ impl<'a> Agent<'a> {
 fn connect(address: &str) -> io::Result<TcpStream> {
     let mut outcome = Err(io::Error::from(io::ErrorKind::NotFound));
     for found in address.to_socket_addrs()? {
-        outcome = TcpStream::connect_timeout(&found, ANSWER_BOUND);
+        outcome = TcpStream::connect_timeout(&found, REQUEST_TIMEOUT);
         if outcome.is_ok() {
             break;
         }
     }
     let stream = outcome?;
-    bound(&stream, ANSWER_BOUND)?;
+    set_timeouts(&stream, REQUEST_TIMEOUT)?;
     Ok(stream)
 }
 
 /// Sets the read and write timeouts, and disables Nagle's algorithm so that small messages are sent at once.
-pub(crate) fn bound(stream: &TcpStream, max_wait: Duration) -> io::Result<()> {
+pub(crate) fn set_timeouts(stream: &TcpStream, max_wait: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(max_wait))?;
     stream.set_write_timeout(Some(max_wait))

@@ -15,18 +15,18 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, DeliveryResult, Message};
 use rdkafka::producer::{BaseProducer, Producer, ProducerContext, PurgeConfig};
 
-use super::account::AccountEvent;
-use super::gate::Gate;
+use super::in_flight::InFlightLimit;
 use super::shared::Shared;
 use super::transaction::OpenTransaction;
-use crate::native::{self, Fate};
+use super::verifier::VerifierEvent;
+use crate::native::{self, PersistedStatus};
 use crate::recorder::{Recorder, Tag};
 use crate::window::Phase;
 
 const POLL_SLICE: Duration = Duration::from_millis(20);
 /// Maximum number of polls after the load ends; purged messages are reported within them.
 const LAST_POLLS: u32 = 250;
-/// Acknowledgements are sent to the ledger in batches of this size.
+/// Acknowledgements are sent to the verifier in batches of this size.
 const ACKED_BATCH: usize = 512;
 const LATENESS_BITS: u32 = 24;
 const LATENESS_MAX_US: u64 = (1 << LATENESS_BITS) - 1;
@@ -41,53 +41,53 @@ pub(crate) struct SendTimes {
 /// The librdkafka callback context; it runs only on the poll thread.
 pub(crate) struct Deliveries {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) in_flight: Arc<InFlightLimit>,
     pub(crate) statistics: SyncSender<Vec<u8>>,
     pub(crate) transaction: Option<Arc<OpenTransaction>>,
 }
 
 /// State owned by the poll thread.
-struct Desk {
+struct PollerState {
     recorder: Recorder,
-    account: Option<SyncSender<AccountEvent>>,
+    verifier: Option<SyncSender<VerifierEvent>>,
     acked: Vec<Value>,
     is_open_loop: bool,
 }
 
 thread_local! {
     /// Thread-local, because the callback has no mutable access to its context.
-    static DESK: RefCell<Option<Desk>> = const { RefCell::new(None) };
+    static POLLER_STATE: RefCell<Option<PollerState>> = const { RefCell::new(None) };
 }
 
 /// Polls until the load is finished and every message has a delivery report.
 pub(crate) fn poll_loop(
     producer: &BaseProducer<Deliveries>,
     recorder: Recorder,
-    account: Option<SyncSender<AccountEvent>>,
+    verifier: Option<SyncSender<VerifierEvent>>,
     is_open_loop: bool,
 ) {
     let context = Arc::clone(producer.client().context());
-    let desk = Desk {
+    let state = PollerState {
         recorder,
-        account,
+        verifier,
         acked: Vec::new(),
         is_open_loop,
     };
-    DESK.set(Some(desk));
+    POLLER_STATE.set(Some(state));
     let clock = context.shared.clock();
     let mut was_purged = false;
     let mut polls_left = LAST_POLLS;
     loop {
         producer.poll(POLL_SLICE);
-        with_desk(|desk| {
-            desk.recorder.rotate(clock.now_ns());
-            desk.settle(false);
+        with_poller_state(|state| {
+            state.recorder.rotate(clock.now_ns());
+            state.flush_acked(false);
         });
         if context.shared.is_purged() && !was_purged {
             was_purged = true;
             producer.purge(PurgeConfig::default().queue().inflight());
         }
-        let is_decided = context.gate.outstanding() == 0;
+        let is_decided = context.in_flight.outstanding() == 0;
         if context.shared.is_finished() {
             polls_left -= 1;
             if is_decided || polls_left == 0 {
@@ -95,8 +95,8 @@ pub(crate) fn poll_loop(
             }
         }
     }
-    with_desk(|desk| desk.settle(true));
-    DESK.set(None);
+    with_poller_state(|state| state.flush_acked(true));
+    POLLER_STATE.set(None);
 }
 
 impl SendTimes {
@@ -129,7 +129,7 @@ impl ClientContext for Deliveries {
     }
 
     fn error(&self, error: KafkaError, _reason: &str) {
-        with_desk(|desk| desk.recorder.error(client_error_name(&error)));
+        with_poller_state(|state| state.recorder.error(client_error_name(&error)));
     }
 }
 
@@ -139,28 +139,28 @@ impl ProducerContext for Deliveries {
     fn delivery(&self, result: &DeliveryResult<'_>, word: usize) {
         let now_ns = self.shared.clock().now_ns();
         let times = SendTimes::unpack(word);
-        with_desk(|desk| {
-            desk.recorder.rotate(now_ns);
+        with_poller_state(|state| {
+            state.recorder.rotate(now_ns);
             match result {
                 Ok(message) => {
-                    desk.acknowledge(message, times, now_ns);
-                    let value = desk.value_of(message);
+                    state.acknowledge(message, times, now_ns);
+                    let value = state.value_of(message);
                     match &self.transaction {
                         Some(transaction) => transaction.wrote(message, value),
                         None => {
                             self.shared.acked.fetch_add(1, Ordering::Relaxed);
-                            desk.promise(value);
+                            state.record_durable(value);
                         }
                     }
                 }
-                Err((error, message)) => desk.fail(error, message, times, now_ns),
+                Err((error, message)) => state.fail(error, message, times, now_ns),
             }
         });
-        self.gate.leave();
+        self.in_flight.release();
     }
 }
 
-impl Desk {
+impl PollerState {
     fn acknowledge(&mut self, message: &BorrowedMessage<'_>, times: SendTimes, now_ns: u64) {
         let intended_ns = times.intended_us * 1_000;
         let bytes = message.payload_len() as u64;
@@ -174,18 +174,18 @@ impl Desk {
         }
     }
 
-    /// Returns the message's header value, only if a ledger is kept.
+    /// Returns the message's header value, only if records are verified.
     fn value_of(&self, message: &BorrowedMessage<'_>) -> Option<Value> {
-        self.account.as_ref()?;
+        self.verifier.as_ref()?;
         let header = Header::decode(message.payload()?).ok()?;
         Some(header.value)
     }
 
     /// From now on the cluster must retain this record.
-    fn promise(&mut self, value: Option<Value>) {
+    fn record_durable(&mut self, value: Option<Value>) {
         self.recorder.counters().owed += 1;
         self.acked.extend(value);
-        self.settle(false);
+        self.flush_acked(false);
     }
 
     fn fail(
@@ -204,7 +204,7 @@ impl Desk {
                 RDKafkaErrorCode::PurgeQueue | RDKafkaErrorCode::PurgeInflight
             )
         );
-        let is_undecided = native::fate(message) != Fate::NotPersisted;
+        let is_undecided = native::persisted_status(message) != PersistedStatus::NotPersisted;
         let flight_us = self.flight_within_us(times, now_ns);
         let counters = self.recorder.counters();
         counters.undecided += u64::from(is_undecided);
@@ -248,14 +248,14 @@ impl Desk {
         to_us.saturating_sub(from_us) as i64
     }
 
-    fn settle(&mut self, is_last: bool) {
+    fn flush_acked(&mut self, is_last: bool) {
         let is_due = self.acked.len() >= ACKED_BATCH || is_last;
         if is_due
             && !self.acked.is_empty()
-            && let Some(account) = &self.account
+            && let Some(verifier) = &self.verifier
         {
-            // Block if the ledger is behind: dropping acknowledgements would falsify the verification.
-            let _ = account.send(AccountEvent::Acked(std::mem::take(&mut self.acked)));
+            // Block if the verifier is behind: dropping acknowledgements would falsify the verification.
+            let _ = verifier.send(VerifierEvent::Acked(std::mem::take(&mut self.acked)));
         }
     }
 }
@@ -268,10 +268,10 @@ pub(crate) fn client_error_name(error: &KafkaError) -> String {
     }
 }
 
-fn with_desk(act: impl FnOnce(&mut Desk)) {
-    DESK.with_borrow_mut(|desk| {
-        if let Some(desk) = desk {
-            act(desk);
+fn with_poller_state(act: impl FnOnce(&mut PollerState)) {
+    POLLER_STATE.with_borrow_mut(|state| {
+        if let Some(state) = state {
+            act(state);
         }
     });
 }
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_travel_in_one_word() {
+    fn send_times_pack_into_one_word() {
         let times = SendTimes {
             intended_us: 24 * 3_600 * 1_000_000,
             lateness_us: 16_000_000,

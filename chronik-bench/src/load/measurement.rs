@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::account::AccountReport;
+use super::verifier::Verification;
 use crate::collect::Row;
 use crate::recorder::{Counters, Tracks};
 use crate::sampling::HostRow;
@@ -60,7 +60,7 @@ pub(crate) struct Measurement {
     pub(crate) offsets_after: Offsets,
     /// Why the growth of the logs is unknown.
     pub(crate) offsets_problem: Option<String>,
-    pub(crate) account: Option<AccountReport>,
+    pub(crate) verification: Option<Verification>,
     /// Acknowledged messages that consumers had not received when the drain timed out.
     pub(crate) unread: u64,
     /// Messages without a delivery report, even after they were purged.

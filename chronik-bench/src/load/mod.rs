@@ -1,20 +1,20 @@
 //! Runs one load: creates the worker threads, starts them together, monitors and drains them, and returns the
 //! measurement.
 
-mod account;
 mod delivery;
-mod ends;
-mod gate;
+mod end_offsets;
+mod in_flight;
 mod measurement;
+mod monitor;
 mod operations;
 mod read_back;
 mod reader;
 mod round_trip;
 mod sender;
 mod shared;
-mod start_line;
+mod start_barrier;
 mod transaction;
-mod watch;
+mod verifier;
 mod workers;
 
 use std::collections::BTreeMap;
@@ -22,12 +22,12 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-pub(crate) use account::{AccountEvent, AccountReport, RunAccounts};
 pub(crate) use measurement::{EndReason, Measurement};
 pub(crate) use read_back::{Outcome, ReadBack};
 pub(crate) use shared::Shared;
-pub(crate) use start_line::StartLine;
+pub(crate) use start_barrier::StartBarrier;
 pub(crate) use transaction::transactional_id;
+pub(crate) use verifier::{RunVerifications, Verification, VerifierEvent};
 
 use crate::cli::{Mode, Verify};
 use crate::collect::{Interval, Row};
@@ -37,17 +37,17 @@ use crate::plan::Plan;
 use crate::sampling::{HostRow, Subjects};
 use crate::signals::Signals;
 use crate::topic::{Cluster, Offsets, TopicLayout};
-use watch::{Inlets, Watch};
-use workers::{Outlets, Workers};
+use monitor::{Monitor, Receivers};
+use workers::{Senders, Workers};
 
 /// Channel capacities; while a channel is full, its writers keep their counts a little longer.
 const SNAPSHOTS_MAX: usize = 4_096;
 const STATISTICS_MAX: usize = 256;
-const ACCOUNT_MAX: usize = 1_024;
+const VERIFIER_EVENTS_MAX: usize = 1_024;
 const HOST_ROWS_MAX: usize = 256;
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
-const MARKERS_WITHIN: Duration = Duration::from_secs(10);
-const MARKERS_LOOK_EVERY: Duration = Duration::from_millis(50);
+const MARKERS_TIMEOUT: Duration = Duration::from_secs(10);
+const MARKERS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Displays or stores the progress of a running load.
 pub(crate) trait Sink {
@@ -61,7 +61,7 @@ pub(crate) trait Sink {
 }
 
 /// The environment of a load: the cluster, its existing topics, and the signal flags.
-pub(crate) struct Stage<'a> {
+pub(crate) struct LoadContext<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) topics: &'a [TopicLayout],
     pub(crate) signals: &'a Signals,
@@ -70,66 +70,73 @@ pub(crate) struct Stage<'a> {
 /// Runs the plan against the cluster.
 pub(crate) fn execute(
     plan: &Plan,
-    stage: &Stage<'_>,
+    context: &LoadContext<'_>,
     sink: &mut dyn Sink,
 ) -> Result<Measurement, BenchError> {
-    let brokers = stage.cluster.brokers()?;
+    let brokers = context.cluster.brokers()?;
     let subjects = Subjects::new(&plan.host_sample, &plan.metrics_urls, &brokers);
     let before = Measurement {
         brokers,
         is_co_located: subjects.are_local(),
-        offsets_before: end_offsets(plan, stage)?,
+        offsets_before: end_offsets(plan, context)?,
         ..Measurement::default()
     };
-    let places = places(stage.topics);
-    let (snapshots, snapshots_taken) = sync_channel(SNAPSHOTS_MAX);
-    let (statistics, statistics_taken) = sync_channel(STATISTICS_MAX);
-    let (host_rows, host_rows_taken) = sync_channel(HOST_ROWS_MAX);
-    let (account, account_events) = sync_channel(ACCOUNT_MAX);
-    let account = (plan.verify == Verify::Full).then_some(account);
-    let outlets = Outlets {
+    let partition_indexes = partition_indexes(context.topics);
+    let (snapshots, snapshots_rx) = sync_channel(SNAPSHOTS_MAX);
+    let (statistics, statistics_rx) = sync_channel(STATISTICS_MAX);
+    let (host_rows, host_rows_rx) = sync_channel(HOST_ROWS_MAX);
+    let (verifier, verifier_events) = sync_channel(VERIFIER_EVENTS_MAX);
+    let verifier = (plan.verify == Verify::Full).then_some(verifier);
+    let senders = Senders {
         snapshots,
         statistics,
-        account: account.clone(),
+        verifier: verifier.clone(),
     };
-    let mut crew = Workers::muster(plan, stage, &places, outlets)?;
-    let inlets = Inlets {
-        snapshots: snapshots_taken,
-        statistics: statistics_taken,
-        host_rows: host_rows_taken,
+    let mut workers = Workers::build(plan, context, &partition_indexes, senders)?;
+    let receivers = Receivers {
+        snapshots: snapshots_rx,
+        statistics: statistics_rx,
+        host_rows: host_rows_rx,
     };
     thread::scope(|scope| {
-        let keeper = scope.spawn(move || account::keep(&account_events));
-        let shared = crew.shared();
-        watch::open_fixed_window(&shared.window, plan);
-        let clock = crew.start(scope, plan.start_line.as_deref());
-        let watcher = {
-            let (subjects, shared) = (&subjects, crew.shared());
+        let verifier_thread = scope.spawn(move || verifier::verify_events(&verifier_events));
+        let shared = workers.shared();
+        monitor::open_fixed_window(&shared.window, plan);
+        let clock = workers.start(scope, plan.start_barrier.as_deref());
+        let sampler = {
+            let (subjects, shared) = (&subjects, workers.shared());
             scope.spawn(move || subjects.watch(&shared, &host_rows))
         };
         let mut measurement =
-            Watch::new(plan, &crew, clock, before).run(&inlets, stage.signals, sink);
-        watcher.join().expect("the sampler does not panic");
+            Monitor::new(plan, &workers, clock, before).run(&receivers, context.signals, sink);
+        sampler.join().expect("the sampler does not panic");
         // If the cluster is unreachable by now, there are no offsets to compare with, but the load is still reported.
-        match offsets_after(plan, stage, &shared.last_written()) {
+        match offsets_after(plan, context, &shared.last_written()) {
             Ok(offsets) => measurement.offsets_after = offsets,
             Err(failed) => measurement.offsets_problem = Some(chain(&failed)),
         }
         let mut outcome = Outcome::default();
-        if let Some(account) = account {
+        if let Some(verifier) = verifier {
             sink.phase("reading back");
             let from = match is_read_live(plan) {
-                true => crew.account_stopped_at(),
+                true => workers.verifier_stopped_at(),
                 false => Some(measurement.offsets_before.clone()),
             };
-            outcome = read_back(plan, stage, &measurement, from, &places, &account);
+            outcome = read_back(
+                plan,
+                context,
+                &measurement,
+                from,
+                &partition_indexes,
+                &verifier,
+            );
         }
-        let mut report = keeper.join().expect("the account does not panic");
+        let mut report = verifier_thread.join().expect("the verifier does not panic");
         if let Some(problem) = outcome.problem {
             report.was_cut_short(outcome.unread, problem);
         }
-        measurement.account = (plan.verify == Verify::Full).then_some(report);
-        if stage.signals.is_interrupted() {
+        measurement.verification = (plan.verify == Verify::Full).then_some(report);
+        if context.signals.is_interrupted() {
             measurement.end = EndReason::Interrupted;
         }
         Ok(measurement)
@@ -139,28 +146,28 @@ pub(crate) fn execute(
 /// Reads what the live verifying consumers had not reached by the end, or everything if there were none.
 fn read_back(
     plan: &Plan,
-    stage: &Stage<'_>,
+    context: &LoadContext<'_>,
     measurement: &Measurement,
     from: Option<Offsets>,
-    places: &BTreeMap<String, u32>,
-    account: &SyncSender<AccountEvent>,
+    partition_indexes: &BTreeMap<String, u32>,
+    verifier: &SyncSender<VerifierEvent>,
 ) -> Outcome {
     if let Some(problem) = &measurement.offsets_problem {
         return Outcome::unknown(problem.clone());
     }
     let Some(from) = from else {
-        return Outcome::unknown("a consumer did not end".to_owned());
+        return Outcome::unknown("a consumer did not stop".to_owned());
     };
     let read_back = ReadBack {
         client: &plan.client,
         from: &from,
         to: &measurement.offsets_after,
         run: Some(plan.run),
-        places,
+        partition_indexes,
         max_wait: READ_BACK_TIMEOUT,
-        signals: stage.signals,
+        signals: context.signals,
     };
-    let outcome = read_back.run(account);
+    let outcome = read_back.run(verifier);
     outcome.unwrap_or_else(|failed| Outcome::unknown(chain(&failed)))
 }
 
@@ -168,36 +175,38 @@ fn is_read_live(plan: &Plan) -> bool {
     matches!(plan.mode, Mode::E2e | Mode::Fanout)
 }
 
-fn end_offsets(plan: &Plan, stage: &Stage<'_>) -> Result<Offsets, BenchError> {
+fn end_offsets(plan: &Plan, context: &LoadContext<'_>) -> Result<Offsets, BenchError> {
     let writes = plan.has_producers() || plan.mode == Mode::RoundTrip;
     if plan.verify == Verify::Off || !writes {
         return Ok(Offsets::new());
     }
-    let (cluster, topics) = (stage.cluster.clone(), stage.topics.to_vec());
-    let ask = move || cluster.end_offsets(&topics);
-    stage.signals.unless_over(ask)
+    let (cluster, topics) = (context.cluster.clone(), context.topics.to_vec());
+    let list_offsets = move || cluster.end_offsets(&topics);
+    context.signals.run_interruptible(list_offsets)
 }
 
 /// Waits for transaction markers: brokers write them after acknowledging the commit, and until then the last stable
 /// offset stays at the start of the transaction.
 fn offsets_after(
     plan: &Plan,
-    stage: &Stage<'_>,
+    context: &LoadContext<'_>,
     last_written: &Offsets,
 ) -> Result<Offsets, BenchError> {
     let begun = Instant::now();
     loop {
-        let after = end_offsets(plan, stage)?;
-        let has_marker = |(place, last): (&_, &i64)| after.get(place).is_none_or(|end| end > last);
-        if last_written.iter().all(has_marker) || begun.elapsed() > MARKERS_WITHIN {
+        let after = end_offsets(plan, context)?;
+        let has_marker = |(partition_key, last): (&_, &i64)| {
+            after.get(partition_key).is_none_or(|end| end > last)
+        };
+        if last_written.iter().all(has_marker) || begun.elapsed() > MARKERS_TIMEOUT {
             return Ok(after);
         }
-        thread::sleep(MARKERS_LOOK_EVERY);
+        thread::sleep(MARKERS_POLL_INTERVAL);
     }
 }
 
-/// Numbers all partitions of all topics consecutively for the ledger.
-pub(crate) fn places(topics: &[TopicLayout]) -> BTreeMap<String, u32> {
+/// Numbers all partitions of all topics consecutively for the verifier.
+pub(crate) fn partition_indexes(topics: &[TopicLayout]) -> BTreeMap<String, u32> {
     let mut next = 0;
     topics
         .iter()

@@ -20,12 +20,12 @@ use crate::recorder::{Recorder, Tag};
 use crate::topic::{BrokerAddress, Cluster};
 use crate::window::Phase;
 
-const CONNECT_BOUND: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// ApiVersions (18) version 0, correlation id 7, client id "bench".
 const API_VERSIONS: &[u8] = b"\x00\x00\x00\x0f\x00\x12\x00\x00\x00\x00\x00\x07\x00\x05bench";
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// Kafka waits three seconds for further members of a new group.
-const JOIN_BOUND_NS: u64 = 60_000_000_000;
+const JOIN_TIMEOUT_NS: u64 = 60_000_000_000;
 const JOIN_SLICE: Duration = Duration::from_millis(5);
 
 /// Repeatedly opens a connection, sends ApiVersions and closes it.
@@ -81,11 +81,13 @@ impl Connector {
         while let Some(intended_ns) = self.next_instant() {
             let phase = self.shared.window.phase_of(intended_ns);
             let outcome = match self.addresses.get(number % self.addresses.len().max(1)) {
-                Some(address) => greet(*address).map_err(|error| error.kind().to_string()),
+                Some(address) => {
+                    request_api_versions(*address).map_err(|error| error.kind().to_string())
+                }
                 None => Err("no broker has an address".to_owned()),
             };
             number += 1;
-            done(
+            record_operation(
                 &mut self.recorder,
                 &self.shared,
                 Tag::Connect,
@@ -137,12 +139,12 @@ impl Joiner {
         while !self.shared.is_stopped() && clock.now_ns() < self.shared.window.end_ns() {
             let begin_ns = clock.now_ns();
             let phase = self.shared.window.phase_of(begin_ns);
-            let outcome = self.join(begin_ns + JOIN_BOUND_NS);
+            let outcome = self.join(begin_ns + JOIN_TIMEOUT_NS);
             let Some(outcome) = outcome else {
                 return;
             };
             let when = (begin_ns, phase);
-            done(
+            record_operation(
                 &mut self.recorder,
                 &self.shared,
                 Tag::GroupJoin,
@@ -214,7 +216,7 @@ impl TopicWorker {
         let phase = self.shared.window.phase_of(begin_ns);
         let outcome = act(&self.cluster).map_err(|error| error.to_string());
         self.recorder.rotate(clock.now_ns());
-        done(
+        record_operation(
             &mut self.recorder,
             &self.shared,
             tag,
@@ -225,7 +227,7 @@ impl TopicWorker {
 }
 
 /// Counts and times one operation.
-fn done(
+fn record_operation(
     recorder: &mut Recorder,
     shared: &Shared,
     tag: Tag,
@@ -252,18 +254,18 @@ fn done(
     }
 }
 
-fn greet(address: SocketAddr) -> io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&address, CONNECT_BOUND)?;
-    stream.set_read_timeout(Some(CONNECT_BOUND))?;
-    stream.set_write_timeout(Some(CONNECT_BOUND))?;
+fn request_api_versions(address: SocketAddr) -> io::Result<()> {
+    let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+    stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+    stream.set_write_timeout(Some(CONNECT_TIMEOUT))?;
     stream.set_nodelay(true)?;
     stream.write_all(API_VERSIONS)?;
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
     let length = u32::from_be_bytes(length) as usize;
-    if !(6..=ANSWER_BYTES_MAX).contains(&length) {
+    if !(6..=RESPONSE_BYTES_MAX).contains(&length) {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    let mut answer = vec![0; length];
-    stream.read_exact(&mut answer)
+    let mut response = vec![0; length];
+    stream.read_exact(&mut response)
 }

@@ -1,4 +1,4 @@
-//! Reads an offset range of a topic after the load and reports its records to the ledger.
+//! Reads an offset range of a topic after the load and reports its records to the verifier.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -8,9 +8,9 @@ use chronik_check::header::Header;
 use rdkafka::error::KafkaError;
 use rdkafka::message::Message;
 
-use super::account::{AccountEvent, READ_BATCH, ReadRecord, examine};
-use super::ends::Ends;
+use super::end_offsets::EndOffsetTracker;
 use super::reader::assigned;
+use super::verifier::{READ_BATCH, ReadRecord, VerifierEvent, decode_header};
 use crate::client::ClientSettings;
 use crate::error::BenchError;
 use crate::signals::Signals;
@@ -26,7 +26,7 @@ pub(crate) struct ReadBack<'a> {
     pub(crate) to: &'a Offsets,
     /// The run whose records count; `None` means all runs.
     pub(crate) run: Option<u64>,
-    pub(crate) places: &'a BTreeMap<String, u32>,
+    pub(crate) partition_indexes: &'a BTreeMap<String, u32>,
     /// Maximum time without a record.
     pub(crate) max_wait: Duration,
     pub(crate) signals: &'a Signals,
@@ -63,9 +63,9 @@ impl Outcome {
 
 impl ReadBack<'_> {
     /// Reads until the end offsets, the idle timeout or an interrupt.
-    pub(crate) fn run(&self, account: &SyncSender<AccountEvent>) -> Result<Outcome, BenchError> {
-        let mut ends = Ends::new(self.from, self.to);
-        if ends.are_met() {
+    pub(crate) fn run(&self, verifier: &SyncSender<VerifierEvent>) -> Result<Outcome, BenchError> {
+        let mut ends = EndOffsetTracker::new(self.from, self.to);
+        if ends.are_reached() {
             return Ok(Outcome::default());
         }
         let (statistics, _unused) = sync_channel(1);
@@ -73,64 +73,68 @@ impl ReadBack<'_> {
         let consumer = assigned(self.client, &group, &ends.positions(), statistics)?;
         let mut batch = Vec::new();
         let mut records = 0;
-        let mut last_news = Instant::now();
+        let mut last_record = Instant::now();
         let mut last_error = None;
         let mut problem = None;
-        while !ends.are_met() && problem.is_none() {
+        while !ends.are_reached() && problem.is_none() {
             let polled = consumer.poll(POLL_SLICE);
             let now = Instant::now();
             match polled {
                 Some(Ok(message)) => {
-                    last_news = now;
+                    last_record = now;
                     last_error = None;
-                    let place = (message.topic().to_owned(), message.partition());
+                    let partition_key = (message.topic().to_owned(), message.partition());
                     if self
                         .to
-                        .get(&place)
+                        .get(&partition_key)
                         .is_some_and(|end| message.offset() < *end)
                     {
                         records += 1;
                         batch.push(self.record(&message));
                     }
                     if batch.len() >= READ_BATCH {
-                        let _ = account.send(AccountEvent::Read(std::mem::take(&mut batch)));
+                        let _ = verifier.send(VerifierEvent::Read(std::mem::take(&mut batch)));
                     }
                 }
-                Some(Err(KafkaError::PartitionEOF(partition))) => ends.met_end(partition, now),
+                Some(Err(KafkaError::PartitionEOF(partition))) => ends.on_eof(partition, now),
                 Some(Err(error)) => last_error = Some(error),
                 None => {}
             }
-            ends.look(&consumer, now);
-            problem = self.reason_to_end(now - last_news, last_error.as_ref());
+            ends.poll_positions(&consumer, now);
+            problem = self.reason_to_end(now - last_record, last_error.as_ref());
         }
-        let _ = account.send(AccountEvent::Read(batch));
+        let _ = verifier.send(VerifierEvent::Read(batch));
         Ok(Outcome {
             records,
             unread: Some(ends.unread()),
-            problem: problem.filter(|_| !ends.are_met()),
+            problem: problem.filter(|_| !ends.are_reached()),
         })
     }
 
-    fn reason_to_end(&self, silence: Duration, error: Option<&KafkaError>) -> Option<String> {
+    fn reason_to_end(&self, idle: Duration, error: Option<&KafkaError>) -> Option<String> {
         if self.signals.is_over() {
             return Some("reading was interrupted".to_owned());
         }
-        let told = || match error {
-            Some(error) => format!("no record came for {:?}: {error}", self.max_wait),
-            None => format!("no record came for {:?}", self.max_wait),
+        let message = || match error {
+            Some(error) => format!("no record received for {:?}: {error}", self.max_wait),
+            None => format!("no record received for {:?}", self.max_wait),
         };
-        (silence > self.max_wait).then(told)
+        (idle > self.max_wait).then(message)
     }
 
     fn record(&self, message: &impl Message) -> ReadRecord {
-        let first = self.places.get(message.topic()).copied().unwrap_or(0);
+        let first = self
+            .partition_indexes
+            .get(message.topic())
+            .copied()
+            .unwrap_or(0);
         let payload = message.payload().unwrap_or_default();
         let found = match self.run {
-            Some(run) => examine(payload, run),
+            Some(run) => decode_header(payload, run),
             None => Header::decode(payload),
         };
         ReadRecord {
-            place: first + message.partition() as u32,
+            partition: first + message.partition() as u32,
             offset: message.offset() as u64,
             run: found.as_ref().map_or(0, |header| header.run),
             found: found.map(|header| header.value),

@@ -13,10 +13,10 @@ use rdkafka::error::KafkaError;
 use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
-use super::account::{AccountEvent, READ_BATCH, ReadRecord, examine};
 use super::delivery::client_error_name;
-use super::ends::{Ends, positions};
+use super::end_offsets::{EndOffsetTracker, positions};
 use super::shared::Shared;
+use super::verifier::{READ_BATCH, ReadRecord, VerifierEvent, decode_header};
 use crate::client::ClientSettings;
 use crate::clock::Clock;
 use crate::error::BenchError;
@@ -36,17 +36,17 @@ pub(crate) struct Reader {
     pub(crate) consumer: BaseConsumer<ReaderContext>,
     pub(crate) from: Offsets,
     /// The end offsets at which reading stops, if any.
-    pub(crate) ends: Option<Ends>,
-    pub(crate) desk: ReaderState,
+    pub(crate) ends: Option<EndOffsetTracker>,
+    pub(crate) state: ReaderState,
 }
 
 /// State for processing received records.
 pub(crate) struct ReaderState {
     pub(crate) shared: Arc<Shared>,
     pub(crate) recorder: Recorder,
-    pub(crate) account: Option<SyncSender<AccountEvent>>,
-    /// The ledger's index of each topic's first partition.
-    pub(crate) places: BTreeMap<String, u32>,
+    pub(crate) verifier: Option<SyncSender<VerifierEvent>>,
+    /// The verifier's index of each topic's first partition.
+    pub(crate) partition_indexes: BTreeMap<String, u32>,
     /// Whether records of this run are timed.
     pub(crate) times: bool,
     /// Messages per second, if it is limited.
@@ -108,46 +108,48 @@ impl ConsumerContext for ReaderContext {}
 impl Reader {
     /// Reads until the load is finished.
     pub(crate) fn run(mut self) {
-        let clock = self.desk.shared.clock();
+        let clock = self.state.shared.clock();
         let mut taken = 0u64;
-        while !self.desk.shared.is_finished() {
-            if let Some(rate) = self.desk.rate
+        while !self.state.shared.is_finished() {
+            if let Some(rate) = self.state.rate
                 && taken as f64 > rate * clock.now_ns() as f64 / 1e9
             {
                 thread::sleep(RATE_SLICE);
-                self.desk.recorder.rotate(clock.now_ns());
+                self.state.recorder.rotate(clock.now_ns());
                 continue;
             }
             match self.consumer.poll(POLL_SLICE) {
                 Some(Ok(message)) => {
                     taken += 1;
-                    self.desk.take(&message, &clock);
+                    self.state.take(&message, &clock);
                 }
                 Some(Err(KafkaError::PartitionEOF(partition))) => {
                     if let Some(ends) = &mut self.ends {
-                        ends.met_end(partition, Instant::now());
+                        ends.on_eof(partition, Instant::now());
                     }
-                    self.desk.idle(&clock);
+                    self.state.idle(&clock);
                 }
                 Some(Err(error)) => {
-                    self.desk.recorder.error(client_error_name(&error));
-                    self.desk.idle(&clock);
+                    self.state.recorder.error(client_error_name(&error));
+                    self.state.idle(&clock);
                 }
-                None => self.desk.idle(&clock),
+                None => self.state.idle(&clock),
             }
-            self.look_for_ends();
+            self.check_end_offsets();
         }
-        self.desk.tell(true);
+        self.state.flush_batch(true);
         let mut stopped_at = self.from;
         stopped_at.extend(positions(&self.consumer));
-        let _ = self.desk.status.stopped_at.set(stopped_at);
+        let _ = self.state.status.stopped_at.set(stopped_at);
     }
 
-    fn look_for_ends(&mut self) {
+    fn check_end_offsets(&mut self) {
         if let Some(ends) = &mut self.ends {
-            ends.look(&self.consumer, Instant::now());
-            let status = &self.desk.status;
-            status.is_at_end.store(ends.are_met(), Ordering::Relaxed);
+            ends.poll_positions(&self.consumer, Instant::now());
+            let status = &self.state.status;
+            status
+                .is_at_end
+                .store(ends.are_reached(), Ordering::Relaxed);
         }
     }
 }
@@ -158,10 +160,10 @@ impl ReaderState {
         self.recorder.rotate(now_ns);
         self.recorder.consumed(now_ns, message.payload_len() as u64);
         self.status.consumed.fetch_add(1, Ordering::Relaxed);
-        if !self.times && self.account.is_none() {
+        if !self.times && self.verifier.is_none() {
             return;
         }
-        let found = examine(message.payload().unwrap_or_default(), self.shared.run);
+        let found = decode_header(message.payload().unwrap_or_default(), self.shared.run);
         if let Ok(header) = &found {
             self.status.own.fetch_add(1, Ordering::Relaxed);
             if self.times {
@@ -170,31 +172,35 @@ impl ReaderState {
                 self.recorder.record(Tag::EndToEnd, phase, latency_us);
             }
         }
-        if self.account.is_some() {
-            let first = self.places.get(message.topic()).copied().unwrap_or(0);
+        if self.verifier.is_some() {
+            let first = self
+                .partition_indexes
+                .get(message.topic())
+                .copied()
+                .unwrap_or(0);
             self.batch.push(ReadRecord {
-                place: first + message.partition() as u32,
+                partition: first + message.partition() as u32,
                 offset: message.offset() as u64,
                 found: found.map(|header| header.value),
                 run: self.shared.run,
             });
-            self.tell(false);
+            self.flush_batch(false);
         }
     }
 
     fn idle(&mut self, clock: &Clock) {
         self.recorder.rotate(clock.now_ns());
-        self.tell(true);
+        self.flush_batch(true);
     }
 
-    fn tell(&mut self, is_last: bool) {
+    fn flush_batch(&mut self, is_last: bool) {
         let is_due = self.batch.len() >= READ_BATCH || is_last;
         if is_due
             && !self.batch.is_empty()
-            && let Some(account) = &self.account
+            && let Some(verifier) = &self.verifier
         {
-            // If the ledger is behind, this blocks the reader.
-            let _ = account.send(AccountEvent::Read(std::mem::take(&mut self.batch)));
+            // If the verifier is behind, this blocks the reader.
+            let _ = verifier.send(VerifierEvent::Read(std::mem::take(&mut self.batch)));
         }
     }
 }

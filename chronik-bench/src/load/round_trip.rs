@@ -9,25 +9,25 @@ use rdkafka::consumer::BaseConsumer;
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord};
 
-use super::account::examine;
 use super::delivery::{Deliveries, SendTimes, client_error_name};
-use super::gate::Gate;
+use super::in_flight::InFlightLimit;
 use super::reader::ReaderContext;
 use super::shared::Shared;
+use super::verifier::decode_header;
 use crate::recorder::{Recorder, Tag};
 use crate::window::Phase;
 use crate::workload::PayloadPool;
 
 const POLL_SLICE: Duration = Duration::from_millis(20);
 /// A record that is not consumed within this time counts as failed, and the worker continues.
-const RETURN_BOUND_NS: u64 = 30_000_000_000;
+const ROUND_TRIP_TIMEOUT_NS: u64 = 30_000_000_000;
 
 /// A producer and a consumer of one partition.
 pub(crate) struct RoundTripper {
     pub(crate) producer: Arc<BaseProducer<Deliveries>>,
     pub(crate) consumer: BaseConsumer<ReaderContext>,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) in_flight: Arc<InFlightLimit>,
     pub(crate) recorder: Recorder,
     pub(crate) topic: String,
     pub(crate) partition: i32,
@@ -75,14 +75,14 @@ impl RoundTripper {
             BaseRecord::with_opaque_to(&self.topic, times.pack())
                 .partition(self.partition)
                 .payload(payload);
-        self.gate.enter();
+        self.in_flight.acquire();
         let counters = self.recorder.counters();
         counters.sent += 1;
         counters.intended += u64::from(self.shared.window.contains(sent_ns));
         match self.producer.send(record) {
             Ok(()) => true,
             Err((error, _)) => {
-                self.gate.leave();
+                self.in_flight.release();
                 let is_inside = self.shared.window.contains(sent_ns);
                 let counters = self.recorder.counters();
                 counters.failed += 1;
@@ -101,7 +101,7 @@ impl RoundTripper {
             self.recorder.rotate(now_ns);
             if let Some(Ok(message)) = message {
                 self.recorder.consumed(now_ns, message.payload_len() as u64);
-                let header = examine(message.payload().unwrap_or_default(), self.shared.run);
+                let header = decode_header(message.payload().unwrap_or_default(), self.shared.run);
                 let is_own = header.is_ok_and(|header| {
                     header.value.producer == self.worker && header.value.seq == seq
                 });
@@ -111,7 +111,7 @@ impl RoundTripper {
                     return;
                 }
             }
-            if now_ns - sent_ns > RETURN_BOUND_NS || self.shared.is_purged() {
+            if now_ns - sent_ns > ROUND_TRIP_TIMEOUT_NS || self.shared.is_purged() {
                 let is_inside = self.shared.window.contains(sent_ns);
                 self.recorder.counters().intended_failed += u64::from(is_inside);
                 self.recorder.error("NotReturned");

@@ -12,11 +12,11 @@ use chronik_check::history::Value;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
-use super::account::AccountEvent;
 use super::delivery::{Deliveries, SendTimes, client_error_name};
-use super::gate::Gate;
+use super::in_flight::InFlightLimit;
 use super::shared::Shared;
 use super::transaction::OpenTransaction;
+use super::verifier::VerifierEvent;
 use crate::clock::Clock;
 use crate::pacer::{Pacing, Schedule};
 use crate::recorder::{Recorder, Tag};
@@ -24,13 +24,13 @@ use crate::window::Phase;
 use crate::workload::{Keys, PayloadPool};
 
 const QUEUE_FULL_WAIT: Duration = Duration::from_millis(1);
-const TRANSACTION_BOUND: Duration = Duration::from_secs(60);
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Everything one sending thread owns.
 pub(crate) struct Sender {
     pub(crate) producer: Arc<BaseProducer<Deliveries>>,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) in_flight: Arc<InFlightLimit>,
     pub(crate) recorder: Recorder,
     /// `None` is the closed loop: the next message is sent as soon as a slot is free.
     pub(crate) schedule: Option<Schedule>,
@@ -45,11 +45,11 @@ pub(crate) struct Sender {
     pub(crate) transaction: Option<TransactionState>,
 }
 
-/// Messages per transaction, the writes of the open transaction, and the ledger to notify on commit.
+/// Messages per transaction, the writes of the open transaction, and the verifier to notify on commit.
 pub(crate) struct TransactionState {
     pub(crate) messages: u64,
     pub(crate) open: Arc<OpenTransaction>,
-    pub(crate) account: Option<SyncSender<AccountEvent>>,
+    pub(crate) verifier: Option<SyncSender<VerifierEvent>>,
 }
 
 /// The state of the send loop.
@@ -59,7 +59,7 @@ struct Progress {
     counted: u64,
     transaction: Transaction,
     /// Messages due before this instant are late because of backpressure from the cluster.
-    excused_before_ns: u64,
+    backpressure_until_ns: u64,
 }
 
 /// State of a sender's transaction.
@@ -73,7 +73,7 @@ enum Transaction {
 }
 
 /// The intended and the actual send time of a message.
-struct Departure {
+struct SendSlot {
     intended_ns: u64,
     actual_ns: u64,
 }
@@ -86,12 +86,12 @@ impl Sender {
             seq: 0,
             counted: 0,
             transaction: Transaction::None,
-            excused_before_ns: 0,
+            backpressure_until_ns: 0,
         };
-        while let Some(departure) = self.next_departure(&mut progress) {
+        while let Some(slot) = self.next_slot(&mut progress) {
             match self.begin_transaction(&mut progress) {
-                Ok(()) => self.send(&mut progress, &departure),
-                Err(error) => self.refuse(&mut progress, &error, departure.intended_ns),
+                Ok(()) => self.send(&mut progress, &slot),
+                Err(error) => self.record_rejected(&mut progress, &error, slot.intended_ns),
             }
             self.end_transaction(&mut progress, false);
             if self.messages.is_some_and(|limit| progress.counted >= limit) {
@@ -102,7 +102,7 @@ impl Sender {
     }
 
     /// Waits for the next send time and a free slot; `None` when the load is over.
-    fn next_departure(&mut self, progress: &mut Progress) -> Option<Departure> {
+    fn next_slot(&mut self, progress: &mut Progress) -> Option<SendSlot> {
         let intended_ns = self.schedule.as_mut().map(Schedule::next_ns);
         let mut was_blocked = false;
         loop {
@@ -110,8 +110,8 @@ impl Sender {
             self.recorder.rotate(now_ns);
             let due_ns = intended_ns.unwrap_or(now_ns);
             if self.shared.is_stopped() || due_ns >= self.shared.window.end_ns() {
-                if was_blocked || due_ns < progress.excused_before_ns {
-                    self.give_up(due_ns, now_ns);
+                if was_blocked || due_ns < progress.backpressure_until_ns {
+                    self.record_unsent(due_ns, now_ns);
                 }
                 return None;
             }
@@ -119,11 +119,11 @@ impl Sender {
                 self.pacing.spend(due_ns - now_ns);
                 continue;
             }
-            if self.gate.has_room() {
+            if self.in_flight.has_capacity() {
                 if was_blocked {
-                    progress.excused_before_ns = now_ns;
+                    progress.backpressure_until_ns = now_ns;
                 }
-                return Some(Departure {
+                return Some(SendSlot {
                     intended_ns: due_ns,
                     actual_ns: now_ns,
                 });
@@ -133,13 +133,13 @@ impl Sender {
                 self.recorder.counters().blocked += 1;
             }
             was_blocked = true;
-            self.gate.await_room();
+            self.in_flight.wait_for_capacity();
         }
     }
 
     /// The load ended while the sender was blocked. Records the wait of all messages due by then, or a stall at the end
     /// would go unseen.
-    fn give_up(&mut self, first_due_ns: u64, now_ns: u64) {
+    fn record_unsent(&mut self, first_due_ns: u64, now_ns: u64) {
         let Some(schedule) = &mut self.schedule else {
             return;
         };
@@ -154,9 +154,9 @@ impl Sender {
         }
     }
 
-    fn send(&mut self, progress: &mut Progress, departure: &Departure) {
-        let phase = self.shared.window.phase_of(departure.intended_ns);
-        let mut actual_ns = departure.actual_ns;
+    fn send(&mut self, progress: &mut Progress, slot: &SendSlot) {
+        let phase = self.shared.window.phase_of(slot.intended_ns);
+        let mut actual_ns = slot.actual_ns;
         let header = Header {
             run: self.shared.run,
             partition_hash: ANY_PARTITION,
@@ -165,16 +165,16 @@ impl Sender {
                 incarnation: self.incarnation,
                 seq: progress.seq,
             },
-            intended_ns: departure.intended_ns,
+            intended_ns: slot.intended_ns,
         };
         let topic = &self.topics[progress.seq as usize % self.topics.len()];
         let payload = self.pool.next_payload(&header);
         let key = self.keys.next_key();
-        self.gate.enter();
+        self.in_flight.acquire();
         loop {
-            let lateness_us = actual_ns.saturating_sub(departure.intended_ns) / 1_000;
+            let lateness_us = actual_ns.saturating_sub(slot.intended_ns) / 1_000;
             let times = SendTimes {
-                intended_us: departure.intended_ns / 1_000,
+                intended_us: slot.intended_ns / 1_000,
                 lateness_us,
             };
             let mut record: BaseRecord<'_, [u8], [u8], usize> =
@@ -188,12 +188,12 @@ impl Sender {
                     self.recorder.counters().blocked += 1;
                     thread::sleep(QUEUE_FULL_WAIT);
                     actual_ns = progress.clock.now_ns();
-                    progress.excused_before_ns = actual_ns;
+                    progress.backpressure_until_ns = actual_ns;
                     self.recorder.rotate(actual_ns);
                 }
                 Err((error, _)) => {
-                    self.gate.leave();
-                    self.refuse(progress, &error, departure.intended_ns);
+                    self.in_flight.release();
+                    self.record_rejected(progress, &error, slot.intended_ns);
                     return;
                 }
             }
@@ -208,14 +208,14 @@ impl Sender {
             counters.intended += 1;
             progress.counted += 1;
         }
-        if self.schedule.is_some() && departure.intended_ns >= progress.excused_before_ns {
-            let lateness_us = actual_ns.saturating_sub(departure.intended_ns) / 1_000;
+        if self.schedule.is_some() && slot.intended_ns >= progress.backpressure_until_ns {
+            let lateness_us = actual_ns.saturating_sub(slot.intended_ns) / 1_000;
             self.recorder.record(Tag::Lateness, phase, lateness_us);
         }
     }
 
     /// Counts a message that the client rejected.
-    fn refuse(&mut self, progress: &mut Progress, error: &KafkaError, intended_ns: u64) {
+    fn record_rejected(&mut self, progress: &mut Progress, error: &KafkaError, intended_ns: u64) {
         let is_counted = self.shared.window.contains(intended_ns);
         let counters = self.recorder.counters();
         counters.sent += 1;
@@ -255,27 +255,27 @@ impl Sender {
         // A commit flushes first, and a flush only wakes every 100 ms: drain beforehand so that it has nothing to wait
         // for.
         let max_wait = Instant::now();
-        while self.gate.outstanding() > 0 && max_wait.elapsed() < TRANSACTION_BOUND {
+        while self.in_flight.outstanding() > 0 && max_wait.elapsed() < TRANSACTION_TIMEOUT {
             thread::sleep(Duration::from_micros(200));
             self.recorder.rotate(progress.clock.now_ns());
         }
         let is_committed = progress.transaction != Transaction::Broken
-            && self.has_worked(self.producer.commit_transaction(TRANSACTION_BOUND));
+            && self.record_outcome(self.producer.commit_transaction(TRANSACTION_TIMEOUT));
         if !is_committed {
-            self.has_worked(self.producer.abort_transaction(TRANSACTION_BOUND));
+            self.record_outcome(self.producer.abort_transaction(TRANSACTION_TIMEOUT));
         }
         progress.transaction = Transaction::None;
         let end_ns = progress.clock.now_ns();
         // Nothing can be sent between two transactions; that delay is attributed to the cluster.
-        progress.excused_before_ns = end_ns;
+        progress.backpressure_until_ns = end_ns;
         let phase = self.shared.window.phase_of(begin_ns);
         self.recorder
             .record(Tag::Commit, phase, (end_ns - begin_ns) / 1_000);
-        self.settle(is_committed);
+        self.record_transaction(is_committed);
     }
 
     /// Accounts for a transaction once none of its messages is outstanding.
-    fn settle(&mut self, is_committed: bool) {
+    fn record_transaction(&mut self, is_committed: bool) {
         let Some(transaction) = &self.transaction else {
             return;
         };
@@ -289,13 +289,13 @@ impl Sender {
             self.shared
                 .acked
                 .fetch_add(written.records, Ordering::Relaxed);
-            if let Some(account) = &transaction.account {
-                let _ = account.send(AccountEvent::Acked(written.values));
+            if let Some(verifier) = &transaction.verifier {
+                let _ = verifier.send(VerifierEvent::Acked(written.values));
             }
         }
     }
 
-    fn has_worked(&mut self, outcome: Result<(), KafkaError>) -> bool {
+    fn record_outcome(&mut self, outcome: Result<(), KafkaError>) -> bool {
         if let Err(error) = &outcome {
             self.recorder.error(client_error_name(error));
         }

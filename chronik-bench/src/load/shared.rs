@@ -42,8 +42,8 @@ impl Shared {
     /// Records the last offsets of a transaction that has ended.
     pub(crate) fn wrote(&self, last: Offsets) {
         let mut known = self.last_written.lock().expect(NO_PANIC);
-        for (place, offset) in last {
-            let known = known.entry(place).or_insert(offset);
+        for (partition_key, offset) in last {
+            let known = known.entry(partition_key).or_insert(offset);
             *known = offset.max(*known);
         }
     }

@@ -18,7 +18,7 @@ use crate::recorder::{LATENCY_MAX_US, Tag};
 use crate::summary::{Label, summarize};
 
 const TOPIC: &str = "stalled";
-const BOUND: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running load: its observable state, and the means to stop it.
 #[derive(Default)]
@@ -33,7 +33,7 @@ struct Running {
 impl Running {
     /// Waits for a condition; on timeout, also stops the load.
     fn await_that(&self, condition: &'static str, is_met: impl Fn(&Self) -> bool) {
-        let met = wait::until(condition, BOUND, || is_met(self).then_some(()));
+        let met = wait::until(condition, TIMEOUT, || is_met(self).then_some(()));
         if let Err(late) = met {
             self.signals.interrupt();
             panic!("{late}");
@@ -42,9 +42,9 @@ impl Running {
 }
 
 /// Records the events that tests wait for and prints nothing.
-struct Silence<'a>(&'a Running);
+struct TestSink<'a>(&'a Running);
 
-impl Sink for Silence<'_> {
+impl Sink for TestSink<'_> {
     fn phase(&mut self, phase: &str) {
         if phase == "measuring" {
             self.0.is_measuring.store(true, Ordering::SeqCst);
@@ -108,7 +108,7 @@ fn run_stalled(arguments: &str, rate: u64) -> (Measurement, BenchResult) {
             .expect("a fast broker");
         // The load began later than this clock, so this covers all that is due until a second from now.
         let due = rate * (begun.elapsed().as_secs() + 2);
-        running.await_that("the answers to all that was due", |running| {
+        running.await_that("acknowledgements for all scheduled messages", |running| {
             running.acked.load(Ordering::SeqCst) >= due
         });
         running.signals.interrupt();
@@ -128,13 +128,13 @@ fn execute_on(
         .ensure_topic(TOPIC, 3, None, false)
         .expect("the topic of the mock cluster")];
     let running = Running::default();
-    let stage = Stage {
+    let context = LoadContext {
         cluster: &cluster,
         topics: &topics,
         signals: &running.signals,
     };
     let measurement = thread::scope(|scope| {
-        let load = scope.spawn(|| execute(&plan, &stage, &mut Silence(&running)));
+        let load = scope.spawn(|| execute(&plan, &context, &mut TestSink(&running)));
         meanwhile(&running);
         load.join().expect("the load does not panic")
     });
@@ -185,7 +185,7 @@ fn assert_stall_is_seen(measurement: &Measurement) {
 }
 
 #[test]
-fn an_open_loop_sees_a_stall_with_a_roomy_queue() {
+fn an_open_loop_sees_a_stall_with_a_large_queue() {
     let (measurement, result) = run_stalled("--rate 10k", 10_000);
     assert_stall_is_seen(&measurement);
     assert_eq!(result.workload.load_loop, "open");
@@ -261,7 +261,7 @@ fn a_closed_loop_hides_the_same_stall_and_says_so() {
     let at_most = 64.0 * (2.0 * measurement.window_s() + 1.0);
     assert!(slow as f64 <= at_most, "{slow} slow samples");
     assert_eq!(result.workload.load_loop, "closed");
-    assert!(result.latency_us.basis.contains("hides itself"));
+    assert!(result.latency_us.basis.contains("understates"));
     assert!(!result.latency_us.by_tag.contains_key("ack-response"));
 }
 
@@ -313,18 +313,18 @@ fn a_counted_load_is_exact() {
 }
 
 #[test]
-fn an_aborted_transaction_promises_nothing() {
+fn aborted_records_are_not_expected_in_the_log() {
     let mock = mock(1);
     // The first commit fails with a non-retriable error, and its abort succeeds.
-    let refused = RDKafkaRespErr::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
-    mock.request_errors(RDKafkaApiKey::EndTxn, &[refused]);
+    let rejected = RDKafkaRespErr::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
+    mock.request_errors(RDKafkaApiKey::EndTxn, &[rejected]);
     let arguments = "--transactional 50 --messages 200 --rate 1k --verify full";
     let (measurement, result) = execute_on(&mock, arguments, |_| ());
     let totals = &measurement.totals;
     assert!(totals.transactions >= 4, "{totals:?}");
     assert_eq!(result.errors.by_name.len(), 1, "{:?}", result.errors);
-    let account = measurement.account.expect("an account");
-    assert_eq!(account.ledger.acknowledged + 50, totals.acked);
+    let verification = measurement.verification.expect("a verification");
+    assert_eq!(verification.counts.acknowledged + 50, totals.acked);
 }
 
 #[test]
@@ -338,7 +338,7 @@ fn consuming_ends_where_the_topic_ended() {
 }
 
 #[test]
-fn a_read_back_that_is_interrupted_says_how_much_it_left() {
+fn an_interrupted_read_back_reports_unread_offsets() {
     let mock = mock(1);
     let client = plan(&mock.bootstrap_servers(), "").client;
     let offsets = |offset| {
@@ -348,17 +348,17 @@ fn a_read_back_that_is_interrupted_says_how_much_it_left() {
     };
     let signals = Signals::default();
     signals.interrupt();
-    let (account, _events) = sync_channel(1);
+    let (verifier, _events) = sync_channel(1);
     let read_back = ReadBack {
         client: &client,
         from: &offsets(0),
         to: &offsets(5),
         run: None,
-        places: &BTreeMap::new(),
-        max_wait: BOUND,
+        partition_indexes: &BTreeMap::new(),
+        max_wait: TIMEOUT,
         signals: &signals,
     };
-    let outcome = read_back.run(&account).expect("a consumer");
+    let outcome = read_back.run(&verifier).expect("a consumer");
     assert_eq!((outcome.records, outcome.unread), (0, Some(15)));
     assert!(outcome.problem.expect("a reason").contains("interrupted"));
 }

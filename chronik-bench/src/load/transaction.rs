@@ -15,7 +15,7 @@ pub(crate) struct OpenTransaction(Mutex<Written>);
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     pub(crate) records: u64,
-    /// Their values for the ledger; empty if no ledger is kept.
+    /// Their values for the verifier; empty if records are not verified.
     pub(crate) values: Vec<Value>,
     /// Offset of the last record in each partition, which a transaction marker will follow.
     pub(crate) last: Offsets,
@@ -26,8 +26,8 @@ impl OpenTransaction {
         let mut written = self.lock();
         written.records += 1;
         written.values.extend(value);
-        let place = (message.topic().to_owned(), message.partition());
-        written.last.insert(place, message.offset());
+        let partition_key = (message.topic().to_owned(), message.partition());
+        written.last.insert(partition_key, message.offset());
     }
 
     pub(crate) fn take(&self) -> Written {

@@ -9,18 +9,18 @@ use std::time::Duration;
 
 use rdkafka::producer::{BaseProducer, Producer};
 
-use super::Stage;
-use super::account::AccountEvent;
+use super::LoadContext;
 use super::delivery::{self, Deliveries};
-use super::ends::Ends;
-use super::gate::Gate;
+use super::end_offsets::EndOffsetTracker;
+use super::in_flight::InFlightLimit;
 use super::operations::{Connector, Joiner, TopicWorker};
 use super::reader::{self, Reader, ReaderState, ReaderStatus};
 use super::round_trip::RoundTripper;
 use super::sender::{Sender, TransactionState};
 use super::shared::Shared;
-use super::start_line::StartLine;
+use super::start_barrier::StartBarrier;
 use super::transaction::transactional_id;
+use super::verifier::VerifierEvent;
 use crate::cli::{Mode, Verify};
 use crate::clock::Clock;
 use crate::error::BenchError;
@@ -31,30 +31,30 @@ use crate::topic::{Offsets, TopicLayout};
 use crate::units::share;
 use crate::workload::{Keys, PayloadPool, PoolOptions};
 
-const TRANSACTIONS_READY: Duration = Duration::from_secs(60);
+const INIT_TRANSACTIONS_TIMEOUT: Duration = Duration::from_secs(60);
 /// One consumer group is enough to verify the log.
-const ACCOUNT_GROUP: u32 = 0;
+const VERIFIER_GROUP: u32 = 0;
 
 /// Channels on which the worker threads report.
 #[derive(Clone)]
-pub(crate) struct Outlets {
+pub(crate) struct Senders {
     pub(crate) snapshots: SyncSender<Snapshot>,
     pub(crate) statistics: SyncSender<Vec<u8>>,
-    pub(crate) account: Option<SyncSender<AccountEvent>>,
+    pub(crate) verifier: Option<SyncSender<VerifierEvent>>,
 }
 
 /// Threads that wait for the start.
 pub(crate) struct Workers {
     shared: Arc<Shared>,
-    gates: Vec<Arc<Gate>>,
+    in_flight_limits: Vec<Arc<InFlightLimit>>,
     readers: Vec<Arc<ReaderStatus>>,
     drivers_left: Arc<AtomicUsize>,
-    members: Vec<Member>,
+    threads: Vec<WorkerThread>,
     sources: usize,
 }
 
 /// A worker thread that has not been spawned yet.
-struct Member {
+struct WorkerThread {
     /// Drivers exit by themselves; the other threads run until the load is finished.
     is_driver: bool,
     /// Work that takes time and must be done before the clock starts.
@@ -62,50 +62,50 @@ struct Member {
 }
 
 /// Builder for the worker threads.
-struct Muster<'a> {
+struct WorkersBuilder<'a> {
     plan: &'a Plan,
-    stage: &'a Stage<'a>,
-    places: &'a BTreeMap<String, u32>,
-    outlets: Outlets,
-    crew: Workers,
+    context: &'a LoadContext<'a>,
+    partition_indexes: &'a BTreeMap<String, u32>,
+    senders: Senders,
+    workers: Workers,
 }
 
 impl Workers {
-    pub(crate) fn muster(
+    pub(crate) fn build(
         plan: &Plan,
-        stage: &Stage<'_>,
-        places: &BTreeMap<String, u32>,
-        outlets: Outlets,
+        context: &LoadContext<'_>,
+        partition_indexes: &BTreeMap<String, u32>,
+        senders: Senders,
     ) -> Result<Self, BenchError> {
-        let mut muster = Muster {
+        let mut builder = WorkersBuilder {
             plan,
-            stage,
-            places,
-            outlets,
-            crew: Self {
+            context,
+            partition_indexes,
+            senders,
+            workers: Self {
                 shared: Arc::new(Shared::new(plan.run)),
-                gates: Vec::new(),
+                in_flight_limits: Vec::new(),
                 readers: Vec::new(),
                 drivers_left: Arc::new(AtomicUsize::new(0)),
-                members: Vec::new(),
+                threads: Vec::new(),
                 sources: 0,
             },
         };
         if plan.has_consumers() {
-            muster.add_readers()?;
+            builder.add_readers()?;
         }
         if plan.has_producers() {
             for index in 0..plan.producers {
-                muster.add_producer(index)?;
+                builder.add_producer(index)?;
             }
         }
         match plan.mode {
-            Mode::RoundTrip => muster.add_round_trippers()?,
-            Mode::Connect => muster.add_connectors()?,
-            Mode::Metadata => muster.add_topic_workers()?,
+            Mode::RoundTrip => builder.add_round_trippers()?,
+            Mode::Connect => builder.add_connectors()?,
+            Mode::Metadata => builder.add_topic_workers()?,
             _ => {}
         }
-        Ok(muster.crew)
+        Ok(builder.workers)
     }
 
     /// Starts all threads, waits until each is ready, and releases them together, in sync with other hosts if there are
@@ -113,30 +113,30 @@ impl Workers {
     pub(crate) fn start<'scope>(
         &mut self,
         scope: &'scope Scope<'scope, '_>,
-        start_line: Option<&StartLine>,
+        start_barrier: Option<&StartBarrier>,
     ) -> Clock {
-        let members = std::mem::take(&mut self.members);
-        let ready = Arc::new(Barrier::new(members.len() + 1));
-        let go = Arc::new(Barrier::new(members.len() + 1));
-        for member in members {
+        let threads = std::mem::take(&mut self.threads);
+        let ready = Arc::new(Barrier::new(threads.len() + 1));
+        let go = Arc::new(Barrier::new(threads.len() + 1));
+        for worker in threads {
             let (ready, go) = (Arc::clone(&ready), Arc::clone(&go));
             let drivers_left = Arc::clone(&self.drivers_left);
-            if member.is_driver {
+            if worker.is_driver {
                 drivers_left.fetch_add(1, Ordering::SeqCst);
             }
             scope.spawn(move || {
-                let work = (member.prepare)();
+                let work = (worker.prepare)();
                 ready.wait();
                 go.wait();
                 work();
-                if member.is_driver {
+                if worker.is_driver {
                     drivers_left.fetch_sub(1, Ordering::SeqCst);
                 }
             });
         }
         ready.wait();
-        if let Some(start_line) = start_line {
-            start_line.wait();
+        if let Some(start_barrier) = start_barrier {
+            start_barrier.wait();
         }
         let clock = self.shared.begin();
         go.wait();
@@ -156,7 +156,10 @@ impl Workers {
     }
 
     pub(crate) fn outstanding(&self) -> u64 {
-        self.gates.iter().map(|gate| gate.outstanding()).sum()
+        self.in_flight_limits
+            .iter()
+            .map(|in_flight| in_flight.outstanding())
+            .sum()
     }
 
     /// Records of this run that the slowest group has read.
@@ -182,36 +185,36 @@ impl Workers {
     }
 
     /// Returns the offsets at which the verifying consumers stopped; `None` if one of them is still running.
-    pub(crate) fn account_stopped_at(&self) -> Option<Offsets> {
+    pub(crate) fn verifier_stopped_at(&self) -> Option<Offsets> {
         let readers = self.readers.iter();
         let mut stopped_at = Offsets::new();
-        for reader in readers.filter(|reader| reader.group == ACCOUNT_GROUP) {
+        for reader in readers.filter(|reader| reader.group == VERIFIER_GROUP) {
             stopped_at.extend(reader.stopped_at.get()?.clone());
         }
         Some(stopped_at)
     }
 }
 
-impl Muster<'_> {
+impl WorkersBuilder<'_> {
     fn recorder(&mut self) -> Recorder {
-        let source = self.crew.sources;
-        self.crew.sources += 1;
-        let window = Arc::clone(&self.crew.shared.window);
-        Recorder::new(source, window, self.outlets.snapshots.clone())
+        let source = self.workers.sources;
+        self.workers.sources += 1;
+        let window = Arc::clone(&self.workers.shared.window);
+        Recorder::new(source, window, self.senders.snapshots.clone())
     }
 
     fn add_driver<Work>(&mut self, prepare: impl FnOnce() -> Work + Send + 'static)
     where
         Work: FnOnce() + Send + 'static,
     {
-        self.crew.members.push(Member {
+        self.workers.threads.push(WorkerThread {
             is_driver: true,
             prepare: Box::new(move || Box::new(prepare())),
         });
     }
 
-    fn add_servant(&mut self, work: impl FnOnce() + Send + 'static) {
-        self.crew.members.push(Member {
+    fn add_background(&mut self, work: impl FnOnce() + Send + 'static) {
+        self.workers.threads.push(WorkerThread {
             is_driver: false,
             prepare: Box::new(move || Box::new(work)),
         });
@@ -221,48 +224,48 @@ impl Muster<'_> {
         &mut self,
         index: u32,
         limit: u64,
-    ) -> Result<(Arc<BaseProducer<Deliveries>>, Arc<Gate>), BenchError> {
+    ) -> Result<(Arc<BaseProducer<Deliveries>>, Arc<InFlightLimit>), BenchError> {
         let plan = self.plan;
-        let gate = Arc::new(Gate::new(limit));
-        self.crew.gates.push(Arc::clone(&gate));
+        let in_flight = Arc::new(InFlightLimit::new(limit));
+        self.workers.in_flight_limits.push(Arc::clone(&in_flight));
         let is_transactional = plan.transaction_messages.is_some();
-        let context = Deliveries {
-            shared: Arc::clone(&self.crew.shared),
-            gate: Arc::clone(&gate),
-            statistics: self.outlets.statistics.clone(),
+        let deliveries = Deliveries {
+            shared: Arc::clone(&self.workers.shared),
+            in_flight: Arc::clone(&in_flight),
+            statistics: self.senders.statistics.clone(),
             transaction: is_transactional.then(Arc::default),
         };
-        let id = is_transactional.then(|| transactional_id(self.crew.shared.run, index));
+        let id = is_transactional.then(|| transactional_id(self.workers.shared.run, index));
         let producer: BaseProducer<Deliveries> = plan
             .client
             .producer(index, id)
-            .create_with_context(context)
+            .create_with_context(deliveries)
             .map_err(BenchError::client)?;
         if is_transactional {
             producer
-                .init_transactions(TRANSACTIONS_READY)
+                .init_transactions(INIT_TRANSACTIONS_TIMEOUT)
                 .map_err(BenchError::cluster(
                     "preparing transactions",
                     &plan.bootstrap,
                 ))?;
         }
-        Ok((Arc::new(producer), gate))
+        Ok((Arc::new(producer), in_flight))
     }
 
     fn add_poller(&mut self, producer: &Arc<BaseProducer<Deliveries>>) {
         let producer = Arc::clone(producer);
         let recorder = self.recorder();
-        let account = self.outlets.account.clone();
+        let verifier = self.senders.verifier.clone();
         let is_open_loop = self.plan.is_open_loop();
-        self.add_servant(move || {
-            delivery::poll_loop(&producer, recorder, account, is_open_loop);
+        self.add_background(move || {
+            delivery::poll_loop(&producer, recorder, verifier, is_open_loop);
         });
     }
 
     fn add_producer(&mut self, index: u32) -> Result<(), BenchError> {
         let plan = self.plan;
         let limit = plan.drive.limit_of(index, plan.producers);
-        let (producer, gate) = self.producer(index, limit)?;
+        let (producer, in_flight) = self.producer(index, limit)?;
         self.add_poller(&producer);
         let schedule = match &plan.drive {
             Drive::Closed { .. } => None,
@@ -293,10 +296,10 @@ impl Muster<'_> {
                 .map(|(messages, open)| TransactionState {
                     messages,
                     open,
-                    account: self.outlets.account.clone(),
+                    verifier: self.senders.verifier.clone(),
                 });
         let recorder = self.recorder();
-        let shared = self.crew.shared();
+        let shared = self.workers.shared();
         let topics: Vec<String> = plan.topics.clone();
         let (pacing, key, incarnation) = (plan.pacing, plan.key.clone(), plan.incarnation);
         let messages = plan
@@ -306,7 +309,7 @@ impl Muster<'_> {
             let sender = Sender {
                 producer,
                 shared,
-                gate,
+                in_flight,
                 recorder,
                 schedule,
                 pacing,
@@ -326,16 +329,16 @@ impl Muster<'_> {
     fn add_readers(&mut self) -> Result<(), BenchError> {
         let plan = self.plan;
         let from = match plan.mode {
-            Mode::E2e | Mode::Fanout => self.stage.cluster.end_offsets(self.stage.topics)?,
-            _ => self.stage.cluster.start_offsets(self.stage.topics)?,
+            Mode::E2e | Mode::Fanout => self.context.cluster.end_offsets(self.context.topics)?,
+            _ => self.context.cluster.start_offsets(self.context.topics)?,
         };
         let to = match plan.measures_reading() {
-            true => Some(self.stage.cluster.end_offsets(self.stage.topics)?),
+            true => Some(self.context.cluster.end_offsets(self.context.topics)?),
             false => None,
         };
         for group in 0..plan.groups {
             for (index, share) in shares(&from, plan.consumers).into_iter().enumerate() {
-                let ends = to.as_ref().map(|to| Ends::new(&share, to));
+                let ends = to.as_ref().map(|to| EndOffsetTracker::new(&share, to));
                 self.add_reader(group, index, share, ends)?;
             }
         }
@@ -347,28 +350,31 @@ impl Muster<'_> {
         group: u32,
         index: usize,
         share: Offsets,
-        ends: Option<Ends>,
+        ends: Option<EndOffsetTracker>,
     ) -> Result<(), BenchError> {
         let plan = self.plan;
-        let name = format!("chronik-bench-{:x}-{group}-{index}", self.crew.shared.run);
-        let statistics = self.outlets.statistics.clone();
+        let name = format!(
+            "chronik-bench-{:x}-{group}-{index}",
+            self.workers.shared.run
+        );
+        let statistics = self.senders.statistics.clone();
         let consumer = reader::assigned(&plan.client, &name, &share, statistics)?;
         let status = Arc::new(ReaderStatus {
             group,
             ..ReaderStatus::default()
         });
-        self.crew.readers.push(Arc::clone(&status));
+        self.workers.readers.push(Arc::clone(&status));
         let is_live = matches!(plan.mode, Mode::E2e | Mode::Fanout);
-        let accounts = is_live && group == ACCOUNT_GROUP && plan.verify == Verify::Full;
+        let verifies = is_live && group == VERIFIER_GROUP && plan.verify == Verify::Full;
         let reader = Reader {
             consumer,
             from: share,
             ends,
-            desk: ReaderState {
-                shared: self.crew.shared(),
+            state: ReaderState {
+                shared: self.workers.shared(),
                 recorder: self.recorder(),
-                account: self.outlets.account.clone().filter(|_| accounts),
-                places: self.places.clone(),
+                verifier: self.senders.verifier.clone().filter(|_| verifies),
+                partition_indexes: self.partition_indexes.clone(),
                 times: !plan.measures_reading(),
                 rate: plan
                     .consume_rate
@@ -377,20 +383,20 @@ impl Muster<'_> {
                 batch: Vec::new(),
             },
         };
-        self.add_servant(move || reader.run());
+        self.add_background(move || reader.run());
         Ok(())
     }
 
     fn add_round_trippers(&mut self) -> Result<(), BenchError> {
-        let partitions = all_partitions(self.stage.topics);
+        let partitions = all_partitions(self.context.topics);
         for index in 0..self.workers() {
             let (topic, partition) = partitions[index as usize % partitions.len()].clone();
-            let (producer, gate) = self.producer(index, 1)?;
+            let (producer, in_flight) = self.producer(index, 1)?;
             self.add_poller(&producer);
-            let (_, end) = self.stage.cluster.watermarks(&topic, partition)?;
+            let (_, end) = self.context.cluster.watermarks(&topic, partition)?;
             let from = Offsets::from([((topic.clone(), partition), end)]);
-            let group = format!("chronik-bench-{:x}-trip-{index}", self.crew.shared.run);
-            let statistics = self.outlets.statistics.clone();
+            let group = format!("chronik-bench-{:x}-trip-{index}", self.workers.shared.run);
+            let statistics = self.senders.statistics.clone();
             let consumer = reader::assigned(&self.plan.client, &group, &from, statistics)?;
             let pool = PoolOptions {
                 size: self.plan.size.clone(),
@@ -399,14 +405,14 @@ impl Muster<'_> {
                 seed: self.plan.seed + u64::from(index),
             };
             let recorder = self.recorder();
-            let shared = self.crew.shared();
+            let shared = self.workers.shared();
             let messages = self.share_of_messages(index);
             self.add_driver(move || {
                 let tripper = RoundTripper {
                     producer,
                     consumer,
                     shared,
-                    gate,
+                    in_flight,
                     recorder,
                     topic,
                     partition,
@@ -421,11 +427,11 @@ impl Muster<'_> {
     }
 
     fn add_connectors(&mut self) -> Result<(), BenchError> {
-        let addresses = super::operations::addresses(&self.stage.cluster.brokers()?);
+        let addresses = super::operations::addresses(&self.context.cluster.brokers()?);
         for index in 0..self.workers() {
             let connector = Connector {
                 addresses: addresses.clone(),
-                shared: self.crew.shared(),
+                shared: self.workers.shared(),
                 recorder: self.recorder(),
                 schedule: self.worker_schedule(index),
                 pacing: self.plan.pacing,
@@ -437,12 +443,12 @@ impl Muster<'_> {
         for group in 0..self.plan.groups {
             let joiner = Joiner {
                 client: self.plan.client.clone(),
-                group: format!("chronik-bench-{:x}-join-{group}", self.crew.shared.run),
+                group: format!("chronik-bench-{:x}-join-{group}", self.workers.shared.run),
                 topics: self.plan.topics.clone(),
-                shared: self.crew.shared(),
+                shared: self.workers.shared(),
                 recorder: self.recorder(),
             };
-            self.add_servant(move || joiner.run());
+            self.add_background(move || joiner.run());
         }
         Ok(())
     }
@@ -452,11 +458,11 @@ impl Muster<'_> {
             let cluster = crate::topic::Cluster::connect(&self.plan.bootstrap, &self.plan.client)?;
             let worker = TopicWorker {
                 cluster,
-                shared: self.crew.shared(),
+                shared: self.workers.shared(),
                 recorder: self.recorder(),
                 partitions: self.plan.partitions,
                 replicas: self.plan.replication_factor.unwrap_or_else(|| {
-                    self.stage
+                    self.context
                         .topics
                         .first()
                         .map_or(1, |topic| topic.replication_factor)
@@ -510,8 +516,8 @@ fn all_partitions(topics: &[TopicLayout]) -> Vec<(String, i32)> {
 /// Assigns partitions to consumers round-robin.
 fn shares(from: &Offsets, consumers: u32) -> Vec<Offsets> {
     let mut shares = vec![Offsets::new(); consumers as usize];
-    for (number, (place, offset)) in from.iter().enumerate() {
-        shares[number % consumers as usize].insert(place.clone(), *offset);
+    for (number, (partition_key, offset)) in from.iter().enumerate() {
+        shares[number % consumers as usize].insert(partition_key.clone(), *offset);
     }
     shares.retain(|share| !share.is_empty());
     shares

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle as BarStyle};
 
-use super::live::{Live, News};
+use super::live::{Live, Update};
 use super::note;
 use crate::cli::ProgressStyle;
 use crate::collect::Row;
@@ -57,7 +57,7 @@ impl Progress {
     pub(crate) fn phase(&mut self, phase: &str) {
         phase.clone_into(&mut self.phase);
         match &self.view {
-            View::Live(live) => live.tell(News::Phase(phase.to_owned())),
+            View::Live(live) => live.send(Update::Phase(phase.to_owned())),
             View::Bar(bar) => bar.set_prefix(self.phase.clone()),
             View::Lines => note(&format!("-- {phase}")),
             View::Json => note(&serde_json::json!({ "phase": phase }).to_string()),
@@ -68,7 +68,7 @@ impl Progress {
     /// Shows a message without changing the phase.
     pub(crate) fn remark(&self, text: &str) {
         match &self.view {
-            View::Live(live) => live.tell(News::Remark(text.to_owned())),
+            View::Live(live) => live.send(Update::Remark(text.to_owned())),
             View::Bar(bar) => bar.println(text),
             View::Lines => note(&format!("-- {text}")),
             View::Json => note(&serde_json::json!({ "remark": text }).to_string()),
@@ -78,7 +78,7 @@ impl Progress {
 
     pub(crate) fn row(&mut self, row: &Row) {
         match &self.view {
-            View::Live(live) => live.tell(News::Row(Box::new(row.clone()))),
+            View::Live(live) => live.send(Update::Row(Box::new(row.clone()))),
             View::Bar(bar) => {
                 bar.set_position(row.second + 1);
                 bar.set_message(describe(row));
@@ -100,7 +100,7 @@ impl Progress {
     /// Only the live view shows host samples.
     pub(crate) fn host(&self, row: &HostRow) {
         if let View::Live(live) = &self.view {
-            live.tell(News::Host(Box::new(row.clone())));
+            live.send(Update::Host(Box::new(row.clone())));
         }
     }
 
@@ -150,7 +150,7 @@ fn describe(row: &Row) -> String {
             latency(found.max)
         ));
     }
-    parts.push(format!("open {}", row.outstanding));
+    parts.push(format!("in flight {}", row.outstanding));
     if row.failed > 0 {
         parts.push(format!("failed {}", row.failed));
     }

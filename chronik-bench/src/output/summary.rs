@@ -94,7 +94,7 @@ fn print_costs(result: &BenchResult) {
     }
     let errors = &result.errors;
     line(&format!(
-        "  errors        {} failed, {} undecided, {} retries, {} still open at the end",
+        "  errors        {} failed, {} with unknown outcome, {} retries, {} still in flight at the end",
         errors.failed, errors.undecided, errors.retries, result.latency_us.censored,
     ));
     for (name, count) in &errors.by_name {

@@ -22,7 +22,7 @@ impl Pacing {
     /// Waits for one slice of the remaining time; the caller must check the clock again.
     pub(crate) fn spend(self, left_ns: u64) {
         if left_ns > SLEEP_MIN_NS {
-            // Waking early leaves room for the slack.
+            // Waking early allows for timer slack.
             let slice = (left_ns - SLEEP_MIN_NS / 2).min(SLEEP_MAX_NS);
             thread::sleep(Duration::from_nanos(slice));
             return;

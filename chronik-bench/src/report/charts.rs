@@ -28,35 +28,30 @@ const CLUSTER: &str = "brokers";
 
 /// Lines of several results in one chart.
 struct Lines<'a> {
-    stories: &'a [&'a RunData],
+    runs: &'a [&'a RunData],
     series: Vec<Series>,
 }
 
 /// All charts about these results.
-pub(super) fn all(stories: &[&RunData]) -> Vec<Chart> {
-    let mut charts = core(stories);
-    charts.push(resource(stories, "Resident memory", "MB", |_, last| {
+pub(super) fn all(runs: &[&RunData]) -> Vec<Chart> {
+    let mut charts = core(runs);
+    charts.push(resource(runs, "Resident memory", "MB", |_, last| {
         Some(last.resident_bytes? / 1e6)
     }));
-    charts.push(resource(
-        stories,
-        "Written to disk",
-        "MB/s",
-        |first, last| {
-            let bytes = last.disk_written_bytes? - first.disk_written_bytes?;
-            Some(bytes / (last.at_s - first.at_s) / 1e6)
-        },
-    ));
+    charts.push(resource(runs, "Written to disk", "MB/s", |first, last| {
+        let bytes = last.disk_written_bytes? - first.disk_written_bytes?;
+        Some(bytes / (last.at_s - first.at_s) / 1e6)
+    }));
     charts
 }
 
 /// The four charts that compare loads: throughput, latency per second, overall percentiles, and CPU usage.
-pub(super) fn core(stories: &[&RunData]) -> Vec<Chart> {
+pub(super) fn core(runs: &[&RunData]) -> Vec<Chart> {
     vec![
-        throughput(stories),
-        latency(stories),
-        percentiles(stories),
-        resource(stories, "Processor", "cores", |first, last| {
+        throughput(runs),
+        latency(runs),
+        percentiles(runs),
+        resource(runs, "CPU", "cores", |first, last| {
             let seconds = last.cpu_seconds? - first.cpu_seconds?;
             Some(seconds / (last.at_s - first.at_s))
         }),
@@ -64,28 +59,24 @@ pub(super) fn core(stories: &[&RunData]) -> Vec<Chart> {
 }
 
 impl<'a> Lines<'a> {
-    fn new(stories: &'a [&'a RunData]) -> Self {
+    fn new(runs: &'a [&'a RunData]) -> Self {
         Self {
-            stories,
+            runs,
             series: Vec::new(),
         }
     }
 
     fn are_overlaid(&self) -> bool {
-        self.stories.len() > 1
+        self.runs.len() > 1
     }
 
     /// Adds the line of this kind of one result, unless it is empty.
-    fn add(&mut self, story: usize, kind: usize, name: &str, points: Vec<(f64, f64)>) {
+    fn add(&mut self, data: usize, kind: usize, name: &str, points: Vec<(f64, f64)>) {
         if points.is_empty() {
             return;
         }
         let (name, colour, dash) = match self.are_overlaid() {
-            true => (
-                format!("{} {name}", self.stories[story].label()),
-                story,
-                kind,
-            ),
+            true => (format!("{} {name}", self.runs[data].label()), data, kind),
             false => (name.to_owned(), kind, 0),
         };
         self.series.push(Series {
@@ -104,25 +95,25 @@ impl<'a> Lines<'a> {
             is_log_y: false,
             y_text: short,
             x_ticks: Vec::new(),
-            highlight: highlight(self.stories),
+            highlight: highlight(self.runs),
             series: self.series,
         }
     }
 }
 
-fn throughput(stories: &[&RunData]) -> Chart {
+fn throughput(runs: &[&RunData]) -> Chart {
     let kinds: [(&str, CountOf); 3] = [
         ("acknowledged", |row| row.acked),
         ("consumed", |row| row.consumed),
         ("failed", |row| row.failed),
     ];
-    let mut lines = Lines::new(stories);
-    for (number, story) in stories.iter().enumerate() {
+    let mut lines = Lines::new(runs);
+    for (number, data) in runs.iter().enumerate() {
         for (kind, (name, of)) in kinds.iter().enumerate() {
-            if story.rows.iter().all(|row| of(row) == 0) {
+            if data.rows.iter().all(|row| of(row) == 0) {
                 continue;
             }
-            let points = story
+            let points = data
                 .rows
                 .iter()
                 .map(|row| (middle(row), of(row) as f64))
@@ -133,20 +124,20 @@ fn throughput(stories: &[&RunData]) -> Chart {
     lines.over_time("Throughput", "messages per second")
 }
 
-fn latency(stories: &[&RunData]) -> Chart {
-    let mut lines = Lines::new(stories);
+fn latency(runs: &[&RunData]) -> Chart {
+    let mut lines = Lines::new(runs);
     let shown = match lines.are_overlaid() {
         true => &PERCENTILES[..PERCENTILES_OVERLAID],
         false => &PERCENTILES[..],
     };
     let mut tags = Vec::new();
-    for (number, story) in stories.iter().enumerate() {
-        let Some(tag) = story.result.latency_us.headline.as_deref() else {
+    for (number, data) in runs.iter().enumerate() {
+        let Some(tag) = data.result.latency_us.headline.as_deref() else {
             continue;
         };
         tags.push(tag);
         for (kind, (name, of)) in shown.iter().enumerate() {
-            let points = story
+            let points = data
                 .rows
                 .iter()
                 .filter_map(|row| Some((middle(row), of(row.latency_us.get(tag)?))))
@@ -164,11 +155,11 @@ fn latency(stories: &[&RunData]) -> Chart {
 }
 
 /// The usual axis for percentiles: each tick is ten times rarer.
-fn percentiles(stories: &[&RunData]) -> Chart {
-    let place = |quantile: f64| -(1.0 - quantile).max(1e-7).log10();
-    let mut lines = Lines::new(stories);
-    for (number, story) in stories.iter().enumerate() {
-        let section = &story.result.latency_us;
+fn percentiles(runs: &[&RunData]) -> Chart {
+    let position = |quantile: f64| -(1.0 - quantile).max(1e-7).log10();
+    let mut lines = Lines::new(runs);
+    for (number, data) in runs.iter().enumerate() {
+        let section = &data.result.latency_us;
         let is_shown =
             |tag: &str| !lines.are_overlaid() || section.headline.as_deref() == Some(tag);
         let shown: Vec<_> = section
@@ -181,7 +172,7 @@ fn percentiles(stories: &[&RunData]) -> Chart {
                 .curve
                 .iter()
                 .filter(|(quantile, _)| *quantile < 1.0)
-                .map(|(quantile, value)| (place(*quantile), *value))
+                .map(|(quantile, value)| (position(*quantile), *value))
                 .collect();
             lines.add(number, kind, tag, points);
         }
@@ -203,14 +194,14 @@ fn percentiles(stories: &[&RunData]) -> Chart {
 }
 
 fn resource(
-    stories: &[&RunData],
+    runs: &[&RunData],
     title: &str,
     unit: &str,
     of: impl Fn(&HostRow, &HostRow) -> Option<f64>,
 ) -> Chart {
-    let mut lines = Lines::new(stories);
-    for (number, story) in stories.iter().enumerate() {
-        let mut by_subject = by_subject(&story.hosts, &of);
+    let mut lines = Lines::new(runs);
+    for (number, data) in runs.iter().enumerate() {
+        let mut by_subject = by_subject(&data.hosts, &of);
         if lines.are_overlaid() {
             by_subject = with_brokers_summed(by_subject);
         }
@@ -226,14 +217,14 @@ fn by_subject(
     rows: &[HostRow],
     of: impl Fn(&HostRow, &HostRow) -> Option<f64>,
 ) -> BTreeMap<String, Vec<(f64, f64)>> {
-    let mut looks: BTreeMap<&str, Vec<&HostRow>> = BTreeMap::new();
+    let mut samples: BTreeMap<&str, Vec<&HostRow>> = BTreeMap::new();
     for row in rows {
-        looks.entry(&row.subject).or_default().push(row);
+        samples.entry(&row.subject).or_default().push(row);
     }
-    looks
+    samples
         .into_iter()
-        .map(|(subject, looks)| {
-            let points = looks
+        .map(|(subject, samples)| {
+            let points = samples
                 .windows(2)
                 .filter(|pair| pair[1].at_s > pair[0].at_s)
                 .filter_map(|pair| Some((pair[1].at_s, of(pair[0], pair[1])?)));
@@ -269,8 +260,8 @@ fn middle(row: &Row) -> f64 {
     row.second as f64 + 0.5
 }
 
-fn highlight(stories: &[&RunData]) -> Option<(f64, f64)> {
-    let time = &stories.first()?.result.time;
+fn highlight(runs: &[&RunData]) -> Option<(f64, f64)> {
+    let time = &runs.first()?.result.time;
     Some((time.warmup_s, time.warmup_s + time.window_s))
 }
 
@@ -279,16 +270,16 @@ mod tests {
     use super::*;
     use crate::model::BenchResult;
 
-    fn story(name: &str) -> RunData {
+    fn data(name: &str) -> RunData {
         let host = |at_s: f64, subject: &str, cpu_seconds: f64| HostRow {
             at_s,
             subject: subject.to_owned(),
             cpu_seconds: Some(cpu_seconds),
             ..HostRow::default()
         };
-        let looks = [(0.0, 0.0), (1.0, 0.5)];
+        let samples = [(0.0, 0.0), (1.0, 0.5)];
         let subjects = ["generator", "broker 1", "broker 2"];
-        let hosts = looks
+        let hosts = samples
             .iter()
             .flat_map(|(at_s, cpu)| subjects.map(|subject| host(*at_s, subject, *cpu)));
         RunData {
@@ -313,7 +304,7 @@ mod tests {
 
     #[test]
     fn one_result_shows_each_broker() {
-        let one = story("one");
+        let one = data("one");
         let charts = core(&[&one]);
         assert_eq!(
             names(&charts),
@@ -323,7 +314,7 @@ mod tests {
 
     #[test]
     fn overlaid_results_have_a_colour_each_and_their_brokers_summed() {
-        let (one, other) = (story("one"), story("other"));
+        let (one, other) = (data("one"), data("other"));
         let charts = core(&[&one, &other]);
         let processor = charts.last().unwrap();
         let brokers = &processor.series[0];

@@ -33,35 +33,32 @@ pub(crate) struct Section<'a> {
     pub(crate) name: &'a str,
     pub(crate) command: &'a str,
     pub(crate) table: Table,
-    pub(crate) stories: Vec<RunData>,
+    pub(crate) runs: Vec<RunData>,
 }
 
 /// Renders the page of a result, with any further results overlaid.
-pub(crate) fn page(title: &str, stories: &[&RunData]) -> String {
+pub(crate) fn page(title: &str, runs: &[&RunData]) -> String {
     let mut body = String::new();
-    verdicts(&mut body, stories);
-    let results: Vec<&BenchResult> = stories.iter().map(|story| &story.result).collect();
+    verdicts(&mut body, runs);
+    let results: Vec<&BenchResult> = runs.iter().map(|data| &data.result).collect();
     body.push_str(&tables::overview(&results).html());
-    if let Some(first) = stories.first() {
+    if let Some(first) = runs.first() {
         machine(&mut body, &first.result);
     }
-    plots(&mut body, charts::all(stories));
-    heading(&mut body, "Is it my client?");
+    plots(&mut body, charts::all(runs));
+    heading(&mut body, "Latency breakdown: client, network and broker");
     body.push_str(&tables::decomposition(&results).html());
     heading(&mut body, "Cost within the window");
     body.push_str(&tables::costs(&results).html());
-    for story in stories
-        .iter()
-        .filter(|story| !story.result.leaks.is_empty())
-    {
+    for data in runs.iter().filter(|data| !data.result.leaks.is_empty()) {
         heading(&mut body, "Growth");
-        body.push_str(&tables::leaks(&story.result.leaks).html());
+        body.push_str(&tables::leaks(&data.result.leaks).html());
     }
     heading(&mut body, "Audit");
-    audits(&mut body, stories);
-    integrity(&mut body, stories);
+    audits(&mut body, runs);
+    integrity(&mut body, runs);
     heading(&mut body, "Settings");
-    settings(&mut body, stories);
+    settings(&mut body, runs);
     document(title, &body)
 }
 
@@ -87,9 +84,9 @@ pub(crate) fn comparison(
             escape(section.command)
         );
         body.push_str(&section.table.html());
-        let stories: Vec<&RunData> = section.stories.iter().collect();
-        if !stories.is_empty() {
-            plots(&mut body, charts::core(&stories));
+        let runs: Vec<&RunData> = section.runs.iter().collect();
+        if !runs.is_empty() {
+            plots(&mut body, charts::core(&runs));
         }
     }
     document(title, &body)
@@ -136,9 +133,9 @@ fn plots(html: &mut String, charts: Vec<Chart>) {
 }
 
 /// The verdicts come first, so that the reader knows whether the numbers below are valid.
-fn verdicts(html: &mut String, stories: &[&RunData]) {
-    for story in stories {
-        let verdict = &story.result.verdict;
+fn verdicts(html: &mut String, runs: &[&RunData]) {
+    for data in runs {
+        let verdict = &data.result.verdict;
         let exit = verdict.exit.unwrap_or(Exit::Pass);
         let class = match exit {
             Exit::Pass => "good",
@@ -149,7 +146,7 @@ fn verdicts(html: &mut String, stories: &[&RunData]) {
             html,
             "<p><span class=\"chip {class}\">{}</span>{}</p>",
             exit.word(),
-            escape(story.label()),
+            escape(data.label()),
         );
         list(html, &verdict.reasons);
     }
@@ -171,19 +168,19 @@ fn machine(html: &mut String, result: &BenchResult) {
     );
 }
 
-fn audits(html: &mut String, stories: &[&RunData]) {
+fn audits(html: &mut String, runs: &[&RunData]) {
     html.push_str("<div class=\"wide\"><table>\n");
-    for story in stories {
-        for entry in &story.result.audit.entries {
+    for data in runs {
+        for entry in &data.result.audit.entries {
             let (class, word) = match entry.light {
                 Light::Green => ("good", "green"),
                 Light::Amber => ("doubt", "amber"),
                 Light::Red => ("bad", "RED"),
                 Light::Skipped => ("soft", "skipped"),
             };
-            let who = match stories.len() {
+            let who = match runs.len() {
                 1 => String::new(),
-                _ => format!("<td class=\"text\">{}</td>", escape(story.label())),
+                _ => format!("<td class=\"text\">{}</td>", escape(data.label())),
             };
             let _ = writeln!(
                 html,
@@ -196,13 +193,13 @@ fn audits(html: &mut String, stories: &[&RunData]) {
     html.push_str("</table></div>\n");
 }
 
-fn integrity(html: &mut String, stories: &[&RunData]) {
-    for story in stories {
-        let found = &story.result.integrity;
+fn integrity(html: &mut String, runs: &[&RunData]) {
+    for data in runs {
+        let found = &data.result.integrity;
         let _ = writeln!(
             html,
             "<p>{}: {}</p>",
-            escape(story.label()),
+            escape(data.label()),
             escape(&found.sentence())
         );
         for part in [
@@ -216,9 +213,9 @@ fn integrity(html: &mut String, stories: &[&RunData]) {
     }
 }
 
-fn settings(html: &mut String, stories: &[&RunData]) {
-    for story in stories {
-        let result = &story.result;
+fn settings(html: &mut String, runs: &[&RunData]) {
+    for data in runs {
+        let result = &data.result;
         let mut table = Table::new(["property", "value"]);
         for (key, value) in &result.workload.client_config {
             table.row([key.clone(), value.clone()]);
@@ -226,7 +223,7 @@ fn settings(html: &mut String, stories: &[&RunData]) {
         let _ = writeln!(
             html,
             "<details><summary>{}, chronik-bench {}, librdkafka {}</summary><p><code>{}</code></p>{}</details>",
-            escape(story.label()),
+            escape(data.label()),
             escape(&result.tool.version),
             escape(&result.tool.librdkafka),
             escape(&result.argv.join(" ")),

@@ -42,7 +42,7 @@ fn overview(text: &mut String, result: &BenchResult) {
          | load | {}, {} byte messages, {} producers, {} consumers |\n\
          | window | {:.1} s after {:.1} s of warm-up, ended by {} |\n\
          | acknowledged | {} msg/s, {:.1} MB/s |\n| consumed | {} msg/s, {:.1} MB/s |\n\
-         | errors | {} failed, {} open at the end |\n| machine | {}, {} cores, {}, class {}{} |\n",
+         | errors | {} failed, {} in flight at the end |\n| machine | {}, {} cores, {}, class {}{} |\n",
         result.time.started_utc,
         target.brokers.len(),
         target.bootstrap,

@@ -52,11 +52,11 @@ pub(crate) fn write_csv(dir: &Path) -> Result<(), BenchError> {
 
 /// Writes both reports into the folder of a result.
 pub(crate) fn write(dir: &Path, overlays: &[RunData]) -> Result<(), BenchError> {
-    let story = RunData::read(dir)?;
+    let data = RunData::read(dir)?;
     let markdown = dir.join("report.md");
-    fs::write(&markdown, text(&story.result)).map_err(BenchError::file("write", &markdown))?;
+    fs::write(&markdown, text(&data.result)).map_err(BenchError::file("write", &markdown))?;
     let html = dir.join("report.html");
-    let title = format!("{} {}", story.result.name, story.result.time.started_utc);
-    let stories: Vec<&RunData> = std::iter::once(&story).chain(overlays).collect();
-    fs::write(&html, page(&title, &stories)).map_err(BenchError::file("write", &html))
+    let title = format!("{} {}", data.result.name, data.result.time.started_utc);
+    let runs: Vec<&RunData> = std::iter::once(&data).chain(overlays).collect();
+    fs::write(&html, page(&title, &runs)).map_err(BenchError::file("write", &html))
 }

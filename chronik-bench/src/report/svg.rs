@@ -188,7 +188,7 @@ impl Scale {
         HEIGHT - BOTTOM - share * (HEIGHT - TOP - BOTTOM)
     }
 
-    /// Round numbers, about as many as there is room for.
+    /// Round numbers, about as many as fit.
     fn x_ticks(&self) -> Vec<(f64, String)> {
         let (low, high) = self.x;
         let step = round_up((high - low) / X_TICKS);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chart_has_lines_and_escaped_words() {
+    fn a_chart_has_lines_and_escaped_text() {
         let svg = chart(vec![(0.0, 1.0), (1.0, 1_500.0)], false).render();
         assert!(svg.contains("a &lt;title&gt;") && svg.contains("p99 &amp; max"));
         assert!(svg.contains("<path d=\"M74.0"));
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_and_zeros_are_no_trouble() {
+    fn empty_and_zero_series_render() {
         assert!(chart(Vec::new(), false).render().contains("no samples"));
         assert!(
             chart(vec![(0.0, 0.0)], true)

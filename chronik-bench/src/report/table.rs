@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_are_the_same_in_both_forms_and_end_neither() {
+    fn cells_are_escaped_in_markdown_and_html() {
         let mut table = Table::new(["name", "n"]);
         table.row(["a|b <c>".to_owned(), "1".to_owned()]);
         assert_eq!(

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn middles_and_spreads() {
+    fn median_and_deviation() {
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), 2.5);
         assert!(median(&[]).is_nan());

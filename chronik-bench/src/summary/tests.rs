@@ -154,15 +154,15 @@ fn the_fsync_time_is_that_of_the_window_alone() {
 }
 
 #[test]
-fn a_dead_cluster_has_lost_nothing_that_could_be_told() {
+fn a_dead_cluster_leaves_records_unverified_not_lost() {
     let mut plan = plan();
     plan.verify = Verify::Full;
     let mut measurement = measurement();
-    let mut account = crate::load::AccountReport::default();
-    account.ledger.lost.count = 14_000;
-    account.was_cut_short(None, "no broker answered".to_owned());
-    measurement.account = Some(account);
-    measurement.offsets_problem = Some("no broker answered".to_owned());
+    let mut verification = crate::load::Verification::default();
+    verification.counts.lost.count = 14_000;
+    verification.was_cut_short(None, "no broker responded".to_owned());
+    measurement.verification = Some(verification);
+    measurement.offsets_problem = Some("no broker responded".to_owned());
     let label = Label {
         name: "dead",
         software: None,

@@ -156,7 +156,7 @@ impl KeyFile {
         File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
             .map_err(|failed| match failed.kind() {
-                io::ErrorKind::NotFound => "a file that is there",
+                io::ErrorKind::NotFound => "an existing file",
                 _ => "a file that can be read",
             })?;
         if bytes.len() as u64 > FILE_BYTES_MAX {
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_as_asked_for() {
+    fn key_shares_match_the_spec() {
         let hot = counts("hot:0.3", 60_000);
         let share = hot[&vec![0; 8]] as f64 / 60_000.0;
         assert!((share - 0.3).abs() < 0.02, "{share}");
@@ -244,11 +244,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keys");
         let spec = format!("file:{}", path.display());
-        let refused = || spec.parse::<KeySpec>().unwrap_err().to_string();
-        assert!(refused().contains("that is there"));
+        let rejected = || spec.parse::<KeySpec>().unwrap_err().to_string();
+        assert!(rejected().contains("that is there"));
         for wrong in ["", "\n", "a\n\nb\n"] {
             std::fs::write(&path, wrong).unwrap();
-            assert!(refused().contains("on each line"), "{wrong:?}");
+            assert!(rejected().contains("on each line"), "{wrong:?}");
         }
         std::fs::write(&path, "one\r\ntwo\nthree").unwrap();
         let spec: KeySpec = spec.parse().unwrap();
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_words_are_refused() {
+    fn invalid_specs_are_rejected() {
         for wrong in [
             "",
             "random:0",

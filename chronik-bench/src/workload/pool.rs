@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn every_payload_says_who_wrote_it() {
+    fn every_payload_identifies_its_writer() {
         let mut pool = PayloadPool::new(&options("100..300"));
         for seq in 0..1_000 {
             let payload = pool.next_payload(&header(seq)).to_vec();

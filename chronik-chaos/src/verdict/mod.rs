@@ -8,7 +8,7 @@ use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
 use chronik_check::history::{ReadError, Reader};
-use chronik_check::{Checker, Contract, Finding, HistoryFault, Report, Severity};
+use chronik_check::{Checker, Contract, Finding, HistoryError, Report, Severity};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use timeline::Timeline;
@@ -172,7 +172,7 @@ pub(crate) enum JudgeFault {
     #[error("the history cannot be read")]
     Read(#[from] ReadError),
     #[error("the history makes no sense: a fault of this tool")]
-    History(#[from] HistoryFault),
+    History(#[from] HistoryError),
 }
 
 /// Checks a run directory against the current rules.

@@ -299,7 +299,7 @@ impl Day {
         };
         self.push(value.producer, Action::SendEnd(end));
         if !answered {
-            self.send_into_the_void(partition, k);
+            self.send_without_append(partition, k);
         }
         if (k + 1).is_multiple_of(BATCHES_PER_POLL) {
             self.tail[partition] = self.poll(TAIL_AUDITOR, partition, self.tail[partition], k + 1);
@@ -316,7 +316,7 @@ impl Day {
     }
 
     /// A send that times out and is never appended.
-    fn send_into_the_void(&mut self, partition: usize, k: u64) {
+    fn send_without_append(&mut self, partition: usize, k: u64) {
         self.op += 1;
         let op = self.op;
         let value = Value {

@@ -90,12 +90,12 @@ impl From<PersistedStatus> for Outcome {
 mod tests {
     use super::*;
 
-    fn class(words: &[&str], contract: Contract) -> Outcome {
-        let attempts = words
+    fn class(names: &[&str], contract: Contract) -> Outcome {
+        let attempts = names
             .iter()
-            .map(|word| Attempt {
+            .map(|name| Attempt {
                 node: None,
-                result: AttemptResult::from_word(word),
+                result: AttemptResult::from_name(name),
                 wire: None,
             })
             .collect();
@@ -132,22 +132,22 @@ mod tests {
             // The second response is definite, but the first attempt is still indeterminate.
             (&["TIMEOUT", "OUT_OF_ORDER_SEQUENCE_NUMBER"], Info, Info),
         ];
-        for (words, kafka, chronik) in rows {
+        for (names, kafka, chronik) in rows {
             assert_eq!(
-                class(words, Contract::Kafka),
+                class(names, Contract::Kafka),
                 *kafka,
-                "{words:?} under Kafka"
+                "{names:?} under Kafka"
             );
             assert_eq!(
-                class(words, Contract::Chronik),
+                class(names, Contract::Chronik),
                 *chronik,
-                "{words:?} under Chronik"
+                "{names:?} under Chronik"
             );
         }
     }
 
     #[test]
-    fn without_attempts_the_client_is_believed() {
+    fn without_attempts_the_client_outcome_applies() {
         assert_eq!(class(&[], Contract::Kafka), Outcome::Info);
     }
 
@@ -155,9 +155,9 @@ mod tests {
     fn only_attempts_that_may_have_been_written_make_copies() {
         let attempts: Vec<Attempt> = ["NOT_SENT", "TIMEOUT", "OK"]
             .iter()
-            .map(|word| Attempt {
+            .map(|name| Attempt {
                 node: None,
-                result: AttemptResult::from_word(word),
+                result: AttemptResult::from_name(name),
                 wire: None,
             })
             .collect();

@@ -11,7 +11,7 @@ const MAX_FINDINGS_PER_ANOMALY: u64 = 200;
 
 /// Maximum number of sequences remembered as already reported by a stronger finding; beyond it a value may be reported
 /// twice.
-const MAX_ACCUSED: usize = 1 << 20;
+const MAX_REPORTED_RECORDS: usize = 1 << 20;
 
 macro_rules! anomalies {
     ($($variant:ident $name:literal),+ $(,)?) => {
@@ -152,7 +152,7 @@ pub(crate) struct Findings {
     list: Vec<Finding>,
     totals: BTreeMap<Anomaly, u64>,
     counted: BTreeMap<Anomaly, u64>,
-    accused: FxHashSet<(u32, u64)>,
+    reported_records: FxHashSet<(u32, u64)>,
 }
 
 impl Findings {
@@ -165,21 +165,23 @@ impl Findings {
     }
 
     /// Reports a finding about one record of a writer, unless that record was already reported.
-    pub(crate) fn accuse(&mut self, writer: u32, seq: u64, finding: impl FnOnce() -> Finding) {
-        if self.accused.len() < MAX_ACCUSED && !self.accused.insert((writer, seq)) {
+    pub(crate) fn report_once(&mut self, writer: u32, seq: u64, finding: impl FnOnce() -> Finding) {
+        if self.reported_records.len() < MAX_REPORTED_RECORDS
+            && !self.reported_records.insert((writer, seq))
+        {
             return;
         }
         self.report(finding());
     }
 
-    pub(crate) fn is_accused(&self, writer: u32, seq: u64) -> bool {
-        !self.accused.is_empty() && self.accused.contains(&(writer, seq))
+    pub(crate) fn is_reported(&self, writer: u32, seq: u64) -> bool {
+        !self.reported_records.is_empty() && self.reported_records.contains(&(writer, seq))
     }
 
     /// Marks a record so that the consequences of one fault are not reported as further faults.
-    pub(crate) fn excuse(&mut self, writer: u32, seq: u64) {
-        if self.accused.len() < MAX_ACCUSED {
-            self.accused.insert((writer, seq));
+    pub(crate) fn suppress(&mut self, writer: u32, seq: u64) {
+        if self.reported_records.len() < MAX_REPORTED_RECORDS {
+            self.reported_records.insert((writer, seq));
         }
     }
 

@@ -38,7 +38,7 @@ pub struct Header {
 
 /// Why a payload is not a record of this run and partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HeaderFault {
+pub enum HeaderError {
     #[error("{len} bytes are too short for a header of {HEADER_LEN}")]
     TooShort { len: usize },
     #[error("the first four bytes are not the magic of this format")]
@@ -84,17 +84,17 @@ impl Header {
     }
 
     /// Reads a payload and verifies its checksum, whatever run and partition it belongs to.
-    pub fn decode(payload: &[u8]) -> Result<Header, HeaderFault> {
+    pub fn decode(payload: &[u8]) -> Result<Header, HeaderError> {
         let Some((head, body)) = payload.split_first_chunk::<HEADER_LEN>() else {
-            return Err(HeaderFault::TooShort { len: payload.len() });
+            return Err(HeaderError::TooShort { len: payload.len() });
         };
         if head[0..4] != MAGIC {
-            return Err(HeaderFault::NotOurs);
+            return Err(HeaderError::NotOurs);
         }
         let found = u64_at(head, CHECKED_LEN);
         let computed = checksum(&head[..CHECKED_LEN], body_hash(body));
         if found != computed {
-            return Err(HeaderFault::Corrupt { found, computed });
+            return Err(HeaderError::Corrupt { found, computed });
         }
         Ok(Header {
             run: u64_at(head, 4),
@@ -109,13 +109,13 @@ impl Header {
     }
 
     /// Reads a payload that must be a record of `run` in the partition with `partition_hash`.
-    pub fn verify(payload: &[u8], run: u64, partition_hash: u32) -> Result<Header, HeaderFault> {
+    pub fn verify(payload: &[u8], run: u64, partition_hash: u32) -> Result<Header, HeaderError> {
         let header = Header::decode(payload)?;
         if header.run != run {
-            return Err(HeaderFault::OtherRun { found: header.run });
+            return Err(HeaderError::OtherRun { found: header.run });
         }
         if header.partition_hash != partition_hash && header.partition_hash != ANY_PARTITION {
-            return Err(HeaderFault::Misrouted {
+            return Err(HeaderError::Misrouted {
                 found: header.partition_hash,
             });
         }
@@ -128,11 +128,11 @@ impl Content {
     pub fn of_payload(payload: &[u8], run: u64, partition_hash: u32) -> Content {
         match Header::verify(payload, run, partition_hash) {
             Ok(header) => Content::Value(header.value),
-            Err(HeaderFault::Misrouted { .. }) => Content::Misrouted,
-            Err(HeaderFault::OtherRun { .. }) => Content::Foreign,
+            Err(HeaderError::Misrouted { .. }) => Content::Misrouted,
+            Err(HeaderError::OtherRun { .. }) => Content::Foreign,
             // A record without our magic may be ours with a flipped bit in it: both are wrong in a topic of our own.
             Err(
-                HeaderFault::TooShort { .. } | HeaderFault::NotOurs | HeaderFault::Corrupt { .. },
+                HeaderError::TooShort { .. } | HeaderError::NotOurs | HeaderError::Corrupt { .. },
             ) => Content::Corrupt,
         }
     }
@@ -183,19 +183,21 @@ mod tests {
     }
 
     #[test]
-    fn tells_its_run_and_partition() {
-        let home = partition_hash("orders", 3);
-        let sent = header(9, home, 120);
+    fn identifies_its_run_and_partition() {
+        let bound_partition = partition_hash("orders", 3);
+        let sent = header(9, bound_partition, 120);
         let bytes = payload(&sent, b"body");
-        assert_eq!(Header::verify(&bytes, 9, home), Ok(sent));
+        assert_eq!(Header::verify(&bytes, 9, bound_partition), Ok(sent));
         assert_eq!(
-            Header::verify(&bytes, 8, home),
-            Err(HeaderFault::OtherRun { found: 9 })
+            Header::verify(&bytes, 8, bound_partition),
+            Err(HeaderError::OtherRun { found: 9 })
         );
         let other = partition_hash("orders", 4);
         assert_eq!(
             Header::verify(&bytes, 9, other),
-            Err(HeaderFault::Misrouted { found: home })
+            Err(HeaderError::Misrouted {
+                found: bound_partition
+            })
         );
         let floating = payload(&header(9, ANY_PARTITION, 1), b"");
         assert!(Header::verify(&floating, 9, other).is_ok());
@@ -214,12 +216,12 @@ mod tests {
     proptest! {
         #[test]
         fn every_flipped_bit_is_found(body in proptest::collection::vec(any::<u8>(), 0..200), seq: u64, bit: prop::sample::Index) {
-            let home = partition_hash("t", 0);
-            let mut bytes = payload(&header(1, home, seq), &body);
+            let bound_partition = partition_hash("t", 0);
+            let mut bytes = payload(&header(1, bound_partition, seq), &body);
             let bit = bit.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(Header::decode(&bytes).is_err());
-            prop_assert_eq!(Content::of_payload(&bytes, 1, home), Content::Corrupt);
+            prop_assert_eq!(Content::of_payload(&bytes, 1, bound_partition), Content::Corrupt);
         }
 
         #[test]

@@ -28,10 +28,10 @@ mod checker;
 mod contract;
 mod finding;
 mod online;
-mod rising;
+mod sorted_deque;
 mod state;
 
-pub use checker::{Checker, HistoryFault, Incomplete, Report};
+pub use checker::{Checker, HistoryError, Incomplete, Report};
 pub use contract::Contract;
 pub use finding::{Anomaly, Finding, Severity};
-pub use online::{IntervalSet, Ledger, LedgerReport, SeqSet, Tally};
+pub use online::{IntervalSet, RecordVerifier, SeqSet, Tally, VerificationReport};

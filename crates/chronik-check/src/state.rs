@@ -2,7 +2,7 @@
 
 use crate::history::{Name, Outcome, PollMode, Value, Wire};
 use crate::online::{BlockDigests, BlockReader, IntervalSet};
-use crate::rising::Rising;
+use crate::sorted_deque::SortedDeque;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -16,7 +16,7 @@ pub(crate) struct Writer {
     pub(crate) producer: u32,
     pub(crate) incarnation: u32,
     /// `None` for a writer that uses a third-party partitioner.
-    pub(crate) home: Option<u32>,
+    pub(crate) bound_partition: Option<u32>,
     pub(crate) idempotent: bool,
     pub(crate) transactional: bool,
     pub(crate) invoked: IntervalSet,
@@ -25,13 +25,13 @@ pub(crate) struct Writer {
     /// Must never be seen.
     pub(crate) failed: IntervalSet,
     /// Evidence for failed sends, by first sequence: the lines where they were sent and rejected.
-    pub(crate) refusals: BTreeMap<u64, [u64; 2]>,
+    pub(crate) rejections: BTreeMap<u64, [u64; 2]>,
     /// Seen by any consumer.
     pub(crate) read: IntervalSet,
     /// Seen by the final read.
     pub(crate) final_read: IntervalSet,
     /// Keyed by first sequence; online mode drops settled sends.
-    pub(crate) sends: Rising<Box<Send>>,
+    pub(crate) sends: SortedDeque<Box<Send>>,
 }
 
 /// The state of one sent batch.
@@ -55,9 +55,9 @@ pub(crate) struct Send {
     pub(crate) read_line: u64,
     pub(crate) partition: u32,
     /// The base offset that the broker returned.
-    pub(crate) claim: Option<u64>,
+    pub(crate) acked_offset: Option<u64>,
     /// The base offset that reads show.
-    pub(crate) place: Option<u64>,
+    pub(crate) read_offset: Option<u64>,
     pub(crate) settled: bool,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct Run {
 
 /// An acknowledged batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Claim {
+pub(crate) struct AckedBatch {
     pub(crate) count: u64,
     pub(crate) writer: u32,
     pub(crate) seq: u64,
@@ -94,8 +94,8 @@ pub(crate) struct Claim {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Overlap {
     pub(crate) offset: u64,
-    pub(crate) first: Claim,
-    pub(crate) second: Claim,
+    pub(crate) first: AckedBatch,
+    pub(crate) second: AckedBatch,
 }
 
 /// Offsets that a reader passed without a record.
@@ -141,25 +141,25 @@ pub(crate) struct ReplicaDigest {
 
 /// An offset and the history line that reported it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Told {
+pub(crate) struct ReportedOffset {
     pub(crate) offset: u64,
     pub(crate) line: u64,
 }
 
 /// The most recent increases of a reported end offset.
 #[derive(Debug, Default)]
-pub(crate) struct Ends {
-    maxima: VecDeque<Told>,
+pub(crate) struct EndOffsetHistory {
+    maxima: VecDeque<ReportedOffset>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub(crate) name: Name,
     /// Keyed by offset; online mode keeps only the unsettled window.
-    pub(crate) observed: Rising<Run>,
-    pub(crate) claims: Rising<Claim>,
+    pub(crate) observed: SortedDeque<Run>,
+    pub(crate) acked_batches: SortedDeque<AckedBatch>,
     pub(crate) observed_offsets: IntervalSet,
-    pub(crate) claimed_offsets: IntervalSet,
+    pub(crate) acked_offsets: IntervalSet,
     /// Delivered to or passed by some reader.
     pub(crate) covered: IntervalSet,
     /// The same for read_committed consumers.
@@ -172,8 +172,8 @@ pub(crate) struct Partition {
     pub(crate) last_settled: FxHashMap<u32, Settled>,
     pub(crate) settled_below: u64,
     pub(crate) blocks: BlockDigests,
-    pub(crate) log_end: Ends,
-    pub(crate) high_watermark: Ends,
+    pub(crate) log_end: EndOffsetHistory,
+    pub(crate) high_watermark: EndOffsetHistory,
     /// Which node acknowledged in which leader epoch.
     pub(crate) epoch_acks: BTreeMap<i32, (u32, u64)>,
     pub(crate) replica_digests: BTreeMap<u64, Vec<ReplicaDigest>>,
@@ -194,19 +194,19 @@ pub(crate) struct ReadPosition {
 /// Number of increases of an end offset that are remembered: more than any operation spans.
 const MAX_ENDS: usize = 256;
 
-impl Ends {
+impl EndOffsetHistory {
     /// Returns the highest end offset reported before a line.
-    pub(crate) fn before(&self, line: u64) -> Option<Told> {
+    pub(crate) fn before(&self, line: u64) -> Option<ReportedOffset> {
         self.maxima
             .iter()
             .rev()
-            .find(|told| told.line < line)
+            .find(|reported| reported.line < line)
             .copied()
     }
 
-    pub(crate) fn tell(&mut self, offset: u64, line: u64) {
+    pub(crate) fn record(&mut self, offset: u64, line: u64) {
         if self.maxima.back().is_none_or(|last| last.offset < offset) {
-            self.maxima.push_back(Told { offset, line });
+            self.maxima.push_back(ReportedOffset { offset, line });
         }
         if self.maxima.len() > MAX_ENDS {
             self.maxima.pop_front();
@@ -227,9 +227,9 @@ impl Writer {
     }
 
     /// Returns the history lines that show the rejection of a sequence.
-    pub(crate) fn refusal_of(&self, seq: u64) -> [u64; 2] {
-        let refusal = self.refusals.range(..=seq).next_back();
-        refusal.map_or([0; 2], |(_, lines)| *lines)
+    pub(crate) fn rejection_of(&self, seq: u64) -> [u64; 2] {
+        let rejection = self.rejections.range(..=seq).next_back();
+        rejection.map_or([0; 2], |(_, lines)| *lines)
     }
 
     pub(crate) fn value(&self, seq: u64) -> Value {
@@ -288,10 +288,10 @@ impl Partition {
     pub(crate) fn new(name: Name) -> Partition {
         Partition {
             name,
-            observed: Rising::default(),
-            claims: Rising::default(),
+            observed: SortedDeque::default(),
+            acked_batches: SortedDeque::default(),
             observed_offsets: IntervalSet::default(),
-            claimed_offsets: IntervalSet::default(),
+            acked_offsets: IntervalSet::default(),
             covered: IntervalSet::default(),
             covered_committed: IntervalSet::default(),
             final_offsets: IntervalSet::default(),
@@ -302,8 +302,8 @@ impl Partition {
             last_settled: FxHashMap::default(),
             settled_below: 0,
             blocks: BlockDigests::default(),
-            log_end: Ends::default(),
-            high_watermark: Ends::default(),
+            log_end: EndOffsetHistory::default(),
+            high_watermark: EndOffsetHistory::default(),
             epoch_acks: BTreeMap::new(),
             replica_digests: BTreeMap::new(),
             diverged: BTreeSet::new(),

@@ -98,7 +98,7 @@ impl BufRead for Endless {
 }
 
 #[test]
-fn a_line_without_end_is_refused() {
+fn an_unterminated_line_is_rejected() {
     let mut reader = Reader::new(Endless([b'['; 4096]));
     assert!(matches!(
         reader.next_event(),

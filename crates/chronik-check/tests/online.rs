@@ -78,7 +78,7 @@ fn run(offset: u64, seq: u64, count: u32) -> Record {
 }
 
 #[test]
-fn a_loss_is_told_before_the_end() {
+fn a_loss_is_reported_before_the_end() {
     let mut feed = Feed::new();
     feed.assign(8);
     for batch in 0..40 {
@@ -96,7 +96,7 @@ fn a_loss_is_told_before_the_end() {
 }
 
 #[test]
-fn what_is_forgotten_reads_the_same_again() {
+fn rereading_evicted_records_is_clean() {
     let mut feed = Feed::new();
     feed.day();
     feed.assign(9);

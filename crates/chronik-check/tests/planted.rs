@@ -111,7 +111,7 @@ proptest! {
     }
 
     #[test]
-    fn forgetting_early_raises_no_alarm(seed: u64, window in 1u64..200) {
+    fn early_eviction_causes_no_false_findings(seed: u64, window in 1u64..200) {
         let events = World::run(seed, 4 * STEPS).finish();
         let report = check(&events, Checker::online_with_window(Contract::Chronik, window));
         prop_assert!(report.findings.is_empty(), "{:#?}", report.findings);
@@ -153,15 +153,15 @@ planted! {
     two_values_at_one_offset: InconsistentOffset, untouched, read_another_value;
     a_record_twice: Duplicate, repeat_last_idempotent, unedited;
     more_copies_than_attempts: Duplicate, append_twice, unedited;
-    nobody_reads_an_acked_record: LostWrite, untouched, |events, rng| hide(events, rng, &[PollMode::Assign, PollMode::Group, PollMode::Final]);
+    an_acked_record_is_never_read: LostWrite, untouched, |events, rng| hide(events, rng, &[PollMode::Assign, PollMode::Group, PollMode::Final]);
     the_final_log_misses_an_acked_record: FinalLost, untouched, |events, rng| hide(events, rng, &[PollMode::Final]);
     the_log_ends_before_an_acked_record: FinalLost, |world| { forget_tail(world); true }, unedited;
     the_final_read_ends_early: Unseen, |world| { world.send_whole(90, 0, 0); true }, end_early;
-    a_refused_record_is_read: AbortedRead, untouched, |events, rng| answer_instead(events, rng, AttemptResult::Error(KafkaError::NotEnoughReplicas));
-    not_leader_but_visible: AbortedRead, untouched, |events, rng| answer_instead(events, rng, AttemptResult::Error(KafkaError::NotLeaderOrFollower));
+    a_rejected_record_is_read: AbortedRead, untouched, |events, rng| replace_response(events, rng, AttemptResult::Error(KafkaError::NotEnoughReplicas));
+    not_leader_but_visible: AbortedRead, untouched, |events, rng| replace_response(events, rng, AttemptResult::Error(KafkaError::NotLeaderOrFollower));
     an_aborted_transaction_is_read: AbortedRead, untouched, read_aborted;
     read_once_and_gone: DirtyThenLost, untouched, read_and_lose;
-    nobody_sent_it: Phantom, |world| { world.append(0, value(99, 5), 1); true }, unedited;
+    a_record_that_was_never_sent: Phantom, |world| { world.append(0, value(99, 5), 1); true }, unedited;
     of_another_run: Phantom, untouched, |events, rng| mark(events, rng, Content::Foreign);
     a_flipped_bit: Corrupt, untouched, |events, rng| mark(events, rng, Content::Corrupt);
     another_partitions_record: Misrouted, untouched, |events, rng| mark(events, rng, Content::Misrouted);
@@ -176,11 +176,11 @@ planted! {
     an_offset_without_record: OffsetHole, |world| { leave_hole(world); true }, unedited;
     shown_before_commit: PrecommittedRead, untouched, show_early;
     half_a_transaction: TornTxn, untouched, tear;
-    transactions_in_a_circle: CircularFlow, untouched, read_in_circle;
+    transactions_in_a_cycle: CircularFlow, untouched, read_in_cycle;
     an_older_epoch_above: EpochRegress, |world| { lower_epoch(world); true }, unedited;
     two_nodes_ack_one_epoch: SplitBrainAck, |world| { ack_from_other_node(world); true }, unedited;
     two_leaders_in_a_term: SplitBrainAck, |world| { second_leader(world); true }, unedited;
-    the_log_end_falls: StaleTail, |world| { tell_old_end(world); true }, unedited;
+    the_log_end_falls: StaleTail, |world| { report_stale_end(world); true }, unedited;
     the_committed_offset_falls: CommitRegress, |world| { commit_then(world, Then::FetchLower); true }, unedited;
     a_fenced_commit_succeeds: ZombieCommit, |world| { commit_then(world, Then::OldGenerationCommits); true }, unedited;
     two_owners: DoubleOwner, |world| { commit_then(world, Then::SecondOwner); true }, unedited;
@@ -416,15 +416,15 @@ fn append_twice(world: &mut World) -> bool {
     true
 }
 
-fn answer_instead(events: &mut Vec<Event>, rng: &mut Dice, result: AttemptResult) -> bool {
+fn replace_response(events: &mut Vec<Event>, rng: &mut Dice, result: AttemptResult) -> bool {
     let Some(acked) = pick(rng, &acked_sends(events)) else {
         return false;
     };
-    answer(events, &acked, result);
+    respond(events, &acked, result);
     true
 }
 
-fn answer(events: &mut [Event], acked: &Acked, result: AttemptResult) {
+fn respond(events: &mut [Event], acked: &Acked, result: AttemptResult) {
     if let Action::SendEnd(end) = &mut events[acked.end_at].action {
         (end.outcome, end.offset) = (Outcome::Info, None);
         end.attempts = vec![Attempt {
@@ -447,7 +447,7 @@ fn read_and_lose(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
     let Some(hidden) = hidden else {
         return false;
     };
-    answer(events, &hidden.clone(), AttemptResult::Timeout);
+    respond(events, &hidden.clone(), AttemptResult::Timeout);
     true
 }
 
@@ -563,9 +563,9 @@ fn committed_transaction(
         for (invoked_at, event) in events[..at].iter().enumerate() {
             if let Action::SendInvoke(send) = &event.action
                 && send.transaction == Some(end.transaction)
-                && let Action::SendEnd(answer) = &events[invoked_at + 1].action
+                && let Action::SendEnd(respond) = &events[invoked_at + 1].action
             {
-                let offset = answer.offset.expect("the cluster tells offsets");
+                let offset = respond.offset.expect("the cluster returns offsets");
                 writes.push((send.partition.clone(), send.value, offset));
             }
         }
@@ -642,7 +642,7 @@ fn later_read(events: &[Event], partition: &Name, offset: u64) -> bool {
         .is_some_and(|(name, _)| name == partition)
 }
 
-fn read_in_circle(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
+fn read_in_cycle(events: &mut Vec<Event>, rng: &mut Dice) -> bool {
     let (Some((at, first)), Some((other_at, second))) = (
         committed_transaction(events, rng, true),
         committed_transaction(events, rng, true),
@@ -702,12 +702,12 @@ fn second_leader(world: &mut World) {
     }
 }
 
-fn tell_old_end(world: &mut World) {
+fn report_stale_end(world: &mut World) {
     let end = world.send_whole(91, 0, 0) + 1;
-    for told in [end, end - 1] {
+    for reported in [end, end - 1] {
         let op = world.op();
         world.record(70, Action::ListOffsetsInvoke { op });
-        let latest = vec![("t/0".into(), told)];
+        let latest = vec![("t/0".into(), reported)];
         world.record(70, Action::ListOffsetsEnd(ListOffsetsEnd { op, latest }));
     }
 }

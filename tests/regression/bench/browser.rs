@@ -37,10 +37,10 @@ pub(super) fn assert_opens(page: &Path) {
         .expect("the browser starts");
     let log = String::from_utf8_lossy(&ended.stderr).into_owned();
     assert!(ended.status.success() && picture.is_file(), "{log}");
-    let words: Vec<&str> = log
+    let messages: Vec<&str> = log
         .lines()
         .filter(|line| line.contains("CONSOLE"))
         .collect();
-    assert!(words.is_empty(), "{}: {words:?}", page.display());
+    assert!(messages.is_empty(), "{}: {messages:?}", page.display());
     println!("picture of {}: {}", page.display(), picture.display());
 }

@@ -13,13 +13,13 @@ use serde_json::Value;
 
 use crate::support::bench;
 
-const END_BOUND: Duration = Duration::from_secs(180);
-const ROW_BOUND: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(180);
+const ROW_TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit code for an invalid measurement.
 const INVALID: i32 = 6;
 /// Audit failures that a busy machine can cause in the generator and its measurements. No others may invalidate a run
 /// here.
-const EXCUSES: [&str; 3] = [
+const TOLERATED_AUDITS: [&str; 3] = [
     "audit: send lateness",
     "audit: target rate",
     "audit: little's law",
@@ -43,7 +43,7 @@ impl Load {
     }
 
     /// Like [`Self::start`], with a leading subcommand.
-    pub(super) fn verb(dir: &Path, line: &str) -> Self {
+    pub(super) fn subcommand(dir: &Path, line: &str) -> Self {
         let out = tempfile::tempdir_in(dir).expect("a folder").keep();
         let line = format!("{line} --out {}", out.display());
         Self::spawn(out, &line)
@@ -67,7 +67,7 @@ impl Load {
     }
 
     pub(super) fn await_rows(&self, count: usize) {
-        wait::until("rows of the window", ROW_BOUND, || {
+        wait::until("rows of the window", ROW_TIMEOUT, || {
             let rows = fs::read_to_string(self.dir()?.join("intervals.ndjson")).ok()?;
             let of_window = rows.matches("\"phase\":\"window\"").count();
             (of_window >= count).then_some(())
@@ -78,7 +78,7 @@ impl Load {
     /// Waits until the signal handlers are installed; before that, a signal just kills the process.
     pub(super) fn await_handlers(&self) {
         const SIGINT_BIT: u64 = 1 << 1;
-        wait::until("a handler of SIGINT", ROW_BOUND, || {
+        wait::until("a handler of SIGINT", ROW_TIMEOUT, || {
             let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).ok()?;
             let caught = status
                 .lines()
@@ -102,7 +102,7 @@ impl Load {
 
     /// The exit code.
     pub(super) fn end(&mut self) -> i32 {
-        let ended = wait::until("the end of chronik-bench", END_BOUND, || {
+        let ended = wait::until("the end of chronik-bench", EXIT_TIMEOUT, || {
             self.child.try_wait().expect("a child")
         });
         let status = ended.unwrap_or_else(|late| panic!("{late}; {}", self.log()));
@@ -117,7 +117,7 @@ impl Load {
         let result = self.result();
         assert_valid(&result);
         if code == INVALID && expected != INVALID {
-            assert_excused(&result);
+            assert_tolerated(&result);
             return result;
         }
         assert_eq!(code, expected, "{}", self.log());
@@ -189,15 +189,17 @@ pub(super) fn assert_valid(result: &Value) {
     assert!(faults.is_empty(), "{faults:?}");
 }
 
-fn assert_excused(result: &Value) {
+fn assert_tolerated(result: &Value) {
     let reasons = result["verdict"]["reasons"].as_array().expect("reasons");
     let audits = reasons
         .iter()
         .filter_map(Value::as_str)
         .filter(|reason| reason.starts_with("audit: "));
     for reason in audits {
-        let is_excused = EXCUSES.iter().any(|excuse| reason.starts_with(excuse));
-        assert!(is_excused, "{reason}");
+        let is_tolerated = TOLERATED_AUDITS
+            .iter()
+            .any(|tolerated| reason.starts_with(tolerated));
+        assert!(is_tolerated, "{reason}");
     }
 }
 

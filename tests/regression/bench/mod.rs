@@ -4,10 +4,10 @@
 //! opens the reports.
 
 mod browser;
-mod ground;
-mod liar;
+mod cluster;
 mod load;
-mod verbs;
+mod subcommands;
+mod tampering_proxy;
 
 use std::fs;
 use std::thread;
@@ -17,25 +17,25 @@ use chronik_local::{wait, workspace_dir};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use ground::Ground;
-use liar::Lie;
+use cluster::TestCluster;
 use load::{Load, assert_valid, count, number, schema};
+use tampering_proxy::Tampering;
 
-const SNAPSHOT_BOUND: Duration = Duration::from_secs(30);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 const INTERRUPTED: i32 = 130;
 const INTEGRITY: i32 = 5;
 
-impl Ground {
+impl TestCluster {
     fn load(&self, arguments: &str) -> Load {
         Load::start(self.dir(), &self.bootstrap(), arguments)
     }
 }
 
 #[test]
-fn the_line_of_the_documentation_works() {
-    let ground = Ground::start();
+fn the_documented_command_works() {
+    let cluster = TestCluster::start();
     let line = "--topic perf-baseline --mode produce --concurrency 64 --message-size 1024 --duration 4s --acks all";
-    let mut load = ground.load(&format!("{line} --warmup 1s --csv"));
+    let mut load = cluster.load(&format!("{line} --warmup 1s --csv"));
     let result = load.end_with(0);
     assert_eq!(result["schema"], "chronik-bench/1");
     assert_eq!(result["complete"], true);
@@ -49,12 +49,12 @@ fn the_line_of_the_documentation_works() {
     assert!(!page.contains("https://") && !page.contains("NaN"));
     assert!(load.read("latency.hlog").contains("Tag=ack-service,"));
     assert!(load.read("intervals.csv").lines().count() > 4);
-    ground.finish();
+    cluster.finish();
 }
 
 #[test]
 fn every_mode_runs() {
-    let ground = Ground::start();
+    let cluster = TestCluster::start();
     let short = "--warmup 500ms --duration 2s";
     let modes = [
         "--mode e2e --rate 500 --verify full --idempotent",
@@ -69,7 +69,7 @@ fn every_mode_runs() {
         "--rate 500 --until-steady --key seq",
     ];
     for (number, mode) in modes.into_iter().enumerate() {
-        let mut load = ground.load(&format!("--topic mode-{number} {mode} {short}"));
+        let mut load = cluster.load(&format!("--topic mode-{number} {mode} {short}"));
         load.end_with(0);
         for dir in load.dirs() {
             let text = fs::read_to_string(dir.join("result.json")).expect("a result");
@@ -90,40 +90,40 @@ fn every_mode_runs() {
             browser::assert_opens(&dir.join("report.html"));
         }
     }
-    let mut load = ground.load("--topic mode-0 --mode consume");
+    let mut load = cluster.load("--topic mode-0 --mode consume");
     let result = load.end_with(0);
     assert_eq!(result["time"]["window_end"], "end-of-data");
     assert!(count(&result, "/throughput/consumed") > 500);
-    ground.finish();
+    cluster.finish();
 }
 
 #[test]
 fn a_stopped_broker_shows_in_the_open_loop_and_hides_in_the_closed_one() {
-    let ground = Ground::start();
-    let mut open = ground.load("--topic open --rate 1k --warmup 1s --duration 6s");
+    let cluster = TestCluster::start();
+    let mut open = cluster.load("--topic open --rate 1k --warmup 1s --duration 6s");
     open.await_window();
-    pause_for_a_second(&ground);
+    pause_for_a_second(&cluster);
     let result = open.end_with(0);
     // A sixth of the messages were scheduled while the broker was paused, so even p95 is in the stall.
     assert!(number(&result, "/latency_us/by_tag/ack-response/p999") > 800_000.0);
     assert!(number(&result, "/latency_us/by_tag/ack-response/p95") > 300_000.0);
 
-    let mut closed = ground.load("--topic closed --concurrency 8 --warmup 1s --duration 6s");
+    let mut closed = cluster.load("--topic closed --concurrency 8 --warmup 1s --duration 6s");
     closed.await_window();
-    pause_for_a_second(&ground);
+    pause_for_a_second(&cluster);
     let result = closed.end_with(0);
     // Only eight messages were in flight when the broker paused, regardless of the total.
     assert!(number(&result, "/latency_us/by_tag/ack-service/p95") < 500_000.0);
     assert!(number(&result, "/latency_us/by_tag/ack-service/max") > 800_000.0);
     let basis = result["latency_us"]["basis"].as_str().unwrap();
-    assert!(basis.contains("hides itself"), "{basis}");
-    ground.finish();
+    assert!(basis.contains("understates"), "{basis}");
+    cluster.finish();
 }
 
 #[test]
-fn an_interrupt_leaves_a_valid_report_that_says_so() {
-    let ground = Ground::start();
-    let mut load = ground.load("--topic interrupted --rate 500 --warmup 1s --duration 10m");
+fn an_interrupt_leaves_a_report_marked_incomplete() {
+    let cluster = TestCluster::start();
+    let mut load = cluster.load("--topic interrupted --rate 500 --warmup 1s --duration 10m");
     load.await_window();
     load.signal(Signal::INT);
     let result = load.end_with(INTERRUPTED);
@@ -134,23 +134,23 @@ fn an_interrupt_leaves_a_valid_report_that_says_so() {
     browser::assert_opens(&load.dir().expect("a result").join("report.html"));
 
     // No broker responds, and there is no result to write.
-    let mut waiting = Load::start(ground.dir(), "127.0.0.1:1", "--duration 10m");
+    let mut waiting = Load::start(cluster.dir(), "127.0.0.1:1", "--duration 10m");
     waiting.await_handlers();
     waiting.signal(Signal::INT);
     assert_eq!(waiting.end(), INTERRUPTED, "{}", waiting.log());
-    ground.finish();
+    cluster.finish();
 }
 
 #[test]
 fn a_killed_tool_leaves_a_valid_result_and_a_snapshot_is_a_report() {
-    let ground = Ground::start();
-    let mut load = ground.load("--topic killed-tool --rate 500 --warmup 1s --duration 10m");
+    let cluster = TestCluster::start();
+    let mut load = cluster.load("--topic killed-tool --rate 500 --warmup 1s --duration 10m");
     load.await_window();
     let first = load.result();
     assert_valid(&first);
     assert_eq!(first["complete"], false);
     load.signal(Signal::USR1);
-    wait::until("a snapshot", SNAPSHOT_BOUND, || {
+    wait::until("a snapshot", SNAPSHOT_TIMEOUT, || {
         let page = load.dir()?.join("report.html");
         let acked = |result: &Value| count(result, "/throughput/acked");
         (page.is_file() && acked(&load.result()) > acked(&first)).then_some(())
@@ -162,22 +162,22 @@ fn a_killed_tool_leaves_a_valid_result_and_a_snapshot_is_a_report() {
     assert_eq!(result["time"]["window_end"], "running");
     assert_eq!(result["complete"], false);
     assert!(load.read("report.md").contains("Incomplete"));
-    ground.finish();
+    cluster.finish();
 }
 
 #[test]
 fn a_killed_broker_leaves_a_report_with_the_gap_in_it() {
-    let mut ground = Ground::start();
-    let mut load = ground.load(
+    let mut cluster = TestCluster::start();
+    let mut load = cluster.load(
         "--topic killed --rate 500 --warmup 1s --duration 8s --drain 2s --idempotent --verify full -X message.timeout.ms=2000",
     );
     load.await_window();
-    ground.kill_one();
+    cluster.kill_one();
     let code = load.end();
     let result = load.result();
     assert_valid(&result);
     browser::assert_opens(&load.dir().expect("a result").join("report.html"));
-    if ground.is_alone() {
+    if cluster.is_single_node() {
         assert_ne!(code, 0);
         let failed = count(&result, "/errors/failed") + count(&result, "/latency_us/censored");
         assert!(failed > 500, "{failed}");
@@ -195,20 +195,20 @@ fn a_killed_broker_leaves_a_report_with_the_gap_in_it() {
 }
 
 #[test]
-fn lies_of_a_broker_are_found() {
+fn tampered_records_are_detected() {
     let cases = [
-        (Lie::None, ""),
-        (Lie::FlipBit, "corrupt"),
-        (Lie::LoseRecord, "lost"),
-        (Lie::RepeatRecord, "duplicated"),
-        (Lie::SwapRecords, "reordered"),
+        (Tampering::None, ""),
+        (Tampering::FlipBit, "corrupt"),
+        (Tampering::LoseRecord, "lost"),
+        (Tampering::RepeatRecord, "duplicated"),
+        (Tampering::SwapRecords, "reordered"),
     ];
-    for (lie, finding) in cases {
-        let (broker, _proxy) = liar::start(lie);
+    for (tampering, finding) in cases {
+        let (broker, _proxy) = tampering_proxy::start(tampering);
         let mut load = Load::start(
             broker.dir(),
             &broker.bootstrap(),
-            "--topic lies --partitions 1 --rate 500 --warmup 500ms --duration 2s --idempotent --verify full --message-size 100 --entropy 1",
+            "--topic tampered --partitions 1 --rate 500 --warmup 500ms --duration 2s --idempotent --verify full --message-size 100 --entropy 1",
         );
         if finding.is_empty() {
             let result = load.end_with(0);
@@ -217,7 +217,7 @@ fn lies_of_a_broker_are_found() {
         }
         let result = load.end_with(INTEGRITY);
         let found = count(&result, &format!("/integrity/{finding}"));
-        assert_eq!(found, 1, "{lie:?}: {}", result["integrity"]);
+        assert_eq!(found, 1, "{tampering:?}: {}", result["integrity"]);
     }
 }
 
@@ -231,8 +231,8 @@ fn the_published_schema_is_fresh() {
 }
 
 /// The stall is what is tested: it lasts a second by definition.
-fn pause_for_a_second(ground: &Ground) {
-    ground.pause();
+fn pause_for_a_second(cluster: &TestCluster) {
+    cluster.pause();
     thread::sleep(Duration::from_secs(1));
-    ground.resume();
+    cluster.resume();
 }

@@ -182,7 +182,7 @@ impl Suite {
         for target in &self.targets {
             if target.kind.is_some() == target.bootstrap.is_some() {
                 return usage(format!(
-                    "target {} needs a kind to start or a bootstrap of a cluster that is there",
+                    "target {} needs either `kind`, to start a cluster, or `bootstrap`, to use an existing one",
                     target.name
                 ));
             }
@@ -301,8 +301,8 @@ mod tests {
     fn the_command_line_overrides_servers_settings_and_workloads() {
         let suite = |options: &str| {
             let line = format!("chronik-bench suite builtin:builds {options}");
-            let Some(crate::cli::Verb::Suite(arguments)) =
-                Cli::parse_from(line.split_whitespace()).verb
+            let Some(crate::cli::Action::Suite(arguments)) =
+                Cli::parse_from(line.split_whitespace()).action
             else {
                 panic!("not a suite command");
             };
@@ -355,8 +355,8 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_name_lists_the_right_ones() {
-        let refused = Suite::read("builtin:fast").unwrap_err().to_string();
-        assert!(refused.contains("builtin:side-by-side"), "{refused}");
+    fn an_unknown_suite_lists_the_known_ones() {
+        let rejected = Suite::read("builtin:fast").unwrap_err().to_string();
+        assert!(rejected.contains("builtin:side-by-side"), "{rejected}");
     }
 }

@@ -12,7 +12,7 @@ use chronik_local::processors::Processors;
 
 use crate::cli::{Mode, OutputArguments};
 use crate::clock::{utc_ms, wall_now};
-use crate::commands::run::{Done, topics};
+use crate::commands::run::{FinishedRun, topics};
 use crate::error::BenchError;
 use crate::model::{BenchResult, Latency, SCHEMA};
 use crate::plan::Plan;
@@ -41,7 +41,7 @@ pub(super) fn run(
     output: &OutputArguments,
     software: &str,
     signals: &Signals,
-) -> Result<Done, BenchError> {
+) -> Result<FinishedRun, BenchError> {
     let cluster = Cluster::connect(&plan.bootstrap, &plan.client)?;
     let topics = topics(plan, &cluster)?;
     let stored = || Ok::<_, BenchError>(cluster.end_offsets(&topics)?.values().sum::<i64>() as u64);
@@ -105,13 +105,13 @@ pub(super) fn run(
         ));
     }
     set_measurements(&mut result, found, &hosts);
-    let (exit, reasons) = result.doubts();
+    let (exit, reasons) = result.problems();
     (result.verdict.exit, result.verdict.code) = (Some(exit), exit.code());
     result.verdict.reasons = reasons;
     store::write_result(&dir.join("result.json"), &result)?;
     store::write_lines(&dir.join("hosts.ndjson"), &hosts)?;
     report::write(&dir, &[])?;
-    Ok(Done { result, dir })
+    Ok(FinishedRun { result, dir })
 }
 
 fn command(plan: &Plan, records: u64, dir: &Path) -> Result<Command, BenchError> {

@@ -1,9 +1,9 @@
 //! `suite`: runs several workloads against several targets, interleaved, with one combined report; can be resumed.
 
-mod cells;
 mod definition;
 mod kafka_tools;
 mod report;
+mod results;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,8 +14,8 @@ use chronik_local::contender::Contender;
 use chronik_local::{Cluster, checkout_commit, probe, target_dir};
 use serde::{Deserialize, Serialize};
 
-use self::cells::{Cells, Key};
 use self::definition::{Source, Suite, Target, Workload};
+use self::results::{Key, Results};
 use crate::cli::{OutputArguments, SuiteArguments};
 use crate::clock::{utc, utc_compact, wall_now};
 use crate::commands::run::run_plan;
@@ -51,11 +51,11 @@ struct Session<'a> {
     signals: &'a Signals,
     dir: PathBuf,
     state: State,
-    cells: Cells,
+    results: Results,
 }
 
 /// A running target; if the suite started it, dropping its handle stops it.
-struct Serving {
+struct RunningTarget {
     bootstrap: String,
     cluster: Option<(Cluster, PathBuf)>,
 }
@@ -64,10 +64,14 @@ pub(crate) fn run(arguments: &SuiteArguments, signals: &Signals) -> Result<Exit,
     let (dir, state) = match (&arguments.resume, &arguments.suite) {
         (Some(dir), _) => (dir.clone(), read_json(&dir.join(STATE))?),
         (None, Some(name)) => begin(arguments, name)?,
-        (None, None) => return Err(BenchError::Usage("which suite?".to_owned())),
+        (None, None) => {
+            return Err(BenchError::Usage(
+                "name a suite, or pass --resume".to_owned(),
+            ));
+        }
     };
     let mut session = Session {
-        cells: Cells::read(&dir)?,
+        results: Results::read(&dir)?,
         arguments,
         signals,
         dir,
@@ -78,8 +82,8 @@ pub(crate) fn run(arguments: &SuiteArguments, signals: &Signals) -> Result<Exit,
         true => Exit::Pass,
         false => Exit::CouldNotRun,
     };
-    let exit = exit.worst(failed).worst(session.cells.exit());
-    report::write(&session.dir, &session.state, &session.cells)?;
+    let exit = exit.worst(failed).worst(session.results.exit());
+    report::write(&session.dir, &session.state, &session.results)?;
     Ok(exit)
 }
 
@@ -88,7 +92,7 @@ fn begin(arguments: &SuiteArguments, name: &str) -> Result<(PathBuf, State), Ben
     let started = wall_now();
     let folder = format!("{}-{}", utc_compact(started), suite.name);
     let dir = arguments.output.out.join(folder);
-    fs::create_dir_all(&dir).map_err(BenchError::file("make the folder", &dir))?;
+    fs::create_dir_all(&dir).map_err(BenchError::file("create the directory", &dir))?;
     let state = State {
         started_utc: utc(started),
         commit: checkout_commit().ok(),
@@ -114,8 +118,8 @@ impl Session<'_> {
             let turn = round as usize % targets.len();
             targets.rotate_left(turn);
             for target in &targets {
-                if self.life(target, round)? == Exit::Interrupted {
-                    output::note(&format!("go on with --resume {}", self.dir.display()));
+                if self.run_target(target, round)? == Exit::Interrupted {
+                    output::note(&format!("continue with --resume {}", self.dir.display()));
                     return Ok(Exit::Interrupted);
                 }
             }
@@ -125,7 +129,7 @@ impl Session<'_> {
 
     /// Runs one round on one target, which has the machine to itself. Missing loads are not run alone: the loads of one
     /// cluster start belong together.
-    fn life(&mut self, target: &Target, round: u32) -> Result<Exit, BenchError> {
+    fn run_target(&mut self, target: &Target, round: u32) -> Result<Exit, BenchError> {
         if self.has_all(target, round)? {
             return Ok(Exit::Pass);
         }
@@ -135,26 +139,26 @@ impl Session<'_> {
             self.state.rounds,
             target.name
         ));
-        let serving = match self.start(target, round) {
+        let running = match self.start(target, round) {
             Err(BenchError::Interrupted) => return Ok(Exit::Interrupted),
             started => started?,
         };
         let mut exit = Exit::Pass;
         let workloads = self.state.suite.workloads.clone();
         for (number, workload) in workloads.iter().enumerate() {
-            for part in workload.parts(&serving.bootstrap, number)? {
+            for part in workload.parts(&running.bootstrap, number)? {
                 let key = Key::new(&part.name(&workload.name), &target.name, round);
                 let has_failed = self.state.failures.contains_key(&key.to_string());
                 if exit == Exit::Pass && !has_failed {
-                    if serving.cluster.is_some() {
+                    if running.cluster.is_some() {
                         // Dirty pages left by a build or an earlier load would stall this load's fsyncs.
                         rustix::fs::sync();
                     }
-                    exit = self.cell(&key, workload, part.plan)?;
+                    exit = self.run_load(&key, workload, part.plan)?;
                 }
             }
         }
-        serving.end()?;
+        running.end()?;
         Ok(exit)
     }
 
@@ -162,12 +166,17 @@ impl Session<'_> {
         let reported = self.state.suite.reported()?;
         Ok(reported.iter().all(|(name, _)| {
             let key = Key::new(name, &target.name, round);
-            self.cells.has(&key) || self.state.failures.contains_key(&key.to_string())
+            self.results.has(&key) || self.state.failures.contains_key(&key.to_string())
         }))
     }
 
     /// Runs one load. A target that fails under it is recorded, and the suite continues.
-    fn cell(&mut self, key: &Key, workload: &Workload, mut plan: Plan) -> Result<Exit, BenchError> {
+    fn run_load(
+        &mut self,
+        key: &Key,
+        workload: &Workload,
+        mut plan: Plan,
+    ) -> Result<Exit, BenchError> {
         let warms_up = workload.warms_up;
         output::note(&format!("-- {key}"));
         plan.duration = plan.duration.mul_f64(self.state.scale);
@@ -193,7 +202,7 @@ impl Session<'_> {
                 }
                 // The run's other verdict reasons appear in the report.
                 if !warms_up {
-                    self.cells.add(done.result, done.dir);
+                    self.results.add(done.result, done.dir);
                 }
                 Ok(Exit::Pass)
             }
@@ -212,9 +221,9 @@ impl Session<'_> {
         write_json(&self.dir.join(STATE), &self.state)
     }
 
-    fn start(&mut self, target: &Target, round: u32) -> Result<Serving, BenchError> {
+    fn start(&mut self, target: &Target, round: u32) -> Result<RunningTarget, BenchError> {
         let (Some(kind), None) = (target.kind, &target.bootstrap) else {
-            return Ok(Serving {
+            return Ok(RunningTarget {
                 bootstrap: target.bootstrap.clone().unwrap_or_default(),
                 cluster: None,
             });
@@ -228,7 +237,7 @@ impl Session<'_> {
         if data.exists() {
             fs::remove_dir_all(&data).map_err(BenchError::file("remove", &data))?;
         }
-        fs::create_dir_all(&data).map_err(BenchError::file("make the folder", &data))?;
+        fs::create_dir_all(&data).map_err(BenchError::file("create the directory", &data))?;
         // Brokers run in another working directory, so their data path must be absolute.
         let data = fs::canonicalize(&data).map_err(BenchError::file("find", &data))?;
         let server = target.server.clone();
@@ -243,7 +252,7 @@ impl Session<'_> {
         let starts = self.state.startup_s.entry(target.name.clone()).or_default();
         starts.push(spawned.elapsed().as_secs_f64());
         write_json(&self.dir.join(STATE), &self.state)?;
-        Ok(Serving {
+        Ok(RunningTarget {
             bootstrap: cluster.bootstrap(),
             cluster: Some((cluster, data)),
         })
@@ -268,7 +277,7 @@ impl Session<'_> {
     }
 }
 
-impl Serving {
+impl RunningTarget {
     fn end(self) -> Result<(), BenchError> {
         let Some((mut cluster, data)) = self.cluster else {
             return Ok(());

@@ -9,8 +9,8 @@ use chronik_local::contender::Kind;
 use chronik_local::kafka;
 
 use super::State;
-use super::cells::Cells;
 use super::definition::{Suite, Target};
+use super::results::Results;
 use crate::error::BenchError;
 use crate::model::{BenchResult, Latency};
 use crate::output;
@@ -65,37 +65,37 @@ const METRICS: [Metric; 5] = [
 ];
 
 /// The content of the report, shared by the Markdown and HTML forms.
-struct Words<'a> {
+struct ReportContent<'a> {
     lead: Vec<String>,
     overview: Table,
     sections: Vec<Section<'a>>,
-    doubts: Vec<String>,
+    problems: Vec<String>,
 }
 
 /// Writes `report.md` and `report.html` and shows the former.
-pub(super) fn write(dir: &Path, state: &State, cells: &Cells) -> Result<(), BenchError> {
+pub(super) fn write(dir: &Path, state: &State, results: &Results) -> Result<(), BenchError> {
     let reported = state.suite.reported()?;
-    let words = Words {
-        lead: lead(state, cells),
-        overview: overview(state, cells, &reported),
+    let content = ReportContent {
+        lead: lead(state, results),
+        overview: overview(state, results, &reported),
         sections: reported
             .iter()
             .map(|(name, workload)| Section {
                 name,
                 command: &workload.arguments,
-                table: table(state, cells, name),
-                stories: stories(state, cells, name),
+                table: table(state, results, name),
+                runs: runs(state, results, name),
             })
             .collect(),
-        doubts: doubts(state, cells),
+        problems: problems(state, results),
     };
-    let markdown = markdown(&state.suite, &words);
+    let markdown = markdown(&state.suite, &content);
     let page = comparison(
         &state.suite.name,
-        &words.lead,
-        &words.overview,
-        &words.sections,
-        &words.doubts,
+        &content.lead,
+        &content.overview,
+        &content.sections,
+        &content.problems,
     );
     for (name, text) in [("report.md", &markdown), ("report.html", &page)] {
         let path = dir.join(name);
@@ -106,15 +106,15 @@ pub(super) fn write(dir: &Path, state: &State, cells: &Cells) -> Result<(), Benc
     Ok(())
 }
 
-fn markdown(suite: &Suite, words: &Words<'_>) -> String {
+fn markdown(suite: &Suite, content: &ReportContent<'_>) -> String {
     let mut text = format!("# {}\n\n", suite.name);
-    for paragraph in &words.lead {
+    for paragraph in &content.lead {
         let _ = writeln!(text, "{paragraph}\n");
     }
-    if !words.overview.is_empty() {
-        let _ = writeln!(text, "{}", words.overview.markdown());
+    if !content.overview.is_empty() {
+        let _ = writeln!(text, "{}", content.overview.markdown());
     }
-    for section in &words.sections {
+    for section in &content.sections {
         let _ = writeln!(
             text,
             "## {}\n\n`{}`\n\n{}",
@@ -123,26 +123,26 @@ fn markdown(suite: &Suite, words: &Words<'_>) -> String {
             section.table.markdown()
         );
     }
-    match words.doubts.is_empty() {
-        true => text.push_str("No audit was red and no promise was broken.\n"),
-        false => text.push_str("## What speaks against runs\n\n"),
+    match content.problems.is_empty() {
+        true => text.push_str("No audit failed and no integrity violation was found.\n"),
+        false => text.push_str("## Invalid or failed runs\n\n"),
     }
-    for doubt in &words.doubts {
-        let _ = writeln!(text, "- {doubt}");
+    for problem in &content.problems {
+        let _ = writeln!(text, "- {problem}");
     }
     text
 }
 
-fn doubts(state: &State, cells: &Cells) -> Vec<String> {
+fn problems(state: &State, results: &Results) -> Vec<String> {
     let failures = state.failures.iter();
     let failures = failures.map(|(name, reason)| format!("{name}: could not run: {reason}"));
-    cells.doubts().into_iter().chain(failures).collect()
+    results.problems().into_iter().chain(failures).collect()
 }
 
-fn lead(state: &State, cells: &Cells) -> Vec<String> {
+fn lead(state: &State, results: &Results) -> Vec<String> {
     let mut facts = vec![format!("Started {}", state.started_utc)];
     facts.extend(state.commit.iter().map(|commit| format!("commit {commit}")));
-    if let Some(first) = cells.any() {
+    if let Some(first) = results.any() {
         let machine = &first.fingerprint;
         facts.push(format!(
             "{}, {} cores, Linux {}",
@@ -153,7 +153,7 @@ fn lead(state: &State, cells: &Cells) -> Vec<String> {
         }
     }
     facts.extend(
-        cells
+        results
             .max_steal()
             .map(|share| format!("CPU steal up to {:.0} %", share * 100.0)),
     );
@@ -189,15 +189,15 @@ fn lead(state: &State, cells: &Cells) -> Vec<String> {
 /// Ratios of each target to the first target with the same number of nodes.
 fn overview(
     state: &State,
-    cells: &Cells,
+    results: &Results,
     reported: &[(String, &super::definition::Workload)],
 ) -> Table {
     let [rate, p99, cpu, relative_cpu, memory] = METRICS.map(|metric| metric.name);
     let mut table = Table::new(["ratios", "", rate, p99, cpu, relative_cpu, memory]);
     for (workload, _) in reported {
         for (target, base) in pairs(&state.suite.targets) {
-            let base_results = cells.of(workload, &base.name, state.rounds);
-            let results = cells.of(workload, &target.name, state.rounds);
+            let base_results = results.of(workload, &base.name, state.rounds);
+            let results = results.of(workload, &target.name, state.rounds);
             if base_results.is_empty() || results.is_empty() {
                 continue;
             }
@@ -252,7 +252,7 @@ impl Metric {
     }
 }
 
-fn table(state: &State, cells: &Cells, workload: &str) -> Table {
+fn table(state: &State, results: &Results, workload: &str) -> Table {
     let mut table = Table::new([
         "target",
         "rounds",
@@ -272,7 +272,7 @@ fn table(state: &State, cells: &Cells, workload: &str) -> Table {
         "failed",
     ]);
     for target in &state.suite.targets {
-        let results = cells.of(workload, &target.name, state.rounds);
+        let results = results.of(workload, &target.name, state.rounds);
         if results.is_empty() {
             continue;
         }
@@ -333,10 +333,10 @@ fn table(state: &State, cells: &Cells, workload: &str) -> Table {
     table
 }
 
-fn stories(state: &State, cells: &Cells, workload: &str) -> Vec<crate::report::RunData> {
+fn runs(state: &State, results: &Results, workload: &str) -> Vec<crate::report::RunData> {
     let targets = state.suite.targets.iter();
     targets
-        .filter_map(|target| cells.middle_story(workload, &target.name, state.rounds))
+        .filter_map(|target| results.median_run(workload, &target.name, state.rounds))
         .collect()
 }
 
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn losses_are_as_plain_as_wins() {
+    fn ratios_are_labelled_better_worse_or_even() {
         let (slow, fast) = (
             results([99.0, 100.0, 101.0]),
             results([198.0, 200.0, 202.0]),

@@ -17,11 +17,11 @@ use crate::sampling::HostRow;
 use crate::signals::Signals;
 
 /// Channel capacity; a view that falls behind skips a second, which the files still contain.
-const NEWS_MAX: usize = 256;
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const UPDATES_MAX: usize = 256;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An update from the load.
-pub(super) enum News {
+pub(super) enum Update {
     Phase(String),
     Remark(String),
     Row(Box<Row>),
@@ -30,7 +30,7 @@ pub(super) enum News {
 
 /// The load's handle to the view; dropping it restores the terminal.
 pub(super) struct Live {
-    news: Option<SyncSender<News>>,
+    update: Option<SyncSender<Update>>,
     screen: Option<JoinHandle<()>>,
 }
 
@@ -42,36 +42,36 @@ impl Live {
         signals: &Signals,
     ) -> io::Result<Self> {
         if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
-            return Err(io::Error::other("there is no terminal to draw on"));
+            return Err(io::Error::other("not running in a terminal"));
         }
         let mut terminal = ratatui::try_init()?;
-        let (news, told) = sync_channel(NEWS_MAX);
+        let (update, updates) = sync_channel(UPDATES_MAX);
         let mut state = State::new(title, expected);
         let signals = signals.clone();
         let screen = thread::spawn(move || {
-            while take_in(&told, &mut state) {
-                obey_keys(&signals);
+            while apply_updates(&updates, &mut state) {
+                handle_keys(&signals);
                 // A terminal that has gone away is no reason to end a load.
                 let _ = terminal.draw(|frame| view::draw(frame, &state));
             }
             ratatui::restore();
         });
         Ok(Self {
-            news: Some(news),
+            update: Some(update),
             screen: Some(screen),
         })
     }
 
-    pub(super) fn tell(&self, news: News) {
-        if let Some(channel) = &self.news {
-            let _ = channel.try_send(news);
+    pub(super) fn send(&self, update: Update) {
+        if let Some(channel) = &self.update {
+            let _ = channel.try_send(update);
         }
     }
 }
 
 impl Drop for Live {
     fn drop(&mut self) {
-        self.news = None;
+        self.update = None;
         if let Some(screen) = self.screen.take() {
             let _ = screen.join();
         }
@@ -79,20 +79,20 @@ impl Drop for Live {
 }
 
 /// Waits briefly for updates and applies all of them; returns false when the load is over.
-fn take_in(told: &Receiver<News>, state: &mut State) -> bool {
-    match told.recv_timeout(LOOK_EVERY) {
-        Ok(news) => state.take(news),
+fn apply_updates(updates: &Receiver<Update>, state: &mut State) -> bool {
+    match updates.recv_timeout(POLL_INTERVAL) {
+        Ok(update) => state.apply(update),
         Err(RecvTimeoutError::Timeout) => return true,
         Err(RecvTimeoutError::Disconnected) => return false,
     }
-    while let Ok(news) = told.try_recv() {
-        state.take(news);
+    while let Ok(update) = updates.try_recv() {
+        state.apply(update);
     }
     true
 }
 
 /// A terminal in raw mode sends no signals, so keys trigger the same actions.
-fn obey_keys(signals: &Signals) {
+fn handle_keys(signals: &Signals) {
     while event::poll(Duration::ZERO).unwrap_or(false) {
         let Ok(Event::Key(key)) = event::read() else {
             continue;
@@ -114,7 +114,7 @@ fn obey_keys(signals: &Signals) {
             KeyEvent {
                 code: KeyCode::Char('s'),
                 ..
-            } => signals.ask_for_snapshot(),
+            } => signals.request_snapshot(),
             _ => {}
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::News;
+use super::Update;
 use crate::collect::Row;
 use crate::sampling::HostRow;
 
@@ -40,15 +40,15 @@ impl State {
         }
     }
 
-    pub(super) fn take(&mut self, news: News) {
-        match news {
-            News::Phase(phase) => self.phase = phase,
-            News::Remark(remark) => self.remark = remark,
-            News::Host(row) => {
+    pub(super) fn apply(&mut self, update: Update) {
+        match update {
+            Update::Phase(phase) => self.phase = phase,
+            Update::Remark(remark) => self.remark = remark,
+            Update::Host(row) => {
                 let process = self.processes.entry(row.subject.clone()).or_default();
                 process.take(*row);
             }
-            News::Row(row) => {
+            Update::Row(row) => {
                 for (name, count) in &row.errors {
                     *self.errors.entry(name.clone()).or_default() += count;
                 }
@@ -94,10 +94,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processes_have_rates_from_their_second_look_on() {
+    fn processes_have_rates_from_their_second_sample_on() {
         let mut state = State::new("x", None);
         for (at_s, cpu_seconds) in [(1.0, 4.0), (3.0, 5.0)] {
-            state.take(News::Host(Box::new(HostRow {
+            state.apply(Update::Host(Box::new(HostRow {
                 at_s,
                 subject: "broker 1".into(),
                 cpu_seconds: Some(cpu_seconds),
@@ -108,10 +108,10 @@ mod tests {
     }
 
     #[test]
-    fn curves_forget_and_errors_do_not() {
+    fn curves_drop_old_rows_and_error_counts_persist() {
         let mut state = State::new("x", None);
         for second in 0..400 {
-            state.take(News::Row(Box::new(Row {
+            state.apply(Update::Row(Box::new(Row {
                 second,
                 acked: second,
                 errors: BTreeMap::from([("Timeout".to_owned(), 1)]),

@@ -15,7 +15,7 @@ use crate::units::{grouped, latency};
 
 const HEAD: u16 = 3;
 const FOOT: u16 = 2;
-const KEYS: &str = "q end in order   s snapshot";
+const KEYS: &str = "q stop   s snapshot";
 
 pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     let [head, curves, tables, foot] = Layout::vertical([
@@ -76,7 +76,7 @@ fn describe(row: &Row) -> String {
     if row.consumed > 0 {
         parts.push(format!("read {} msg/s", grouped(row.consumed as f64)));
     }
-    parts.push(format!("open {}", grouped(row.outstanding as f64)));
+    parts.push(format!("in flight {}", grouped(row.outstanding as f64)));
     if row.blocked > 0 {
         parts.push(format!("blocked {}", grouped(row.blocked as f64)));
     }
@@ -247,7 +247,7 @@ mod tests {
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
 
-    use super::super::News;
+    use super::super::Update;
     use super::*;
     use crate::sampling::HostRow;
 
@@ -259,9 +259,9 @@ mod tests {
 
     fn state() -> State {
         let mut state = State::new("produce, open, 10,000/s", Some(Duration::from_secs(65)));
-        state.take(News::Phase("measuring".to_owned()));
+        state.apply(Update::Phase("measuring".to_owned()));
         for second in 0..20 {
-            state.take(News::Row(Box::new(Row {
+            state.apply(Update::Row(Box::new(Row {
                 second,
                 acked: 10_000 + 50 * second,
                 acked_bytes: 10_240_000,
@@ -280,7 +280,7 @@ mod tests {
                 errors: BTreeMap::from([("MessageTimedOut".to_owned(), 2)]),
                 ..Row::default()
             })));
-            state.take(News::Host(Box::new(HostRow {
+            state.apply(Update::Host(Box::new(HostRow {
                 at_s: second as f64,
                 subject: "broker 1".to_owned(),
                 cpu_seconds: Some(second as f64 * 0.75),
@@ -298,20 +298,20 @@ mod tests {
             "10,950 msg/s",
             "20 of 65 s",
             "measuring",
-            "open 40",
+            "in flight 40",
             "4.50 ms",
             "1.20 s",
             "broker 1",
             "0.75",
             "MessageTimedOut 40",
-            "q end",
+            "q stop",
         ] {
             assert!(text.contains(word), "{word} in\n{text}");
         }
     }
 
     #[test]
-    fn nothing_known_and_nothing_to_draw_on_are_no_trouble() {
+    fn an_empty_state_and_a_tiny_screen_render() {
         frame(&State::new("x", None), 80, 24);
         frame(&state(), 10, 4);
     }

@@ -5,7 +5,7 @@ use crate::history::{Name, Value};
 use crate::state::{Partition, Run, Writer};
 
 /// Returns true if no record of the run is known to have failed.
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     partition: &Partition,
     writer: &Writer,
@@ -17,7 +17,7 @@ pub(crate) fn judge(
     for seqs in writer.failed.within(run.seqs()) {
         let offset = run.offset + (seqs.start - run.seq);
         let value = writer.value(seqs.start);
-        let [invoke, end] = writer.refusal_of(seqs.start);
+        let [invoke, end] = writer.rejection_of(seqs.start);
         report(
             findings,
             Some(&partition.name),
@@ -38,8 +38,8 @@ pub(crate) fn report(
     offset: Option<u64>,
     lines: [u64; 3],
 ) {
-    findings.accuse(writer, value.seq, || {
-        let detail = format!("{value} was refused for good, and still a reader saw it");
+    findings.report_once(writer, value.seq, || {
+        let detail = format!("{value} was definitively rejected, but a consumer read it");
         let mut finding = Finding::new(Anomaly::AbortedRead, detail)
             .value(value)
             .lines(lines);

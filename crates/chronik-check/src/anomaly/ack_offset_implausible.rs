@@ -2,7 +2,7 @@
 
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::Value;
-use crate::state::{Claim, Overlap, Partition, Send, Writer};
+use crate::state::{AckedBatch, Overlap, Partition, Send, Writer};
 
 /// Offset 0 for a record that was sent after another one had been acknowledged.
 pub(crate) fn is_zero_for_later(send: &Send, offset: u64) -> bool {
@@ -16,7 +16,7 @@ pub(crate) fn report_zero(
     value: Value,
     send: &Send,
 ) {
-    findings.accuse(writer, value.seq, || {
+    findings.report_once(writer, value.seq, || {
         let before = send.acked_before.map_or(0, |high| high.line);
         let detail = format!("{value} was acknowledged at offset 0, though an earlier record was acknowledged before it was sent");
         Finding::new(Anomaly::AckOffsetImplausible, detail)
@@ -28,13 +28,13 @@ pub(crate) fn report_zero(
 }
 
 /// Records an acknowledged range, and any other acknowledgement that it overlaps.
-pub(crate) fn note_claim(partition: &mut Partition, offset: u64, claim: Claim) {
+pub(crate) fn record_ack(partition: &mut Partition, offset: u64, claim: AckedBatch) {
     let offsets = offset..offset + claim.count;
-    if partition.claimed_offsets.overlaps(&offsets) {
-        let before = partition.claims.range(0..offset).next_back();
+    if partition.acked_offsets.overlaps(&offsets) {
+        let before = partition.acked_batches.range(0..offset).next_back();
         let reaching = before.filter(|(base, known)| *base + known.count > offset);
         let from = reaching.map_or(offset, |(base, _)| base);
-        let collision = partition.claims.range(from..offsets.end).next();
+        let collision = partition.acked_batches.range(from..offsets.end).next();
         if let Some((base, first)) = collision {
             partition.overlaps.push(Overlap {
                 offset: offset.max(base),
@@ -43,28 +43,28 @@ pub(crate) fn note_claim(partition: &mut Partition, offset: u64, claim: Claim) {
             });
         }
     }
-    partition.claimed_offsets.insert(offsets);
-    if partition.claims.get(offset).is_none() {
-        partition.claims.insert(offset, claim);
+    partition.acked_offsets.insert(offsets);
+    if partition.acked_batches.get(offset).is_none() {
+        partition.acked_batches.insert(offset, claim);
     }
 }
 
 /// Reports a record that was read at a different offset than the acknowledged one.
-pub(crate) fn judge_place(
+pub(crate) fn check_position(
     findings: &mut Findings,
     partition: &Partition,
     writer: u32,
     value: Value,
     send: &Send,
 ) {
-    let (Some(claim), Some(place)) = (send.claim, send.place) else {
+    let (Some(claim), Some(place)) = (send.acked_offset, send.read_offset) else {
         return;
     };
     // With two copies, the acknowledgement may be for the other one; that is reported as a duplicate.
     if claim == place || send.copies_seen > 1 {
         return;
     }
-    findings.accuse(writer, value.seq, || {
+    findings.report_once(writer, value.seq, || {
         let detail = format!("{value} was acknowledged at offset {claim} and read at {place}");
         Finding::new(Anomaly::AckOffsetImplausible, detail)
             .place(&partition.name)
@@ -75,7 +75,7 @@ pub(crate) fn judge_place(
 }
 
 /// Reports the overlaps that no stronger finding has explained by now.
-pub(crate) fn judge_overlaps(
+pub(crate) fn check_overlaps(
     findings: &mut Findings,
     partition: &mut Partition,
     writers: &[Writer],
@@ -92,14 +92,14 @@ pub(crate) fn judge_overlaps(
             first,
             second,
         } = overlap;
-        if findings.is_accused(first.writer, first.seq)
-            || findings.is_accused(second.writer, second.seq)
+        if findings.is_reported(first.writer, first.seq)
+            || findings.is_reported(second.writer, second.seq)
         {
             continue;
         }
         let one = writers[first.writer as usize].value(first.seq);
         let other = writers[second.writer as usize].value(second.seq);
-        findings.accuse(second.writer, second.seq, || {
+        findings.report_once(second.writer, second.seq, || {
             let detail = format!("{one} and {other} were both acknowledged at offset {offset}");
             Finding::new(Anomaly::AckOffsetImplausible, detail)
                 .place(&partition.name)

@@ -21,7 +21,7 @@ pub(crate) fn report(
     };
     // Partition and offset are packed into one key: a collision would hide one of two such records.
     let key = u64::from(id) << 44 ^ record.offset;
-    findings.accuse(NO_WRITER, key, || {
+    findings.report_once(NO_WRITER, key, || {
         let detail = format!(
             "the record at offset {} does not belong there: {what}",
             record.offset

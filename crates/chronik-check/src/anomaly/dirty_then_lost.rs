@@ -13,12 +13,11 @@ pub(crate) fn report(
     offset: Option<u64>,
     lines: [u64; 4],
 ) {
-    findings.accuse(id, seqs.start, || {
+    findings.report_once(id, seqs.start, || {
         let value = writer.value(seqs.start);
         let count = seqs.end - seqs.start;
-        let detail = format!(
-            "{count} record(s) from {value} were polled, and the final log has them no more"
-        );
+        let detail =
+            format!("{count} record(s) from {value} were consumed, but are not in the final log");
         let mut finding = Finding::new(Anomaly::DirtyThenLost, detail)
             .place(&partition.name)
             .value(value)

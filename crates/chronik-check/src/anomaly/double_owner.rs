@@ -6,7 +6,7 @@ use crate::history::Name;
 
 /// Owners from older generations are fenced: they may still think that they own the partition, but their commits must
 /// fail.
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     group: &Name,
     partition: &Name,
@@ -18,7 +18,7 @@ pub(crate) fn judge(
         .find(|other| other.generation == owner.generation && other.proc != owner.proc);
     if let Some(other) = other {
         let detail = format!(
-            "{group} gave {partition} to clients {} and {} in generation {}",
+            "{group} assigned {partition} to clients {} and {} in generation {}",
             other.proc, owner.proc, owner.generation
         );
         findings.report(

@@ -6,7 +6,7 @@ use crate::history::Value;
 use crate::state::{Partition, Run, Send, Writer};
 
 /// Checks a run at offsets that no reader had read before.
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     partition: &Partition,
     writer: &mut Writer,
@@ -24,13 +24,13 @@ pub(crate) fn judge(
         if let Some((first, send)) = writer.send_of_mut(seqs.start) {
             send.copies_seen += 1;
             lines = send.lines();
-            first_place = send.place.map(|base| base + (seqs.start - first));
+            first_place = send.read_offset.map(|base| base + (seqs.start - first));
         }
         if !idempotent {
             findings.count(Anomaly::Duplicate, seqs.end - seqs.start);
             continue;
         }
-        findings.accuse(run.writer, seqs.start, || {
+        findings.report_once(run.writer, seqs.start, || {
             let first = first_place.map_or("another offset".to_owned(), |first| {
                 format!("offset {first}")
             });
@@ -45,7 +45,7 @@ pub(crate) fn judge(
 }
 
 /// Reports more copies than attempts, for a non-idempotent producer.
-pub(crate) fn judge_copies(
+pub(crate) fn check_copies(
     findings: &mut Findings,
     partition: &Partition,
     writer: u32,
@@ -55,7 +55,7 @@ pub(crate) fn judge_copies(
     if send.wire.is_some() || send.outcome.is_none() || send.copies_seen <= send.copies_allowed {
         return;
     }
-    findings.accuse(writer, value.seq, || {
+    findings.report_once(writer, value.seq, || {
         let (seen, allowed) = (send.copies_seen, send.copies_allowed);
         let detail = format!("{value} is in the log {seen} times after {allowed} attempt(s)");
         Finding::new(Anomaly::Duplicate, detail)

@@ -4,7 +4,7 @@ use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Run};
 
 /// Compares a newly seen run with its neighbours.
-pub(crate) fn judge(findings: &mut Findings, partition: &Partition, run: &Run) {
+pub(crate) fn check(findings: &mut Findings, partition: &Partition, run: &Run) {
     if run.epoch < 0 {
         return;
     }

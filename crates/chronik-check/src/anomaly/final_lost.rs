@@ -14,7 +14,7 @@ pub(crate) fn report(
     offset: Option<u64>,
     lines: [u64; 4],
 ) {
-    findings.accuse(id, seqs.start, || {
+    findings.report_once(id, seqs.start, || {
         let value = writer.value(seqs.start);
         let count = seqs.end - seqs.start;
         let detail =

@@ -5,25 +5,25 @@ use crate::finding::{Anomaly, Finding, Findings};
 use std::collections::BTreeMap;
 
 /// For each transaction the ones it read from, with the line of the read.
-pub(crate) type Edges = BTreeMap<u64, BTreeMap<u64, u64>>;
+pub(crate) type ReadDependencies = BTreeMap<u64, BTreeMap<u64, u64>>;
 
-pub(crate) fn judge(findings: &mut Findings, edges: &Edges) {
-    for mut circle in strongly_connected(edges) {
-        if circle.len() < 2 {
+pub(crate) fn check(findings: &mut Findings, edges: &ReadDependencies) {
+    for mut cycle in strongly_connected(edges) {
+        if cycle.len() < 2 {
             continue;
         }
-        circle.sort_unstable();
-        let inner = circle.iter().flat_map(|reader| edges[reader].iter());
+        cycle.sort_unstable();
+        let inner = cycle.iter().flat_map(|reader| edges[reader].iter());
         let lines = inner
-            .filter(|(writer, _)| circle.contains(writer))
+            .filter(|(writer, _)| cycle.contains(writer))
             .map(|(_, line)| *line);
-        let detail = format!("transactions {circle:?} read from each other");
+        let detail = format!("transactions {cycle:?} read from each other");
         findings.report(Finding::new(Anomaly::CircularFlow, detail).lines(lines));
     }
 }
 
 /// Tarjan's strongly connected components, without recursion, because the input history determines the depth.
-fn strongly_connected(edges: &Edges) -> Vec<Vec<u64>> {
+fn strongly_connected(edges: &ReadDependencies) -> Vec<Vec<u64>> {
     #[derive(Clone, Copy)]
     struct Node {
         index: usize,
@@ -105,27 +105,27 @@ fn lower(low: &mut usize, bound: usize) {
 mod tests {
     use super::*;
 
-    fn circles(pairs: &[(u64, u64)]) -> Vec<Vec<u64>> {
-        let mut edges = Edges::new();
+    fn cycles(pairs: &[(u64, u64)]) -> Vec<Vec<u64>> {
+        let mut edges = ReadDependencies::new();
         for (reader, writer) in pairs {
             edges.entry(*reader).or_default().insert(*writer, 1);
         }
-        let mut circles = strongly_connected(&edges);
-        circles.retain(|circle| circle.len() > 1);
-        circles.iter_mut().for_each(|circle| circle.sort_unstable());
-        circles
+        let mut cycles = strongly_connected(&edges);
+        cycles.retain(|cycle| cycle.len() > 1);
+        cycles.iter_mut().for_each(|cycle| cycle.sort_unstable());
+        cycles
     }
 
     #[test]
-    fn finds_circles_and_nothing_else() {
-        assert!(circles(&[(1, 2), (2, 3), (1, 3)]).is_empty());
-        assert_eq!(circles(&[(1, 2), (2, 3), (3, 1), (3, 4)]), [[1, 2, 3]]);
-        assert_eq!(circles(&[(1, 2), (2, 1), (3, 4), (4, 3), (2, 3)]).len(), 2);
+    fn finds_only_cycles() {
+        assert!(cycles(&[(1, 2), (2, 3), (1, 3)]).is_empty());
+        assert_eq!(cycles(&[(1, 2), (2, 3), (3, 1), (3, 4)]), [[1, 2, 3]]);
+        assert_eq!(cycles(&[(1, 2), (2, 1), (3, 4), (4, 3), (2, 3)]).len(), 2);
     }
 
     #[test]
     fn a_long_chain_needs_no_stack() {
         let chain: Vec<(u64, u64)> = (0..200_000).map(|node| (node, node + 1)).collect();
-        assert!(circles(&chain).is_empty());
+        assert!(cycles(&chain).is_empty());
     }
 }

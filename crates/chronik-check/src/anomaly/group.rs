@@ -4,7 +4,7 @@ use super::{commit_regress, double_owner, group_hole, group_redelivery, zombie_c
 use crate::finding::Findings;
 use crate::history::{Commit, CommitEnd, Name, Outcome, Record};
 use crate::online::IntervalSet;
-use crate::state::{Partition, Told};
+use crate::state::{Partition, ReportedOffset};
 use rustc_hash::FxHashMap;
 use std::ops::Range;
 
@@ -12,14 +12,14 @@ use std::ops::Range;
 const MAX_OPEN_COMMITS: usize = 64;
 
 #[derive(Debug, Default)]
-pub(crate) struct Groups {
-    groups: FxHashMap<Name, Group>,
+pub(crate) struct ConsumerGroups {
+    groups: FxHashMap<Name, ConsumerGroup>,
     commits: FxHashMap<u64, PendingCommit>,
     fetches: FxHashMap<u64, (Name, u64)>,
 }
 
 #[derive(Debug, Default)]
-struct Group {
+struct ConsumerGroup {
     generation: i32,
     generation_line: u64,
     partitions: FxHashMap<u32, GroupPartition>,
@@ -29,7 +29,7 @@ struct Group {
 pub(crate) struct GroupPartition {
     owners: Vec<Owner>,
     /// The last acknowledged commit.
-    pub(crate) committed: Option<Told>,
+    pub(crate) committed: Option<ReportedOffset>,
     /// Commits without a successful response: operation, line of the invocation, offset.
     open: Vec<(u64, u64, u64)>,
     delivered: IntervalSet,
@@ -83,7 +83,7 @@ impl GroupPartition {
     }
 }
 
-impl Groups {
+impl ConsumerGroups {
     #[expect(
         clippy::too_many_arguments,
         reason = "each one is a field of the event or of its partition"
@@ -111,7 +111,7 @@ impl Groups {
             line,
             resumes_at,
         };
-        double_owner::judge(findings, group_name, partition_name, &state.owners, &owner);
+        double_owner::check(findings, group_name, partition_name, &state.owners, &owner);
         state
             .owners
             .retain(|other| other.generation == generation && other.proc != proc);
@@ -156,7 +156,7 @@ impl Groups {
             }
             let again = state.delivered.within(offsets.clone()).next();
             if let Some(again) = again {
-                group_redelivery::judge(
+                group_redelivery::check(
                     findings,
                     group_name,
                     &partition.name,
@@ -201,7 +201,7 @@ impl Groups {
             // The commit may have taken effect, or still may.
             return;
         }
-        let valid = end.outcome == Outcome::Ok && zombie_commit::judge(findings, &commit, line);
+        let valid = end.outcome == Outcome::Ok && zombie_commit::check(findings, &commit, line);
         for (partition, offset) in &commit.offsets {
             let state = group.partitions.entry(*partition).or_default();
             state
@@ -229,7 +229,7 @@ impl Groups {
         proc: u32,
         line: u64,
         op: u64,
-        told: Option<u64>,
+        reported: Option<u64>,
     ) {
         let Some((group_name, began)) = self.fetches.get(&op) else {
             return;
@@ -238,17 +238,17 @@ impl Groups {
             return;
         };
         let state = group.partitions.entry(partition).or_default();
-        commit_regress::judge(
+        commit_regress::check(
             findings,
             group_name,
             partition_name,
             state,
             *began,
             line,
-            told,
+            reported,
         );
         if let Some(owner) = state.owners.iter_mut().find(|owner| owner.proc == proc) {
-            owner.resumes_at = told;
+            owner.resumes_at = reported;
         }
     }
 
@@ -271,7 +271,7 @@ impl Groups {
             state.undelivered.retain(|undelivered| {
                 let due = undelivered.offsets.end <= upto;
                 if due {
-                    group_hole::judge(findings, name, partition, undelivered);
+                    group_hole::check(findings, name, partition, undelivered);
                 }
                 !due
             });
@@ -281,7 +281,7 @@ impl Groups {
 
 fn commit_accepted(state: &mut GroupPartition, commit: &PendingCommit, offset: u64, line: u64) {
     let overlapping = state.committed.filter(|before| before.line > commit.line);
-    state.committed = Some(Told {
+    state.committed = Some(ReportedOffset {
         // Of two concurrent commits, either may be the last one.
         offset: overlapping.map_or(offset, |before| before.offset.min(offset)),
         line,

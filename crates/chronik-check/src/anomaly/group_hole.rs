@@ -6,7 +6,7 @@ use crate::history::Name;
 use crate::state::Partition;
 
 /// Only offsets at which another reader saw a record count; the others may be holes in the log.
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     group: &Name,
     partition: &Partition,
@@ -16,7 +16,7 @@ pub(crate) fn judge(
     let existing = partition.observed_offsets.within(offsets).next();
     if let Some(existing) = existing {
         let detail = format!(
-            "{group} committed {} and was never given the offsets from {} to {}",
+            "{group} committed {} but never received the offsets from {} to {}",
             undelivered.committed,
             existing.start,
             existing.end - 1

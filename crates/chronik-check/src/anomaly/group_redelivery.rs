@@ -6,7 +6,7 @@ use crate::history::Name;
 use std::ops::Range;
 
 /// `resumed_at` is the lowest offset from which the owner may begin.
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     group: &Name,
     partition: &Name,
@@ -17,7 +17,7 @@ pub(crate) fn judge(
     match resumed_at {
         Some((lowest, assigned_line)) if again.start < lowest => {
             let detail = format!(
-                "{group} had committed {lowest} and is given offset {} again",
+                "{group} had committed {lowest} but received offset {} again",
                 again.start
             );
             findings.report(

@@ -27,7 +27,7 @@ pub(crate) fn report_later(
     later: &Settled,
     earlier: &Settled,
 ) {
-    findings.accuse(writer, value.seq, || {
+    findings.report_once(writer, value.seq, || {
         let detail = format!(
             "{value} is at offset {}, after sequence {} at {}",
             earlier.offset, later.seq, later.offset
@@ -41,7 +41,7 @@ pub(crate) fn report_later(
 }
 
 /// Reports wire sequence numbers that are missing between two consecutive batches in the log.
-pub(crate) fn judge_missing(
+pub(crate) fn check_missing(
     findings: &mut Findings,
     partition: &Partition,
     writer: &Writer,
@@ -69,8 +69,8 @@ pub(crate) fn judge_missing(
         .flat_map(|seqs| writer.acked.missing(seqs))
     {
         let value = writer.value(seqs.start);
-        findings.accuse(id, seqs.start, || {
-            let story = writer
+        findings.report_once(id, seqs.start, || {
+            let evidence = writer
                 .send_of(seqs.start)
                 .map_or([0; 3], |(_, send)| send.lines());
             let detail = format!(
@@ -81,7 +81,7 @@ pub(crate) fn judge_missing(
                 .place(&partition.name)
                 .offset(next.offset)
                 .value(value)
-                .lines(story.into_iter().chain(next.lines()))
+                .lines(evidence.into_iter().chain(next.lines()))
         });
     }
 }

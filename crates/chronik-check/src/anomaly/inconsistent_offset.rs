@@ -13,7 +13,7 @@ pub(crate) fn report(
 ) {
     let first = writers[known.writer as usize].value(known.seq);
     let second = writers[run.writer as usize].value(run.seq);
-    findings.accuse(run.writer, run.seq, || {
+    findings.report_once(run.writer, run.seq, || {
         let detail = format!(
             "{first} and {second} were both read at offset {}",
             run.offset
@@ -26,20 +26,20 @@ pub(crate) fn report(
     });
     // Only one of them can be in the final log.
     for step in 0..run.count {
-        findings.excuse(run.writer, run.seq + step);
-        findings.excuse(known.writer, known.seq + step);
+        findings.suppress(run.writer, run.seq + step);
+        findings.suppress(known.writer, known.seq + step);
     }
 }
 
 /// The checker has evicted the record first read at this offset, but this record had not been read anywhere.
-pub(crate) fn report_forgotten(
+pub(crate) fn report_evicted(
     findings: &mut Findings,
     partition: &Partition,
     writer: &Writer,
     run: &Run,
 ) {
     let value = writer.value(run.seq);
-    findings.accuse(run.writer, run.seq, || {
+    findings.report_once(run.writer, run.seq, || {
         let detail = format!(
             "{value} is read at offset {}, where another record was read before",
             run.offset
@@ -54,8 +54,7 @@ pub(crate) fn report_forgotten(
 
 /// A block of records that the checker has evicted reads differently the second time.
 pub(crate) fn report_block(findings: &mut Findings, partition: &Partition, block: u64, line: u64) {
-    let detail =
-        format!("the block of records from offset {block} does not read as it did the first time");
+    let detail = format!("the block of records from offset {block} differs from its first read");
     findings.report(
         Finding::new(Anomaly::InconsistentOffset, detail)
             .place(&partition.name)

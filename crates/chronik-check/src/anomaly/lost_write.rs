@@ -7,7 +7,7 @@ use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Writer};
 
 /// Whether any record of the batch at `base` is lost.
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     partition: &Partition,
     writer: &Writer,
@@ -21,7 +21,7 @@ pub(crate) fn judge(
     let seqs = seq..seq + u64::from(send.count);
     if writer.read.covers(&seqs)
         || send.transaction.is_some()
-        || !(send.is_acked() || send.place.is_some())
+        || !(send.is_acked() || send.read_offset.is_some())
     {
         return false;
     }
@@ -38,9 +38,9 @@ pub(crate) fn judge(
         };
         lost = true;
         let value = writer.value(seq + (passed.start - base));
-        findings.accuse(id, value.seq, || {
+        findings.report_once(id, value.seq, || {
             let count = passed.end - passed.start;
-            let detail = format!("{count} record(s) from {value} were acknowledged, and readers passed them without a trace");
+            let detail = format!("{count} record(s) from {value} were acknowledged, but consumers read past their offsets without receiving them");
             Finding::new(Anomaly::LostWrite, detail)
                 .place(&partition.name)
                 .offset(passed.start)

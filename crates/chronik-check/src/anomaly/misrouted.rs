@@ -4,22 +4,22 @@ use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Send};
 
 /// Checks a send whose partition an external partitioner chose, and which was read in `partition`.
-pub(crate) fn judge_place(
+pub(crate) fn check_position(
     findings: &mut Findings,
     partition: &Partition,
     (writer, seq): (u32, u64),
     send: &Send,
 ) {
-    if send.claim.is_none() {
+    if send.acked_offset.is_none() {
         return;
     }
-    findings.accuse(writer, seq, || {
+    findings.report_once(writer, seq, || {
         let detail =
             format!("sequence {seq} was acknowledged in another partition than it is read in");
         let mut finding = Finding::new(Anomaly::Misrouted, detail)
             .place(&partition.name)
             .lines(send.lines());
-        finding.offset = send.place;
+        finding.offset = send.read_offset;
         finding
     });
 }

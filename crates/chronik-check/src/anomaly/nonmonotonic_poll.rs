@@ -4,7 +4,7 @@
 use crate::finding::{Anomaly, Finding, Findings};
 use crate::history::{Name, PollMode};
 
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     partition: &Name,
     mode: PollMode,
@@ -16,7 +16,7 @@ pub(crate) fn judge(
         return findings.count(Anomaly::NonmonotonicPoll, 1);
     }
     let detail = format!(
-        "after offset {} the consumer is given {got}",
+        "after offset {} the consumer received offset {got}",
         next.saturating_sub(1)
     );
     findings.report(

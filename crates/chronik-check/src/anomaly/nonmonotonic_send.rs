@@ -8,7 +8,7 @@ use crate::history::Value;
 use crate::state::{Partition, Settled};
 
 /// `earlier` has the lower sequence and the higher offset.
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     partition: &Partition,
     writer: u32,
@@ -21,7 +21,7 @@ pub(crate) fn judge(
     if may_overtake && !acked_first {
         return findings.count(Anomaly::NonmonotonicSend, 1);
     }
-    findings.accuse(writer, value.seq, || {
+    findings.report_once(writer, value.seq, || {
         let detail = format!(
             "{value} is at offset {}, after sequence {} at {}",
             earlier.offset, later.seq, later.offset

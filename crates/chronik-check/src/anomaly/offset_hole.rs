@@ -4,13 +4,13 @@ use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Gap, Partition};
 
 /// Reports a gap that a reader passed, in which no reader saw a record, and that no acknowledgement explains.
-pub(crate) fn judge(findings: &mut Findings, partition: &mut Partition, gap: &Gap) {
+pub(crate) fn check(findings: &mut Findings, partition: &mut Partition, gap: &Gap) {
     let from = gap.offsets.start.max(partition.log_start());
     if from >= gap.offsets.end {
         return;
     }
-    for unclaimed in partition.claimed_offsets.missing(from..gap.offsets.end) {
-        for hole in partition.reported_holes.missing(unclaimed) {
+    for unacked in partition.acked_offsets.missing(from..gap.offsets.end) {
+        for hole in partition.reported_holes.missing(unacked) {
             let detail = format!(
                 "no record is at the offsets from {} to {}",
                 hole.start,

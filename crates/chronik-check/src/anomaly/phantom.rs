@@ -4,7 +4,7 @@ use crate::finding::{Anomaly, Finding, Findings};
 use crate::state::{Partition, Run, Writer};
 
 /// Whether every record of the run was sent.
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     partition: &Partition,
     writer: &Writer,
@@ -16,7 +16,7 @@ pub(crate) fn judge(
     for seqs in writer.invoked.missing(run.seqs()) {
         let value = writer.value(seqs.start);
         let offset = run.offset + (seqs.start - run.seq);
-        findings.accuse(run.writer, seqs.start, || {
+        findings.report_once(run.writer, seqs.start, || {
             let detail = format!(
                 "{value} was read at offset {offset}, but never sent to {}",
                 partition.name
@@ -28,7 +28,7 @@ pub(crate) fn judge(
                 .lines([run.line])
         });
         for seq in seqs {
-            findings.excuse(run.writer, seq);
+            findings.suppress(run.writer, seq);
         }
     }
     false

@@ -7,7 +7,7 @@ use crate::history::PollMode;
 use crate::state::{Gap, Partition};
 
 /// Classifies each gap below `upto` as a skip, a hole in the log, or a loss that another rule reports.
-pub(crate) fn judge_gaps(
+pub(crate) fn check_gaps(
     findings: &mut Findings,
     partition: &mut Partition,
     contract: Contract,
@@ -18,13 +18,13 @@ pub(crate) fn judge_gaps(
         if gap.offsets.end > upto {
             kept.push(gap);
         } else {
-            judge_gap(findings, partition, contract, &gap);
+            check_gap(findings, partition, contract, &gap);
         }
     }
     partition.gaps = kept;
 }
 
-fn judge_gap(findings: &mut Findings, partition: &mut Partition, contract: Contract, gap: &Gap) {
+fn check_gap(findings: &mut Findings, partition: &mut Partition, contract: Contract, gap: &Gap) {
     let from = gap.offsets.start.max(partition.log_start());
     // In transactional logs, markers occupy offsets and aborted records are legitimately hidden.
     if from >= gap.offsets.end || partition.transactional {
@@ -40,7 +40,7 @@ fn judge_gap(findings: &mut Findings, partition: &mut Partition, contract: Contr
         (Some(_), PollMode::Group) => findings.count(Anomaly::PollSkip, 1),
         (Some(skipped), _) => {
             let detail = format!(
-                "a consumer passed the offsets from {} to {}, where others saw records",
+                "a consumer skipped the offsets from {} to {}, where other consumers read records",
                 skipped.start,
                 skipped.end - 1
             );
@@ -58,7 +58,7 @@ fn judge_gap(findings: &mut Findings, partition: &mut Partition, contract: Contr
                     offsets,
                     ..gap.clone()
                 };
-                offset_hole::judge(findings, partition, &part);
+                offset_hole::check(findings, partition, &part);
             }
         }
         (None, _) => {}

@@ -12,8 +12,8 @@ pub(crate) fn report(
     transaction: u64,
     lines: [u64; 2],
 ) {
-    findings.accuse(writer, value.seq, || {
-        let detail = format!("{value} of transaction {transaction} was shown as committed before its commit was requested");
+    findings.report_once(writer, value.seq, || {
+        let detail = format!("{value} of transaction {transaction} was visible to a read_committed consumer before its commit was requested");
         Finding::new(Anomaly::PrecommittedRead, detail)
             .place(partition)
             .offset(offset)

@@ -5,7 +5,7 @@ use crate::history::Value;
 use crate::state::{Partition, Send, Writer};
 
 /// Skips pairs from one writer, for which the producer's own order is the more specific check.
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     partition: &Partition,
     writers: &[Writer],
@@ -28,7 +28,7 @@ pub(crate) fn judge(
         return;
     }
     let earlier = &writers[before.writer as usize];
-    findings.accuse(writer, value.seq, || {
+    findings.report_once(writer, value.seq, || {
         let detail = format!(
             "{value} is at offset {place}, though producer {} had been acknowledged at {} before it was sent",
             earlier.producer, before.offset

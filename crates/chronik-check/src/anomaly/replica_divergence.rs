@@ -10,26 +10,26 @@ const MAX_OFFSETS: usize = 4_096;
 /// Maximum number of replicas tracked per offset.
 const MAX_REPLICAS: usize = 16;
 
-pub(crate) fn judge(
+pub(crate) fn check(
     findings: &mut Findings,
     partition: &mut Partition,
-    told: &LogDigest,
+    reported: &LogDigest,
     line: u64,
 ) {
-    for (offset, digest) in &told.digests {
+    for (offset, digest) in &reported.digests {
         let known = partition.replica_digests.entry(*offset).or_default();
         for other in known.iter() {
-            let committed = *offset < other.commit.min(told.commit);
-            let pair = (other.node.min(told.node), other.node.max(told.node));
+            let committed = *offset < other.commit.min(reported.commit);
+            let pair = (other.node.min(reported.node), other.node.max(reported.node));
             // Digests are chained: after the first difference, all later ones differ too.
             if committed
-                && other.node != told.node
+                && other.node != reported.node
                 && other.digest != *digest
                 && partition.diverged.insert(pair)
             {
                 let detail = format!(
                     "nodes {} and {} hold different records up to offset {offset}",
-                    other.node, told.node
+                    other.node, reported.node
                 );
                 findings.report(
                     Finding::new(Anomaly::ReplicaDivergence, detail)
@@ -41,8 +41,8 @@ pub(crate) fn judge(
         }
         if known.len() < MAX_REPLICAS {
             known.push(ReplicaDigest {
-                node: told.node,
-                commit: told.commit,
+                node: reported.node,
+                commit: reported.commit,
                 digest: *digest,
                 line,
             });

@@ -12,7 +12,7 @@ const MAX_TERMS: usize = 1_024;
 /// The leader of each term of each Raft group, as reported by any node, and the history line of the report.
 pub(crate) type Leaders = FxHashMap<Name, BTreeMap<u64, (u32, u64)>>;
 
-pub(crate) fn judge_ack(
+pub(crate) fn check_ack(
     findings: &mut Findings,
     partition: &mut Partition,
     epoch: i32,
@@ -33,7 +33,7 @@ pub(crate) fn judge_ack(
     }
 }
 
-pub(crate) fn judge_leader(
+pub(crate) fn check_leader(
     findings: &mut Findings,
     leaders: &mut Leaders,
     group: &Name,

@@ -5,9 +5,9 @@
 
 use crate::contract::Contract;
 use crate::finding::{Anomaly, Finding, Findings};
-use crate::state::{Partition, Told};
+use crate::state::{Partition, ReportedOffset};
 
-pub(crate) fn judge_log_end(
+pub(crate) fn check_log_end(
     findings: &mut Findings,
     partition: &mut Partition,
     contract: Contract,
@@ -26,10 +26,10 @@ pub(crate) fn judge_log_end(
             false => finding.warning(),
         });
     }
-    partition.log_end.tell(offset, line);
+    partition.log_end.record(offset, line);
 }
 
-pub(crate) fn judge_high_watermark(
+pub(crate) fn check_high_watermark(
     findings: &mut Findings,
     partition: &mut Partition,
     began: u64,
@@ -44,18 +44,18 @@ pub(crate) fn judge_high_watermark(
         findings
             .report(finding(partition, "high watermark", before, offset, [began, line]).warning());
     }
-    partition.high_watermark.tell(offset, line);
+    partition.high_watermark.record(offset, line);
 }
 
 fn finding(
     partition: &Partition,
     what: &str,
-    before: Told,
+    before: ReportedOffset,
     offset: u64,
     lines: [u64; 2],
 ) -> Finding {
     let detail = format!(
-        "the {what} was told as {} and later as {offset}",
+        "the {what} was reported as {} and later as {offset}",
         before.offset
     );
     Finding::new(Anomaly::StaleTail, detail)

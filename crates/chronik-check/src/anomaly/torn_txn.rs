@@ -14,15 +14,15 @@ pub(crate) fn report(
     end_line: u64,
 ) {
     let value = writer.value(seq);
-    findings.accuse(id, seq, || {
-        let story = writer.send_of(seq).map_or([0; 3], |(_, send)| send.lines());
+    findings.report_once(id, seq, || {
+        let evidence = writer.send_of(seq).map_or([0; 3], |(_, send)| send.lines());
         let detail = format!(
-            "{value} of transaction {transaction} is hidden, though other records of it are shown"
+            "{value} of transaction {transaction} is not visible, though other records of the transaction are"
         );
         Finding::new(Anomaly::TornTxn, detail)
             .place(&partition.name)
             .offset(offset)
             .value(value)
-            .lines(story.into_iter().chain([end_line]))
+            .lines(evidence.into_iter().chain([end_line]))
     });
 }

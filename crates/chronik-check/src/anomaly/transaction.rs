@@ -19,7 +19,7 @@ pub(crate) struct Transactions {
     /// For each writer its transactional batches: first sequence to count and transaction.
     batches: FxHashMap<u32, BTreeMap<u64, (u32, u64)>>,
     ends: FxHashMap<u64, u64>,
-    edges: g1c::Edges,
+    edges: g1c::ReadDependencies,
     overflowed: bool,
 }
 
@@ -184,7 +184,7 @@ impl Transactions {
     }
 
     /// In online mode, checks and drops the older half of the ended transactions when there are many.
-    pub(crate) fn forget_old(
+    pub(crate) fn evict_ended(
         &mut self,
         partitions: &[Partition],
         writers: &[Writer],
@@ -201,12 +201,12 @@ impl Transactions {
             .map(|(transaction, _)| *transaction)
             .take(MAX_REMEMBERED_ONLINE / 2)
             .collect();
-        g1c::judge(findings, &self.edges);
+        g1c::check(findings, &self.edges);
         for transaction in old {
             let Some(entry) = self.transactions.remove(&transaction) else {
                 continue;
             };
-            entry.judge_whole(partitions, writers, findings, transaction);
+            entry.check_atomicity(partitions, writers, findings, transaction);
             self.edges.remove(&transaction);
             for (writer, seq, _) in entry.writes {
                 if let Some(batches) = self.batches.get_mut(&writer) {
@@ -227,15 +227,15 @@ impl Transactions {
         findings: &mut Findings,
     ) {
         for (transaction, entry) in &self.transactions {
-            entry.judge_whole(partitions, writers, findings, *transaction);
+            entry.check_atomicity(partitions, writers, findings, *transaction);
         }
-        g1c::judge(findings, &self.edges);
+        g1c::check(findings, &self.edges);
     }
 }
 
 impl Entry {
     /// Checks that either all of the transaction's records are visible or none is.
-    fn judge_whole(
+    fn check_atomicity(
         &self,
         partitions: &[Partition],
         writers: &[Writer],
@@ -258,7 +258,7 @@ impl Entry {
             let Some(partition) = partitions.get(send.partition as usize) else {
                 continue;
             };
-            let Some(offset) = send.claim.or(send.place) else {
+            let Some(offset) = send.acked_offset.or(send.read_offset) else {
                 continue;
             };
             if offset < partition.log_start() || !partition.covered_committed.contains(offset) {
@@ -300,13 +300,13 @@ fn report_lost(
     end_line: u64,
 ) {
     let value = writer.value(seq);
-    findings.accuse(id, seq, || {
-        let story = writer.send_of(seq).map_or([0; 3], |(_, send)| send.lines());
-        let detail = format!("{value} of the committed transaction {transaction} was passed by readers and never shown");
+    findings.report_once(id, seq, || {
+        let evidence = writer.send_of(seq).map_or([0; 3], |(_, send)| send.lines());
+        let detail = format!("{value} of the committed transaction {transaction} was never delivered, though consumers read past its offset");
         Finding::new(Anomaly::LostWrite, detail)
             .place(&partition.name)
             .offset(offset)
             .value(value)
-            .lines(story.into_iter().chain([end_line]))
+            .lines(evidence.into_iter().chain([end_line]))
     });
 }

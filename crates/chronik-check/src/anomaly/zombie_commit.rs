@@ -4,7 +4,7 @@ use super::group::PendingCommit;
 use crate::finding::{Anomaly, Finding, Findings};
 
 /// Returns whether the commit's generation was still current when the commit began.
-pub(crate) fn judge(findings: &mut Findings, commit: &PendingCommit, line: u64) -> bool {
+pub(crate) fn check(findings: &mut Findings, commit: &PendingCommit, line: u64) -> bool {
     let Some((newer, newer_line)) = commit.fenced_by else {
         return true;
     };

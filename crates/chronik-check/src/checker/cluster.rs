@@ -1,6 +1,6 @@
 //! Events in which the cluster reports its own state: commits, log end offsets, leaders, digests, transaction outcomes.
 
-use super::{Checker, HistoryFault, OpenOp};
+use super::{Checker, HistoryError, OpenOp};
 use crate::anomaly::transaction::Ended;
 use crate::anomaly::{aborted_read, replica_divergence, split_brain_ack, stale_tail};
 use crate::history::{
@@ -8,7 +8,7 @@ use crate::history::{
 };
 
 impl Checker {
-    pub(super) fn commit_invoke(&mut self, line: u64, commit: &Commit) -> Result<(), HistoryFault> {
+    pub(super) fn commit_invoke(&mut self, line: u64, commit: &Commit) -> Result<(), HistoryError> {
         self.open(line, commit.op, OpenOp::Commit)?;
         let offsets = commit
             .offsets
@@ -19,9 +19,9 @@ impl Checker {
         Ok(())
     }
 
-    pub(super) fn commit_end(&mut self, line: u64, end: &CommitEnd) -> Result<(), HistoryFault> {
+    pub(super) fn commit_end(&mut self, line: u64, end: &CommitEnd) -> Result<(), HistoryError> {
         let Some(OpenOp::Commit) = self.ops.remove(&end.op) else {
-            return Err(HistoryFault::UnknownOperation { line, op: end.op });
+            return Err(HistoryError::UnknownOperation { line, op: end.op });
         };
         self.groups.commit_end(&mut self.findings, line, end);
         Ok(())
@@ -32,7 +32,7 @@ impl Checker {
         line: u64,
         op: u64,
         group: &Name,
-    ) -> Result<(), HistoryFault> {
+    ) -> Result<(), HistoryError> {
         self.open(line, op, OpenOp::FetchCommitted)?;
         self.groups.fetch_invoke(line, op, group);
         Ok(())
@@ -43,9 +43,9 @@ impl Checker {
         line: u64,
         proc: u32,
         end: &FetchCommittedEnd,
-    ) -> Result<(), HistoryFault> {
+    ) -> Result<(), HistoryError> {
         let Some(OpenOp::FetchCommitted) = self.ops.remove(&end.op) else {
-            return Err(HistoryFault::UnknownOperation { line, op: end.op });
+            return Err(HistoryError::UnknownOperation { line, op: end.op });
         };
         for (name, offset) in &end.offsets {
             let id = self.partition_id(name);
@@ -61,14 +61,14 @@ impl Checker {
         &mut self,
         line: u64,
         end: &ListOffsetsEnd,
-    ) -> Result<(), HistoryFault> {
+    ) -> Result<(), HistoryError> {
         let Some(OpenOp::ListOffsets { line: began }) = self.ops.remove(&end.op) else {
-            return Err(HistoryFault::UnknownOperation { line, op: end.op });
+            return Err(HistoryError::UnknownOperation { line, op: end.op });
         };
         for (name, offset) in &end.latest {
             let id = self.partition_id(name);
             let partition = &mut self.partitions[id as usize];
-            stale_tail::judge_log_end(
+            stale_tail::check_log_end(
                 &mut self.findings,
                 partition,
                 self.contract,
@@ -85,17 +85,17 @@ impl Checker {
         line: u64,
         op: u64,
         outcome: Outcome,
-    ) -> Result<(), HistoryFault> {
+    ) -> Result<(), HistoryError> {
         let Some(OpenOp::Transaction) = self.ops.remove(&op) else {
-            return Err(HistoryFault::UnknownOperation { line, op });
+            return Err(HistoryError::UnknownOperation { line, op });
         };
         let Some(ended) = self.transactions.end(line, op, outcome) else {
             return Ok(());
         };
         self.finish_writes(line, ended);
-        if self.forgets {
+        if self.is_online {
             self.transactions
-                .forget_old(&self.partitions, &self.writers, &mut self.findings);
+                .evict_ended(&self.partitions, &self.writers, &mut self.findings);
         }
         Ok(())
     }
@@ -110,7 +110,7 @@ impl Checker {
                     writer.acked.insert(seqs);
                 }
             } else if !ended.visible.contains(&(writer_id, seq)) {
-                if self.forgets {
+                if self.is_online {
                     writer.sends.remove(seq);
                 }
             } else {
@@ -118,7 +118,7 @@ impl Checker {
                 let place = send.and_then(|send| self.partitions.get(send.partition as usize));
                 let lines = send.map_or([0; 3], |send| send.lines());
                 let lines = [lines[0], lines[2], line];
-                let offset = send.and_then(|send| send.place);
+                let offset = send.and_then(|send| send.read_offset);
                 aborted_read::report(
                     &mut self.findings,
                     place.map(|partition| &partition.name),
@@ -133,7 +133,7 @@ impl Checker {
 
     pub(super) fn raft_status(&mut self, line: u64, status: &RaftStatus) {
         for (group, view) in &status.groups {
-            split_brain_ack::judge_leader(
+            split_brain_ack::check_leader(
                 &mut self.findings,
                 &mut self.leaders,
                 group,
@@ -146,6 +146,6 @@ impl Checker {
     pub(super) fn log_digest(&mut self, line: u64, digest: &LogDigest) {
         let id = self.partition_id(&digest.partition);
         let partition = &mut self.partitions[id as usize];
-        replica_divergence::judge(&mut self.findings, partition, digest, line);
+        replica_divergence::check(&mut self.findings, partition, digest, line);
     }
 }

@@ -9,9 +9,9 @@ use std::ops::Range;
 
 /// What became of a record that the final read did not deliver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum MissingRecord {
     /// Deleted on purpose, or impossible to determine.
-    Excused,
+    Deleted,
     Lost {
         offset: Option<u64>,
     },
@@ -34,29 +34,30 @@ impl Checker {
         });
     }
 
-    pub(super) fn judge_finals(&mut self) {
+    pub(super) fn check_final_reads(&mut self) {
         for (id, writer) in self.writers.iter().enumerate().skip(1) {
             let id = id as u32;
-            judge_writer(&mut self.findings, &self.partitions, id, writer);
+            check_writer(&mut self.findings, &self.partitions, id, writer);
         }
     }
 }
 
-fn judge_writer(findings: &mut Findings, partitions: &[Partition], id: u32, writer: &Writer) {
+fn check_writer(findings: &mut Findings, partitions: &[Partition], id: u32, writer: &Writer) {
     for acked in writer.acked.iter() {
         for seqs in writer.final_read.missing(acked) {
             for seqs in by_send(writer, seqs) {
-                let Some((partition, bounds, fate)) = fate_of(partitions, writer, seqs.start)
+                let Some((partition, bounds, missing)) =
+                    classify_missing(partitions, writer, seqs.start)
                 else {
                     continue;
                 };
                 let lines = evidence(writer, seqs.start, bounds.line);
-                match fate {
-                    Fate::Excused => {}
-                    Fate::Lost { offset } => {
+                match missing {
+                    MissingRecord::Deleted => {}
+                    MissingRecord::Lost { offset } => {
                         final_lost::report(findings, partition, id, writer, &seqs, offset, lines)
                     }
-                    Fate::NotReached { offset } => {
+                    MissingRecord::NotReached { offset } => {
                         unseen::report(findings, partition, id, writer, &seqs, offset, lines)
                     }
                 }
@@ -75,8 +76,8 @@ fn judge_writer(findings: &mut Findings, partitions: &[Partition], id: u32, writ
                 .into_iter()
                 .flat_map(|seqs| by_send(writer, seqs))
             {
-                if let Some((partition, bounds, Fate::Lost { offset })) =
-                    fate_of(partitions, writer, seqs.start)
+                if let Some((partition, bounds, MissingRecord::Lost { offset })) =
+                    classify_missing(partitions, writer, seqs.start)
                 {
                     let lines = evidence(writer, seqs.start, bounds.line);
                     dirty_then_lost::report(findings, partition, id, writer, &seqs, offset, lines);
@@ -98,43 +99,44 @@ fn by_send(writer: &Writer, seqs: Range<u64>) -> Vec<Range<u64>> {
     parts
 }
 
-fn fate_of<'a>(
+fn classify_missing<'a>(
     partitions: &'a [Partition],
     writer: &Writer,
     seq: u64,
-) -> Option<(&'a Partition, FinalBounds, Fate)> {
+) -> Option<(&'a Partition, FinalBounds, MissingRecord)> {
     let known = writer.send_of(seq);
-    let home = writer
-        .home
+    let bound_partition = writer
+        .bound_partition
         .or_else(|| known.map(|(_, send)| send.partition))?;
-    let partition = partitions.get(home as usize)?;
+    let partition = partitions.get(bound_partition as usize)?;
     let bounds = partition.final_bounds?;
-    let base = known.and_then(|(first, send)| Some(send.place.or(send.claim)? + (seq - first)));
-    let fate = match base {
-        Some(offset) if offset < bounds.start => Fate::Excused,
+    let base = known
+        .and_then(|(first, send)| Some(send.read_offset.or(send.acked_offset)? + (seq - first)));
+    let missing = match base {
+        Some(offset) if offset < bounds.start => MissingRecord::Deleted,
         Some(offset) if offset >= bounds.reached && offset < bounds.end => {
-            Fate::NotReached { offset: base }
+            MissingRecord::NotReached { offset: base }
         }
-        Some(_) => Fate::Lost { offset: base },
-        None => fate_without_offset(bounds, writer, seq),
+        Some(_) => MissingRecord::Lost { offset: base },
+        None => classify_without_offset(bounds, writer, seq),
     };
-    Some((partition, bounds, fate))
+    Some((partition, bounds, missing))
 }
 
 /// Online mode forgets the offset, and some acknowledgements have none, so the order of the writer's sequences is used
 /// instead.
-fn fate_without_offset(bounds: FinalBounds, writer: &Writer, seq: u64) -> Fate {
+fn classify_without_offset(bounds: FinalBounds, writer: &Writer, seq: u64) -> MissingRecord {
     let first_seen = writer
         .final_read
         .first()
         .map_or(u64::MAX, |first| first.start);
     let seen_end = writer.final_read.end().unwrap_or(0);
     if bounds.start > 0 && seq < first_seen {
-        Fate::Excused
+        MissingRecord::Deleted
     } else if seq < seen_end || bounds.reached >= bounds.end {
-        Fate::Lost { offset: None }
+        MissingRecord::Lost { offset: None }
     } else {
-        Fate::NotReached { offset: None }
+        MissingRecord::NotReached { offset: None }
     }
 }
 

@@ -6,7 +6,7 @@ mod polls;
 mod sends;
 mod settle;
 
-use crate::anomaly::group::Groups;
+use crate::anomaly::group::ConsumerGroups;
 use crate::anomaly::transaction::Transactions;
 use crate::anomaly::{invariant_log, split_brain_ack};
 use crate::contract::Contract;
@@ -34,7 +34,7 @@ const MAX_UNANSWERED_SENDS: usize = 1 << 10;
 pub struct Checker {
     contract: Contract,
     /// In online mode, records behind the frontier are settled and only their digests are kept.
-    forgets: bool,
+    is_online: bool,
     window_offsets: u64,
     last_time_ns: u64,
     partition_ids: FxHashMap<Name, u32>,
@@ -43,7 +43,7 @@ pub struct Checker {
     writers: Vec<Writer>,
     ops: FxHashMap<u64, OpenOp>,
     readers: FxHashMap<(u32, u32), ReadPosition>,
-    groups: Groups,
+    groups: ConsumerGroups,
     transactions: Transactions,
     leaders: split_brain_ack::Leaders,
     findings: Findings,
@@ -78,12 +78,12 @@ pub enum Incomplete {
 
 /// The history itself is wrong: a fault of the recording tool, not of the system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HistoryFault {
+pub enum HistoryError {
     #[error("line {line}: time runs backwards")]
     TimeBackwards { line: u64 },
-    #[error("line {line}: operation {op} ends, but never began or is of another kind")]
+    #[error("line {line}: operation {op} completes without a matching invocation")]
     UnknownOperation { line: u64, op: u64 },
-    #[error("line {line}: operation {op} begins a second time")]
+    #[error("line {line}: operation {op} is invoked a second time")]
     OperationReused { line: u64, op: u64 },
     #[error("line {line}: the value {value} is sent a second time under a new operation")]
     ValueReused { line: u64, value: Value },
@@ -117,11 +117,11 @@ impl Checker {
         Checker::new(contract, true, window_offsets)
     }
 
-    fn new(contract: Contract, forgets: bool, window_offsets: u64) -> Checker {
+    fn new(contract: Contract, is_online: bool, window_offsets: u64) -> Checker {
         debug_assert_eq!(NO_WRITER, 0);
         Checker {
             contract,
-            forgets,
+            is_online,
             window_offsets,
             last_time_ns: 0,
             partition_ids: FxHashMap::default(),
@@ -130,7 +130,7 @@ impl Checker {
             writers: vec![Writer::default()],
             ops: FxHashMap::default(),
             readers: FxHashMap::default(),
-            groups: Groups::default(),
+            groups: ConsumerGroups::default(),
             transactions: Transactions::default(),
             leaders: split_brain_ack::Leaders::default(),
             findings: Findings::default(),
@@ -140,9 +140,9 @@ impl Checker {
     }
 
     /// Takes the event at this line of the history. Events must come in the order of their times.
-    pub fn feed(&mut self, line: u64, event: &Event) -> Result<(), HistoryFault> {
+    pub fn feed(&mut self, line: u64, event: &Event) -> Result<(), HistoryError> {
         if event.time_ns < self.last_time_ns {
-            return Err(HistoryFault::TimeBackwards { line });
+            return Err(HistoryError::TimeBackwards { line });
         }
         self.last_time_ns = event.time_ns;
         self.events += 1;
@@ -182,10 +182,10 @@ impl Checker {
             Action::LogDigest(digest) => self.log_digest(line, digest),
             Action::Final(read) => self.final_read(line, read),
             Action::Invariant(invariant) => {
-                invariant_log::judge_report(&mut self.findings, line, invariant)
+                invariant_log::check_report(&mut self.findings, line, invariant)
             }
             Action::ProcExit { node, expected } => {
-                invariant_log::judge_exit(&mut self.findings, line, *node, *expected);
+                invariant_log::check_exit(&mut self.findings, line, *node, *expected);
                 if node.is_none() {
                     self.readers.retain(|(reader, _), _| *reader != proc);
                 }
@@ -212,7 +212,7 @@ impl Checker {
         }
         self.transactions
             .finish(&self.partitions, &self.writers, &mut self.findings);
-        self.judge_finals();
+        self.check_final_reads();
         if self.transactions.overflowed() {
             self.incomplete.insert(Incomplete::TooManyTransactions);
         }
@@ -226,10 +226,10 @@ impl Checker {
         }
     }
 
-    fn open(&mut self, line: u64, op: u64, open: OpenOp) -> Result<(), HistoryFault> {
+    fn open(&mut self, line: u64, op: u64, open: OpenOp) -> Result<(), HistoryError> {
         match self.ops.insert(op, open) {
             None => Ok(()),
-            Some(_) => Err(HistoryFault::OperationReused { line, op }),
+            Some(_) => Err(HistoryError::OperationReused { line, op }),
         }
     }
 
@@ -243,16 +243,16 @@ impl Checker {
         id
     }
 
-    fn writer_id(&mut self, home: Option<u32>, producer: u32, incarnation: u32) -> u32 {
+    fn writer_id(&mut self, bound_partition: Option<u32>, producer: u32, incarnation: u32) -> u32 {
         let writers = &mut self.writers;
         *self
             .writer_ids
-            .entry((home, producer, incarnation))
+            .entry((bound_partition, producer, incarnation))
             .or_insert_with(|| {
                 writers.push(Writer {
                     producer,
                     incarnation,
-                    home,
+                    bound_partition,
                     ..Writer::default()
                 });
                 (writers.len() - 1) as u32
@@ -262,11 +262,11 @@ impl Checker {
     /// Returns the writer of a value seen in a partition: one bound to that partition, or one that writes to any
     /// partition.
     fn writer_seen(&mut self, partition: u32, value: Value) -> u32 {
-        let home = (Some(partition), value.producer, value.incarnation);
+        let bound_partition = (Some(partition), value.producer, value.incarnation);
         let everywhere = (None, value.producer, value.incarnation);
         let known = self
             .writer_ids
-            .get(&home)
+            .get(&bound_partition)
             .or_else(|| self.writer_ids.get(&everywhere));
         match known {
             Some(writer) => *writer,

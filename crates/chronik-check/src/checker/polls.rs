@@ -14,7 +14,7 @@ impl Checker {
             for (name, offset) in &poll.high_watermarks {
                 let partition = self.partition_id(name);
                 let partition = &mut self.partitions[partition as usize];
-                stale_tail::judge_high_watermark(
+                stale_tail::check_high_watermark(
                     &mut self.findings,
                     partition,
                     began,
@@ -30,7 +30,7 @@ impl Checker {
             let partition = self.partition_id(name);
             self.follow(line, proc, partition, poll, records);
             for record in records {
-                self.see(line, proc, partition, poll, record);
+                self.observe(line, proc, partition, poll, record);
             }
             if let Some(group) = &poll.group {
                 let known = &mut self.partitions[partition as usize];
@@ -44,7 +44,7 @@ impl Checker {
                     records,
                 );
             }
-            if self.forgets {
+            if self.is_online {
                 self.settle_behind_frontier(partition);
             }
         }
@@ -114,7 +114,7 @@ impl Checker {
         for record in records {
             if record.offset < next {
                 let lines = [reader.line, line];
-                nonmonotonic_poll::judge(
+                nonmonotonic_poll::check(
                     &mut self.findings,
                     &partition.name,
                     poll.mode,
@@ -140,9 +140,9 @@ impl Checker {
         reader.line = line;
     }
 
-    fn see(&mut self, line: u64, proc: u32, id: u32, poll: &Poll, record: &Record) {
+    fn observe(&mut self, line: u64, proc: u32, id: u32, poll: &Poll, record: &Record) {
         let Content::Value(value) = record.content else {
-            return self.see_nobody(line, id, record);
+            return self.observe_invalid(line, id, record);
         };
         let writer = self.writer_seen(id, value);
         let run = Run {
@@ -170,21 +170,21 @@ impl Checker {
             );
         }
         if run.offset >= partition.settled_below {
-            return self.see_remembered(id, run);
+            return self.observe_tracked(id, run);
         }
         let split = partition.settled_below.min(run.offset + run.count);
-        self.see_forgotten(proc, id, run.part(run.offset..split));
+        self.observe_evicted(proc, id, run.part(run.offset..split));
         if split < run.offset + run.count {
-            self.see_remembered(id, run.part(split..run.offset + run.count));
+            self.observe_tracked(id, run.part(split..run.offset + run.count));
         }
     }
 
     /// Handles a run in the part of the log that is tracked per record.
-    fn see_remembered(&mut self, id: u32, run: Run) {
+    fn observe_tracked(&mut self, id: u32, run: Run) {
         let partition = &self.partitions[id as usize];
         let end = run.offset + run.count;
         if !partition.observed_offsets.overlaps(&run.offsets()) {
-            return self.see_first(id, run);
+            return self.observe_first(id, run);
         }
         let before = partition.observed.until(run.offset);
         if let Some((_, known)) = before
@@ -206,14 +206,14 @@ impl Checker {
                 continue;
             }
             if cursor < known.offset {
-                self.see_first(id, run.part(cursor..known.offset));
+                self.observe_first(id, run.part(cursor..known.offset));
             }
             let shared = known.offset.max(cursor)..known_end.min(end);
             cursor = shared.end;
             self.compare(id, known, run.part(shared));
         }
         if cursor < end {
-            self.see_first(id, run.part(cursor..end));
+            self.observe_first(id, run.part(cursor..end));
         }
     }
 
@@ -230,8 +230,8 @@ impl Checker {
         }
         let partition = &self.partitions[id as usize];
         let writer = &mut self.writers[run.writer as usize];
-        if phantom::judge(&mut self.findings, partition, writer, &run)
-            && aborted_read::judge(&mut self.findings, partition, writer, &run)
+        if phantom::check(&mut self.findings, partition, writer, &run)
+            && aborted_read::check(&mut self.findings, partition, writer, &run)
         {
             writer.read.insert(run.seqs());
             inconsistent_offset::report(
@@ -247,14 +247,14 @@ impl Checker {
     }
 
     /// Handles offsets that are read for the first time.
-    fn see_first(&mut self, id: u32, run: Run) {
+    fn observe_first(&mut self, id: u32, run: Run) {
         let partition = &mut self.partitions[id as usize];
         let writer = &mut self.writers[run.writer as usize];
-        phantom::judge(&mut self.findings, partition, writer, &run);
-        aborted_read::judge(&mut self.findings, partition, writer, &run);
-        duplicate::judge(&mut self.findings, partition, writer, &run);
+        phantom::check(&mut self.findings, partition, writer, &run);
+        aborted_read::check(&mut self.findings, partition, writer, &run);
+        duplicate::check(&mut self.findings, partition, writer, &run);
         writer.read.insert(run.seqs());
-        epoch_regress::judge(&mut self.findings, partition, &run);
+        epoch_regress::check(&mut self.findings, partition, &run);
         let from = writer.send_of(run.seq).map_or(run.seq, |(first, _)| first);
         for (first, send) in writer.sends.range_mut(from..run.seq + run.count) {
             let within = run.seq.max(first);
@@ -262,13 +262,13 @@ impl Checker {
             let Some(base) = offset.checked_sub(within - first) else {
                 continue;
             };
-            if send.place.is_none() || send.claim == Some(base) {
-                send.place = Some(base);
+            if send.read_offset.is_none() || send.acked_offset == Some(base) {
+                send.read_offset = Some(base);
                 send.read_line = run.line;
             }
             if send.partition != id {
                 let value = (run.writer, first);
-                misrouted::judge_place(&mut self.findings, partition, value, send);
+                misrouted::check_position(&mut self.findings, partition, value, send);
                 send.partition = id;
             }
         }
@@ -277,15 +277,15 @@ impl Checker {
     }
 
     /// Handles a run behind the window, where digests replace the records.
-    fn see_forgotten(&mut self, proc: u32, id: u32, run: Run) {
+    fn observe_evicted(&mut self, proc: u32, id: u32, run: Run) {
         let partition = &self.partitions[id as usize];
         let writer = &mut self.writers[run.writer as usize];
-        let known = phantom::judge(&mut self.findings, partition, writer, &run)
-            && aborted_read::judge(&mut self.findings, partition, writer, &run);
+        let known = phantom::check(&mut self.findings, partition, writer, &run)
+            && aborted_read::check(&mut self.findings, partition, writer, &run);
         if known && !writer.read.covers(&run.seqs()) {
             writer.read.insert(run.seqs());
             if partition.observed_offsets.overlaps(&run.offsets()) {
-                inconsistent_offset::report_forgotten(&mut self.findings, partition, writer, &run);
+                inconsistent_offset::report_evicted(&mut self.findings, partition, writer, &run);
             }
         }
         let identity = self.writers[run.writer as usize].identity();
@@ -305,7 +305,7 @@ impl Checker {
     }
 
     /// Handles a record that does not belong to this run and partition; it still occupies its offsets.
-    fn see_nobody(&mut self, line: u64, id: u32, record: &Record) {
+    fn observe_invalid(&mut self, line: u64, id: u32, record: &Record) {
         let partition = &mut self.partitions[id as usize];
         corrupt::report(&mut self.findings, partition, id, line, record);
         let run = Run {

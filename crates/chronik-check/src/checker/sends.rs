@@ -1,10 +1,10 @@
 //! Sends: which records were attempted, which were acknowledged, and which must never appear.
 
-use super::{Checker, HistoryFault, Incomplete, MAX_UNANSWERED_SENDS, MAX_UNDECIDED_SENDS, OpenOp};
+use super::{Checker, HistoryError, Incomplete, MAX_UNANSWERED_SENDS, MAX_UNDECIDED_SENDS, OpenOp};
 use crate::anomaly::{aborted_read, ack_offset_implausible, split_brain_ack};
 use crate::classify::{classify, possible_copies};
 use crate::history::{Outcome, SendEnd, SendInvoke};
-use crate::state::{AckHigh, Claim, Send};
+use crate::state::{AckHigh, AckedBatch, Send};
 
 /// Placeholder id for a partition that the producer does not know yet.
 const UNKNOWN_PARTITION: u32 = u32::MAX;
@@ -14,19 +14,24 @@ impl Checker {
         &mut self,
         line: u64,
         invoke: &SendInvoke,
-    ) -> Result<(), HistoryFault> {
-        let home = match invoke.partition.as_str().ends_with("/*") {
+    ) -> Result<(), HistoryError> {
+        let bound_partition = match invoke.partition.as_str().ends_with("/*") {
             true => None,
             false => Some(self.partition_id(&invoke.partition)),
         };
-        let acked_before = home.and_then(|partition| self.partitions[partition as usize].ack_high);
-        let id = self.writer_id(home, invoke.value.producer, invoke.value.incarnation);
+        let acked_before =
+            bound_partition.and_then(|partition| self.partitions[partition as usize].ack_high);
+        let id = self.writer_id(
+            bound_partition,
+            invoke.value.producer,
+            invoke.value.incarnation,
+        );
         let writer = &mut self.writers[id as usize];
         let seq = invoke.value.seq;
         let seqs = seq..seq + u64::from(invoke.count);
         if writer.invoked.overlaps(&seqs) {
             let value = invoke.value;
-            return Err(HistoryFault::ValueReused { line, value });
+            return Err(HistoryError::ValueReused { line, value });
         }
         writer.invoked.insert(seqs);
         writer.idempotent |= invoke.wire.is_some();
@@ -45,30 +50,30 @@ impl Checker {
             invoke_line: line,
             end_line: 0,
             read_line: 0,
-            partition: home.unwrap_or(UNKNOWN_PARTITION),
-            claim: None,
-            place: None,
+            partition: bound_partition.unwrap_or(UNKNOWN_PARTITION),
+            acked_offset: None,
+            read_offset: None,
             settled: false,
         };
         writer.sends.insert(seq, Box::new(send));
-        if self.forgets {
+        if self.is_online {
             self.bound_sends(id);
         }
         if let Some(transaction) = invoke.transaction {
             self.transactions
                 .wrote(transaction, id, seq, invoke.count, line);
-            if let Some(partition) = home {
+            if let Some(partition) = bound_partition {
                 self.partitions[partition as usize].transactional = true;
             }
         }
         self.open(line, invoke.op, OpenOp::Send { writer: id, seq })
     }
 
-    pub(super) fn send_end(&mut self, line: u64, end: &SendEnd) -> Result<(), HistoryFault> {
+    pub(super) fn send_end(&mut self, line: u64, end: &SendEnd) -> Result<(), HistoryError> {
         let Some(OpenOp::Send { writer: id, seq }) = self.ops.remove(&end.op) else {
-            return Err(HistoryFault::UnknownOperation { line, op: end.op });
+            return Err(HistoryError::UnknownOperation { line, op: end.op });
         };
-        let told_partition = end.partition.as_ref().map(|name| self.partition_id(name));
+        let reported_partition = end.partition.as_ref().map(|name| self.partition_id(name));
         let writer = &mut self.writers[id as usize];
         let Some(send) = writer.sends.get_mut(seq) else {
             // The send was dropped at the tracking limit, which the report mentions.
@@ -81,7 +86,7 @@ impl Checker {
             .attempts
             .iter()
             .any(|attempt| attempt.wire.is_some() && attempt.wire != send.wire);
-        if let (UNKNOWN_PARTITION, Some(partition)) = (send.partition, told_partition) {
+        if let (UNKNOWN_PARTITION, Some(partition)) = (send.partition, reported_partition) {
             send.partition = partition;
         }
         let outcome = match classify(end, self.contract) {
@@ -120,10 +125,10 @@ impl Checker {
         let seqs = seq..seq + u64::from(send.count);
         writer.failed.insert(seqs.clone());
         writer
-            .refusals
+            .rejections
             .insert(seq, [send.invoke_line, send.end_line]);
-        if self.forgets && writer.refusals.len() > MAX_UNANSWERED_SENDS {
-            writer.refusals.pop_first();
+        if self.is_online && writer.rejections.len() > MAX_UNANSWERED_SENDS {
+            writer.rejections.pop_first();
         }
         if writer.read.overlaps(&seqs) {
             let place = self
@@ -135,7 +140,7 @@ impl Checker {
                 place,
                 id,
                 writer.value(seq),
-                send.place,
+                send.read_offset,
                 send.lines(),
             );
         }
@@ -158,7 +163,7 @@ impl Checker {
             return;
         };
         if let (Some(epoch), Some(node)) = (end.leader_epoch, end.node) {
-            split_brain_ack::judge_ack(&mut self.findings, partition, epoch, node, line);
+            split_brain_ack::check_ack(&mut self.findings, partition, epoch, node, line);
         }
         let Some(offset) = end.offset else {
             return;
@@ -167,17 +172,17 @@ impl Checker {
             ack_offset_implausible::report_zero(&mut self.findings, partition, id, value, send);
             return;
         }
-        send.claim = Some(offset);
-        let claim = Claim {
+        send.acked_offset = Some(offset);
+        let claim = AckedBatch {
             count: u64::from(send.count),
             writer: id,
             seq,
             line,
         };
         let last = offset + claim.count - 1;
-        ack_offset_implausible::note_claim(partition, offset, claim);
-        if self.forgets && partition.claims.len() > MAX_UNDECIDED_SENDS {
-            partition.claims.pop_below(u64::MAX);
+        ack_offset_implausible::record_ack(partition, offset, claim);
+        if self.is_online && partition.acked_batches.len() > MAX_UNDECIDED_SENDS {
+            partition.acked_batches.pop_below(u64::MAX);
             self.incomplete.insert(Incomplete::TooManyUndecidedSends);
         }
         if partition.ack_high.is_none_or(|high| high.offset < last) {
@@ -189,8 +194,8 @@ impl Checker {
         }
         if send.settled {
             // The record was read long ago; its acknowledged offset is known only now.
-            ack_offset_implausible::judge_place(&mut self.findings, partition, id, value, send);
-            if self.forgets {
+            ack_offset_implausible::check_position(&mut self.findings, partition, id, value, send);
+            if self.is_online {
                 writer.sends.remove(seq);
             }
         }

@@ -6,7 +6,7 @@ use crate::anomaly::{
     realtime_order,
 };
 use crate::history::Outcome;
-use crate::state::{Claim, NO_WRITER, Run, Settled};
+use crate::state::{AckedBatch, NO_WRITER, Run, Settled};
 
 impl Checker {
     /// Checks everything below `upto`, which must never decrease.
@@ -17,21 +17,22 @@ impl Checker {
             settled_below = settled_below.max(run.offset + run.count);
             self.settle_run(id, run);
         }
-        while let Some((offset, claim)) = self.partitions[id as usize].claims.pop_below(upto) {
-            self.settle_claim(id, offset, claim);
+        while let Some((offset, claim)) = self.partitions[id as usize].acked_batches.pop_below(upto)
+        {
+            self.settle_acked_batch(id, offset, claim);
         }
         let partition = &mut self.partitions[id as usize];
-        ack_offset_implausible::judge_overlaps(&mut self.findings, partition, &self.writers, upto);
-        poll_skip::judge_gaps(&mut self.findings, partition, self.contract, upto);
+        ack_offset_implausible::check_overlaps(&mut self.findings, partition, &self.writers, upto);
+        poll_skip::check_gaps(&mut self.findings, partition, self.contract, upto);
         self.groups.settle(&mut self.findings, partition, id, upto);
         partition.settled_below = settled_below;
     }
 
     fn settle_run(&mut self, id: u32, run: Run) {
         if run.writer == NO_WRITER {
-            return self.excuse_claim(id, run);
+            return self.suppress_acked_batch(id, run);
         }
-        if self.forgets {
+        if self.is_online {
             let identity = self.writers[run.writer as usize].identity();
             let blocks = &mut self.partitions[id as usize].blocks;
             blocks.record(run.offset, identity, run.seq, run.count);
@@ -50,15 +51,19 @@ impl Checker {
     }
 
     /// An acknowledged record that was read back as unattributable is reported as such, not also as lost.
-    fn excuse_claim(&mut self, id: u32, run: Run) {
+    fn suppress_acked_batch(&mut self, id: u32, run: Run) {
         let partition = &self.partitions[id as usize];
-        for (base, claim) in partition.claims.range(0..run.offset + run.count).rev() {
+        for (base, claim) in partition
+            .acked_batches
+            .range(0..run.offset + run.count)
+            .rev()
+        {
             if base + claim.count <= run.offset {
                 break;
             }
             for offset in run.offset.max(base)..(run.offset + run.count).min(base + claim.count) {
                 self.findings
-                    .excuse(claim.writer, claim.seq + (offset - base));
+                    .suppress(claim.writer, claim.seq + (offset - base));
             }
         }
     }
@@ -71,7 +76,7 @@ impl Checker {
         let Some(send) = writer.sends.get_mut(seq) else {
             return;
         };
-        let Some(place) = send.place else {
+        let Some(place) = send.read_offset else {
             return;
         };
         if send.settled {
@@ -80,8 +85,8 @@ impl Checker {
         send.settled = true;
         let send = send.clone();
         let findings = &mut self.findings;
-        ack_offset_implausible::judge_place(findings, partition, writer_id, value, &send);
-        duplicate::judge_copies(findings, partition, writer_id, value, &send);
+        ack_offset_implausible::check_position(findings, partition, writer_id, value, &send);
+        duplicate::check_copies(findings, partition, writer_id, value, &send);
         let settled = Settled {
             seq,
             count: send.count,
@@ -101,21 +106,21 @@ impl Checker {
                         findings, partition, writer_id, value, &last, &settled,
                     );
                 } else {
-                    nonmonotonic_send::judge(
+                    nonmonotonic_send::check(
                         findings, partition, writer_id, value, &last, &settled,
                     );
                 }
             }
             last => {
                 if let Some(last) = last {
-                    idempotent_gap::judge_missing(
+                    idempotent_gap::check_missing(
                         findings, partition, writer, writer_id, &last, &settled,
                     );
                 }
                 partition.last_settled.insert(writer_id, settled);
             }
         }
-        realtime_order::judge(
+        realtime_order::check(
             findings,
             partition,
             &self.writers,
@@ -124,7 +129,7 @@ impl Checker {
             &send,
             place,
         );
-        lost_write::judge(
+        lost_write::check(
             findings,
             partition,
             &self.writers[writer_id as usize],
@@ -132,24 +137,24 @@ impl Checker {
             seq,
             place,
         );
-        if self.forgets && send.outcome.is_some() {
+        if self.is_online && send.outcome.is_some() {
             self.writers[writer_id as usize].sends.remove(seq);
         }
     }
 
     /// Settles an acknowledged send: it was read, or it is lost, or no consumer reached its offset.
-    fn settle_claim(&mut self, id: u32, offset: u64, claim: Claim) {
+    fn settle_acked_batch(&mut self, id: u32, offset: u64, claim: AckedBatch) {
         let partition = &self.partitions[id as usize];
         let writer = &mut self.writers[claim.writer as usize];
         let Some(send) = writer.sends.get_mut(claim.seq) else {
             return;
         };
-        if send.place.is_some() || send.settled {
+        if send.read_offset.is_some() || send.settled {
             return;
         }
         debug_assert_eq!(send.outcome, Some(Outcome::Ok));
         let is_in_transaction = send.transaction.is_some();
-        let lost = lost_write::judge(
+        let lost = lost_write::check(
             &mut self.findings,
             partition,
             writer,
@@ -157,9 +162,9 @@ impl Checker {
             claim.seq,
             offset,
         );
-        let judged = lost || partition.covered.contains(offset);
+        let is_decided = lost || partition.covered.contains(offset);
         // The rest of its transaction may still affect the verdict.
-        if self.forgets && judged && !is_in_transaction {
+        if self.is_online && is_decided && !is_in_transaction {
             writer.sends.remove(claim.seq);
         }
     }

@@ -355,24 +355,24 @@ impl Value {
 
 impl AttemptResult {
     /// Returns the name of this result in a history line.
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             AttemptResult::Ok => "OK",
             AttemptResult::NotSent => "NOT_SENT",
             AttemptResult::Timeout => "TIMEOUT",
             AttemptResult::Disconnected => "DISCONNECTED",
-            AttemptResult::Error(error) => error.word(),
+            AttemptResult::Error(error) => error.name(),
         }
     }
 
     /// Parses a result name; an unknown name becomes an error with an indeterminate outcome.
-    pub fn from_word(word: &str) -> AttemptResult {
-        match word {
+    pub fn from_name(name: &str) -> AttemptResult {
+        match name {
             "OK" => AttemptResult::Ok,
             "NOT_SENT" => AttemptResult::NotSent,
             "TIMEOUT" => AttemptResult::Timeout,
             "DISCONNECTED" => AttemptResult::Disconnected,
-            other => AttemptResult::Error(KafkaError::from_word(other)),
+            other => AttemptResult::Error(KafkaError::from_name(other)),
         }
     }
 }
@@ -447,19 +447,19 @@ impl KafkaError {
         known.map_or(KafkaError::Other, |(error, _, _)| *error)
     }
 
-    fn from_word(word: &str) -> KafkaError {
+    fn from_name(name: &str) -> KafkaError {
         // The short form is what people write by hand.
-        let word = if word == "NOT_LEADER" {
+        let name = if name == "NOT_LEADER" {
             "NOT_LEADER_OR_FOLLOWER"
         } else {
-            word
+            name
         };
-        let known = ERRORS.iter().find(|(_, known, _)| *known == word);
+        let known = ERRORS.iter().find(|(_, known, _)| *known == name);
         known.map_or(KafkaError::Other, |(error, _, _)| *error)
     }
 
-    fn word(self) -> &'static str {
+    fn name(self) -> &'static str {
         let known = ERRORS.iter().find(|(error, _, _)| *error == self);
-        known.map_or("OTHER", |(_, word, _)| *word)
+        known.map_or("OTHER", |(_, name, _)| *name)
     }
 }

@@ -18,10 +18,10 @@ pub(super) fn parse(bytes: &[u8], name: &mut dyn FnMut(&str) -> Name) -> Option<
     scan.literal(b",\"ty\":\"")?;
     let kind = scan.until_quote()?;
     scan.literal(b",\"f\":\"")?;
-    let verb = scan.until_quote()?;
+    let operation = scan.until_quote()?;
     scan.literal(b",\"op\":")?;
     let op = scan.number()?;
-    let action = match (verb, kind) {
+    let action = match (operation, kind) {
         (b"send", b"inv") => send_invoke(&mut scan, op, name)?,
         (b"send", b"ok") => send_end(&mut scan, op, Outcome::Ok, name)?,
         (b"send", b"info") => send_end(&mut scan, op, Outcome::Info, name)?,
@@ -130,7 +130,7 @@ fn attempt(scan: &mut Scanner<'_>) -> Option<Attempt> {
         None
     };
     scan.literal(b"\"r\":\"")?;
-    let result = AttemptResult::from_word(scan.text()?);
+    let result = AttemptResult::from_name(scan.text()?);
     let wire = if scan.takes(b",\"w\":") {
         Some(scan.wire()?)
     } else {
@@ -380,7 +380,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_usual_lines_are_read_the_fast_way_and_alike() {
+    fn common_lines_take_the_fast_path_and_both_parsers_agree() {
         for text in LINES {
             assert!(fast(text.as_bytes()).is_some(), "{text}");
             assert_agreement(text.as_bytes());
@@ -410,7 +410,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 4_000, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn damaged_lines_are_read_alike_or_not_at_all(
+        fn both_parsers_agree_on_damaged_lines(
             which in 0..LINES.len(),
             damage in proptest::collection::vec((any::<prop::sample::Index>(), "[-0-9,\\[\\]{}\":a-z\\\\ ]{0,3}", 0usize..4), 1..3),
         ) {

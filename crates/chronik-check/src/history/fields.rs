@@ -198,7 +198,7 @@ impl<'de> Deserialize<'de> for ContentLine {
             type Value = ContentLine;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("[producer, incarnation, sequence] or a word")
+                f.write_str("[producer, incarnation, sequence] or a marker string")
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<ContentLine, A::Error> {

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 
 /// Why a line is not an event.
 #[derive(Debug, thiserror::Error)]
-pub enum LineFault {
+pub enum LineError {
     #[error("not a history line: {0}")]
     Json(#[from] serde_json::Error),
     #[error("the field `{field}` is missing")]
@@ -25,7 +25,7 @@ pub enum LineFault {
 }
 
 /// Reads one line; `name` turns text into a shared name.
-pub(super) fn parse(bytes: &[u8], name: &mut dyn FnMut(&str) -> Name) -> Result<Event, LineFault> {
+pub(super) fn parse(bytes: &[u8], name: &mut dyn FnMut(&str) -> Name) -> Result<Event, LineError> {
     match fast::parse(bytes, name) {
         Some(event) => Ok(event),
         None => parse_general(bytes, name),
@@ -36,8 +36,8 @@ pub(super) fn parse(bytes: &[u8], name: &mut dyn FnMut(&str) -> Name) -> Result<
 pub(super) fn parse_general(
     bytes: &[u8],
     name: &mut dyn FnMut(&str) -> Name,
-) -> Result<Event, LineFault> {
-    let line: Line<'_> = serde_json::from_slice(bytes)?;
+) -> Result<Event, LineError> {
+    let line: JsonLine<'_> = serde_json::from_slice(bytes)?;
     let (time_ns, proc) = (line.t, line.proc);
     let action = line.into_action(name)?;
     Ok(Event {
@@ -49,7 +49,7 @@ pub(super) fn parse_general(
 
 /// Appends one line without its newline.
 pub(super) fn render(event: &Event, out: &mut Vec<u8>) {
-    let line = Line::of(event);
+    let line = JsonLine::of(event);
     serde_json::to_writer(out, &line)
         .expect("a history line has only string keys and a Vec does not fail");
 }
@@ -65,7 +65,7 @@ enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Verb {
+enum Operation {
     Run,
     Send,
     Poll,
@@ -93,12 +93,12 @@ enum Verb {
 
 /// Every field of every kind of line; absent ones are not written.
 #[derive(Serialize, Deserialize)]
-struct Line<'a> {
+struct JsonLine<'a> {
     t: u64,
     #[serde(default)]
     proc: u32,
     ty: Kind,
-    f: Verb,
+    f: Operation,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     op: Option<u64>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -178,91 +178,91 @@ struct AttemptLine<'a> {
     w: Option<(i64, i16, i32)>,
 }
 
-impl<'a> Line<'a> {
-    fn into_action(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineFault> {
+impl<'a> JsonLine<'a> {
+    fn into_action(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineError> {
         match (self.f, self.ty) {
-            (Verb::Send, Kind::Inv) => self.send_invoke(name),
-            (Verb::Send, _) => self.send_end(name),
-            (Verb::Poll, Kind::Inv) => Ok(Action::PollInvoke {
-                op: self.need_op()?,
+            (Operation::Send, Kind::Inv) => self.send_invoke(name),
+            (Operation::Send, _) => self.send_end(name),
+            (Operation::Poll, Kind::Inv) => Ok(Action::PollInvoke {
+                op: self.require_op()?,
             }),
-            (Verb::Poll, Kind::Ok) => self.poll(name),
-            (Verb::Poll, _) => Ok(Action::PollFailed {
-                op: self.need_op()?,
+            (Operation::Poll, Kind::Ok) => self.poll(name),
+            (Operation::Poll, _) => Ok(Action::PollFailed {
+                op: self.require_op()?,
             }),
-            (Verb::Assign, Kind::Ok) => Ok(Action::Assign(self.at.named(name))),
-            (Verb::Seek, Kind::Ok) => Ok(Action::Seek(self.at.named(name))),
-            (Verb::Assigned, _) => Ok(Action::Assigned {
-                group: need(self.g.as_ref(), "g").map(|group| name(&group.0))?,
-                generation: need(self.generation, "gen")?,
+            (Operation::Assign, Kind::Ok) => Ok(Action::Assign(self.at.named(name))),
+            (Operation::Seek, Kind::Ok) => Ok(Action::Seek(self.at.named(name))),
+            (Operation::Assigned, _) => Ok(Action::Assigned {
+                group: require(self.g.as_ref(), "g").map(|group| name(&group.0))?,
+                generation: require(self.generation, "gen")?,
                 positions: self.at.named(name),
             }),
-            (Verb::Revoked, _) => Ok(Action::Revoked {
-                group: need(self.g.as_ref(), "g").map(|group| name(&group.0))?,
-                generation: need(self.generation, "gen")?,
+            (Operation::Revoked, _) => Ok(Action::Revoked {
+                group: require(self.g.as_ref(), "g").map(|group| name(&group.0))?,
+                generation: require(self.generation, "gen")?,
                 partitions: self.parts.iter().map(|part| name(&part.0)).collect(),
             }),
-            (Verb::Commit, Kind::Inv) => self.commit_invoke(name),
-            (Verb::Commit, _) => Ok(Action::CommitEnd(CommitEnd {
-                op: self.need_op()?,
+            (Operation::Commit, Kind::Inv) => self.commit_invoke(name),
+            (Operation::Commit, _) => Ok(Action::CommitEnd(CommitEnd {
+                op: self.require_op()?,
                 outcome: self.outcome(),
             })),
-            (Verb::FetchCommitted, Kind::Inv) => Ok(Action::FetchCommittedInvoke {
-                op: self.need_op()?,
-                group: need(self.g.as_ref(), "g").map(|group| name(&group.0))?,
+            (Operation::FetchCommitted, Kind::Inv) => Ok(Action::FetchCommittedInvoke {
+                op: self.require_op()?,
+                group: require(self.g.as_ref(), "g").map(|group| name(&group.0))?,
             }),
-            (Verb::FetchCommitted, _) => Ok(Action::FetchCommittedEnd(FetchCommittedEnd {
-                op: self.need_op()?,
+            (Operation::FetchCommitted, _) => Ok(Action::FetchCommittedEnd(FetchCommittedEnd {
+                op: self.require_op()?,
                 offsets: self.offs.named(name),
             })),
-            (Verb::ListOffsets, Kind::Inv) => Ok(Action::ListOffsetsInvoke {
-                op: self.need_op()?,
+            (Operation::ListOffsets, Kind::Inv) => Ok(Action::ListOffsetsInvoke {
+                op: self.require_op()?,
             }),
-            (Verb::ListOffsets, _) => Ok(Action::ListOffsetsEnd(ListOffsetsEnd {
-                op: self.need_op()?,
+            (Operation::ListOffsets, _) => Ok(Action::ListOffsetsEnd(ListOffsetsEnd {
+                op: self.require_op()?,
                 latest: self.offs.present(name),
             })),
-            (Verb::Txn, Kind::Inv) => Ok(Action::TransactionInvoke(Transaction {
-                op: self.need_op()?,
-                transaction: need(self.tx, "tx")?,
+            (Operation::Txn, Kind::Inv) => Ok(Action::TransactionInvoke(Transaction {
+                op: self.require_op()?,
+                transaction: require(self.tx, "tx")?,
                 commit: !self.abort.unwrap_or(false),
             })),
-            (Verb::Txn, _) => Ok(Action::TransactionEnd {
-                op: self.need_op()?,
+            (Operation::Txn, _) => Ok(Action::TransactionEnd {
+                op: self.require_op()?,
                 outcome: self.outcome(),
             }),
-            (Verb::RaftStatus, Kind::Ok) => self.raft_status(name),
-            (Verb::LogDigest, Kind::Ok) => Ok(Action::LogDigest(LogDigest {
-                node: need(self.node, "node")?,
-                partition: need(self.p.as_ref(), "p").map(|part| name(&part.0))?,
-                commit: need(self.commit, "commit")?,
+            (Operation::RaftStatus, Kind::Ok) => self.raft_status(name),
+            (Operation::LogDigest, Kind::Ok) => Ok(Action::LogDigest(LogDigest {
+                node: require(self.node, "node")?,
+                partition: require(self.p.as_ref(), "p").map(|part| name(&part.0))?,
+                commit: require(self.commit, "commit")?,
                 digests: self.h,
             })),
-            (Verb::Final, Kind::Ok) => Ok(Action::Final(FinalRead {
-                partition: need(self.p.as_ref(), "p").map(|part| name(&part.0))?,
-                start: need(self.start, "start")?,
-                end: need(self.end, "end")?,
-                reached: need(self.reached, "reached")?,
+            (Operation::Final, Kind::Ok) => Ok(Action::Final(FinalRead {
+                partition: require(self.p.as_ref(), "p").map(|part| name(&part.0))?,
+                start: require(self.start, "start")?,
+                end: require(self.end, "end")?,
+                reached: require(self.reached, "reached")?,
             })),
-            (Verb::Invariant, _) => Ok(Action::Invariant(Invariant {
+            (Operation::Invariant, _) => Ok(Action::Invariant(Invariant {
                 node: self.node,
-                kind: need(self.kind, "kind")?.0.into_owned(),
+                kind: require(self.kind, "kind")?.0.into_owned(),
                 text: self
                     .text
                     .map(|text| text.0.into_owned())
                     .unwrap_or_default(),
             })),
-            (Verb::ProcExit, _) => Ok(Action::ProcExit {
+            (Operation::ProcExit, _) => Ok(Action::ProcExit {
                 node: self.node,
                 expected: self.expected.unwrap_or(true),
             }),
-            (Verb::Run, _) => self.run_info(),
+            (Operation::Run, _) => self.run_info(),
             _ => Ok(Action::Note),
         }
     }
 
-    fn need_op(&self) -> Result<u64, LineFault> {
-        need(self.op, "op")
+    fn require_op(&self) -> Result<u64, LineError> {
+        require(self.op, "op")
     }
 
     fn outcome(&self) -> Outcome {
@@ -273,15 +273,15 @@ impl<'a> Line<'a> {
         }
     }
 
-    fn send_invoke(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineFault> {
-        let (producer, incarnation, seq) = need(self.v, "v")?;
+    fn send_invoke(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineError> {
+        let (producer, incarnation, seq) = require(self.v, "v")?;
         let count = self.n.unwrap_or(1);
         if count == 0 || count > MAX_RUN_RECORDS || seq.checked_add(u64::from(count)).is_none() {
-            return Err(LineFault::OutOfRange { field: "n" });
+            return Err(LineError::OutOfRange { field: "n" });
         }
         Ok(Action::SendInvoke(SendInvoke {
-            op: self.need_op()?,
-            partition: need(self.p.as_ref(), "p").map(|part| name(&part.0))?,
+            op: self.require_op()?,
+            partition: require(self.p.as_ref(), "p").map(|part| name(&part.0))?,
             value: Value {
                 producer,
                 incarnation,
@@ -294,10 +294,10 @@ impl<'a> Line<'a> {
         }))
     }
 
-    fn send_end(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineFault> {
+    fn send_end(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineError> {
         let attempts = self.att.iter().map(|attempt| Attempt {
             node: attempt.node,
-            result: AttemptResult::from_word(&attempt.r.0),
+            result: AttemptResult::from_name(&attempt.r.0),
             wire: attempt.w.map(wire),
         });
         let offset = match self.off {
@@ -306,10 +306,10 @@ impl<'a> Line<'a> {
             Some(offset) if offset >= 0 && offset <= i64::MAX - i64::from(MAX_RUN_RECORDS) => {
                 Some(offset as u64)
             }
-            Some(_) => return Err(LineFault::OutOfRange { field: "off" }),
+            Some(_) => return Err(LineError::OutOfRange { field: "off" }),
         };
         Ok(Action::SendEnd(SendEnd {
-            op: self.need_op()?,
+            op: self.require_op()?,
             outcome: self.outcome(),
             partition: self.p.as_ref().map(|part| name(&part.0)),
             offset,
@@ -319,14 +319,14 @@ impl<'a> Line<'a> {
         }))
     }
 
-    fn poll(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineFault> {
+    fn poll(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineError> {
         let records = self.recs.0.into_iter().map(|(part, records)| {
             let records = records.into_iter().map(|record| record.0).collect();
             (name(&part.0), records)
         });
         Ok(Action::Poll(Poll {
-            op: need(self.op, "op")?,
-            mode: need(self.mode, "mode")?,
+            op: require(self.op, "op")?,
+            mode: require(self.mode, "mode")?,
             records: records.collect(),
             group: self.g.as_ref().map(|group| name(&group.0)),
             generation: self.generation,
@@ -336,17 +336,17 @@ impl<'a> Line<'a> {
         }))
     }
 
-    fn commit_invoke(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineFault> {
+    fn commit_invoke(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineError> {
         Ok(Action::CommitInvoke(Commit {
-            op: self.need_op()?,
-            group: need(self.g.as_ref(), "g").map(|group| name(&group.0))?,
-            generation: need(self.generation, "gen")?,
+            op: self.require_op()?,
+            group: require(self.g.as_ref(), "g").map(|group| name(&group.0))?,
+            generation: require(self.generation, "gen")?,
             offsets: self.offs.present(name),
         }))
     }
 
-    fn raft_status(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineFault> {
-        let node = need(self.node, "node")?;
+    fn raft_status(self, name: &mut dyn FnMut(&str) -> Name) -> Result<Action, LineError> {
+        let node = require(self.node, "node")?;
         let views = self.groups.0.into_iter();
         let groups =
             views.map(|(group, (term, leader))| (name(&group.0), LeaderView { term, leader }));
@@ -356,20 +356,20 @@ impl<'a> Line<'a> {
         }))
     }
 
-    fn run_info(self) -> Result<Action, LineFault> {
-        let format = need(self.format, "format")?;
+    fn run_info(self) -> Result<Action, LineError> {
+        let format = require(self.format, "format")?;
         if format != FORMAT {
-            return Err(LineFault::Format { found: format });
+            return Err(LineError::Format { found: format });
         }
         Ok(Action::Run(RunInfo {
             format,
             run: self.run.unwrap_or(0),
-            contract: need(self.contract, "contract")?,
+            contract: require(self.contract, "contract")?,
         }))
     }
 
-    fn empty(event: &Event, f: Verb, ty: Kind) -> Line<'a> {
-        Line {
+    fn empty(event: &Event, f: Operation, ty: Kind) -> JsonLine<'a> {
+        JsonLine {
             t: event.time_ns,
             proc: event.proc,
             ty,
@@ -410,16 +410,16 @@ impl<'a> Line<'a> {
         }
     }
 
-    fn of(event: &'a Event) -> Line<'a> {
-        let line = |f, ty| Line::empty(event, f, ty);
+    fn of(event: &'a Event) -> JsonLine<'a> {
+        let line = |f, ty| JsonLine::empty(event, f, ty);
         match &event.action {
-            Action::Run(run) => Line {
+            Action::Run(run) => JsonLine {
                 format: Some(run.format),
                 run: Some(run.run),
                 contract: Some(run.contract),
-                ..line(Verb::Run, Kind::Ok)
+                ..line(Operation::Run, Kind::Ok)
             },
-            Action::SendInvoke(send) => Line {
+            Action::SendInvoke(send) => JsonLine {
                 op: Some(send.op),
                 p: Some(Text::of(&send.partition)),
                 v: Some((send.value.producer, send.value.incarnation, send.value.seq)),
@@ -427,134 +427,136 @@ impl<'a> Line<'a> {
                 n: Some(send.count),
                 acks: Some(send.acks),
                 tx: send.transaction,
-                ..line(Verb::Send, Kind::Inv)
+                ..line(Operation::Send, Kind::Inv)
             },
-            Action::SendEnd(end) => Line::send_end_line(line(Verb::Send, kind(end.outcome)), end),
-            Action::PollInvoke { op } => Line {
+            Action::SendEnd(end) => {
+                JsonLine::send_end_line(line(Operation::Send, kind(end.outcome)), end)
+            }
+            Action::PollInvoke { op } => JsonLine {
                 op: Some(*op),
-                ..line(Verb::Poll, Kind::Inv)
+                ..line(Operation::Poll, Kind::Inv)
             },
-            Action::PollFailed { op } => Line {
+            Action::PollFailed { op } => JsonLine {
                 op: Some(*op),
-                ..line(Verb::Poll, Kind::Info)
+                ..line(Operation::Poll, Kind::Info)
             },
-            Action::Poll(poll) => Line::poll_line(line(Verb::Poll, Kind::Ok), poll),
-            Action::Assign(positions) => Line {
+            Action::Poll(poll) => JsonLine::poll_line(line(Operation::Poll, Kind::Ok), poll),
+            Action::Assign(positions) => JsonLine {
                 at: Pairs::of(positions),
-                ..line(Verb::Assign, Kind::Ok)
+                ..line(Operation::Assign, Kind::Ok)
             },
-            Action::Seek(positions) => Line {
+            Action::Seek(positions) => JsonLine {
                 at: Pairs::of(positions),
-                ..line(Verb::Seek, Kind::Ok)
+                ..line(Operation::Seek, Kind::Ok)
             },
             Action::Assigned {
                 group,
                 generation,
                 positions,
-            } => Line {
+            } => JsonLine {
                 g: Some(Text::of(group)),
                 generation: Some(*generation),
                 at: Pairs::of(positions),
-                ..line(Verb::Assigned, Kind::Ok)
+                ..line(Operation::Assigned, Kind::Ok)
             },
             Action::Revoked {
                 group,
                 generation,
                 partitions,
-            } => Line {
+            } => JsonLine {
                 g: Some(Text::of(group)),
                 generation: Some(*generation),
                 parts: partitions.iter().map(Text::of).collect(),
-                ..line(Verb::Revoked, Kind::Ok)
+                ..line(Operation::Revoked, Kind::Ok)
             },
-            other => Line::of_rest(event, other),
+            other => JsonLine::of_rest(event, other),
         }
     }
 
-    fn of_rest(event: &'a Event, action: &'a Action) -> Line<'a> {
-        let line = |f, ty| Line::empty(event, f, ty);
+    fn of_rest(event: &'a Event, action: &'a Action) -> JsonLine<'a> {
+        let line = |f, ty| JsonLine::empty(event, f, ty);
         match action {
-            Action::CommitInvoke(commit) => Line {
+            Action::CommitInvoke(commit) => JsonLine {
                 op: Some(commit.op),
                 g: Some(Text::of(&commit.group)),
                 generation: Some(commit.generation),
                 offs: Pairs::of_present(&commit.offsets),
-                ..line(Verb::Commit, Kind::Inv)
+                ..line(Operation::Commit, Kind::Inv)
             },
-            Action::CommitEnd(end) => Line {
+            Action::CommitEnd(end) => JsonLine {
                 op: Some(end.op),
-                ..line(Verb::Commit, kind(end.outcome))
+                ..line(Operation::Commit, kind(end.outcome))
             },
-            Action::FetchCommittedInvoke { op, group } => Line {
+            Action::FetchCommittedInvoke { op, group } => JsonLine {
                 op: Some(*op),
                 g: Some(Text::of(group)),
-                ..line(Verb::FetchCommitted, Kind::Inv)
+                ..line(Operation::FetchCommitted, Kind::Inv)
             },
-            Action::FetchCommittedEnd(end) => Line {
+            Action::FetchCommittedEnd(end) => JsonLine {
                 op: Some(end.op),
                 offs: Pairs::of(&end.offsets),
-                ..line(Verb::FetchCommitted, Kind::Ok)
+                ..line(Operation::FetchCommitted, Kind::Ok)
             },
-            Action::ListOffsetsInvoke { op } => Line {
+            Action::ListOffsetsInvoke { op } => JsonLine {
                 op: Some(*op),
-                ..line(Verb::ListOffsets, Kind::Inv)
+                ..line(Operation::ListOffsets, Kind::Inv)
             },
-            Action::ListOffsetsEnd(end) => Line {
+            Action::ListOffsetsEnd(end) => JsonLine {
                 op: Some(end.op),
                 offs: Pairs::of_present(&end.latest),
-                ..line(Verb::ListOffsets, Kind::Ok)
+                ..line(Operation::ListOffsets, Kind::Ok)
             },
-            Action::TransactionInvoke(transaction) => Line {
+            Action::TransactionInvoke(transaction) => JsonLine {
                 op: Some(transaction.op),
                 tx: Some(transaction.transaction),
                 abort: Some(!transaction.commit),
-                ..line(Verb::Txn, Kind::Inv)
+                ..line(Operation::Txn, Kind::Inv)
             },
-            Action::TransactionEnd { op, outcome } => Line {
+            Action::TransactionEnd { op, outcome } => JsonLine {
                 op: Some(*op),
-                ..line(Verb::Txn, kind(*outcome))
+                ..line(Operation::Txn, kind(*outcome))
             },
-            Action::RaftStatus(status) => Line {
+            Action::RaftStatus(status) => JsonLine {
                 node: Some(status.node),
                 groups: Pairs::of_mapped(&status.groups, |view| (view.term, view.leader)),
-                ..line(Verb::RaftStatus, Kind::Ok)
+                ..line(Operation::RaftStatus, Kind::Ok)
             },
-            Action::LogDigest(digest) => Line {
+            Action::LogDigest(digest) => JsonLine {
                 node: Some(digest.node),
                 p: Some(Text::of(&digest.partition)),
                 commit: Some(digest.commit),
                 h: digest.digests.clone(),
-                ..line(Verb::LogDigest, Kind::Ok)
+                ..line(Operation::LogDigest, Kind::Ok)
             },
-            Action::Final(read) => Line {
+            Action::Final(read) => JsonLine {
                 p: Some(Text::of(&read.partition)),
                 start: Some(read.start),
                 end: Some(read.end),
                 reached: Some(read.reached),
-                ..line(Verb::Final, Kind::Ok)
+                ..line(Operation::Final, Kind::Ok)
             },
-            Action::Invariant(invariant) => Line {
+            Action::Invariant(invariant) => JsonLine {
                 node: invariant.node,
                 kind: Some(Text(Cow::Borrowed(&invariant.kind))),
                 text: Some(Text(Cow::Borrowed(&invariant.text))),
-                ..line(Verb::Invariant, Kind::Info)
+                ..line(Operation::Invariant, Kind::Info)
             },
-            Action::ProcExit { node, expected } => Line {
+            Action::ProcExit { node, expected } => JsonLine {
                 node: *node,
                 expected: Some(*expected),
-                ..line(Verb::ProcExit, Kind::Info)
+                ..line(Operation::ProcExit, Kind::Info)
             },
-            _ => line(Verb::Note, Kind::Info),
+            _ => line(Operation::Note, Kind::Info),
         }
     }
 
-    fn send_end_line(line: Line<'a>, end: &'a SendEnd) -> Line<'a> {
+    fn send_end_line(line: JsonLine<'a>, end: &'a SendEnd) -> JsonLine<'a> {
         let attempts = end.attempts.iter().map(|attempt| AttemptLine {
             node: attempt.node,
-            r: Text(Cow::Borrowed(attempt.result.word())),
+            r: Text(Cow::Borrowed(attempt.result.name())),
             w: attempt.wire.map(wire_line),
         });
-        Line {
+        JsonLine {
             op: Some(end.op),
             p: end.partition.as_ref().map(Text::of),
             off: end.offset.map(|offset| offset as i64),
@@ -565,8 +567,8 @@ impl<'a> Line<'a> {
         }
     }
 
-    fn poll_line(line: Line<'a>, poll: &'a Poll) -> Line<'a> {
-        Line {
+    fn poll_line(line: JsonLine<'a>, poll: &'a Poll) -> JsonLine<'a> {
+        JsonLine {
             op: Some(poll.op),
             mode: Some(poll.mode),
             g: poll.group.as_ref().map(Text::of),
@@ -582,8 +584,8 @@ impl<'a> Line<'a> {
     }
 }
 
-fn need<T>(field: Option<T>, name: &'static str) -> Result<T, LineFault> {
-    field.ok_or(LineFault::Missing { field: name })
+fn require<T>(field: Option<T>, name: &'static str) -> Result<T, LineError> {
+    field.ok_or(LineError::Missing { field: name })
 }
 
 fn kind(outcome: Outcome) -> Kind {

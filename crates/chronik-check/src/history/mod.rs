@@ -13,7 +13,7 @@ pub use event::{
     Outcome, Poll, PollMode, Positions, RaftStatus, Record, RunInfo, SendEnd, SendInvoke,
     Transaction, Value, Wire,
 };
-pub use line::LineFault;
+pub use line::LineError;
 pub use reader::{ReadError, Reader};
 pub use writer::write_line;
 

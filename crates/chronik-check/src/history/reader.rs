@@ -2,7 +2,7 @@
 
 use super::MAX_LINE_BYTES;
 use super::event::{Event, Name};
-use super::line::{self, LineFault};
+use super::line::{self, LineError};
 use memchr::memchr;
 use rustc_hash::FxHashSet;
 use std::io::{self, BufRead};
@@ -30,11 +30,11 @@ pub enum ReadError {
     },
     #[error("line {line} is longer than {MAX_LINE_BYTES} bytes")]
     TooLong { line: u64 },
-    #[error("line {line} is wrong")]
+    #[error("line {line} is invalid")]
     Line {
         line: u64,
         #[source]
-        source: LineFault,
+        source: LineError,
     },
 }
 

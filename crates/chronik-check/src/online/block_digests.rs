@@ -72,15 +72,15 @@ impl BlockReader {
             let block = offset / BLOCK_OFFSETS;
             self.state = match self.state {
                 Some((current, digest)) if current == block => {
-                    Some((block, fold(digest, offset, identity, seq)))
+                    Some((block, mix(digest, offset, identity, seq)))
                 }
                 // Holes are legal at either end of a block, so a block is over when the next one begins.
                 Some((current, digest)) if current + 1 == block => {
                     complete(current, digest);
-                    Some((block, fold(0, offset, identity, seq)))
+                    Some((block, mix(0, offset, identity, seq)))
                 }
                 _ if offset.is_multiple_of(BLOCK_OFFSETS) => {
-                    Some((block, fold(0, offset, identity, seq)))
+                    Some((block, mix(0, offset, identity, seq)))
                 }
                 _ => None,
             };
@@ -90,7 +90,7 @@ impl BlockReader {
 }
 
 /// Adds one record to a digest.
-fn fold(digest: u64, offset: u64, identity: u64, seq: u64) -> u64 {
+fn mix(digest: u64, offset: u64, identity: u64, seq: u64) -> u64 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
     let mixed =
         (digest ^ offset).wrapping_mul(ODD).rotate_left(29) ^ identity.rotate_left(17) ^ seq;

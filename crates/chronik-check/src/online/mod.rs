@@ -3,10 +3,10 @@
 
 mod block_digests;
 mod interval_set;
-mod ledger;
+mod record_verifier;
 mod seq_set;
 
 pub(crate) use block_digests::{BlockDigests, BlockReader};
 pub use interval_set::IntervalSet;
-pub use ledger::{Ledger, LedgerReport, Tally};
+pub use record_verifier::{RecordVerifier, Tally, VerificationReport};
 pub use seq_set::SeqSet;

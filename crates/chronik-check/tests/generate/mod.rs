@@ -166,7 +166,7 @@ impl World {
     fn step(&mut self) {
         match self.rng.below(100) {
             0..30 => self.send(),
-            30..55 => self.answer(),
+            30..55 => self.respond(),
             55..80 => self.consume(),
             80..88 => self.consume_in_group(),
             88..90 => self.rebalance(),
@@ -178,16 +178,16 @@ impl World {
     }
 
     fn send(&mut self) {
-        let (who, partition) = (
+        let (producer_index, partition) = (
             self.rng.below(self.producers.len() as u64) as usize,
             self.rng.below(self.plain as u64) as usize,
         );
         let count = 1 + self.rng.below(4) as u32;
-        if self.producers[who].in_flight.len() >= 3 {
+        if self.producers[producer_index].in_flight.len() >= 3 {
             return;
         }
         let op = self.op();
-        let producer = &mut self.producers[who];
+        let producer = &mut self.producers[producer_index];
         let value = value(producer.id, producer.seqs[partition]);
         let wire = producer.wires[partition];
         producer.seqs[partition] += u64::from(count);
@@ -208,59 +208,64 @@ impl World {
     }
 
     /// Appends a producer's oldest send, and sometimes acknowledges it.
-    fn answer(&mut self) {
-        let who = self.rng.below(self.producers.len() as u64) as usize;
-        let Some(mut flight) = self.producers[who].in_flight.first().copied() else {
+    fn respond(&mut self) {
+        let producer_index = self.rng.below(self.producers.len() as u64) as usize;
+        let Some(mut flight) = self.producers[producer_index].in_flight.first().copied() else {
             return;
         };
-        let alone = self.producers[who].in_flight.len() == 1;
-        let fate = self.rng.below(100);
+        let alone = self.producers[producer_index].in_flight.len() == 1;
+        let outcome = self.rng.below(100);
         // After an uncertain outcome a producer starts a new epoch; with other sends in flight it would have to fail
         // them too.
-        if alone && fate < 8 {
-            return self.refuse(who);
+        if alone && outcome < 8 {
+            return self.reject(producer_index);
         }
-        if alone && fate < 14 {
-            return self.leave_open(who);
+        if alone && outcome < 14 {
+            return self.leave_open(producer_index);
         }
         if flight.offset.is_none() {
             flight.offset = Some(self.append(flight.partition, flight.value, flight.count));
-            self.producers[who].in_flight[0] = flight;
+            self.producers[producer_index].in_flight[0] = flight;
         }
         if self.rng.percent(70) {
-            self.producers[who].in_flight.remove(0);
+            self.producers[producer_index].in_flight.remove(0);
             let offset = flight.offset.expect("it was appended");
-            self.ack(self.producers[who].id, flight.op, flight.partition, offset);
+            self.ack(
+                self.producers[producer_index].id,
+                flight.op,
+                flight.partition,
+                offset,
+            );
         }
     }
 
-    fn refuse(&mut self, who: usize) {
-        if self.producers[who].in_flight[0].offset.is_some() {
+    fn reject(&mut self, producer_index: usize) {
+        if self.producers[producer_index].in_flight[0].offset.is_some() {
             return;
         }
-        let flight = self.producers[who].in_flight.remove(0);
+        let flight = self.producers[producer_index].in_flight.remove(0);
         let error = AttemptResult::Error(KafkaError::NotEnoughReplicas);
         self.record(
-            self.producers[who].id,
+            self.producers[producer_index].id,
             end(flight.op, Outcome::Fail, None, &[error]),
         );
-        self.new_epoch(who, flight.partition);
+        self.new_epoch(producer_index, flight.partition);
     }
 
-    fn leave_open(&mut self, who: usize) {
-        let flight = self.producers[who].in_flight.remove(0);
+    fn leave_open(&mut self, producer_index: usize) {
+        let flight = self.producers[producer_index].in_flight.remove(0);
         if flight.offset.is_none() && self.rng.percent(50) {
             self.append(flight.partition, flight.value, flight.count);
         }
         self.record(
-            self.producers[who].id,
+            self.producers[producer_index].id,
             end(flight.op, Outcome::Info, None, &[AttemptResult::Timeout]),
         );
-        self.new_epoch(who, flight.partition);
+        self.new_epoch(producer_index, flight.partition);
     }
 
-    fn new_epoch(&mut self, who: usize, partition: usize) {
-        let wire = &mut self.producers[who].wires[partition];
+    fn new_epoch(&mut self, producer_index: usize, partition: usize) {
+        let wire = &mut self.producers[producer_index].wires[partition];
         (wire.epoch, wire.base_sequence) = (wire.epoch + 1, 0);
     }
 
@@ -300,17 +305,17 @@ impl World {
     }
 
     fn consume(&mut self) {
-        let who = self.rng.below(self.consumers.len() as u64) as usize;
+        let producer_index = self.rng.below(self.consumers.len() as u64) as usize;
         let partition = self.rng.below(self.logs.len() as u64) as usize;
         let most = 1 + self.rng.below(12);
         let (proc, from) = (
-            self.consumers[who].proc,
-            self.consumers[who].next[partition],
+            self.consumers[producer_index].proc,
+            self.consumers[producer_index].next[partition],
         );
         let op = self.op();
         self.record(proc, Action::PollInvoke { op });
         let (records, next) = self.records(partition, from, most);
-        self.consumers[who].next[partition] = next;
+        self.consumers[producer_index].next[partition] = next;
         let mut poll = poll(op, PollMode::Assign);
         poll.high_watermarks = vec![(
             self.logs[partition].name.clone(),
@@ -502,14 +507,19 @@ impl World {
 
     /// Appends and acknowledges every in-flight send.
     fn drain(&mut self) {
-        for who in 0..self.producers.len() {
-            while let Some(flight) = self.producers[who].in_flight.first().copied() {
+        for producer_index in 0..self.producers.len() {
+            while let Some(flight) = self.producers[producer_index].in_flight.first().copied() {
                 let offset = match flight.offset {
                     Some(offset) => offset,
                     None => self.append(flight.partition, flight.value, flight.count),
                 };
-                self.producers[who].in_flight.remove(0);
-                self.ack(self.producers[who].id, flight.op, flight.partition, offset);
+                self.producers[producer_index].in_flight.remove(0);
+                self.ack(
+                    self.producers[producer_index].id,
+                    flight.op,
+                    flight.partition,
+                    offset,
+                );
             }
         }
     }

@@ -15,11 +15,11 @@ const EXAMPLES_MAX: usize = 20;
 
 /// Tracks the acknowledged records and the records that were read.
 #[derive(Clone, Debug, Default)]
-pub struct Ledger {
+pub struct RecordVerifier {
     writers: BTreeMap<(u32, u32), Writer>,
     /// The largest sequence seen of a writer in a partition.
     positions: BTreeMap<(u32, u32, u32), u64>,
-    report: LedgerReport,
+    report: VerificationReport,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -35,9 +35,9 @@ pub struct Tally {
     pub examples: Vec<String>,
 }
 
-/// The ledger's final result.
+/// The verifier's final result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LedgerReport {
+pub struct VerificationReport {
     pub acknowledged: u64,
     pub read: u64,
     /// Acknowledged and never read.
@@ -52,7 +52,7 @@ pub struct LedgerReport {
     pub unacknowledged: u64,
 }
 
-impl Ledger {
+impl RecordVerifier {
     /// Records that the cluster acknowledged this record.
     pub fn acknowledged(&mut self, value: Value) {
         let writer = self.writer(value);
@@ -93,13 +93,13 @@ impl Ledger {
     }
 
     /// Reports on the records so far; more may follow.
-    pub fn report(&self) -> LedgerReport {
+    pub fn report(&self) -> VerificationReport {
         let mut report = self.report.clone();
         for ((producer, incarnation), writer) in &self.writers {
             let (runs, count) = writer.acknowledged.without(&writer.read, EXAMPLES_MAX);
             report.lost.count += count;
-            let room = EXAMPLES_MAX.saturating_sub(report.lost.examples.len());
-            let examples = runs.into_iter().take(room);
+            let capacity = EXAMPLES_MAX.saturating_sub(report.lost.examples.len());
+            let examples = runs.into_iter().take(capacity);
             report
                 .lost
                 .examples
@@ -127,7 +127,7 @@ impl Tally {
     }
 }
 
-impl LedgerReport {
+impl VerificationReport {
     /// Nothing was lost, repeated, reordered or altered.
     pub fn is_clean(&self) -> bool {
         let tallies = [&self.lost, &self.duplicated, &self.reordered, &self.corrupt];
@@ -148,15 +148,15 @@ mod tests {
     }
 
     /// Ten records over two partitions, then the reads as given.
-    fn ledger(reads: &[(u32, u64, u64)]) -> LedgerReport {
-        let mut ledger = Ledger::default();
+    fn verifier(reads: &[(u32, u64, u64)]) -> VerificationReport {
+        let mut verifier = RecordVerifier::default();
         for seq in 0..10 {
-            ledger.acknowledged(value(seq));
+            verifier.acknowledged(value(seq));
         }
         for (partition, offset, seq) in reads {
-            ledger.read(*partition, *offset, value(*seq));
+            verifier.read(*partition, *offset, value(*seq));
         }
-        ledger.report()
+        verifier.report()
     }
 
     fn all() -> Vec<(u32, u64, u64)> {
@@ -166,8 +166,8 @@ mod tests {
     }
 
     #[test]
-    fn a_faithful_log_is_clean() {
-        let report = ledger(&all());
+    fn a_correct_log_is_clean() {
+        let report = verifier(&all());
         assert!(report.is_clean(), "{report:?}");
         assert_eq!((report.acknowledged, report.read), (10, 10));
     }
@@ -176,7 +176,7 @@ mod tests {
     fn a_loss_is_found() {
         let mut reads = all();
         reads.remove(6);
-        let report = ledger(&reads);
+        let report = verifier(&reads);
         assert_eq!(report.lost.count, 1);
         assert_eq!(report.lost.examples, ["producer 3.0, sequences 6..7"]);
     }
@@ -185,7 +185,7 @@ mod tests {
     fn a_duplicate_is_found_and_is_no_reordering() {
         let mut reads = all();
         reads.push((0, 5, 4));
-        let report = ledger(&reads);
+        let report = verifier(&reads);
         assert_eq!((report.duplicated.count, report.reordered.count), (1, 0));
     }
 
@@ -193,18 +193,18 @@ mod tests {
     fn a_swap_within_a_partition_is_found_and_one_across_is_not() {
         let mut reads = all();
         reads.swap(4, 6);
-        assert_eq!(ledger(&reads).reordered.count, 1);
+        assert_eq!(verifier(&reads).reordered.count, 1);
         let mut across = all();
         across.swap(4, 5);
-        assert!(ledger(&across).is_clean());
+        assert!(verifier(&across).is_clean());
     }
 
     #[test]
-    fn alteration_and_surprise_are_counted() {
-        let mut ledger = Ledger::default();
-        ledger.corrupt(1, 7, "checksum");
-        ledger.read(0, 0, value(99));
-        let report = ledger.report();
+    fn corrupt_and_unacknowledged_records_are_counted() {
+        let mut verifier = RecordVerifier::default();
+        verifier.corrupt(1, 7, "checksum");
+        verifier.read(0, 0, value(99));
+        let report = verifier.report();
         assert_eq!(report.corrupt.examples, ["partition 1, offset 7: checksum"]);
         assert_eq!(report.unacknowledged, 1);
         assert!(!report.is_clean());

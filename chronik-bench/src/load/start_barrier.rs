@@ -5,20 +5,20 @@ use std::thread;
 use std::time::Duration;
 
 /// Maximum delay between the start request and the start of the load.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
-pub(crate) struct StartLine {
+pub(crate) struct StartBarrier {
     is_reached: AtomicBool,
     is_open: AtomicBool,
 }
 
-impl StartLine {
+impl StartBarrier {
     /// Reports that the slow preparation is done and waits for the start request.
     pub(super) fn wait(&self) {
         self.is_reached.store(true, Ordering::SeqCst);
         while !self.is_open.load(Ordering::SeqCst) {
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 

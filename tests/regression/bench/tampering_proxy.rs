@@ -21,7 +21,7 @@ const FRAME_BYTES_MAX: usize = 64 << 20;
 
 /// What the proxy does to the first fetched records it sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lie {
+pub(super) enum Tampering {
     None,
     FlipBit,
     /// A record is replaced by an unrecognizable one.
@@ -35,7 +35,7 @@ pub(super) enum Lie {
 pub(super) struct Proxy;
 
 /// Starts a broker that advertises the address of a tampering proxy.
-pub(super) fn start(lie: Lie) -> (Broker, Proxy) {
+pub(super) fn start(tampering: Tampering) -> (Broker, Proxy) {
     let dir = test_dir();
     let port = free_port().expect("a free port");
     let node = ChronikOptions::new(server(), dir.path())
@@ -44,16 +44,21 @@ pub(super) fn start(lie: Lie) -> (Broker, Proxy) {
         .expect("a broker");
     let broker = node.kafka_address();
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the free port");
-    let has_lied = Arc::new(AtomicBool::new(lie == Lie::None));
+    let has_tampered = Arc::new(AtomicBool::new(tampering == Tampering::None));
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
-            serve(client, broker, lie, &has_lied);
+            serve(client, broker, tampering, &has_tampered);
         }
     });
     (Broker::of(node, dir), Proxy)
 }
 
-fn serve(client: TcpStream, broker: SocketAddr, lie: Lie, has_lied: &Arc<AtomicBool>) {
+fn serve(
+    client: TcpStream,
+    broker: SocketAddr,
+    tampering: Tampering,
+    has_tampered: &Arc<AtomicBool>,
+) {
     let Ok(upstream) = TcpStream::connect(broker) else {
         return;
     };
@@ -66,19 +71,19 @@ fn serve(client: TcpStream, broker: SocketAddr, lie: Lie, has_lied: &Arc<AtomicB
         let _ = std::io::copy(&mut client_reads, &mut upstream_writes);
         let _ = upstream_writes.shutdown(std::net::Shutdown::Both);
     });
-    let has_lied = Arc::clone(has_lied);
+    let has_tampered = Arc::clone(has_tampered);
     thread::spawn(move || {
-        let _ = answer(upstream, &client, lie, &has_lied);
+        let _ = forward_responses(upstream, &client, tampering, &has_tampered);
         let _ = client.shutdown(std::net::Shutdown::Both);
     });
 }
 
 /// Forwards whole frames, because a payload must not be split.
-fn answer(
+fn forward_responses(
     mut upstream: TcpStream,
     mut client: &TcpStream,
-    lie: Lie,
-    has_lied: &AtomicBool,
+    tampering: Tampering,
+    has_tampered: &AtomicBool,
 ) -> std::io::Result<()> {
     loop {
         let mut length = [0; 4];
@@ -87,8 +92,8 @@ fn answer(
         assert!(bytes <= FRAME_BYTES_MAX, "a frame of {bytes} bytes");
         let mut frame = vec![0; bytes];
         upstream.read_exact(&mut frame)?;
-        if !has_lied.load(Ordering::SeqCst) && tell(lie, &mut frame) {
-            has_lied.store(true, Ordering::SeqCst);
+        if !has_tampered.load(Ordering::SeqCst) && tamper(tampering, &mut frame) {
+            has_tampered.store(true, Ordering::SeqCst);
         }
         client.write_all(&length)?;
         client.write_all(&frame)?;
@@ -96,7 +101,7 @@ fn answer(
 }
 
 /// Changes the frame if it holds enough records.
-fn tell(lie: Lie, frame: &mut [u8]) -> bool {
+fn tamper(tampering: Tampering, frame: &mut [u8]) -> bool {
     let places: Vec<usize> = frame
         .windows(MAGIC.len())
         .enumerate()
@@ -107,12 +112,12 @@ fn tell(lie: Lie, frame: &mut [u8]) -> bool {
     let [first, second, ..] = places[..] else {
         return false;
     };
-    match lie {
-        Lie::None => {}
-        Lie::FlipBit => frame[second + PAYLOAD_BYTES - 1] ^= 0x10,
-        Lie::LoseRecord => frame[second..second + PAYLOAD_BYTES].fill(b'?'),
-        Lie::RepeatRecord => frame.copy_within(first..first + PAYLOAD_BYTES, second),
-        Lie::SwapRecords => {
+    match tampering {
+        Tampering::None => {}
+        Tampering::FlipBit => frame[second + PAYLOAD_BYTES - 1] ^= 0x10,
+        Tampering::LoseRecord => frame[second..second + PAYLOAD_BYTES].fill(b'?'),
+        Tampering::RepeatRecord => frame.copy_within(first..first + PAYLOAD_BYTES, second),
+        Tampering::SwapRecords => {
             let (head, tail) = frame.split_at_mut(second);
             head[first..first + PAYLOAD_BYTES].swap_with_slice(&mut tail[..PAYLOAD_BYTES]);
         }

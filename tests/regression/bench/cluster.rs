@@ -9,13 +9,13 @@ use chronik_local::contender::{Contender, Kind};
 use crate::support::{TestDir, choice, is_kafka_the_target, server, test_dir};
 
 /// A running cluster in a folder of its own.
-pub(super) struct Ground {
+pub(super) struct TestCluster {
     contender: Contender,
     cluster: Cluster,
     dir: TestDir,
 }
 
-impl Ground {
+impl TestCluster {
     pub(super) fn start() -> Self {
         let (kind, delay) = match is_kafka_the_target() {
             true => (Kind::Kafka, ("group.initial.rebalance.delay.ms", "0")),
@@ -46,7 +46,7 @@ impl Ground {
         self.cluster.bootstrap()
     }
 
-    pub(super) fn is_alone(&self) -> bool {
+    pub(super) fn is_single_node(&self) -> bool {
         self.contender.nodes == 1
     }
 
@@ -71,10 +71,10 @@ impl Ground {
 
     /// Shuts down gracefully and fails on unexpected error log lines.
     pub(super) fn finish(mut self) {
-        self.cluster.stop().expect("an orderly end");
+        self.cluster.stop().expect("a graceful shutdown");
         if self.contender.kind == Kind::Chronik {
-            let offences = self.cluster.unexpected_errors(&[]);
-            assert_eq!(offences.expect("readable logs"), Vec::<String>::new());
+            let errors = self.cluster.unexpected_errors(&[]);
+            assert_eq!(errors.expect("readable logs"), Vec::<String>::new());
         }
     }
 }

@@ -50,12 +50,12 @@ const PROPERTIES_OF_SECURITY: [&str; 5] = [
 
 /// Returns the load arguments of this command line; output and verdict options are not forwarded.
 pub(super) fn of_this_command() -> Vec<String> {
-    words(&Cli::command().get_matches())
+    args(&Cli::command().get_matches())
 }
 
-fn words(matches: &ArgMatches) -> Vec<String> {
+fn args(matches: &ArgMatches) -> Vec<String> {
     let matches = matches.subcommand().map_or(matches, |(_, run)| run);
-    let mut words = Vec::new();
+    let mut args = Vec::new();
     for argument in command().get_arguments() {
         let id = argument.get_id().as_str();
         if matches.value_source(id) != Some(ValueSource::CommandLine) {
@@ -63,35 +63,37 @@ fn words(matches: &ArgMatches) -> Vec<String> {
         }
         let option = match (argument.get_long(), argument.get_short()) {
             (Some(long), _) => format!("--{long}="),
-            (None, short) => format!("-{}", short.expect("a load has no bare words")),
+            (None, short) => format!("-{}", short.expect("a load has no positional arguments")),
         };
         match argument.get_action().takes_values() {
             true => {
                 let values = matches.get_raw(id).into_iter().flatten();
-                words.extend(values.map(|value| format!("{option}{}", value.to_string_lossy())));
+                args.extend(values.map(|value| format!("{option}{}", value.to_string_lossy())));
             }
-            false => words.push(option.trim_end_matches('=').to_owned()),
+            false => args.push(option.trim_end_matches('=').to_owned()),
         }
     }
-    words
+    args
 }
 
 /// Parses untrusted arguments. They may define the load but must not refer to anything on this host.
-pub(crate) fn parse(words: &[String]) -> Result<LoadArguments, BenchError> {
-    let refuse = |what: &str| {
-        let why = format!("{what}: an agent touches no files, programs or libraries for others");
-        Err(BenchError::Usage(why))
+pub(crate) fn parse(args: &[String]) -> Result<LoadArguments, BenchError> {
+    let reject = |what: &str| {
+        let reason = format!(
+            "{what}: an agent does not access local files, programs or libraries for a remote client"
+        );
+        Err(BenchError::Usage(reason))
     };
     let names_file = |word: &&String| FILES.iter().any(|kind| word.contains(kind));
-    if let Some(word) = words.iter().find(names_file) {
-        return refuse(&secrets::redact_word(word));
+    if let Some(word) = args.iter().find(names_file) {
+        return reject(&secrets::redact_word(word));
     }
     let load = command()
-        .try_get_matches_from(words)
+        .try_get_matches_from(args)
         .and_then(|matches| LoadArguments::from_arg_matches(&matches))
         .map_err(|wrong| BenchError::Usage(wrong.to_string()))?;
     if load.client_config.is_some() {
-        return refuse("--client-config");
+        return reject("--client-config");
     }
     let is_harmless = |property: &&String| {
         let name = property.split('=').next().unwrap_or_default().trim();
@@ -99,7 +101,7 @@ pub(crate) fn parse(words: &[String]) -> Result<LoadArguments, BenchError> {
         PROPERTIES.contains(&first) || PROPERTIES_OF_SECURITY.contains(&name)
     };
     if let Some(property) = load.properties.iter().find(|found| !is_harmless(found)) {
-        return refuse(&format!("-X {}", secrets::redact_word(property)));
+        return reject(&format!("-X {}", secrets::redact_word(property)));
     }
     match load.mode {
         Mode::Backlog => Err(BenchError::Usage(
@@ -138,29 +140,29 @@ mod tests {
     use super::*;
     use crate::units::Rate;
 
-    fn words_of(line: &str) -> Vec<String> {
+    fn args_of(line: &str) -> Vec<String> {
         let line = format!("chronik-bench {line}");
-        words(&Cli::command().get_matches_from(line.split_whitespace()))
+        args(&Cli::command().get_matches_from(line.split_whitespace()))
     }
 
     #[test]
-    fn a_load_arrives_as_it_was_meant_and_nothing_else_does() {
+    fn only_load_options_are_forwarded() {
         let load = "-b a:1,b:2 --rate 3k --transactional --idempotent -X linger.ms=3 -X acks=all --brokers-metrics http://a,http://b";
-        let words = words_of(&format!("run {load} --out here --repeat 3 --slo errors=0"));
-        assert_eq!(words, words_of(load));
-        let arrived = parse(&words).unwrap();
+        let args = args_of(&format!("run {load} --out here --repeat 3 --slo errors=0"));
+        assert_eq!(args, args_of(load));
+        let arrived = parse(&args).unwrap();
         assert_eq!(arrived.bootstrap_servers, "a:1,b:2");
         assert_eq!(arrived.rate, Some(Rate::Messages(3_000.0)));
         assert_eq!(arrived.transactional, Some(1_000));
         assert!(arrived.idempotent);
         assert_eq!(arrived.properties, ["linger.ms=3", "acks=all"]);
         assert_eq!(arrived.brokers_metrics, ["http://a", "http://b"]);
-        let other = [words, vec!["--bootstrap-servers=c:3".to_owned()]].concat();
+        let other = [args, vec!["--bootstrap-servers=c:3".to_owned()]].concat();
         assert_eq!(parse(&other).unwrap().bootstrap_servers, "c:3");
     }
 
     #[test]
-    fn what_touches_this_host_is_refused() {
+    fn options_that_access_this_host_are_rejected() {
         for line in [
             "--out=/tmp",
             "--json=/tmp/x",
@@ -175,14 +177,14 @@ mod tests {
             "--help",
             "find-max",
         ] {
-            let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-            assert!(parse(&words).is_err(), "{line}");
+            let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+            assert!(parse(&args).is_err(), "{line}");
         }
     }
 
     #[test]
     fn shares_add_up() {
-        let load = parse(&words_of("--rate 900 --concurrency 8 --messages 100")).unwrap();
+        let load = parse(&args_of("--rate 900 --concurrency 8 --messages 100")).unwrap();
         let generators = NonZeroU32::new(3).unwrap();
         let shares: Vec<LoadArguments> = (0..3)
             .map(|index| share_of(load.clone(), index, generators))

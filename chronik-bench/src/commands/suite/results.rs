@@ -21,12 +21,12 @@ pub(super) struct Key {
 
 /// All complete results.
 #[derive(Debug, Default)]
-pub(super) struct Cells {
-    found: BTreeMap<String, Cell>,
+pub(super) struct Results {
+    found: BTreeMap<String, StoredResult>,
 }
 
 #[derive(Debug)]
-struct Cell {
+struct StoredResult {
     result: BenchResult,
     dir: PathBuf,
 }
@@ -47,14 +47,14 @@ impl fmt::Display for Key {
     }
 }
 
-impl Cells {
+impl Results {
     /// Reads the complete results of an earlier invocation of the suite.
     pub(super) fn read(dir: &Path) -> Result<Self, BenchError> {
-        let mut cells = Self::default();
+        let mut results = Self::default();
         for dir in result_dirs(dir)? {
-            cells.add(read_result(&dir)?, dir);
+            results.add(read_result(&dir)?, dir);
         }
-        Ok(cells)
+        Ok(results)
     }
 
     pub(super) fn has(&self, key: &Key) -> bool {
@@ -64,30 +64,26 @@ impl Cells {
     /// Adds a result, unless it is incomplete.
     pub(super) fn add(&mut self, result: BenchResult, dir: PathBuf) {
         if result.complete {
-            self.found.insert(result.name.clone(), Cell { result, dir });
+            self.found
+                .insert(result.name.clone(), StoredResult { result, dir });
         }
     }
 
     /// The results of all rounds.
     pub(super) fn of(&self, workload: &str, target: &str, rounds: u32) -> Vec<&BenchResult> {
-        let cells = self.rounds_of(workload, target, rounds).into_iter();
-        cells.map(|cell| &cell.result).collect()
+        let results = self.rounds_of(workload, target, rounds).into_iter();
+        results.map(|stored| &stored.result).collect()
     }
 
     /// Returns the plot data of the round with the median rate.
-    pub(super) fn middle_story(
-        &self,
-        workload: &str,
-        target: &str,
-        rounds: u32,
-    ) -> Option<RunData> {
-        let mut cells = self.rounds_of(workload, target, rounds);
-        let rate = |cell: &&Cell| cell.result.throughput.headline_per_second;
-        cells.sort_by(|one, other| rate(one).total_cmp(&rate(other)));
-        RunData::read(&cells.get(cells.len() / 2)?.dir).ok()
+    pub(super) fn median_run(&self, workload: &str, target: &str, rounds: u32) -> Option<RunData> {
+        let mut results = self.rounds_of(workload, target, rounds);
+        let rate = |stored: &&StoredResult| stored.result.throughput.headline_per_second;
+        results.sort_by(|one, other| rate(one).total_cmp(&rate(other)));
+        RunData::read(&results.get(results.len() / 2)?.dir).ok()
     }
 
-    fn rounds_of(&self, workload: &str, target: &str, rounds: u32) -> Vec<&Cell> {
+    fn rounds_of(&self, workload: &str, target: &str, rounds: u32) -> Vec<&StoredResult> {
         let names = (0..rounds).map(|round| Key::new(workload, target, round).to_string());
         names.filter_map(|name| self.found.get(&name)).collect()
     }
@@ -96,18 +92,18 @@ impl Cells {
     pub(super) fn exit(&self) -> Exit {
         let verdicts = self.found.values();
         verdicts
-            .filter_map(|cell| cell.result.verdict.exit)
+            .filter_map(|stored| stored.result.verdict.exit)
             .fold(Exit::Pass, Exit::worst)
     }
 
     /// Returns the verdict reasons of all results.
-    pub(super) fn doubts(&self) -> Vec<String> {
-        let mut doubts = Vec::new();
-        for (name, cell) in &self.found {
-            let reasons = cell.result.verdict.reasons.iter();
-            doubts.extend(reasons.map(|reason| format!("{name}: {reason}")));
+    pub(super) fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for (name, stored) in &self.found {
+            let reasons = stored.result.verdict.reasons.iter();
+            problems.extend(reasons.map(|reason| format!("{name}: {reason}")));
         }
-        doubts
+        problems
     }
 
     /// Returns the highest steal time of any result, as a share of all CPU time.
@@ -115,12 +111,12 @@ impl Cells {
         let shares = self
             .found
             .values()
-            .filter_map(|cell| cell.result.time.processors_taken);
+            .filter_map(|stored| stored.result.time.processors_taken);
         shares.reduce(f64::max)
     }
 
     pub(super) fn any(&self) -> Option<&BenchResult> {
-        let results = self.found.values().map(|cell| &cell.result);
+        let results = self.found.values().map(|stored| &stored.result);
         // Results of Kafka's tools name no librdkafka version.
         results.max_by_key(|result| !result.tool.librdkafka.is_empty())
     }

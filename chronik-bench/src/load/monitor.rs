@@ -21,13 +21,13 @@ use crate::stats;
 use crate::window::Window;
 
 /// How often the gauge of outstanding messages is read.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Purged messages are reported at once; this timeout guards against a client that fails to do so.
-const PURGE_BOUND_NS: u64 = 5_000_000_000;
+const PURGE_TIMEOUT_NS: u64 = 5_000_000_000;
 /// Threads check for the end of the load every 20 ms.
-const FINISH_BOUND_NS: u64 = 10_000_000_000;
+const FINISH_TIMEOUT_NS: u64 = 10_000_000_000;
 /// If consumers receive nothing for this long, no more records are expected: a leader failover is faster than this.
-const SILENCE_BOUND_NS: u64 = 30_000_000_000;
+const IDLE_TIMEOUT_NS: u64 = 30_000_000_000;
 const WARMUP_MAX_NS: u64 = 120_000_000_000;
 /// The rate is steady when this many consecutive seconds vary by less than the limit below.
 const STEADY_SECONDS: usize = 5;
@@ -42,7 +42,7 @@ const OPENING_LEAD_NS: u64 = 20_000_000;
 const GAUGE_BATCH: usize = 100;
 
 /// Channels from the worker threads.
-pub(crate) struct Inlets {
+pub(crate) struct Receivers {
     pub(crate) snapshots: Receiver<Snapshot>,
     pub(crate) statistics: Receiver<Vec<u8>>,
     pub(crate) host_rows: Receiver<HostRow>,
@@ -50,7 +50,7 @@ pub(crate) struct Inlets {
 
 /// Phase of the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum LoadPhase {
     Loading,
     Draining { since_ns: u64 },
     Purging { since_ns: u64 },
@@ -58,13 +58,13 @@ enum Stage {
 }
 
 /// The state of the watching thread.
-pub(crate) struct Watch<'a> {
+pub(crate) struct Monitor<'a> {
     plan: &'a Plan,
-    crew: &'a Workers,
+    workers: &'a Workers,
     shared: Arc<Shared>,
     clock: Clock,
     collector: Collector,
-    stage: Stage,
+    stage: LoadPhase,
     end: EndReason,
     gauge: GaugeSamples,
     progress: Progress,
@@ -94,21 +94,21 @@ struct GaugeSamples {
     batches: Vec<(f64, f64)>,
 }
 
-impl<'a> Watch<'a> {
+impl<'a> Monitor<'a> {
     /// The measurement starts out with what is known about the cluster before the load.
     pub(crate) fn new(
         plan: &'a Plan,
-        crew: &'a Workers,
+        workers: &'a Workers,
         clock: Clock,
         before: Measurement,
     ) -> Self {
         Self {
             plan,
-            crew,
-            shared: crew.shared(),
+            workers,
+            shared: workers.shared(),
             clock,
-            collector: Collector::new(crew.sources()),
-            stage: Stage::Loading,
+            collector: Collector::new(workers.sources()),
+            stage: LoadPhase::Loading,
             end: EndReason::Duration,
             gauge: GaugeSamples::default(),
             progress: Progress::default(),
@@ -124,17 +124,17 @@ impl<'a> Watch<'a> {
     /// Watches until every thread has ended.
     pub(crate) fn run(
         mut self,
-        inlets: &Inlets,
+        receivers: &Receivers,
         signals: &Signals,
         sink: &mut dyn Sink,
     ) -> Measurement {
         sink.phase("warming up");
         let mut was_open = false;
         while !self.collector.is_complete() {
-            self.take(inlets, sink);
+            self.receive(receivers, sink);
             let now_ns = self.clock.now_ns();
             if self.shared.window.contains(now_ns) {
-                self.gauge.add(now_ns, self.crew.outstanding() as f64);
+                self.gauge.add(now_ns, self.workers.outstanding() as f64);
                 if !was_open {
                     sink.phase("measuring");
                     self.processors = Processors::now();
@@ -154,32 +154,32 @@ impl<'a> Watch<'a> {
                 sink.checkpoint(&self.measurement);
             }
             self.advance(now_ns, sink);
-            if let Stage::Finishing { since_ns } = self.stage
-                && now_ns > since_ns + FINISH_BOUND_NS
+            if let LoadPhase::Finishing { since_ns } = self.stage
+                && now_ns > since_ns + FINISH_TIMEOUT_NS
             {
                 break;
             }
         }
-        self.finish(inlets, sink)
+        self.finish(receivers, sink)
     }
 
-    fn take(&mut self, inlets: &Inlets, sink: &mut dyn Sink) {
-        match inlets.snapshots.recv_timeout(LOOK_EVERY) {
+    fn receive(&mut self, receivers: &Receivers, sink: &mut dyn Sink) {
+        match receivers.snapshots.recv_timeout(POLL_INTERVAL) {
             Ok(snapshot) => self.collector.add(snapshot),
             Err(RecvTimeoutError::Timeout) => {}
             // Every thread has exited without a final snapshot: only a panic does that, and the scope reports it.
-            Err(RecvTimeoutError::Disconnected) => std::thread::sleep(LOOK_EVERY),
+            Err(RecvTimeoutError::Disconnected) => std::thread::sleep(POLL_INTERVAL),
         }
-        while let Ok(json) = inlets.statistics.try_recv() {
+        while let Ok(json) = receivers.statistics.try_recv() {
             self.measurement.statistics.add(&json);
         }
-        while let Ok(row) = inlets.host_rows.try_recv() {
+        while let Ok(row) = receivers.host_rows.try_recv() {
             sink.host(&row);
             self.measurement.host_rows.push(row.without_page());
         }
         let now_s = self.clock.now_ns() / 1_000_000_000;
         while let Some(interval) = self.collector.next_closed(now_s) {
-            let row = interval.row(self.phase_of(interval.second), self.crew.outstanding());
+            let row = interval.row(self.phase_of(interval.second), self.workers.outstanding());
             sink.interval(&interval, &row);
             self.measurement.rows.push(row);
         }
@@ -188,34 +188,34 @@ impl<'a> Watch<'a> {
     /// Advances the state machine; each arm checks only the exit condition of its stage.
     fn advance(&mut self, now_ns: u64, sink: &mut dyn Sink) {
         match self.stage {
-            Stage::Loading => {
+            LoadPhase::Loading => {
                 self.open_window_if_steady(now_ns);
                 if self.is_load_over(now_ns) {
                     self.shared.stop();
-                    self.look_at_processors();
-                    self.stage = Stage::Draining { since_ns: now_ns };
+                    self.update_steal_time();
+                    self.stage = LoadPhase::Draining { since_ns: now_ns };
                     sink.phase("draining");
                 }
             }
-            Stage::Draining { since_ns } => {
-                let is_patient = now_ns - since_ns < self.drain_bound_ns();
-                let is_sent = self.crew.are_drivers_done() && self.crew.outstanding() == 0;
-                if is_sent && self.unread() == 0 || !is_patient {
-                    self.give_up_unread(now_ns - since_ns);
+            LoadPhase::Draining { since_ns } => {
+                let is_within_timeout = now_ns - since_ns < self.drain_timeout_ns();
+                let is_sent = self.workers.are_drivers_done() && self.workers.outstanding() == 0;
+                if is_sent && self.unread() == 0 || !is_within_timeout {
+                    self.record_unread(now_ns - since_ns);
                     self.measurement.drained_ns = now_ns;
                     self.shared.purge();
-                    self.stage = Stage::Purging { since_ns: now_ns };
+                    self.stage = LoadPhase::Purging { since_ns: now_ns };
                 }
             }
-            Stage::Purging { since_ns } => {
-                let is_quiet = self.crew.are_drivers_done() && self.crew.outstanding() == 0;
-                if is_quiet || now_ns > since_ns + PURGE_BOUND_NS {
-                    self.measurement.undecided_at_end = self.crew.outstanding();
+            LoadPhase::Purging { since_ns } => {
+                let is_quiet = self.workers.are_drivers_done() && self.workers.outstanding() == 0;
+                if is_quiet || now_ns > since_ns + PURGE_TIMEOUT_NS {
+                    self.measurement.undecided_at_end = self.workers.outstanding();
                     self.shared.finish();
-                    self.stage = Stage::Finishing { since_ns: now_ns };
+                    self.stage = LoadPhase::Finishing { since_ns: now_ns };
                 }
             }
-            Stage::Finishing { .. } => {}
+            LoadPhase::Finishing { .. } => {}
         }
     }
 
@@ -229,7 +229,7 @@ impl<'a> Watch<'a> {
             self.end = EndReason::Steady;
             return true;
         }
-        if self.plan.until_drained && self.crew.are_readers_at_end() {
+        if self.plan.until_drained && self.workers.are_readers_at_end() {
             window.close(now_ns);
             self.end = EndReason::EndOfData;
             return true;
@@ -238,11 +238,11 @@ impl<'a> Watch<'a> {
             let is_counted = self
                 .plan
                 .messages
-                .is_some_and(|limit| self.crew.consumed() >= limit);
-            let consumed = self.crew.consumed();
+                .is_some_and(|limit| self.workers.consumed() >= limit);
+            let consumed = self.workers.consumed();
             self.end = if is_counted {
                 EndReason::Messages
-            } else if self.crew.are_readers_at_end() {
+            } else if self.workers.are_readers_at_end() {
                 EndReason::EndOfData
             } else if self.progress.has_ended(now_ns, consumed) {
                 EndReason::Silence
@@ -251,7 +251,7 @@ impl<'a> Watch<'a> {
             };
             return true;
         }
-        if self.crew.are_drivers_done() {
+        if self.workers.are_drivers_done() {
             self.end = match self.plan.messages {
                 Some(_) => EndReason::Messages,
                 None => self.end,
@@ -263,27 +263,27 @@ impl<'a> Watch<'a> {
 
     fn interrupt(&mut self, now_ns: u64, sink: &mut dyn Sink) {
         match self.stage {
-            Stage::Loading => {
+            LoadPhase::Loading => {
                 sink.phase("interrupted, draining");
                 self.end = EndReason::Interrupted;
                 self.shared.stop();
                 self.shared.window.close(now_ns);
-                self.look_at_processors();
-                self.stage = Stage::Draining { since_ns: now_ns };
+                self.update_steal_time();
+                self.stage = LoadPhase::Draining { since_ns: now_ns };
             }
-            Stage::Draining { .. } | Stage::Purging { .. } => {
+            LoadPhase::Draining { .. } | LoadPhase::Purging { .. } => {
                 self.end = EndReason::Interrupted;
                 self.measurement.drained_ns = now_ns;
                 self.shared.purge();
                 self.shared.finish();
-                self.stage = Stage::Finishing { since_ns: now_ns };
+                self.stage = LoadPhase::Finishing { since_ns: now_ns };
             }
-            Stage::Finishing { .. } => {}
+            LoadPhase::Finishing { .. } => {}
         }
     }
 
     /// Updates the steal time, at the end of the window or for an interim result.
-    fn look_at_processors(&mut self) {
+    fn update_steal_time(&mut self) {
         let (Some(opened), Some(now)) = (self.processors, Processors::now()) else {
             return;
         };
@@ -315,7 +315,7 @@ impl<'a> Watch<'a> {
 
     /// Records the wait so far as the latency of messages that no consumer received: omitting them would make a cluster
     /// that delivers nothing look fast.
-    fn give_up_unread(&mut self, waited_ns: u64) {
+    fn record_unread(&mut self, waited_ns: u64) {
         let unread = self.unread();
         if unread > 0 {
             self.measurement.unread = unread;
@@ -329,10 +329,10 @@ impl<'a> Watch<'a> {
             return 0;
         }
         let acked = self.shared.acked.load(std::sync::atomic::Ordering::Relaxed);
-        acked.saturating_sub(self.crew.own_read())
+        acked.saturating_sub(self.workers.own_read())
     }
 
-    fn drain_bound_ns(&self) -> u64 {
+    fn drain_timeout_ns(&self) -> u64 {
         let bound = match self.end {
             EndReason::Interrupted => self.plan.drain.min(GRACE),
             _ => self.plan.drain,
@@ -352,10 +352,10 @@ impl<'a> Watch<'a> {
         }
     }
 
-    fn finish(mut self, inlets: &Inlets, sink: &mut dyn Sink) -> Measurement {
+    fn finish(mut self, receivers: &Receivers, sink: &mut dyn Sink) -> Measurement {
         // A load that has only driver threads ends before the finish flag is set.
         self.shared.finish();
-        self.take(inlets, sink);
+        self.receive(receivers, sink);
         if self.measurement.drained_ns == 0 {
             self.measurement.drained_ns = self.clock.now_ns();
         }
@@ -420,7 +420,7 @@ impl Progress {
             self.count = count;
             self.since_ns = now_ns;
         }
-        now_ns - self.since_ns >= SILENCE_BOUND_NS
+        now_ns - self.since_ns >= IDLE_TIMEOUT_NS
     }
 }
 
@@ -464,7 +464,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn consumers_that_get_nothing_more_are_not_awaited_for_ever() {
+    fn idle_consumers_time_out() {
         let mut progress = Progress::default();
         let mut has_ended = |second: u64, count| progress.has_ended(second * 1_000_000_000, count);
         assert!(!has_ended(29, 0));

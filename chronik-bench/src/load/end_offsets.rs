@@ -10,30 +10,30 @@ use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use crate::topic::Offsets;
 
 /// Querying a consumer's positions takes a lock per partition.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a partition EOF must hold to count as the end. Compaction may have removed the last records, so that no
 /// position reaches the end offset; but a new leader may briefly report an earlier end.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 /// The partitions that have not been read to their end offsets yet.
 #[derive(Debug)]
-pub(crate) struct Ends {
-    left: BTreeMap<(String, i32), Stretch>,
+pub(crate) struct EndOffsetTracker {
+    left: BTreeMap<(String, i32), RemainingRange>,
     /// Partition numbers that occur in two topics: a partition EOF event does not name its topic.
     ambiguous: BTreeSet<i32>,
-    next_look: Instant,
+    next_check: Instant,
 }
 
 #[derive(Debug)]
-struct Stretch {
+struct RemainingRange {
     position: i64,
     /// Exclusive.
     end: i64,
     /// Time of the last partition EOF, and the position that was observed next.
-    met_end: Option<(Instant, Option<i64>)>,
+    last_eof: Option<(Instant, Option<i64>)>,
 }
 
-impl Ends {
+impl EndOffsetTracker {
     /// A partition whose start is unknown is not read.
     pub(crate) fn new(from: &Offsets, to: &Offsets) -> Self {
         let mut numbers = BTreeSet::new();
@@ -41,42 +41,41 @@ impl Ends {
         let ambiguous = ambiguous
             .filter(|number| !numbers.insert(*number))
             .collect();
-        let stretch = |(place, end): (&(String, i32), &i64)| {
-            let position = *from.get(place)?;
-            let stretch = Stretch {
+        let range = |(partition_key, end): (&(String, i32), &i64)| {
+            let position = *from.get(partition_key)?;
+            let range = RemainingRange {
                 position,
                 end: *end,
-                met_end: None,
+                last_eof: None,
             };
-            (position < *end).then(|| (place.clone(), stretch))
+            (position < *end).then(|| (partition_key.clone(), range))
         };
         Self {
-            left: to.iter().filter_map(stretch).collect(),
+            left: to.iter().filter_map(range).collect(),
             ambiguous,
-            next_look: Instant::now(),
+            next_check: Instant::now(),
         }
     }
 
-    pub(crate) fn are_met(&self) -> bool {
+    pub(crate) fn are_reached(&self) -> bool {
         self.left.is_empty()
     }
 
     /// Returns the next offset to read in each remaining partition.
     pub(crate) fn positions(&self) -> Offsets {
         let left = self.left.iter();
-        left.map(|(place, stretch)| (place.clone(), stretch.position))
+        left.map(|(partition_key, range)| (partition_key.clone(), range.position))
             .collect()
     }
 
     /// Returns the number of offsets between the positions and the ends: an upper bound on the unread records.
     pub(crate) fn unread(&self) -> u64 {
         let left = self.left.values();
-        left.map(|stretch| stretch.end.abs_diff(stretch.position))
-            .sum()
+        left.map(|range| range.end.abs_diff(range.position)).sum()
     }
 
     /// Handles a partition EOF event for this partition number.
-    pub(crate) fn met_end(&mut self, partition: i32, now: Instant) {
+    pub(crate) fn on_eof(&mut self, partition: i32, now: Instant) {
         if self.ambiguous.contains(&partition) {
             return;
         }
@@ -84,37 +83,40 @@ impl Ends {
             .left
             .iter_mut()
             .find(|((_, number), _)| *number == partition);
-        if let Some((_, stretch)) = found {
-            stretch.met_end = Some((now, None));
+        if let Some((_, range)) = found {
+            range.last_eof = Some((now, None));
         }
     }
 
     /// Checks the consumer's positions, if a check is due. They include transaction markers, which no poll returns.
-    pub(crate) fn look<Context: ConsumerContext>(
+    pub(crate) fn poll_positions<Context: ConsumerContext>(
         &mut self,
         consumer: &BaseConsumer<Context>,
         now: Instant,
     ) {
-        if now >= self.next_look && !self.are_met() {
-            self.next_look = now + LOOK_EVERY;
+        if now >= self.next_check && !self.are_reached() {
+            self.next_check = now + POLL_INTERVAL;
             self.compare(&positions(consumer), now);
         }
     }
 
     fn compare(&mut self, positions: &Offsets, now: Instant) {
-        for (place, stretch) in &mut self.left {
-            let position = positions.get(place).copied().unwrap_or(stretch.position);
-            stretch.position = stretch.position.max(position);
-            match &mut stretch.met_end {
+        for (partition_key, range) in &mut self.left {
+            let position = positions
+                .get(partition_key)
+                .copied()
+                .unwrap_or(range.position);
+            range.position = range.position.max(position);
+            match &mut range.last_eof {
                 Some((_, at @ None)) => *at = Some(position),
                 // More records arrived after the EOF; another EOF will follow.
-                Some((_, Some(at))) if position > *at => stretch.met_end = None,
+                Some((_, Some(at))) if position > *at => range.last_eof = None,
                 _ => {}
             }
         }
         let is_settled = |met: &(Instant, Option<i64>)| now.duration_since(met.0) >= SETTLED_AFTER;
-        self.left.retain(|_, stretch| {
-            stretch.position < stretch.end && !stretch.met_end.as_ref().is_some_and(is_settled)
+        self.left.retain(|_, range| {
+            range.position < range.end && !range.last_eof.as_ref().is_some_and(is_settled)
         });
     }
 }
@@ -148,46 +150,47 @@ mod tests {
     }
 
     #[test]
-    fn only_positions_tell_that_a_live_topic_is_read() {
+    fn only_positions_show_that_a_live_topic_is_read() {
         let now = Instant::now();
         let from = offsets([("a", 0, 0), ("a", 1, 5), ("a", 2, 0)]);
-        let mut ends = Ends::new(&from, &offsets([("a", 0, 10), ("a", 1, 5), ("a", 2, 10)]));
+        let mut ends =
+            EndOffsetTracker::new(&from, &offsets([("a", 0, 10), ("a", 1, 5), ("a", 2, 10)]));
         assert_eq!(ends.unread(), 20);
         // Repeated EOFs on one partition say nothing about the other.
         for _ in 0..5 {
-            ends.met_end(0, now);
+            ends.on_eof(0, now);
             ends.compare(&offsets([("a", 0, 12)]), now + MOMENT);
         }
-        assert!(!ends.are_met());
+        assert!(!ends.are_reached());
         assert_eq!(ends.positions(), offsets([("a", 2, 0)]));
         ends.compare(&offsets([("a", 2, 10)]), now + MOMENT);
-        assert!(ends.are_met());
+        assert!(ends.are_reached());
     }
 
     #[test]
-    fn records_that_compaction_took_are_not_awaited() {
+    fn compacted_records_are_not_awaited() {
         let now = Instant::now();
         let to = offsets([("a", 0, 10)]);
-        let mut ends = Ends::new(&offsets([("a", 0, 0)]), &to);
-        ends.met_end(0, now);
+        let mut ends = EndOffsetTracker::new(&offsets([("a", 0, 0)]), &to);
+        ends.on_eof(0, now);
         // That EOF was not the final one.
         ends.compare(&offsets([("a", 0, 3)]), now + MOMENT);
         ends.compare(&offsets([("a", 0, 7)]), now + 2 * MOMENT);
         ends.compare(&offsets([("a", 0, 7)]), now + 2 * SETTLED_AFTER);
         assert_eq!(ends.unread(), 3);
-        ends.met_end(0, now);
+        ends.on_eof(0, now);
         ends.compare(&offsets([("a", 0, 7)]), now + MOMENT);
-        assert!(!ends.are_met());
+        assert!(!ends.are_reached());
         ends.compare(&offsets([("a", 0, 7)]), now + SETTLED_AFTER);
-        assert!(ends.are_met());
+        assert!(ends.are_reached());
     }
 
     #[test]
-    fn an_end_that_may_be_of_another_topic_proves_nothing() {
+    fn an_ambiguous_eof_is_ignored() {
         let now = Instant::now();
         let from = offsets([("a", 0, 0), ("b", 0, 0)]);
-        let mut ends = Ends::new(&from, &offsets([("a", 0, 1), ("b", 0, 1)]));
-        ends.met_end(0, now);
+        let mut ends = EndOffsetTracker::new(&from, &offsets([("a", 0, 1), ("b", 0, 1)]));
+        ends.on_eof(0, now);
         ends.compare(&Offsets::new(), now + SETTLED_AFTER);
         assert_eq!(ends.unread(), 2);
     }

@@ -6,58 +6,58 @@ use std::ops::Range;
 
 /// Sorted by key. A lookup starts where the last one ended, because it is usually for an adjacent entry.
 #[derive(Debug)]
-pub(crate) struct Rising<V> {
+pub(crate) struct SortedDeque<V> {
     entries: VecDeque<(u64, V)>,
-    last_look: Cell<usize>,
+    cursor: Cell<usize>,
 }
 
-impl<V> Default for Rising<V> {
+impl<V> Default for SortedDeque<V> {
     fn default() -> Self {
-        Rising {
+        SortedDeque {
             entries: VecDeque::new(),
-            last_look: Cell::new(0),
+            cursor: Cell::new(0),
         }
     }
 }
 
-impl<V> Rising<V> {
+impl<V> SortedDeque<V> {
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     pub(crate) fn get(&self, key: u64) -> Option<&V> {
-        let (found, value) = self.entries.get(self.place(key))?;
+        let (found, value) = self.entries.get(self.position(key))?;
         (*found == key).then_some(value)
     }
 
     pub(crate) fn get_mut(&mut self, key: u64) -> Option<&mut V> {
-        let place = self.place(key);
-        let (found, value) = self.entries.get_mut(place)?;
+        let position = self.position(key);
+        let (found, value) = self.entries.get_mut(position)?;
         (*found == key).then_some(value)
     }
 
     /// Returns the last entry whose key is at most the given key.
     pub(crate) fn until(&self, key: u64) -> Option<(u64, &V)> {
-        let place = self.place(key.saturating_add(1)).checked_sub(1)?;
-        let (found, value) = &self.entries[place];
+        let position = self.position(key.saturating_add(1)).checked_sub(1)?;
+        let (found, value) = &self.entries[position];
         Some((*found, value))
     }
 
     pub(crate) fn until_mut(&mut self, key: u64) -> Option<(u64, &mut V)> {
-        let place = self.place(key.saturating_add(1)).checked_sub(1)?;
-        let (found, value) = &mut self.entries[place];
+        let position = self.position(key.saturating_add(1)).checked_sub(1)?;
+        let (found, value) = &mut self.entries[position];
         Some((*found, value))
     }
 
     pub(crate) fn range(&self, keys: Range<u64>) -> impl DoubleEndedIterator<Item = (u64, &V)> {
-        let places = self.places(keys);
-        let entries = self.entries.range(places);
+        let positions = self.positions(keys);
+        let entries = self.entries.range(positions);
         entries.map(|(key, value)| (*key, value))
     }
 
     pub(crate) fn range_mut(&mut self, keys: Range<u64>) -> impl Iterator<Item = (u64, &mut V)> {
-        let places = self.places(keys);
-        let entries = self.entries.range_mut(places);
+        let positions = self.positions(keys);
+        let entries = self.entries.range_mut(positions);
         entries.map(|(key, value)| (*key, value))
     }
 
@@ -66,17 +66,20 @@ impl<V> Rising<V> {
         if self.entries.back().is_none_or(|(last, _)| *last < key) {
             return self.entries.push_back((key, value));
         }
-        let place = self.place(key);
-        match self.entries.get_mut(place) {
+        let position = self.position(key);
+        match self.entries.get_mut(position) {
             Some(entry) if entry.0 == key => entry.1 = value,
-            _ => self.entries.insert(place, (key, value)),
+            _ => self.entries.insert(position, (key, value)),
         }
     }
 
     pub(crate) fn remove(&mut self, key: u64) -> Option<V> {
-        let place = self.place(key);
-        let is_there = self.entries.get(place).is_some_and(|entry| entry.0 == key);
-        let removed = is_there.then(|| self.entries.remove(place));
+        let position = self.position(key);
+        let is_there = self
+            .entries
+            .get(position)
+            .is_some_and(|entry| entry.0 == key);
+        let removed = is_there.then(|| self.entries.remove(position));
         removed.flatten().map(|(_, value)| value)
     }
 
@@ -89,37 +92,37 @@ impl<V> Rising<V> {
         self.entries.pop_front_if(|(key, _)| *key < bound)
     }
 
-    fn places(&self, keys: Range<u64>) -> Range<usize> {
-        let from = self.place(keys.start);
-        from..self.place(keys.end).max(from)
+    fn positions(&self, keys: Range<u64>) -> Range<usize> {
+        let from = self.position(keys.start);
+        from..self.position(keys.end).max(from)
     }
 
     /// How many entries have a lower key.
-    fn place(&self, key: u64) -> usize {
+    fn position(&self, key: u64) -> usize {
         let len = self.entries.len();
-        let is_lower = |place: usize| self.entries[place].0 < key;
-        let start = self.last_look.get().min(len);
+        let is_lower = |position: usize| self.entries[position].0 < key;
+        let start = self.cursor.get().min(len);
         let (mut low, mut high, mut step) = (0, len, 1);
         if start < len && is_lower(start) {
             low = start + 1;
             while low + step <= len {
-                let place = low + step - 1;
-                if !is_lower(place) {
-                    high = place;
+                let position = low + step - 1;
+                if !is_lower(position) {
+                    high = position;
                     break;
                 }
-                low = place + 1;
+                low = position + 1;
                 step *= 2;
             }
         } else {
             high = start;
             while high > 0 {
-                let place = high.saturating_sub(step);
-                if is_lower(place) {
-                    low = place + 1;
+                let position = high.saturating_sub(step);
+                if is_lower(position) {
+                    low = position + 1;
                     break;
                 }
-                high = place;
+                high = position;
                 step *= 2;
             }
         }
@@ -130,7 +133,7 @@ impl<V> Rising<V> {
                 false => high = middle,
             }
         }
-        self.last_look.set(low);
+        self.cursor.set(low);
         low
     }
 }
@@ -144,30 +147,30 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_a_plain_map(steps in proptest::collection::vec((0u8..6, 0u64..60), 0..200)) {
-            let mut rising = Rising::default();
+            let mut deque = SortedDeque::default();
             let mut plain = BTreeMap::new();
             for (number, (step, key)) in steps.into_iter().enumerate() {
                 match step {
                     0 | 1 => {
-                        rising.insert(key, number);
+                        deque.insert(key, number);
                         plain.insert(key, number);
                     }
-                    2 => prop_assert_eq!(rising.remove(key), plain.remove(&key)),
+                    2 => prop_assert_eq!(deque.remove(key), plain.remove(&key)),
                     3 => {
                         let below = plain.first_key_value().is_some_and(|(first, _)| *first < key);
                         let popped = if below { plain.pop_first() } else { None };
-                        prop_assert_eq!(rising.pop_below(key), popped);
+                        prop_assert_eq!(deque.pop_below(key), popped);
                     }
                     4 => {
                         let until = plain.range(..=key).next_back().map(|(key, value)| (*key, value));
-                        prop_assert_eq!(rising.until(key), until);
+                        prop_assert_eq!(deque.until(key), until);
                     }
-                    _ => prop_assert_eq!(rising.get(key), plain.get(&key)),
+                    _ => prop_assert_eq!(deque.get(key), plain.get(&key)),
                 }
                 let keys = key..key + 9;
-                let within: Vec<u64> = rising.range(keys.clone()).map(|(key, _)| key).collect();
+                let within: Vec<u64> = deque.range(keys.clone()).map(|(key, _)| key).collect();
                 prop_assert_eq!(within, plain.range(keys).map(|(key, _)| *key).collect::<Vec<_>>());
-                prop_assert_eq!(rising.len(), plain.len());
+                prop_assert_eq!(deque.len(), plain.len());
             }
         }
     }

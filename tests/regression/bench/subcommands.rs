@@ -9,14 +9,14 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::browser;
-use super::ground::Ground;
+use super::cluster::TestCluster;
 use super::load::{Load, assert_valid, count, folders, number};
 use crate::support::bench;
 
 const USAGE: i32 = 2;
 const COULD_NOT_RUN: i32 = 3;
 const INCONCLUSIVE: i32 = 4;
-const AGENT_BOUND: Duration = Duration::from_secs(60);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The relevant fields of an OpenMessaging Benchmark result.
 const OPEN_MESSAGING: &str = r#"{"workload": "w", "driver": "d", "messageSize": 1024, "topics": 1, "partitions": 1,
@@ -25,14 +25,15 @@ const OPEN_MESSAGING: &str = r#"{"workload": "w", "driver": "d", "messageSize": 
 
 #[test]
 fn results_are_verified_compared_merged_and_kept() {
-    let ground = Ground::start();
-    let mut load = ground.load("--topic kept --concurrency 8 --warmup 0s --duration 2s --repeat 2");
+    let cluster = TestCluster::start();
+    let mut load =
+        cluster.load("--topic kept --concurrency 8 --warmup 0s --duration 2s --repeat 2");
     let result = load.end_with(0);
     assert_eq!(result["repeats"].as_array().map(Vec::len), Some(2));
     let out = load.out().display().to_string();
-    let text = told(&["verify", "kept", "-b", &ground.bootstrap()], 0);
+    let text = run_expecting(&["verify", "kept", "-b", &cluster.bootstrap()], 0);
     assert!(
-        text.contains("records read, 0 of them not of this tool"),
+        text.contains("records read, 0 of them not written by chronik-bench"),
         "{text}"
     );
     assert!(
@@ -41,24 +42,24 @@ fn results_are_verified_compared_merged_and_kept() {
     );
 
     // Two runs compared with themselves: nothing differs, and two runs are too few for a baseline.
-    let text = told(&["compare", &out, &out, "--fail-on", "throughput=-10"], 0);
+    let text = run_expecting(&["compare", &out, &out, "--fail-on", "throughput=-10"], 0);
     assert!(text.contains("pass"), "{text}");
     let baselines = format!("{out}-baselines");
-    let refused = told(
+    let rejected = run_expecting(
         &["baseline", "--baselines", &baselines, "save", "main", &out],
         USAGE,
     );
-    assert!(refused.contains("at least 5 are needed"), "{refused}");
+    assert!(rejected.contains("at least 5 are needed"), "{rejected}");
     let other = load.out().join("open-messaging.json");
     fs::write(&other, OPEN_MESSAGING).expect("a file");
     let other = other.display().to_string();
-    told(&["compare", &out, &other], USAGE);
-    let text = told(&["compare", &out, &other, "--force"], INCONCLUSIVE);
+    run_expecting(&["compare", &out, &other], USAGE);
+    let text = run_expecting(&["compare", &out, &other, "--force"], INCONCLUSIVE);
     assert!(
         text.contains("FORCED") && text.contains("not gated"),
         "{text}"
     );
-    told(&["trend", &out], 0);
+    run_expecting(&["trend", &out], 0);
 
     // The runs were sequential, so they cannot be merged as two generators of one load; a run overlaps itself, so that
     // merges.
@@ -67,8 +68,8 @@ fn results_are_verified_compared_merged_and_kept() {
         .iter()
         .map(|dir| dir.display().to_string())
         .collect();
-    told(&["merge", &dirs[0], &dirs[1], "--out", &out], USAGE);
-    told(&["merge", &dirs[0], &dirs[0], "--out", &out], 0);
+    run_expecting(&["merge", &dirs[0], &dirs[1], "--out", &out], USAGE);
+    run_expecting(&["merge", &dirs[0], &dirs[0], "--out", &out], 0);
     let merged = folders(load.out())
         .into_iter()
         .next_back()
@@ -78,17 +79,17 @@ fn results_are_verified_compared_merged_and_kept() {
     assert_valid(&merged);
     let single = count(&result, "/throughput/acked");
     assert!(count(&merged, "/throughput/acked").abs_diff(2 * single) < single / 2);
-    ground.finish();
+    cluster.finish();
 }
 
 #[test]
-fn a_soak_survives_its_own_death_and_accounts_for_both_lives() {
-    let ground = Ground::start();
-    let mut first = Load::verb(
-        ground.dir(),
+fn a_killed_soak_resumes_and_verifies_both_incarnations() {
+    let cluster = TestCluster::start();
+    let mut first = Load::subcommand(
+        cluster.dir(),
         &format!(
             "soak --bootstrap-servers {} --topic soak --rate 500 --warmup 500ms --duration 8s --checkpoint 1s --idempotent",
-            ground.bootstrap()
+            cluster.bootstrap()
         ),
     );
     let soak = chronik_local::wait::until(
@@ -102,7 +103,7 @@ fn a_soak_survives_its_own_death_and_accounts_for_both_lives() {
     )
     .unwrap_or_else(|late| panic!("{late}; {}", first.log()));
     first.kill();
-    let mut second = Load::verb(ground.dir(), &format!("soak --resume {}", soak.display()));
+    let mut second = Load::subcommand(cluster.dir(), &format!("soak --resume {}", soak.display()));
     let code = second.end();
     let text = fs::read_to_string(soak.join("result.json")).expect("one result");
     let result: Value = serde_json::from_str(&text).expect("a JSON document");
@@ -119,14 +120,15 @@ fn a_soak_survives_its_own_death_and_accounts_for_both_lives() {
         );
     }
     // For the killed process, only its interval rows show what was acknowledged.
-    let life = |number: usize| soak.join(result["repeats"][number].as_str().expect("a life"));
-    let rows = fs::read_to_string(life(0).join("intervals.ndjson")).expect("rows");
+    let incarnation =
+        |number: usize| soak.join(result["repeats"][number].as_str().expect("an incarnation"));
+    let rows = fs::read_to_string(incarnation(0).join("intervals.ndjson")).expect("rows");
     let killed: u64 = rows
         .lines()
         .map_while(|row| serde_json::from_str::<Value>(row).ok())
         .map(|row| count(&row, "/acked"))
         .sum();
-    let text = fs::read_to_string(life(1).join("result.json")).expect("a result");
+    let text = fs::read_to_string(incarnation(1).join("result.json")).expect("a result");
     let resumed: Value = serde_json::from_str(&text).expect("a JSON document");
     let resumed = count(&resumed, "/integrity/acked");
     assert!(killed > 0 && resumed > 0, "{killed} and {resumed}");
@@ -136,15 +138,15 @@ fn a_soak_survives_its_own_death_and_accounts_for_both_lives() {
     assert!(
         fs::read_to_string(soak.join("report.md"))
             .expect("a report")
-            .contains("2 lives")
+            .contains("2 incarnations")
     );
-    ground.finish();
+    cluster.finish();
 }
 
 #[test]
-fn a_suite_goes_on_where_it_was_interrupted() {
-    let ground = Ground::start();
-    let suite = ground.dir().join("suite.toml");
+fn an_interrupted_suite_resumes() {
+    let cluster = TestCluster::start();
+    let suite = cluster.dir().join("suite.toml");
     let workload = |name: &str| {
         format!(
             "[[workloads]]\nname = \"{name}\"\narguments = \"--rate 300 --warmup 200ms --duration 2s\"\n"
@@ -153,7 +155,7 @@ fn a_suite_goes_on_where_it_was_interrupted() {
     let target = |name: &str| {
         format!(
             "[[targets]]\nname = \"{name}\"\nbootstrap = \"{}\"\n",
-            ground.bootstrap()
+            cluster.bootstrap()
         )
     };
     let text = format!(
@@ -164,8 +166,8 @@ fn a_suite_goes_on_where_it_was_interrupted() {
         workload("second")
     );
     fs::write(&suite, text).expect("a file");
-    let mut load = Load::verb(
-        ground.dir(),
+    let mut load = Load::subcommand(
+        cluster.dir(),
         &format!("suite {} --rounds 1", suite.display()),
     );
     let dir = chronik_local::wait::until(
@@ -180,8 +182,12 @@ fn a_suite_goes_on_where_it_was_interrupted() {
     load.signal(Signal::INT);
     // Whatever the interrupted run reports, the suite stops here.
     load.end();
-    assert!(load.log().contains("go on with --resume"), "{}", load.log());
-    let mut rest = Load::verb(ground.dir(), &format!("suite --resume {}", dir.display()));
+    assert!(
+        load.log().contains("continue with --resume"),
+        "{}",
+        load.log()
+    );
+    let mut rest = Load::subcommand(cluster.dir(), &format!("suite --resume {}", dir.display()));
     let code = rest.end();
     assert!([0, 6].contains(&code), "{code}: {}", rest.log());
     let report = fs::read_to_string(dir.join("report.md")).expect("a report");
@@ -189,15 +195,15 @@ fn a_suite_goes_on_where_it_was_interrupted() {
     assert_eq!(rows, 4, "{report}");
     assert!(report.contains("other over one"), "{report}");
     browser::assert_opens(&dir.join("report.html"));
-    ground.finish();
+    cluster.finish();
 }
 
 #[test]
-fn a_maximum_is_searched_and_a_ratio_is_told() {
-    let ground = Ground::start();
-    let bootstrap = ground.bootstrap();
-    let mut search = Load::verb(
-        ground.dir(),
+fn find_max_and_ratio_report_results() {
+    let cluster = TestCluster::start();
+    let bootstrap = cluster.bootstrap();
+    let mut search = Load::subcommand(
+        cluster.dir(),
         &format!(
             "find-max --bootstrap-servers {bootstrap} --topic searched --slo throughput<900 --start 500 --step 500ms"
         ),
@@ -205,7 +211,7 @@ fn a_maximum_is_searched_and_a_ratio_is_told() {
     let code = search.end();
     // The generator may have been late in a step that missed the goal, so the result is a lower bound or absent.
     assert!([0, INCONCLUSIVE].contains(&code), "{}", search.log());
-    let text = fs::read_to_string(search.out().join("find-max.json")).expect("an answer");
+    let text = fs::read_to_string(search.out().join("find-max.json")).expect("a search result");
     let found: Value = serde_json::from_str(&text).expect("a JSON document");
     let maximum = found["maximum_per_second"].as_f64();
     assert!(maximum.is_some() || code == INCONCLUSIVE, "{found}");
@@ -221,8 +227,8 @@ fn a_maximum_is_searched_and_a_ratio_is_told() {
     }
     browser::assert_opens(&search.out().join("find-max.html"));
 
-    let mut ratio = Load::verb(
-        ground.dir(),
+    let mut ratio = Load::subcommand(
+        cluster.dir(),
         &format!(
             "ratio --bootstrap-servers {bootstrap} --standalone {bootstrap} --topic ratio --concurrency 8 --warmup 200ms --duration 500ms --repeat 2"
         ),
@@ -230,15 +236,15 @@ fn a_maximum_is_searched_and_a_ratio_is_told() {
     // On one host the ratio is reported but never gated.
     assert_eq!(ratio.end(), INCONCLUSIVE, "{}", ratio.log());
     assert!(ratio.log().contains("per replica byte"), "{}", ratio.log());
-    ground.finish();
+    cluster.finish();
 }
 
 #[test]
-fn two_clusters_take_turns_and_one_is_judged_against_the_other() {
-    let ground = Ground::start();
-    let mut load = ground.load(&format!(
+fn two_clusters_are_compared_in_alternating_runs() {
+    let cluster = TestCluster::start();
+    let mut load = cluster.load(&format!(
         "--interleave {} --topic turns --rate 300 --warmup 200ms --duration 1s --repeat 2 --confirm 0 --fail-on throughput=-50",
-        ground.bootstrap()
+        cluster.bootstrap()
     ));
     load.end_with(0);
     assert!(load.log().contains("2 base runs, 2 candidate runs"));
@@ -253,16 +259,16 @@ fn two_clusters_take_turns_and_one_is_judged_against_the_other() {
         [false, true, true, false],
         "{names:?}"
     );
-    ground.finish();
+    cluster.finish();
 }
 
 #[test]
 fn agents_share_a_load_and_their_results_add_up() {
-    let ground = Ground::start();
-    let agent = || Load::verb(ground.dir(), "agent --listen 127.0.0.1:0");
+    let cluster = TestCluster::start();
+    let agent = || Load::subcommand(cluster.dir(), "agent --listen 127.0.0.1:0");
     let agents = [agent(), agent()];
     let addresses = agents.each_ref().map(|agent| {
-        wait::until("an agent", AGENT_BOUND, || {
+        wait::until("an agent", AGENT_TIMEOUT, || {
             let log = agent.log();
             let address = log
                 .lines()
@@ -272,7 +278,7 @@ fn agents_share_a_load_and_their_results_add_up() {
         .unwrap_or_else(|late| panic!("{late}; {}", agent.log()))
     });
     let line = format!("--agents {} --topic shared", addresses.join(","));
-    let mut load = ground.load(&format!("{line} --rate 600 --warmup 500ms --duration 3s"));
+    let mut load = cluster.load(&format!("{line} --rate 600 --warmup 500ms --duration 3s"));
     let result = load.end_with(0);
     assert_eq!(number(&result, "/workload/target_msgs_per_second"), 600.0);
     assert!(load.log().contains("clock of 127.0.0.1:"), "{}", load.log());
@@ -286,38 +292,38 @@ fn agents_share_a_load_and_their_results_add_up() {
     );
     let growth = count(&result, "/integrity/offset_growth");
     assert_eq!(growth, count(&result, "/integrity/acked"));
-    let read = told(&["verify", "shared", "-b", &ground.bootstrap()], 0);
+    let read = run_expecting(&["verify", "shared", "-b", &cluster.bootstrap()], 0);
     for agent in &agents {
         let run = agent.result()["run"].as_str().expect("a run").to_owned();
         assert!(read.contains(&run), "{read}");
     }
 
     // An agent whose caller is gone stops its load and serves the next caller.
-    let mut killed = ground.load(&format!("{line} --rate 600 --duration 10m"));
-    wait::until("a second load", AGENT_BOUND, || {
+    let mut killed = cluster.load(&format!("{line} --rate 600 --duration 10m"));
+    wait::until("a second load", AGENT_TIMEOUT, || {
         agents[0].dirs().get(1).cloned()
     })
     .unwrap_or_else(|late| panic!("{late}; {}", killed.log()));
     killed.kill();
-    let mut next = ground.load(&format!("{line} --concurrency 4 --warmup 0s --duration 1s"));
+    let mut next = cluster.load(&format!("{line} --concurrency 4 --warmup 0s --duration 1s"));
     next.end_with(0);
 
-    let file = ground.dir().join("client.properties");
+    let file = cluster.dir().join("client.properties");
     fs::write(&file, "linger.ms=1").expect("a file");
-    let mut refused = ground.load(&format!("{line} --client-config {}", file.display()));
-    assert_eq!(refused.end(), COULD_NOT_RUN);
+    let mut rejected = cluster.load(&format!("{line} --client-config {}", file.display()));
+    assert_eq!(rejected.end(), COULD_NOT_RUN);
     assert!(
-        refused.log().contains("touches no files"),
+        rejected.log().contains("does not access local files"),
         "{}",
-        refused.log()
+        rejected.log()
     );
-    ground.finish();
+    cluster.finish();
 }
 
 #[test]
 fn the_generator_is_calibrated_without_a_cluster() {
     let dir = crate::support::test_dir();
-    let mut load = Load::verb(dir.path(), "calibrate --duration 1s");
+    let mut load = Load::subcommand(dir.path(), "calibrate --duration 1s");
     assert_eq!(load.end(), 0, "{}", load.log());
     let text = fs::read_to_string(load.out().join("calibration.json")).expect("a calibration");
     let found: Value = serde_json::from_str(&text).expect("a JSON document");
@@ -328,7 +334,7 @@ fn the_generator_is_calibrated_without_a_cluster() {
 }
 
 /// Returns a subcommand's output, asserting that it exits with this code.
-fn told(arguments: &[&str], code: i32) -> String {
+fn run_expecting(arguments: &[&str], code: i32) -> String {
     let output = Command::new(bench())
         .args(arguments)
         .output()

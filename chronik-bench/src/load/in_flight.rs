@@ -6,18 +6,18 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 /// Maximum delay caused by a missed wakeup.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Shared by one sender and its poll thread.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct InFlightLimit {
     limit: u64,
     outstanding: AtomicU64,
     is_awaited: AtomicBool,
     sender: OnceLock<Thread>,
 }
 
-impl Gate {
+impl InFlightLimit {
     pub(crate) fn new(limit: u64) -> Self {
         Self {
             limit,
@@ -31,17 +31,17 @@ impl Gate {
         self.outstanding.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.outstanding() < self.limit
     }
 
     /// Only the sender takes slots, so a slot that it saw free stays free.
-    pub(crate) fn enter(&self) {
+    pub(crate) fn acquire(&self) {
         self.outstanding.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Frees the slot of a completed message.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn release(&self) {
         self.outstanding.fetch_sub(1, Ordering::SeqCst);
         if self.is_awaited.load(Ordering::SeqCst)
             && self.is_awaited.swap(false, Ordering::SeqCst)
@@ -52,11 +52,11 @@ impl Gate {
     }
 
     /// Waits briefly for a free slot; the caller must check again.
-    pub(crate) fn await_room(&self) {
+    pub(crate) fn wait_for_capacity(&self) {
         self.sender.get_or_init(thread::current);
         self.is_awaited.store(true, Ordering::SeqCst);
         if self.outstanding.load(Ordering::SeqCst) >= self.limit {
-            thread::park_timeout(LOOK_EVERY);
+            thread::park_timeout(POLL_INTERVAL);
         }
         self.is_awaited.store(false, Ordering::Relaxed);
     }
@@ -69,28 +69,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_gate_opens_when_messages_leave() {
-        let gate = Arc::new(Gate::new(4));
-        let other = Arc::clone(&gate);
+    fn a_blocked_sender_resumes_when_slots_are_released() {
+        let in_flight = Arc::new(InFlightLimit::new(4));
+        let other = Arc::clone(&in_flight);
         let total = 2_000;
-        let leaver = thread::spawn(move || {
+        let releaser = thread::spawn(move || {
             let mut left = 0;
             while left < total {
                 if other.outstanding() > 0 {
-                    other.leave();
+                    other.release();
                     left += 1;
                 }
                 thread::yield_now();
             }
         });
         for _ in 0..total {
-            while !gate.has_room() {
-                gate.await_room();
+            while !in_flight.has_capacity() {
+                in_flight.wait_for_capacity();
             }
-            gate.enter();
-            assert!(gate.outstanding() <= 4);
+            in_flight.acquire();
+            assert!(in_flight.outstanding() <= 4);
         }
-        leaver.join().unwrap();
-        assert_eq!(gate.outstanding(), 0);
+        releaser.join().unwrap();
+        assert_eq!(in_flight.outstanding(), 0);
     }
 }
