@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use chronik_admin::v1::LeaderChanged;
+use chronik_core::election::Cause;
 use chronik_core::ids::NodeId;
 
-use crate::shard::history::{Change, Why};
+use crate::shard::history::Change;
 
 const LEADERLESS: &str = "leaderless";
 
@@ -49,13 +50,13 @@ fn specificity(change: &LeaderChanged) -> u8 {
 pub(super) fn to_proto(observed_by: NodeId, change: &Change) -> LeaderChanged {
     let (cause, cause_node) = match change.why {
         None => ("", None),
-        Some(Why::Operator) => ("operator", None),
-        Some(Why::Suspected(node)) => ("suspected", Some(node.0)),
-        Some(Why::Stopping) => ("stopping", Some(observed_by.0)),
-        Some(Why::Moved) => ("reassigned", Some(observed_by.0)),
-        Some(Why::Storage) => ("storage", Some(observed_by.0)),
-        Some(Why::Preferred) => ("preferred", None),
-        Some(Why::Leaderless) => (LEADERLESS, None),
+        Some(Cause::Operator) => ("operator", None),
+        Some(Cause::Suspected(node)) => ("suspected", Some(node.0)),
+        Some(Cause::Stopping) => ("stopping", Some(observed_by.0)),
+        Some(Cause::Reassigned) => ("reassigned", Some(observed_by.0)),
+        Some(Cause::Storage) => ("storage", Some(observed_by.0)),
+        Some(Cause::Preferred) => ("preferred", None),
+        Some(Cause::Leaderless) => (LEADERLESS, None),
     };
     LeaderChanged {
         at_ms: change.at_ms.unsigned_abs(),

@@ -98,8 +98,8 @@ impl Shard {
         let mut waiting = Vec::new();
         for (group, replica) in &mut self.replicas {
             let paced = replica.paced(&catalog);
-            replica.pace(&paced);
-            if replica.group().has_waiting() {
+            replica.throttle_learners(&paced);
+            if replica.group().has_throttled_messages() {
                 waiting.push(*group);
             }
         }
@@ -108,8 +108,13 @@ impl Shard {
 
     /// Queues a group that has held-back messages, unless its reassignment is paused.
     pub(super) fn line_up(&mut self, group: GroupUid) {
-        let has_waiting = |replica: &Replica| replica.group().has_waiting();
-        if !self.replicas.get(&group).is_some_and(has_waiting) || self.is_paused(group) {
+        let has_throttled_messages = |replica: &Replica| replica.group().has_throttled_messages();
+        if !self
+            .replicas
+            .get(&group)
+            .is_some_and(has_throttled_messages)
+            || self.is_paused(group)
+        {
             return;
         }
         if let Some(replica) = self.replicas.get_mut(&group)
@@ -134,7 +139,7 @@ impl Shard {
             if is_paused {
                 continue;
             }
-            if let Some(message) = replica.release() {
+            if let Some(message) = replica.release_throttled() {
                 self.catch_up.throttle.spend(payload_bytes(&message));
                 self.send(group, vec![message]);
                 self.line_up(group);
@@ -159,7 +164,7 @@ impl Replica {
     /// Returns the payload size of a catch-up message to a replica being reassigned, and 0 for any other message.
     pub(super) fn catch_up_bytes(&self, message: &Message) -> u64 {
         let is_coming = || self.coming.contains(&ReplicaId(message.to).node());
-        match self.moving.is_some() && is_coming() && self.group().learns(message.to) {
+        match self.moving.is_some() && is_coming() && self.group().is_learner(message.to) {
             true => payload_bytes(message),
             false => 0,
         }
@@ -176,7 +181,7 @@ impl Replica {
         self.moving.filter(|_| group.is_leader())?;
         let learners = group.members().learners;
         let held_back = learners.iter().copied();
-        let held_back = held_back.filter(|learner| group.waits_for_release(*learner));
+        let held_back = held_back.filter(|learner| group.has_throttled_message_for(*learner));
         Some(inspect::CatchUp {
             log_bytes,
             bytes_per_second: self.flow.rate(now),

@@ -48,7 +48,7 @@ impl Shard {
         let Some(replica) = self.replicas.get(&group) else {
             return;
         };
-        if let Some(committed) = replica.group().untold_commit()
+        if let Some(committed) = replica.group().unannounced_commit()
             && !self.commits.untold.contains_key(&group)
         {
             let now = Instant::now();
@@ -69,7 +69,7 @@ impl Shard {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.read_elsewhere = Some(Instant::now());
             if let Some(committed) = self.commits.leave(group) {
-                replica.tell_commit(committed);
+                replica.announce_commit(committed);
             }
         }
     }
@@ -80,7 +80,7 @@ impl Shard {
             let group = *group;
             let committed = self.commits.leave(group);
             if let Some(replica) = self.replicas.get_mut(&group) {
-                replica.tell_commit(committed.expect("who is in the line has a reason"));
+                replica.announce_commit(committed.expect("who is in the line has a reason"));
                 self.touch(group);
             }
             // Entries committed since then get their own deadline.

@@ -111,7 +111,7 @@ impl Shard {
     fn publish_damage(&self) {
         let replicas = &self.metrics.wal.damaged_replicas;
         replicas.set_len(self.damaged.local.len());
-        self.tell_whether_to_lead();
+        self.announce_eligibility();
     }
 
     /// None for the metadata group.

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use chronik_core::election::GroupEvent;
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::partition::{Action, Log};
 use chronik_core::raft::eraftpb::Entry;
@@ -103,13 +104,13 @@ impl Shard {
             phases.at(ProducePhase::Commit).observe(latency);
         }
         if let State::Records(records) = &mut replica.state
-            && records.replica.group().is_alone()
+            && records.replica.group().is_sole_member()
         {
             // No follower needs the committed entries, and readers have their own cache.
             let committed = records.replica.group().committed();
             records.replica.evict(committed);
         }
-        let serves = replica.serves();
+        let serves = replica.is_serving();
         if std::mem::replace(&mut replica.served, serves) != serves && serves {
             self.group_has_leader(group);
             if group == GroupUid::META {
@@ -140,8 +141,7 @@ impl Shard {
         };
         let leader = (leadership.leader != 0).then_some(ReplicaId(leadership.leader));
         let epoch = replica.epoch();
-        let began = epoch > replica.status.leader().epoch;
-        let backs_another = began && replica.group().backs_another();
+        let is_new_term = epoch > replica.status.leader().epoch;
         replica
             .status
             .publish(epoch, leader.map(|leader| leader.node()));
@@ -151,28 +151,24 @@ impl Shard {
         let change = self.history.note(group, leadership.term, node);
         if node.is_some() {
             replica.last_election = Some(change);
-            self.elections
-                .settled(group, node == Some(self.settings.node));
         }
         if let Some(records) = replica.records() {
             records.wake_all();
         }
+        let event = node.map_or(
+            GroupEvent::LeaderUnknown { is_new_term },
+            GroupEvent::LeaderElected,
+        );
+        self.step_group_election(group, event);
         self.leader_changes.send_modify(|changes| *changes += 1);
         match leader {
             Some(leader) if leader.node() == self.settings.node => {
                 self.metrics.raft.election_count.increment();
             }
             Some(_) => self.group_has_leader(group),
-            None => {
-                if backs_another {
-                    self.elections.stand_back(group);
-                }
-                self.leader_lost(group);
-            }
+            None => {}
         }
-        if self.elections.is_handing_over() {
-            self.note_handed_over();
-        }
+        self.complete_handoff_if_done();
     }
 
     fn persist(&mut self, group: GroupUid, persist: Persist) {

@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use chronik_core::election;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use tracing::warn;
 
-use super::history::Why;
 use super::replica::Replica;
 use super::shard::Shard;
 use crate::rpc::LostEntries;
@@ -91,7 +91,7 @@ impl Shard {
     /// also gives up groups that it cannot read.
     pub(super) fn shed_leadership_if_unable(&mut self) {
         if self.disk_full || !self.sync_watch.is_ok() {
-            self.transfer_everything(Why::Storage);
+            self.step_elections(election::Event::StorageUnwritable);
         }
         self.forget_removed_damage();
         self.transfer_damaged_groups();
@@ -182,6 +182,6 @@ impl Shard {
         nodes.dedup();
         nodes
             .into_iter()
-            .filter(move |node| *node != me && !self.elections.is_alive(*node))
+            .filter(move |node| *node != me && !self.elections.liveness().is_alive(*node))
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use chronik_core::election::Cause;
 use chronik_core::ids::{GroupUid, NodeId};
 
 use crate::clock;
@@ -18,31 +19,12 @@ pub(crate) struct Change {
     pub(crate) leader: Option<NodeId>,
     /// How long this node knew of no leader before the change.
     pub(crate) leaderless: Option<Duration>,
-    pub(crate) why: Option<Why>,
-}
-
-/// The cause of a change: what this node did or observed before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Why {
-    /// An operator requested it.
-    Operator,
-    /// The leader's node stopped responding.
-    Suspected(NodeId),
-    /// This node is shutting down and transfers its leadership.
-    Stopping,
-    /// The leader's replica is being removed from the group.
-    Moved,
-    /// The log of this node stalls, its disk is full, or its replica is damaged.
-    Storage,
-    /// The preferred leader is back.
-    Preferred,
-    /// This node knew of no leader and campaigned.
-    Leaderless,
+    pub(crate) why: Option<Cause>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Cause {
-    why: Why,
+struct PendingCause {
+    why: Cause,
     since: Instant,
 }
 
@@ -51,7 +33,7 @@ struct Cause {
 pub(super) struct History {
     changes: VecDeque<Change>,
     /// The cause to which each group's next change will be attributed.
-    causes: BTreeMap<GroupUid, Cause>,
+    causes: BTreeMap<GroupUid, PendingCause>,
     /// Since when each leaderless group has had no leader.
     leaderless: BTreeMap<GroupUid, Instant>,
 }
@@ -62,13 +44,13 @@ const CAUSE_AGE: Duration = Duration::from_secs(30);
 
 impl History {
     /// Records the cause of a group's next leader change, should there be one.
-    pub(super) fn because(&mut self, group: GroupUid, why: Why) {
+    pub(super) fn because(&mut self, group: GroupUid, why: Cause) {
         let since = Instant::now();
-        self.causes.insert(group, Cause { why, since });
+        self.causes.insert(group, PendingCause { why, since });
     }
 
     /// The same, unless another cause is already recorded.
-    pub(super) fn because_at_least(&mut self, group: GroupUid, why: Why) {
+    pub(super) fn because_at_least(&mut self, group: GroupUid, why: Cause) {
         if self.cause(group).is_none() {
             self.because(group, why);
         }
@@ -105,7 +87,7 @@ impl History {
         change
     }
 
-    fn cause(&self, group: GroupUid) -> Option<Why> {
+    fn cause(&self, group: GroupUid) -> Option<Cause> {
         let cause = self.causes.get(&group)?;
         let is_awaited = self.leaderless.contains_key(&group);
         (is_awaited || cause.since.elapsed() < CAUSE_AGE).then_some(cause.why)
@@ -126,15 +108,15 @@ mod tests {
     #[test]
     fn a_new_leader_is_put_down_to_what_happened_before() {
         let mut history = History::default();
-        history.because(GROUP, Why::Suspected(NodeId(1)));
-        history.because_at_least(GROUP, Why::Leaderless);
+        history.because(GROUP, Cause::Suspected(NodeId(1)));
+        history.because_at_least(GROUP, Cause::Leaderless);
         history.note(GROUP, 7, None);
         history.note(GROUP, 8, None);
         history.note(GROUP, 8, Some(NodeId(2)));
         history.note(GROUP, 9, Some(NodeId(3)));
         let changes = history.changes();
         assert_eq!(changes.len(), 4);
-        assert_eq!(changes[2].why, Some(Why::Suspected(NodeId(1))));
+        assert_eq!(changes[2].why, Some(Cause::Suspected(NodeId(1))));
         assert!(changes[2].leaderless.is_some() && changes[0].leaderless.is_none());
         assert_eq!((changes[3].why, changes[3].leaderless), (None, None));
     }

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use chronik_core::election::GroupEvent;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use tokio::sync::oneshot;
 use tracing::info;
 
-use super::history::{Change, Why};
+use super::history::Change;
 use super::replica::Replica;
 use super::shard::Shard;
 
@@ -182,7 +183,7 @@ impl Shard {
         groups.sort_unstable_by_key(|view| view.group);
         Inspection {
             groups,
-            liveness: self.elections.sights(now),
+            liveness: self.node_liveness(now),
         }
     }
 
@@ -191,9 +192,9 @@ impl Shard {
         let outcome = self.check_transfer(&transfer).and_then(|(to, plan)| {
             if !transfer.is_dry_run {
                 info!(group = %transfer.group, to = %plan.to, term = plan.term, "an operator hands leadership over");
-                self.transfer(transfer.group, to.0)
+                self.replicas[&transfer.group].group().check_transfer(to.0)
                     .map_err(|_| TransferError::InProgress)?;
-                self.history.because(transfer.group, Why::Operator);
+                self.step_group_election(transfer.group, GroupEvent::TransferRequested(to));
             }
             Ok(plan)
         });
@@ -218,7 +219,7 @@ impl Shard {
             let present = view.term;
             return Err(TransferError::Stale { present, expected });
         }
-        let is_there = |node: NodeId| node == me || self.elections.is_alive(node);
+        let is_there = |node: NodeId| node == me || self.elections.liveness().is_alive(node);
         // Between two damaged replicas the operator chooses.
         let is_worse = |node: NodeId| {
             self.damaged.is_damaged_on(node, transfer.group)

@@ -56,7 +56,7 @@ impl Shard {
             if group.leadership().leader == 0 && !group.is_candidate() {
                 leads.insert(*uid, LeaderAndIsr::leaderless(*uid, replica.epoch()));
             }
-            if !replica.serves() || *uid == GroupUid::META {
+            if !replica.is_serving() || *uid == GroupUid::META {
                 continue;
             }
             let members = group.members();
@@ -101,7 +101,7 @@ impl Shard {
             let _ = self.news.try_send(NodeUpdate::LeaderAndIsr(news));
         }
         if tells_all {
-            self.tell_whether_to_lead();
+            self.announce_eligibility();
             let logs = self.clean_logs();
             if !logs.is_empty() {
                 let _ = self.news.try_send(NodeUpdate::CleanOffsets(logs));
@@ -172,7 +172,7 @@ impl Shard {
             let known = replica.group().leadership();
             // A message of this cycle may have begun another term, which is not published yet.
             if known.term == replica.group().term() {
-                replica.suspect(known.leader);
+                replica.group_mut().forget_leader(known.leader);
                 self.touch(group);
             }
         } else if let Some(status) = self.statuses.get(&group) {

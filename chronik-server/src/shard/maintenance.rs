@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::catalog::topic_config::LogConfig;
+use chronik_core::election;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::Control;
 use chronik_core::raft::Trim;
@@ -70,7 +71,7 @@ impl Shard {
         if now < self.maintenance.due {
             return;
         }
-        self.notice_absence(now);
+        self.step_down_if_stalled(now);
         self.maintenance.due = now + self.maintenance.tick;
         self.tick_groups();
         self.give_up_confirming();
@@ -100,12 +101,12 @@ impl Shard {
             self.reconcile_members();
             self.sweep_proposals();
             self.shed_leadership_if_unable();
-            self.push_hand_over();
+            self.retry_handoff();
             self.gossip();
         }
         if now >= self.maintenance.balance_due {
             self.maintenance.balance_due = now + BALANCE_EVERY;
-            self.balance_leaders();
+            self.step_elections(election::Event::BalanceLeaders);
         }
     }
 
@@ -116,8 +117,8 @@ impl Shard {
         for (group, replica) in &mut self.replicas {
             let turn = self.maintenance.ticks + group.0 / RESTING_TOGETHER;
             let is_its_turn = turn.is_multiple_of(RESTING_TICKS);
-            let passes = !is_its_turn && self.elections.may_quiesce(replica.group());
-            if passes || replica.group().is_alone() {
+            let passes = !is_its_turn && self.elections.liveness().may_quiesce(replica.group());
+            if passes || replica.group().is_sole_member() {
                 continue;
             }
             replica.tick();
@@ -291,7 +292,7 @@ impl Shard {
         // followers have no room. The topic's config must be current, though.
         let trims_alone = self.disk_full && self.has_current_catalog();
         let replica = self.replicas.get(&group);
-        let Some(replica) = replica.filter(|replica| replica.serves() || trims_alone) else {
+        let Some(replica) = replica.filter(|replica| replica.is_serving() || trims_alone) else {
             return;
         };
         let State::Records(records) = &replica.state else {
@@ -308,7 +309,7 @@ impl Shard {
             return;
         };
         let offset = trim.offset as i64;
-        if replica.serves() && offset > start_offset {
+        if replica.is_serving() && offset > start_offset {
             self.order(group, Ticket::Unawaited, Control::Trim { offset });
         }
         if trims_alone {
@@ -340,7 +341,7 @@ impl Shard {
         let led = self
             .replicas
             .values_mut()
-            .filter(|replica| replica.serves());
+            .filter(|replica| replica.is_serving());
         let due = led.filter_map(|replica| {
             let group = replica.uid();
             let log = replica.records()?.log();
@@ -399,7 +400,7 @@ impl Shard {
 
     fn leading_log(&mut self, group: GroupUid) -> Result<(i64, i64), GroupError> {
         let replica = self.replicas.get_mut(&group).ok_or(GroupError::Unknown)?;
-        if !replica.serves() {
+        if !replica.is_serving() {
             return Err(GroupError::NotLeader(replica.hint()));
         }
         let log = replica
@@ -432,7 +433,7 @@ impl Shard {
                 }
                 false => warn!("the disk has space again"),
             }
-            self.tell_whether_to_lead();
+            self.announce_eligibility();
         }
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_core::catalog::{Catalog, Command, Origin, Partition, Proposal, Topic};
+use chronik_core::election::GroupEvent;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::Restore;
 use chronik_core::plan::membership;
@@ -12,7 +13,6 @@ use chronik_core::wire::{Reader, WireError, Writer};
 use chronik_wal::{Kind, Record, Task, Trim};
 
 use super::Token;
-use super::history::Why;
 use super::meta::Meta;
 use super::records::Records;
 use super::replica::{Replica, State};
@@ -120,7 +120,7 @@ impl Shard {
         self.readiness.add_replica(&mut replica);
         self.replicas.insert(group, replica);
         self.touch(group);
-        self.elect_newborn(group);
+        self.step_group_election(group, GroupEvent::Created);
         self.deliver_held(group);
     }
 
@@ -160,7 +160,7 @@ impl Shard {
         let mut learning = self.learning();
         let mut steps = Vec::new();
         for (uid, replica) in &self.replicas {
-            if !replica.serves() || replica.is_as_it_should_be(&catalog) {
+            if !replica.is_serving() || replica.is_as_it_should_be(&catalog) {
                 continue;
             }
             let group = replica.group();
@@ -171,7 +171,7 @@ impl Shard {
             let members = group.members();
             let step = membership::next_step(&members, &voters, &learners, &peers, committed);
             // Voters are not throttled: a voter receives all missing entries at once.
-            let waits = |change: &Change| matches!(change, Change::Voter(replica) if group.waits_for_release(*replica));
+            let waits = |change: &Change| matches!(change, Change::Voter(replica) if group.has_throttled_message_for(*replica));
             if step.iter().flatten().any(waits) {
                 continue;
             }
@@ -182,7 +182,7 @@ impl Shard {
             if begins && *uid != GroupUid::META {
                 let is_absent = |change: &Change| matches!(change, Change::Learner(replica) if !self.is_there(*replica));
                 // A group keeps its catch-up slot, even if another replica is to become the learner now.
-                let has_turn = self.learns(replica);
+                let has_turn = self.is_learner(replica);
                 let has_to_wait = !has_turn && learning >= MOST_LEARNING;
                 if has_to_wait || step.iter().flatten().any(is_absent) {
                     continue;
@@ -205,13 +205,16 @@ impl Shard {
 
     /// Returns the number of groups led by this node that have a replica catching up.
     fn learning(&self) -> usize {
-        let led = self.replicas.values().filter(|replica| replica.serves());
-        led.filter(|replica| self.learns(replica)).count()
+        let led = self
+            .replicas
+            .values()
+            .filter(|replica| replica.is_serving());
+        led.filter(|replica| self.is_learner(replica)).count()
     }
 
     /// Whether the group occupies a catch-up slot. A reassignment paused by an operator does not, and neither does an
     /// unavailable learner, which may never come back.
-    fn learns(&self, replica: &Replica) -> bool {
+    fn is_learner(&self, replica: &Replica) -> bool {
         let catalog = self.meta().map(|meta| &meta.catalog);
         let is_paused = catalog.is_some_and(|catalog| replica.is_paused(catalog));
         let members = replica.group().members();
@@ -226,7 +229,7 @@ impl Shard {
     fn is_there(&self, replica: u64) -> bool {
         let replica = ReplicaId(replica);
         let node = replica.node();
-        (node == self.settings.node || self.elections.is_alive(node))
+        (node == self.settings.node || self.elections.liveness().is_alive(node))
             && self.is_current_incarnation(replica)
     }
 
@@ -241,7 +244,7 @@ impl Shard {
         let is_last = changes.iter().all(leaves);
         changes.retain(|change| !leaves(change));
         if is_last {
-            self.transfer_away(group, Why::Moved);
+            self.step_group_election(group, GroupEvent::Leaving);
         } else if replica.change_members(&changes).is_ok() {
             tracing::info!(%group, ?changes, "members change");
             self.touch(group);
@@ -250,7 +253,7 @@ impl Shard {
 
     /// On the metadata leader, completes the reassignments whose groups have reached their target membership.
     pub(super) fn finish_moves(&mut self, news: &[LeaderAndIsr]) {
-        let leads = |meta: &&Meta| meta.group.serves();
+        let leads = |meta: &&Meta| meta.group.is_serving();
         if news.iter().all(|told| told.settled == 0) || self.meta().filter(leads).is_none() {
             return;
         }
@@ -288,7 +291,7 @@ impl Replica {
     fn wanted(&self, catalog: &Catalog) -> (Vec<u64>, Vec<u64>) {
         if self.is_paused(catalog) {
             let present = |number: u64| self.number_of(ReplicaId(number).node(), catalog).0;
-            return membership::as_they_are(&self.group().members(), present);
+            return membership::current_targets(&self.group().members(), present);
         }
         self.destination(catalog)
     }
@@ -342,8 +345,8 @@ impl super::shard::Settings {
             heartbeat_ticks: self.heartbeat_ticks,
             applies_entries: group == GroupUid::META,
             lag: Lag {
-                most_ticks: self.lag_ticks,
-                return_ticks: self.lag_return_ticks,
+                max_ticks: self.lag_ticks,
+                rejoin_ticks: self.lag_return_ticks,
             },
             planted: self.planted,
         }

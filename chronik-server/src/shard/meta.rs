@@ -253,7 +253,7 @@ impl Shard {
     pub(super) fn is_single(&self) -> bool {
         self.meta().is_none_or(|meta| {
             let nodes = meta.catalog.nodes.len().max(meta.catalog.meta_voters.len());
-            nodes <= 1 && meta.group.is_alone()
+            nodes <= 1 && meta.group.is_sole_member()
         })
     }
 
@@ -263,8 +263,8 @@ impl Shard {
         };
         let catalog = meta.catalog.clone();
         let groups = self.statuses.clone();
-        let unreachable = self.elections.unreachable();
-        let failover_pending = self.elections.failover_pending();
+        let unreachable = self.elections.liveness().unreachable();
+        let failover_pending = self.elections.liveness().failover_pending();
         self.view.send_replace(std::sync::Arc::new(View {
             catalog,
             groups,
@@ -461,7 +461,7 @@ impl Shard {
     /// Whether clients could be sent to a leader of this group, which may be this node.
     pub(super) fn has_leader(&self, group: GroupUid) -> bool {
         match self.replicas.get(&group) {
-            Some(replica) if replica.group().is_leader() => replica.serves(),
+            Some(replica) if replica.group().is_leader() => replica.is_serving(),
             Some(replica) => replica.group().leadership().leader != 0,
             None => true,
         }

@@ -17,7 +17,6 @@ mod effects;
 mod elections;
 mod health;
 pub(crate) mod history;
-mod initial_leader;
 pub(crate) mod inspect;
 mod leader_updates;
 mod maintenance;

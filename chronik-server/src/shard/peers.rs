@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
+use chronik_core::election::GroupEvent;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use chronik_core::raft::{Fetch, InvalidMessage, announces_initial_leader, asks_for_vote};
+use chronik_core::raft::{Fetch, InvalidMessage, announces_initial_leader, is_vote_request};
 use chronik_fault::{Fault, Planted};
 use chronik_inbox::Sender;
 use chronik_records::batch;
@@ -59,7 +60,7 @@ impl Shard {
             if is_snapshot {
                 replica.snapshot_sent(to, sent.is_ok());
             } else if sent.is_err() && replica.group().is_leader() {
-                replica.unreachable(to);
+                replica.report_unreachable(to);
             }
         }
     }
@@ -120,20 +121,15 @@ impl Shard {
                 .dropped
                 .record(sender.node(), group, reason, &self.metrics);
         }
+        let kind = message.get_msg_type();
+        if is_vote_request(kind) {
+            self.step_group_election(group, GroupEvent::VoteRequested);
+        }
         let Some(replica) = self.replicas.get_mut(&group) else {
             self.hold(group, message);
             return;
         };
-        let kind = message.get_msg_type();
-        let lacks_entries = replica.group().has_more_than(&message);
-        if asks_for_vote(kind) {
-            // A leader whose log is stalled still sends heartbeats: they must not keep followers from voting for
-            // another candidate.
-            let leader = replica.group().leadership().leader;
-            if self.elections.is_gone(ReplicaId(leader).node()) {
-                replica.suspect(leader);
-            }
-        }
+        let lacks_entries = replica.group().is_stale_candidate(&message);
         self.record_budget
             .admit_append(replica.group(), &mut message);
         let stepped = replica.step(message);
@@ -144,7 +140,7 @@ impl Shard {
                 .record(sender.node(), group, reason, &self.metrics);
         }
         if lacks_entries {
-            self.stand_instead(group);
+            self.step_group_election(group, GroupEvent::StaleCandidate);
         }
         if kind == MessageType::MsgReadIndex {
             self.note_reader(group);
@@ -168,7 +164,8 @@ impl Shard {
         let now = Instant::now();
         let held = &mut self.held.messages;
         while held.pop_front_if(|(until, ..)| *until <= now).is_some() {}
-        let is_first = asks_for_vote(message.get_msg_type()) || announces_initial_leader(&message);
+        let is_first =
+            is_vote_request(message.get_msg_type()) || announces_initial_leader(&message);
         if is_first && held.len() < MAX_HELD {
             held.push_back((now + HOLD_FOR, group, message));
         }

@@ -152,5 +152,7 @@ fn is_behind(replica: &Replica, partition: &ReadPartition) -> bool {
     };
     let group = replica.group();
     let is_at_end = partition.offset >= records.log().high_watermark();
-    !group.serves() && group.leadership().leader != 0 && (is_at_end || !group.has_current_commit())
+    !group.is_serving()
+        && group.leadership().leader != 0
+        && (is_at_end || !group.has_current_commit())
 }

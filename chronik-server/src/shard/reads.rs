@@ -78,7 +78,7 @@ impl Shard {
             Some(Description {
                 bounds: replica.bounds(records),
                 bytes: self.index.bytes(group.0),
-                leads: replica.serves(),
+                leads: replica.is_serving(),
             })
         };
         groups.iter().map(describe).collect()
@@ -103,7 +103,7 @@ impl Shard {
             known.votes |= member.votes;
             known.matched = known.matched.max(member.matched);
         }
-        replica.serves().then(|| Quorum {
+        replica.is_serving().then(|| Quorum {
             leader: self.settings.node,
             epoch: replica.epoch(),
             committed: group.committed(),
@@ -127,7 +127,7 @@ impl Shard {
         source: Source,
     ) -> Result<KeptState, GroupError> {
         let (replica, records) = self.held(group)?;
-        if source == Source::Leader && !replica.serves() {
+        if source == Source::Leader && !replica.is_serving() {
             return Err(GroupError::NotLeader(replica.hint()));
         }
         let bounds = Some(replica.bounds(records));
@@ -231,7 +231,7 @@ impl Shard {
         if !leads && !serves_as_follower {
             return Err(ReadError::NotLeader(replica.hint()));
         }
-        if source == Source::Leader && !replica.serves() {
+        if source == Source::Leader && !replica.is_serving() {
             return Err(ReadError::NotReady);
         }
         // After a restart the stored commit index may be below a high watermark that clients have seen.
@@ -256,7 +256,7 @@ impl Shard {
 
     fn led(&self, group: GroupUid) -> Result<(&Replica, &Records), GroupError> {
         let (replica, records) = self.held(group)?;
-        match replica.serves() {
+        match replica.is_serving() {
             true => Ok((replica, records)),
             false => Err(GroupError::NotLeader(replica.hint())),
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_core::catalog::Catalog;
+use chronik_core::election::{self, Scheduler};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::Restore;
 use chronik_core::raft::eraftpb::{Entry, EntryType};
@@ -29,7 +30,6 @@ use super::compaction::Compaction;
 use super::damage::DamagedReplicas;
 use super::dropped::DroppedMessages;
 use super::effects::CHANGES_MEMBERS;
-use super::elections::Elections;
 use super::event::LogEvent;
 use super::health::{Health, SyncWatch};
 use super::history::History;
@@ -191,6 +191,11 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         catch_up: CatchUp::default(),
         commits: CommitNotifier::default(),
         maintenance: Maintenance::new(start.tick, settings.retention_interval),
+        elections: Scheduler::new(election::Settings::new(
+            settings.node,
+            settings.absence,
+            settings.planted,
+        )),
         settings,
         inbox,
         replicas: FxHashMap::default(),
@@ -203,7 +208,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         cache_order: Default::default(),
         cached_bytes: 0,
         proposals: Proposals::default(),
-        elections: Elections::default(),
+        handoff_reply: None,
         peers: start.peers,
         held: EarlyMessages::default(),
         confirming: ReadIndexQueue::default(),
@@ -231,7 +236,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     for group in groups {
         shard.restore(group, &mut replay)?;
     }
-    shard.elect_after_start();
+    shard.step_elections(election::Event::Started);
     let thread = spawn(shard)?;
     Ok(Started {
         shard: ShardRouter::new(sender, metrics),
@@ -348,7 +353,7 @@ impl Shard {
         // that it does not list were created after it.
         self.host_everything();
         self.publish_view();
-        self.tell_whether_to_lead();
+        self.announce_eligibility();
         self.check_readiness(GroupUid::META);
     }
 }

@@ -9,9 +9,7 @@ use chronik_core::catalog::{Catalog, Partition, Topic};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::{Entry, Message};
-use chronik_core::raft::{
-    Change, ChangeRefused, Fetch, InvalidMessage, RaftGroup, TransferRefused, Trim,
-};
+use chronik_core::raft::{Change, ChangeRejected, Fetch, InvalidMessage, RaftGroup, Trim};
 
 use super::catch_up::Flow;
 use super::event::{Bounds, Hint};
@@ -115,6 +113,13 @@ impl Replica {
         }
     }
 
+    pub(super) fn group_mut(&mut self) -> &mut RaftGroup {
+        match &mut self.state {
+            State::Meta(meta) => &mut meta.group,
+            State::Records(records) => records.replica.group_mut(),
+        }
+    }
+
     pub(super) fn uid(&self) -> GroupUid {
         self.group().uid()
     }
@@ -139,8 +144,8 @@ impl Replica {
     }
 
     /// Whether it may serve requests for its group.
-    pub(super) fn serves(&self) -> bool {
-        self.group().serves()
+    pub(super) fn is_serving(&self) -> bool {
+        self.group().is_serving()
     }
 
     pub(super) fn bounds(&self, records: &Records) -> Bounds {
@@ -198,34 +203,6 @@ impl Replica {
         }
     }
 
-    pub(super) fn campaign(&mut self) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.campaign(),
-            State::Records(records) => records.replica.campaign(),
-        }
-    }
-
-    /// Assumes the initial leadership of a newly created partition.
-    pub(super) fn assume_initial_leadership(&mut self) {
-        if let State::Records(records) = &mut self.state {
-            records.replica.assume_initial_leadership();
-        }
-    }
-
-    pub(super) fn suspect(&mut self, leader: u64) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.suspect(leader),
-            State::Records(records) => records.replica.suspect(leader),
-        }
-    }
-
-    pub(super) fn step_down_without_quorum(&mut self) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.step_down_without_quorum(),
-            State::Records(records) => records.replica.step_down_without_quorum(),
-        }
-    }
-
     /// Starts a ReadIndex request and returns its round; the response confirms this round or a later one.
     pub(super) fn read_index(&mut self) -> u64 {
         match &mut self.state {
@@ -234,31 +211,17 @@ impl Replica {
         }
     }
 
-    pub(super) fn tell_commit(&mut self, index: u64) {
+    pub(super) fn announce_commit(&mut self, index: u64) {
         match &mut self.state {
-            State::Meta(meta) => meta.group.tell_commit(index),
-            State::Records(records) => records.replica.tell_commit(index),
+            State::Meta(meta) => meta.group.announce_commit(index),
+            State::Records(records) => records.replica.announce_commit(index),
         }
     }
 
-    pub(super) fn on_peer_dead(&mut self, peer: u64) {
+    pub(super) fn report_unreachable(&mut self, peer: u64) {
         match &mut self.state {
-            State::Meta(meta) => meta.group.on_peer_dead(peer),
-            State::Records(records) => records.replica.on_peer_dead(peer),
-        }
-    }
-
-    pub(super) fn on_peer_restart(&mut self, peer: u64) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.on_peer_restart(peer),
-            State::Records(records) => records.replica.on_peer_restart(peer),
-        }
-    }
-
-    pub(super) fn unreachable(&mut self, peer: u64) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.unreachable(peer),
-            State::Records(records) => records.replica.unreachable(peer),
+            State::Meta(meta) => meta.group.report_unreachable(peer),
+            State::Records(records) => records.replica.report_unreachable(peer),
         }
     }
 
@@ -276,31 +239,24 @@ impl Replica {
         }
     }
 
-    pub(super) fn transfer(&mut self, to: u64) -> Result<(), TransferRefused> {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.transfer(to),
-            State::Records(records) => records.replica.transfer(to),
-        }
-    }
-
-    pub(super) fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRefused> {
+    pub(super) fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRejected> {
         match &mut self.state {
             State::Meta(meta) => meta.group.change_members(changes),
             State::Records(records) => records.replica.change_members(changes),
         }
     }
 
-    pub(super) fn pace(&mut self, peers: &[u64]) {
+    pub(super) fn throttle_learners(&mut self, peers: &[u64]) {
         match &mut self.state {
-            State::Meta(meta) => meta.group.pace(peers),
-            State::Records(records) => records.replica.pace(peers),
+            State::Meta(meta) => meta.group.throttle_learners(peers),
+            State::Records(records) => records.replica.throttle_learners(peers),
         }
     }
 
-    pub(super) fn release(&mut self) -> Option<Message> {
+    pub(super) fn release_throttled(&mut self) -> Option<Message> {
         match &mut self.state {
-            State::Meta(meta) => meta.group.release(),
-            State::Records(records) => records.replica.release(),
+            State::Meta(meta) => meta.group.release_throttled(),
+            State::Records(records) => records.replica.release_throttled(),
         }
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
+use chronik_core::election::{self, Cause, GroupEvent, Scheduler};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::Action;
 use chronik_fault::{Fault, Planted};
@@ -23,7 +24,6 @@ use super::commit_notifier::CommitNotifier;
 use super::compaction::Compaction;
 use super::damage::DamagedReplicas;
 use super::dropped::DroppedMessages;
-use super::elections::Elections;
 use super::event::{
     Append, AppendError, Appended, ControlEvent, DataEvent, Event, LogEvent, PeerEvent, Query,
 };
@@ -89,7 +89,9 @@ pub(super) struct Shard {
     pub(super) cache_order: VecDeque<(GroupUid, u64, usize)>,
     pub(super) cached_bytes: usize,
     pub(super) proposals: Proposals,
-    pub(super) elections: Elections,
+    pub(super) elections: Scheduler<Instant>,
+    /// The caller waiting for the leadership transfers of a shutdown to finish.
+    pub(super) handoff_reply: Option<oneshot::Sender<()>>,
     pub(super) peers: Peers,
     pub(super) held: EarlyMessages,
     pub(super) confirming: ReadIndexQueue,
@@ -140,7 +142,7 @@ impl Shard {
                 Err(RecvTimeoutError::Disconnected) => break None,
             }
             self.on_tick();
-            self.run_elections();
+            self.step_elections(election::Event::Timer);
             self.tell_commits();
             self.settle();
         };
@@ -166,7 +168,7 @@ impl Shard {
     /// one.
     fn cycle(&mut self, first: Event) -> Option<oneshot::Sender<()>> {
         let begun = Instant::now();
-        self.notice_absence(begun);
+        self.step_down_if_stalled(begun);
         self.watch_disk();
         let mut stop = self.handle(first);
         let mut handled = 1;
@@ -209,11 +211,16 @@ impl Shard {
             },
             Event::Peer(event) => match event {
                 PeerEvent::Messages { from, messages } => self.receive(from, messages),
-                PeerEvent::Liveness(change) => self.liveness(change),
+                PeerEvent::Liveness(change) => self.on_liveness(change),
                 PeerEvent::Update { from, update } => match update {
                     NodeUpdate::LeaderAndIsr(updates) => self.hear(from, updates),
                     NodeUpdate::CleanOffsets(offsets) => self.hear_clean(from, offsets),
-                    NodeUpdate::LeaderIneligible(is_full) => self.hear_full(from, is_full),
+                    NodeUpdate::LeaderIneligible(is_full) => {
+                        self.step_elections(election::Event::NodeEligibility {
+                            node: from,
+                            is_eligible: !is_full,
+                        });
+                    }
                     NodeUpdate::Damaged(groups) => self.damaged.set_remote(from, groups),
                 },
             },
@@ -234,17 +241,25 @@ impl Shard {
                 }
                 ControlEvent::NextProducerId { reply } => _ = reply.send(self.producer_id()),
                 ControlEvent::AddProducerIds(ids) => self.take_producer_ids(ids),
-                ControlEvent::PinLeader(group) => self.keep_leading(group),
+                ControlEvent::PinLeader(group) => {
+                    self.step_elections(election::Event::LeaderPinned(group));
+                    // The old leader records the cause too, but may be down when the history is requested.
+                    self.history.because(group, Cause::Operator);
+                }
                 ControlEvent::TransferLeadership(transfer) => self.transfer_for_operator(transfer),
-                ControlEvent::TransferToNodes(targets) => self.hand_to(targets),
-                ControlEvent::HandOffLeadership { reply } => self.hand_over(reply),
+                ControlEvent::TransferToNodes(targets) => {
+                    for (group, node) in targets {
+                        self.step_group_election(group, GroupEvent::LeaderRequested(node));
+                    }
+                }
+                ControlEvent::HandOffLeadership { reply } => self.start_handoff(reply),
                 ControlEvent::Stop { reply } => return Some(reply),
             },
             Event::Query(query) => match query {
                 Query::Describe { groups, reply } => _ = reply.send(self.describe(&groups)),
                 Query::Inspect { reply } => _ = reply.send(self.inspect()),
                 Query::Capture { groups, reply } => _ = reply.send(self.capture(&groups)),
-                Query::Liveness { reply } => _ = reply.send(self.elections.sights(Instant::now())),
+                Query::Liveness { reply } => _ = reply.send(self.node_liveness(Instant::now())),
                 Query::History { reply } => _ = reply.send(self.history.changes()),
                 Query::Producers { group, reply } => _ = reply.send(self.producers(group)),
                 Query::KeptState {
@@ -352,7 +367,7 @@ impl Shard {
     fn max_wait(&self) -> Duration {
         let now = Instant::now();
         let others = [
-            self.elections.next_due(),
+            self.elections.next_deadline(),
             self.catch_up.next_due(now),
             self.commits.next_due(),
         ];

@@ -30,8 +30,8 @@ fn settings(uid: GroupUid, replica: ReplicaId) -> Settings {
         heartbeat_ticks: 2,
         applies_entries: uid == GroupUid::META,
         lag: Lag {
-            most_ticks: 40,
-            return_ticks: 8,
+            max_ticks: 40,
+            rejoin_ticks: 8,
         },
         planted: Planted::NOTHING,
     }
@@ -39,7 +39,7 @@ fn settings(uid: GroupUid, replica: ReplicaId) -> Settings {
 
 fn led(state: State) -> Replica {
     let mut replica = Replica::new(state, vec![NodeId(7)]);
-    replica.campaign();
+    replica.group_mut().campaign();
     settle(&mut replica);
     replica
 }

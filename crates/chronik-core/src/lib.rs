@@ -5,6 +5,7 @@
 //!
 //! - [`ids`]: identifiers of nodes, Raft groups, topics and partitions.
 //! - [`raft`]: one Raft group: `step(event) -> actions`.
+//! - [`election`]: when a node campaigns, steps down and transfers leadership.
 //! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, idempotent producers.
 //! - [`catalog`]: the replicated state of the metadata group: topics, placement, configs, producer ids.
 //! - [`compaction`]: which records a log keeps of each key.
@@ -16,6 +17,7 @@
 pub mod catalog;
 pub mod compaction;
 pub mod consumer_group;
+pub mod election;
 pub mod ids;
 pub mod partition;
 pub mod plan;

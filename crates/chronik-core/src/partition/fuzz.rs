@@ -21,8 +21,8 @@ const SETTINGS: Settings = Settings {
     heartbeat_ticks: 1,
     applies_entries: false,
     lag: Lag {
-        most_ticks: 8,
-        return_ticks: 2,
+        max_ticks: 8,
+        rejoin_ticks: 2,
     },
     planted: Planted::NOTHING,
 };

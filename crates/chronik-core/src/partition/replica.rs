@@ -15,8 +15,8 @@ use super::control::Control;
 use super::log::{Appended, Log, Refused};
 use super::validate::validate;
 use crate::raft::{
-    Change, ChangeRefused, Fetch, Install, InvalidMessage, Leadership, Persist, ProposeRefused,
-    RaftAction, RaftGroup, Settings, TransferRefused, Trim,
+    Change, ChangeRejected, Fetch, Install, InvalidMessage, Leadership, Persist, ProposeRejected,
+    RaftAction, RaftGroup, Settings, TransferRejected, Trim,
 };
 use crate::wire::Writer;
 
@@ -183,19 +183,19 @@ impl<T> Replica<T> {
         self.group.assume_initial_leadership();
     }
 
-    pub fn suspect(&mut self, leader: u64) {
-        self.group.suspect(leader);
+    pub fn forget_leader(&mut self, leader: u64) {
+        self.group.forget_leader(leader);
     }
 
     pub fn step_down_without_quorum(&mut self) {
         self.group.step_down_without_quorum();
     }
 
-    pub fn transfer(&mut self, to: u64) -> Result<(), TransferRefused> {
-        self.group.transfer(to)
+    pub fn transfer_leadership(&mut self, to: u64) -> Result<(), TransferRejected> {
+        self.group.transfer_leadership(to)
     }
 
-    pub fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRefused> {
+    pub fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRejected> {
         self.group.change_members(changes)
     }
 
@@ -203,12 +203,12 @@ impl<T> Replica<T> {
         self.group.read_index()
     }
 
-    pub fn tell_commit(&mut self, index: u64) {
-        self.group.tell_commit(index);
+    pub fn announce_commit(&mut self, index: u64) {
+        self.group.announce_commit(index);
     }
 
-    pub fn unreachable(&mut self, peer: u64) {
-        self.group.unreachable(peer);
+    pub fn report_unreachable(&mut self, peer: u64) {
+        self.group.report_unreachable(peer);
     }
 
     pub fn on_peer_restart(&mut self, peer: u64) {
@@ -227,12 +227,12 @@ impl<T> Replica<T> {
         self.group.fetched(fetch.id, entries);
     }
 
-    pub fn pace(&mut self, peers: &[u64]) {
-        self.group.pace(peers);
+    pub fn throttle_learners(&mut self, peers: &[u64]) {
+        self.group.throttle_learners(peers);
     }
 
-    pub fn release(&mut self) -> Option<Message> {
-        self.group.release()
+    pub fn release_throttled(&mut self) -> Option<Message> {
+        self.group.release_throttled()
     }
 
     pub fn evict(&mut self, index: u64) {
@@ -294,12 +294,12 @@ impl<T> Replica<T> {
         if self.arrived.is_empty() {
             return;
         }
-        match self.group.readiness() {
+        match self.group.check_can_propose() {
             Ok(()) => {}
             // This lasts at most one election timeout: then it has completed, or the transfer or the leadership is
             // given up.
-            Err(ProposeRefused::Transferring | ProposeRefused::NotReady) => return,
-            Err(ProposeRefused::NotLeader) => {
+            Err(ProposeRejected::Transferring | ProposeRejected::NotReady) => return,
+            Err(ProposeRejected::NotLeader) => {
                 let refused = Answer::NotLeader(self.group.leadership());
                 let tickets = self.arrived.drain(..).map(|arrived| arrived.ticket);
                 out.extend(tickets.map(|ticket| Action::Answer(ticket, refused)));
@@ -481,7 +481,7 @@ impl<T> Replica<T> {
             }
             let held = match *least_replicas {
                 0 | 1 => committed,
-                least_replicas => committed.min(self.group.held_by(least_replicas)),
+                least_replicas => committed.min(self.group.replicated_index(least_replicas)),
             };
             while let Some(proposed) = waiting.pop_front_if(|proposed| proposed.index <= held) {
                 out.push(Action::Answer(proposed.ticket, proposed.answer));

@@ -64,7 +64,7 @@ pub fn next_step(
 
 /// Returns the target voters and learners of a group whose reassignment is paused: its current ones. `present` maps a
 /// replica id to the same node's current id, which differs if the node was wiped.
-pub fn as_they_are(members: &Members, present: impl Fn(u64) -> u64) -> (Vec<u64>, Vec<u64>) {
+pub fn current_targets(members: &Members, present: impl Fn(u64) -> u64) -> (Vec<u64>, Vec<u64>) {
     let voters: Vec<u64> = members.voters.iter().copied().map(&present).collect();
     let learners = members.learners.iter().copied().map(&present);
     let learners = learners.filter(|learner| !voters.contains(learner));

@@ -26,12 +26,12 @@ pub enum Goal {
 pub struct Layout {
     /// Nodes that may get replicas, with their racks.
     pub nodes: BTreeMap<NodeId, Option<String>>,
-    pub partitions: Vec<Placed>,
+    pub partitions: Vec<Assignment>,
 }
 
 /// A partition and the nodes that hold it, the preferred leader first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct Assignment {
     pub group: GroupUid,
     /// Partitions of one topic are kept apart where that costs nothing.
     pub topic: usize,
@@ -49,17 +49,17 @@ pub struct Change {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Impossible {
+pub enum PlanError {
     #[error("there is no node {0} that could hold replicas")]
     UnknownNode(NodeId),
     #[error(
         "{partitions} partitions need a replica on node {node}: no other node that answers is free for them"
     )]
-    NoRoom { node: NodeId, partitions: usize },
+    NoEligibleNode { node: NodeId, partitions: usize },
     #[error(
         "{partitions} partitions of node {node} move already: they have to arrive or be cancelled first"
     )]
-    Moving { node: NodeId, partitions: usize },
+    Reassigning { node: NodeId, partitions: usize },
 }
 
 impl Change {
@@ -72,11 +72,11 @@ impl Change {
 
 impl Layout {
     /// Builds the layout from the catalog, with the nodes that may receive replicas.
-    pub fn of(catalog: &Catalog, may_get: impl Fn(NodeId) -> bool) -> Layout {
+    pub fn from_catalog(catalog: &Catalog, may_get: impl Fn(NodeId) -> bool) -> Layout {
         let nodes = catalog.nodes.values().filter(|node| may_get(node.id));
         let topics = catalog.topics.values().enumerate();
         let partitions = topics.flat_map(|(topic, known)| {
-            known.partitions.iter().map(move |partition| Placed {
+            known.partitions.iter().map(move |partition| Assignment {
                 group: partition.group,
                 topic,
                 replicas: partition.replicas.clone(),
@@ -121,7 +121,7 @@ impl Layout {
 }
 
 /// The changes that reach a goal, in the order of the partitions.
-pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, Impossible> {
+pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, PlanError> {
     let mut draft = Draft::new(layout);
     match goal {
         Goal::Balance => {
@@ -133,7 +133,7 @@ pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, Impossible> {
         Goal::Drain(node) => draft.empty(node)?,
         Goal::Fill(node) => {
             if !layout.nodes.contains_key(&node) {
-                return Err(Impossible::UnknownNode(node));
+                return Err(PlanError::UnknownNode(node));
             }
             draft.even_out(|target| target == node);
             draft.even_out_leaders();
@@ -145,7 +145,7 @@ pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, Impossible> {
 /// A layout being modified, with the counts that decide the next move.
 struct Draft<'a> {
     nodes: &'a BTreeMap<NodeId, Option<String>>,
-    partitions: Vec<Placed>,
+    partitions: Vec<Assignment>,
     holds: BTreeMap<NodeId, usize>,
     /// Replicas of a topic on a node.
     of_topic: BTreeMap<(usize, NodeId), usize>,
@@ -238,7 +238,7 @@ impl<'a> Draft<'a> {
             let count = self.of_topic.get(&(topic, node)).copied().unwrap_or(0);
             i64::try_from(count).unwrap_or(i64::MAX)
         };
-        let may_move = |placed: &Placed| {
+        let may_move = |placed: &Assignment| {
             let replicas = &placed.replicas;
             let mut after = without(replicas, source);
             after.push(target);
@@ -256,8 +256,8 @@ impl<'a> Draft<'a> {
         best.map(|(at, _)| at)
     }
 
-    fn empty(&mut self, node: NodeId) -> Result<(), Impossible> {
-        let holds = |placed: &Placed| placed.replicas.contains(&node);
+    fn empty(&mut self, node: NodeId) -> Result<(), PlanError> {
+        let holds = |placed: &Assignment| placed.replicas.contains(&node);
         let held: Vec<usize> = (0..self.partitions.len())
             .filter(|at| holds(&self.partitions[*at]))
             .collect();
@@ -266,7 +266,7 @@ impl<'a> Draft<'a> {
             .filter(|at| self.partitions[**at].is_reassigning);
         let moving = moving.count();
         if moving > 0 {
-            return Err(Impossible::Moving {
+            return Err(PlanError::Reassigning {
                 node,
                 partitions: moving,
             });
@@ -280,7 +280,7 @@ impl<'a> Draft<'a> {
         }
         match homeless {
             0 => Ok(()),
-            partitions => Err(Impossible::NoRoom { node, partitions }),
+            partitions => Err(PlanError::NoEligibleNode { node, partitions }),
         }
     }
 

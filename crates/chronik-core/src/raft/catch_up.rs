@@ -20,8 +20,8 @@ pub(super) struct CatchUp {
 const PACED_IN_FLIGHT: usize = 1;
 
 impl RaftGroup {
-    /// Throttles these peers while they are learners: their catch-up messages wait for [`RaftGroup::release`].
-    pub fn pace(&mut self, peers: &[u64]) {
+    /// Throttles these peers while they are learners: their catch-up messages wait for [`RaftGroup::release_throttled`].
+    pub fn throttle_learners(&mut self, peers: &[u64]) {
         let is_same = peers.len() == self.catch_up.paced.len()
             && peers.iter().all(|peer| self.catch_up.paced.contains(peer));
         if !is_same {
@@ -31,24 +31,24 @@ impl RaftGroup {
     }
 
     /// Returns whether a message is waiting to be released.
-    pub fn has_waiting(&self) -> bool {
+    pub fn has_throttled_messages(&self) -> bool {
         !self.catch_up.waiting.is_empty()
     }
 
     /// Returns whether a catch-up message for this peer is queued.
-    pub fn waits_for_release(&self, peer: u64) -> bool {
+    pub fn has_throttled_message_for(&self, peer: u64) -> bool {
         let mut waiting = self.catch_up.waiting.iter();
         waiting.any(|message| message.to == peer)
     }
 
     /// Returns whether a peer is a learner.
-    pub fn learns(&self, peer: u64) -> bool {
+    pub fn is_learner(&self, peer: u64) -> bool {
         let progress = self.node.raft.prs();
         progress.get(peer).is_some() && !progress.conf().voters().contains(peer)
     }
 
     /// The message that has waited longest, to be sent now.
-    pub fn release(&mut self) -> Option<Message> {
+    pub fn release_throttled(&mut self) -> Option<Message> {
         self.catch_up.waiting.pop_front()
     }
 
@@ -67,7 +67,7 @@ impl RaftGroup {
 
     /// Sends the queued messages of peers that are no longer throttled.
     pub(super) fn send_freed(&mut self, out: &mut Vec<RaftAction>) {
-        if !self.has_waiting() {
+        if !self.has_throttled_messages() {
             return;
         }
         let waiting = std::mem::take(&mut self.catch_up.waiting).into_iter();
@@ -105,8 +105,9 @@ impl RaftGroup {
             MessageType::MsgAppendResponse => message.reject,
             _ => false,
         };
-        let is_early =
-            asks_for_more && message.term == self.term() && self.waits_for_release(message.from);
+        let is_early = asks_for_more
+            && message.term == self.term()
+            && self.has_throttled_message_for(message.from);
         if is_early && let Some(progress) = self.node.raft.mut_prs().get_mut(message.from) {
             progress.recent_active = true;
         }
@@ -114,7 +115,7 @@ impl RaftGroup {
     }
 
     fn is_paced(&self, peer: u64) -> bool {
-        self.catch_up.paced.contains(&peer) && self.learns(peer)
+        self.catch_up.paced.contains(&peer) && self.is_learner(peer)
     }
 }
 

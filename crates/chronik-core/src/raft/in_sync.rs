@@ -11,9 +11,9 @@ use super::Peer;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lag {
     /// A peer must have the entries that the leader had this many ticks ago, and must have responded since.
-    pub most_ticks: u64,
+    pub max_ticks: u64,
     /// How long a peer must keep up before it rejoins the ISR.
-    pub return_ticks: u64,
+    pub rejoin_ticks: u64,
 }
 
 /// The leader's view. All voters start in sync, because a new leader has no evidence that any of them lags.
@@ -61,7 +61,7 @@ impl InSync {
         let (tick, lag) = (self.tick, self.lag);
         let (since, floor) = *self.past.front().expect("a sample was just taken");
         // Until that much time has passed, no sample is old enough to lag behind.
-        let floor = if tick - since < lag.most_ticks {
+        let floor = if tick - since < lag.max_ticks {
             0
         } else {
             floor
@@ -77,12 +77,12 @@ impl InSync {
             if peer.is_active {
                 watched.heard_at = tick;
             }
-            let keeps_up = tick - watched.heard_at < lag.most_ticks && peer.matched >= floor;
+            let keeps_up = tick - watched.heard_at < lag.max_ticks && peer.matched >= floor;
             if !keeps_up {
                 watched.keeps_up_since = tick;
                 watched.is_in_sync = false;
             }
-            watched.is_in_sync |= tick - watched.keeps_up_since >= lag.return_ticks;
+            watched.is_in_sync |= tick - watched.keeps_up_since >= lag.rejoin_ticks;
             peers.insert(peer.replica, watched);
         }
         self.peers = peers;
@@ -106,7 +106,7 @@ impl InSync {
     }
 
     fn sample(&mut self, last_index: u64) {
-        let pace = (self.lag.most_ticks / SAMPLES).max(1);
+        let pace = (self.lag.max_ticks / SAMPLES).max(1);
         let newest = self.past.back().map_or(0, |(tick, _)| *tick);
         if self.past.is_empty() || self.tick - newest >= pace {
             self.past.push_back((self.tick, last_index));
@@ -115,7 +115,7 @@ impl InSync {
         while self
             .past
             .get(1)
-            .is_some_and(|(tick, _)| self.tick - tick >= self.lag.most_ticks)
+            .is_some_and(|(tick, _)| self.tick - tick >= self.lag.max_ticks)
         {
             self.past.pop_front();
         }

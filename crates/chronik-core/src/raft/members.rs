@@ -27,7 +27,7 @@ pub enum Change {
 
 /// Why a change of members was not proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeRefused {
+pub enum ChangeRejected {
     #[error("this replica does not lead the group")]
     NotLeader,
     #[error("leadership is being handed over")]

@@ -34,13 +34,13 @@ use in_sync::InSync;
 pub use in_sync::Lag;
 pub use initial_leader::announces_initial_leader;
 pub use install::Install;
-pub use members::{Change, ChangeRefused, Members};
+pub use members::{Change, ChangeRejected, Members};
 pub use raft::eraftpb;
 use reads::Reads;
 use storage::View;
 pub use storage::{TermStart, Trim};
 pub use stored::{HardState, Stored, changes_members};
-pub use transfer::TransferRefused;
+pub use transfer::TransferRejected;
 pub use validate::InvalidMessage;
 pub(crate) use validate::MAX_POSITION;
 
@@ -126,7 +126,7 @@ pub struct Peer {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeRefused {
+pub enum ProposeRejected {
     #[error("this replica does not lead the group")]
     NotLeader,
     #[error("this replica leads, but its term has no committed entry yet")]
@@ -191,7 +191,7 @@ impl RaftGroup {
             pre_vote: !settings.planted.is(Fault::NoPreVote),
             max_uncommitted_size: raft::NO_LIMIT,
             max_committed_size_per_ready: raft::NO_LIMIT,
-            // The next proposal carries the commit index, or `tell_commit` sends it.
+            // The next proposal carries the commit index, or `announce_commit` sends it.
             skip_bcast_commit: !settings.applies_entries,
             ..Config::default()
         };
@@ -246,7 +246,7 @@ impl RaftGroup {
     }
 
     /// Returns whether this replica voted for another replica in this term.
-    pub fn backs_another(&self) -> bool {
+    pub fn voted_for_other(&self) -> bool {
         let vote = self.node.raft.vote;
         vote != 0 && vote != self.replica()
     }
@@ -292,7 +292,7 @@ impl RaftGroup {
 
     /// Returns whether this replica is the only member and voter; such a group needs no ticks and has a leader as soon
     /// as it exists.
-    pub fn is_alone(&self) -> bool {
+    pub fn is_sole_member(&self) -> bool {
         self.wins_alone() && self.node.raft.prs().iter().count() == 1
     }
 
@@ -316,7 +316,7 @@ impl RaftGroup {
     /// Returns whether this replica may serve requests for the group: it is the leader, and its owner has been notified
     /// of everything ever committed. Raft itself knows this a moment earlier, when the state visible to readers is
     /// still stale.
-    pub fn serves(&self) -> bool {
+    pub fn is_serving(&self) -> bool {
         self.is_leader() && self.term_of(self.committed) == Some(self.term())
     }
 
@@ -349,7 +349,7 @@ impl RaftGroup {
     }
 
     /// The last entry that at least `count` voters hold durably, as far as the leader knows.
-    pub fn held_by(&self, count: usize) -> u64 {
+    pub fn replicated_index(&self, count: usize) -> u64 {
         // The commit index cannot answer this: the majority that committed an entry may have had fewer voters than
         // there are now.
         let voters = self.node.raft.prs().conf().voters().ids();
@@ -363,16 +363,16 @@ impl RaftGroup {
     }
 
     /// Returns whether a proposal would be accepted now.
-    pub fn readiness(&self) -> Result<(), ProposeRefused> {
+    pub fn check_can_propose(&self) -> Result<(), ProposeRejected> {
         if !self.is_leader() {
-            return Err(ProposeRefused::NotLeader);
+            return Err(ProposeRejected::NotLeader);
         }
         if self.node.raft.lead_transferee.is_some() {
-            return Err(ProposeRefused::Transferring);
+            return Err(ProposeRejected::Transferring);
         }
         match self.node.raft.commit_to_current_term() {
             true => Ok(()),
-            false => Err(ProposeRefused::NotReady),
+            false => Err(ProposeRejected::NotReady),
         }
     }
 
@@ -380,8 +380,8 @@ impl RaftGroup {
     pub fn propose(
         &mut self,
         entries: impl IntoIterator<Item = Bytes>,
-    ) -> Result<u64, ProposeRefused> {
-        self.readiness()?;
+    ) -> Result<u64, ProposeRejected> {
+        self.check_can_propose()?;
         let entries = entries.into_iter().map(|data| Entry {
             data,
             ..Entry::default()
@@ -400,16 +400,16 @@ impl RaftGroup {
     }
 
     /// Returns the commit index, if this replica is the leader and has not broadcast it yet.
-    pub fn untold_commit(&self) -> Option<u64> {
+    pub fn unannounced_commit(&self) -> Option<u64> {
         let committed = self.node.raft.raft_log.committed;
-        let tells = self.is_leader() && !self.applies_entries && !self.is_alone();
+        let tells = self.is_leader() && !self.applies_entries && !self.is_sole_member();
         (tells && committed > self.told).then_some(committed)
     }
 
     /// Broadcasts the commit index, unless a proposal already carried this index.
-    pub fn tell_commit(&mut self, index: u64) {
+    pub fn announce_commit(&mut self, index: u64) {
         if self.told < index
-            && let Some(committed) = self.untold_commit()
+            && let Some(committed) = self.unannounced_commit()
         {
             self.told = committed;
             self.node.raft.bcast_append();
@@ -417,22 +417,22 @@ impl RaftGroup {
     }
 
     /// Proposes a membership change: a single change directly, several through a joint state.
-    pub fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRefused> {
-        match self.readiness() {
+    pub fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRejected> {
+        match self.check_can_propose() {
             Ok(()) => {}
-            Err(ProposeRefused::NotLeader) => return Err(ChangeRefused::NotLeader),
-            Err(ProposeRefused::NotReady) => return Err(ChangeRefused::Unfinished),
-            Err(ProposeRefused::Transferring) => return Err(ChangeRefused::Transferring),
+            Err(ProposeRejected::NotLeader) => return Err(ChangeRejected::NotLeader),
+            Err(ProposeRejected::NotReady) => return Err(ChangeRejected::Unfinished),
+            Err(ProposeRejected::Transferring) => return Err(ChangeRejected::Transferring),
         }
         let members = self.members();
         if members.is_joint() || self.node.raft.has_pending_conf() {
-            return Err(ChangeRefused::Unfinished);
+            return Err(ChangeRejected::Unfinished);
         }
         if changes.is_empty() {
-            return Err(ChangeRefused::Nothing);
+            return Err(ChangeRejected::Nothing);
         }
         if members.voters_after(changes).is_empty() {
-            return Err(ChangeRefused::NoVoters);
+            return Err(ChangeRejected::NoVoters);
         }
         self.node
             .propose_conf_change(Vec::new(), members::proposal(changes))
@@ -456,9 +456,9 @@ impl RaftGroup {
             message.term = message.term.max(self.term());
         }
         let from = message.from;
-        if asks_for_vote(message.get_msg_type()) && message.term > self.term() {
+        if is_vote_request(message.get_msg_type()) && message.term > self.term() {
             // A replica that requests votes is no longer the leader, so its own lease must not block it.
-            self.suspect(from);
+            self.forget_leader(from);
         }
         // An error means that the sender is not a member, or that there is no leader to forward to.
         let _ = self.node.step(message);
@@ -468,9 +468,10 @@ impl RaftGroup {
 
     /// Returns whether this is a vote request from a candidate whose log is behind this one, which is therefore
     /// rejected.
-    pub fn has_more_than(&self, message: &Message) -> bool {
+    pub fn is_stale_candidate(&self, message: &Message) -> bool {
         let log = &self.node.raft.raft_log;
-        asks_for_vote(message.get_msg_type()) && !log.is_up_to_date(message.index, message.log_term)
+        is_vote_request(message.get_msg_type())
+            && !log.is_up_to_date(message.index, message.log_term)
     }
 
     /// One tick of time.
@@ -522,7 +523,7 @@ impl RaftGroup {
     }
 
     /// The failure detector reports this leader's node dead: its lease no longer blocks an election.
-    pub fn suspect(&mut self, leader: u64) {
+    pub fn forget_leader(&mut self, leader: u64) {
         if !self.is_leader() && self.node.raft.leader_id == leader {
             self.node.raft.leader_id = 0;
         }
@@ -543,7 +544,7 @@ impl RaftGroup {
     }
 
     /// Messages to this peer may have been lost.
-    pub fn unreachable(&mut self, peer: u64) {
+    pub fn report_unreachable(&mut self, peer: u64) {
         self.node.report_unreachable(peer);
     }
 
@@ -566,7 +567,7 @@ impl RaftGroup {
         if self.node.raft.lead_transferee == Some(peer) {
             self.node.raft.abort_leader_transfer();
         }
-        self.unreachable(peer);
+        self.report_unreachable(peer);
     }
 
     /// Reports the outcome of sending a snapshot; nothing else is sent to that peer until then.
@@ -772,7 +773,7 @@ impl RaftGroup {
 }
 
 /// Returns whether this is a vote or pre-vote request.
-pub fn asks_for_vote(kind: MessageType) -> bool {
+pub fn is_vote_request(kind: MessageType) -> bool {
     matches!(
         kind,
         MessageType::MsgRequestVote | MessageType::MsgRequestPreVote

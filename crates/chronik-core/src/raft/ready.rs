@@ -42,7 +42,7 @@ impl RaftGroup {
         if view.take_snapshot_want() {
             out.push(RaftAction::SnapshotWanted);
         }
-        if self.confirmed_commit.is_none() && self.serves() {
+        if self.confirmed_commit.is_none() && self.is_serving() {
             self.confirmed_commit = Some(self.committed);
         }
         if let Some((round, index)) = self.reads.answered(self.committed) {

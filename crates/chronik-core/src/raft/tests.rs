@@ -12,8 +12,8 @@ const SETTINGS: Settings = Settings {
     heartbeat_ticks: 2,
     applies_entries: false,
     lag: Lag {
-        most_ticks: 40,
-        return_ticks: 8,
+        max_ticks: 40,
+        rejoin_ticks: 8,
     },
     planted: Planted::NOTHING,
 };
@@ -70,11 +70,11 @@ fn payload(text: &'static str) -> Bytes {
 fn a_single_voter_leads_after_its_own_sync_and_not_before() {
     let mut stored = Stored::new(vec![1]);
     let mut group = RaftGroup::new(&SETTINGS, stored.clone());
-    assert!(group.is_alone());
+    assert!(group.is_sole_member());
     group.campaign();
     assert_eq!(
         group.propose([payload("early")]),
-        Err(ProposeRefused::NotReady)
+        Err(ProposeRejected::NotReady)
     );
     let trace = execute(&mut group, &mut stored);
     assert_eq!(
@@ -162,14 +162,17 @@ fn a_leader_serves_once_its_owner_was_told_what_is_committed() {
             group.persisted(persist.number, &mut actions);
         }
     }
-    assert!(!group.serves(), "its owner does not know of entry 3 yet");
+    assert!(
+        !group.is_serving(),
+        "its owner does not know of entry 3 yet"
+    );
     group.drain(&mut actions);
     assert!(
         actions
             .iter()
             .any(|action| matches!(action, RaftAction::Committed { index: 4 }))
     );
-    assert!(group.serves());
+    assert!(group.is_serving());
 }
 
 #[test]
@@ -290,11 +293,11 @@ fn a_follower_believes_its_leader_that_it_wants_to_be_elected_again() {
 fn a_candidate_that_lacks_entries_is_told_from_others() {
     let group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
     let mut question = message(MessageType::MsgRequestPreVote, 2, 6);
-    assert!(!group.has_more_than(&question));
+    assert!(!group.is_stale_candidate(&question));
     question.index = 0;
-    assert!(group.has_more_than(&question));
+    assert!(group.is_stale_candidate(&question));
     question.set_msg_type(MessageType::MsgHeartbeat);
-    assert!(!group.has_more_than(&question));
+    assert!(!group.is_stale_candidate(&question));
 }
 
 #[test]
@@ -361,7 +364,7 @@ fn an_heir_leads_without_a_question() {
     let mut actions = Vec::new();
     initial_leader.drain(&mut actions);
     assert!(
-        initial_leader.serves(),
+        initial_leader.is_serving(),
         "nothing was committed before its term"
     );
     let Some(RaftAction::Send(messages)) = actions

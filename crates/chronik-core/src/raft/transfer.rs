@@ -4,7 +4,7 @@ use super::RaftGroup;
 
 /// Why a leadership transfer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TransferRefused {
+pub enum TransferRejected {
     #[error("this replica does not lead the group")]
     NotLeader,
     #[error("replica {0} leads already")]
@@ -16,20 +16,26 @@ pub enum TransferRefused {
 }
 
 impl RaftGroup {
-    pub fn transfer(&mut self, to: u64) -> Result<(), TransferRefused> {
+    pub fn transfer_leadership(&mut self, to: u64) -> Result<(), TransferRejected> {
+        self.check_transfer(to)?;
+        self.node.transfer_leader(to);
+        Ok(())
+    }
+
+    /// Returns whether a transfer to this replica would be started now.
+    pub fn check_transfer(&self, to: u64) -> Result<(), TransferRejected> {
         if !self.is_leader() {
-            return Err(TransferRefused::NotLeader);
+            return Err(TransferRejected::NotLeader);
         }
         if to == self.replica() {
-            return Err(TransferRefused::AlreadyLeader(to));
+            return Err(TransferRejected::AlreadyLeader(to));
         }
         if !self.node.raft.prs().conf().voters().contains(to) {
-            return Err(TransferRefused::NotVoter(to));
+            return Err(TransferRejected::NotVoter(to));
         }
         if let Some(to) = self.node.raft.lead_transferee {
-            return Err(TransferRefused::InProgress(to));
+            return Err(TransferRejected::InProgress(to));
         }
-        self.node.transfer_leader(to);
         Ok(())
     }
 }

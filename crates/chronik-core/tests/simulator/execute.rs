@@ -22,7 +22,7 @@ impl World {
         };
         let mut actions = Vec::new();
         hosted.replica.drain(&mut actions);
-        self.coverage.catch_ups_held += u64::from(hosted.replica.group().has_waiting());
+        self.coverage.catch_ups_held += u64::from(hosted.replica.group().has_throttled_messages());
         self.execute(node, group, actions);
         self.evict(node, group);
         self.note_untold(node, group);
@@ -35,7 +35,7 @@ impl World {
             return;
         };
         if !hosted.tells
-            && let Some(index) = hosted.replica.group().untold_commit()
+            && let Some(index) = hosted.replica.group().unannounced_commit()
         {
             hosted.tells = true;
             let tell = Event::Tell {
@@ -54,7 +54,7 @@ impl World {
         {
             hosted.tells = false;
         }
-        self.with(node, life, group, |replica| replica.tell_commit(index));
+        self.with(node, life, group, |replica| replica.announce_commit(index));
     }
 
     pub(crate) fn notice(&mut self, node: usize, notice: Notice) {

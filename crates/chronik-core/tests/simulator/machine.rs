@@ -6,8 +6,8 @@ use bytes::{Bytes, BytesMut};
 use chronik_core::partition::{Acks, Action, Answer, Control, Log, Replica, Restore};
 use chronik_core::raft::eraftpb::{Entry, Message};
 use chronik_core::raft::{
-    Change, ChangeRefused, Fetch, HardState, Install, Members, ProposeRefused, RaftAction,
-    RaftGroup, Settings, Stored, TransferRefused, Trim,
+    Change, ChangeRejected, Fetch, HardState, Install, Members, ProposeRejected, RaftAction,
+    RaftGroup, Settings, Stored, TransferRejected, Trim,
 };
 use chronik_core::wire::{Reader, Writer};
 use chronik_fault::Planted;
@@ -120,10 +120,10 @@ impl Machine {
         }
     }
 
-    pub(crate) fn suspect(&mut self, leader: u64) {
+    pub(crate) fn forget_leader(&mut self, leader: u64) {
         match self {
-            Machine::Records(replica) => replica.suspect(leader),
-            Machine::State(state) => state.group.suspect(leader),
+            Machine::Records(replica) => replica.forget_leader(leader),
+            Machine::State(state) => state.group.forget_leader(leader),
         }
     }
 
@@ -134,14 +134,14 @@ impl Machine {
         }
     }
 
-    pub(crate) fn transfer(&mut self, to: u64) -> Result<(), TransferRefused> {
+    pub(crate) fn transfer_leadership(&mut self, to: u64) -> Result<(), TransferRejected> {
         match self {
-            Machine::Records(replica) => replica.transfer(to),
-            Machine::State(state) => state.group.transfer(to),
+            Machine::Records(replica) => replica.transfer_leadership(to),
+            Machine::State(state) => state.group.transfer_leadership(to),
         }
     }
 
-    pub(crate) fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRefused> {
+    pub(crate) fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRejected> {
         match self {
             Machine::Records(replica) => replica.change_members(changes),
             Machine::State(state) => state.group.change_members(changes),
@@ -155,10 +155,10 @@ impl Machine {
         }
     }
 
-    pub(crate) fn tell_commit(&mut self, index: u64) {
+    pub(crate) fn announce_commit(&mut self, index: u64) {
         match self {
-            Machine::Records(replica) => replica.tell_commit(index),
-            Machine::State(state) => state.group.tell_commit(index),
+            Machine::Records(replica) => replica.announce_commit(index),
+            Machine::State(state) => state.group.announce_commit(index),
         }
     }
 
@@ -169,10 +169,10 @@ impl Machine {
         }
     }
 
-    pub(crate) fn unreachable(&mut self, peer: u64) {
+    pub(crate) fn report_unreachable(&mut self, peer: u64) {
         match self {
-            Machine::Records(replica) => replica.unreachable(peer),
-            Machine::State(state) => state.group.unreachable(peer),
+            Machine::Records(replica) => replica.report_unreachable(peer),
+            Machine::State(state) => state.group.report_unreachable(peer),
         }
     }
 
@@ -198,17 +198,17 @@ impl Machine {
         }
     }
 
-    pub(crate) fn pace(&mut self, peers: &[u64]) {
+    pub(crate) fn throttle_learners(&mut self, peers: &[u64]) {
         match self {
-            Machine::Records(replica) => replica.pace(peers),
-            Machine::State(state) => state.group.pace(peers),
+            Machine::Records(replica) => replica.throttle_learners(peers),
+            Machine::State(state) => state.group.throttle_learners(peers),
         }
     }
 
-    pub(crate) fn release(&mut self) -> Option<Message> {
+    pub(crate) fn release_throttled(&mut self) -> Option<Message> {
         match self {
-            Machine::Records(replica) => replica.release(),
-            Machine::State(state) => state.group.release(),
+            Machine::Records(replica) => replica.release_throttled(),
+            Machine::State(state) => state.group.release_throttled(),
         }
     }
 
@@ -274,9 +274,9 @@ impl State {
         if self.arrived.is_empty() {
             return;
         }
-        match self.group.readiness() {
-            Err(ProposeRefused::Transferring) => {}
-            Err(ProposeRefused::NotLeader | ProposeRefused::NotReady) => {
+        match self.group.check_can_propose() {
+            Err(ProposeRejected::Transferring) => {}
+            Err(ProposeRejected::NotLeader | ProposeRejected::NotReady) => {
                 let refused = Answer::NotLeader(self.group.leadership());
                 let tickets = self.arrived.drain(..).map(|(ticket, _)| ticket);
                 out.extend(tickets.map(|ticket| Action::Answer(ticket, refused)));

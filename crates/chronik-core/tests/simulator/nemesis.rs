@@ -252,7 +252,7 @@ impl World {
             0..=2 => self.retain(node, group),
             3..=4 => self.checkpoint(node),
             5..=8 => self.read(node, group),
-            9 => self.suspect(node, group),
+            9 => self.forget_leader(node, group),
             10 => {
                 self.with_now(node, group, Machine::campaign);
             }
@@ -262,12 +262,12 @@ impl World {
             _ => self.sweep(group),
         }
         if self.plan.is_paced && self.rng.below(4) == 0 {
-            self.pace(group);
+            self.throttle_learners(group);
         }
     }
 
     /// Changes the reassignment throttle, pauses catch-up, or lifts either.
-    fn pace(&mut self, group: usize) {
+    fn throttle_learners(&mut self, group: usize) {
         let limits = [None, Some(0), Some(200), Some(20_000)];
         let limit = *self.rng.pick(&limits).expect("there are limits");
         let all_nodes = self.nodes.iter().filter_map(|node| node.hosted.get(&group));
@@ -279,7 +279,7 @@ impl World {
         for node in 0..self.nodes.len() {
             let now_ms = self.now / 1000;
             self.nodes[node].throttle.limit(now_ms, limit);
-            self.with_now(node, group, |replica| replica.pace(paced));
+            self.with_now(node, group, |replica| replica.throttle_learners(paced));
         }
     }
 
@@ -345,7 +345,7 @@ impl World {
         self.trim(node, group, newest.saturating_sub(kept));
     }
 
-    fn suspect(&mut self, node: usize, group: usize) {
+    fn forget_leader(&mut self, node: usize, group: usize) {
         let Some(hosted) = self.nodes[node].hosted.get(&group) else {
             return;
         };
@@ -359,7 +359,7 @@ impl World {
         }
         self.coverage.suspicions += 1;
         self.with_now(node, group, |replica| {
-            replica.suspect(leader);
+            replica.forget_leader(leader);
             replica.campaign();
         });
     }
@@ -387,7 +387,7 @@ impl World {
         let Some(to) = self.rng.pick(&members.voters).copied() else {
             return;
         };
-        let begun = self.with_now(leader, group, |replica| replica.transfer(to));
+        let begun = self.with_now(leader, group, |replica| replica.transfer_leadership(to));
         self.coverage.transfers += u64::from(begun.is_some_and(|begun| begun.is_ok()));
     }
 

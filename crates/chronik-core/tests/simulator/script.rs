@@ -64,7 +64,7 @@ fn play(world: &mut World, verb: &str, words: &[&str]) {
         "suspect" => {
             let leader = replica_on(world, node(words.get(1).copied()));
             told(world.with_now(node(first), 0, |replica| {
-                replica.suspect(leader);
+                replica.forget_leader(leader);
                 replica.campaign();
             }));
         }
@@ -76,8 +76,8 @@ fn play(world: &mut World, verb: &str, words: &[&str]) {
         "abdicate" => told(world.with_now(node(first), 0, Machine::step_down_without_quorum)),
         "join" => _ = world.create(node(first), 0, Vec::new()),
         "change" => change(world, words),
-        "pace" => pace(world, words),
-        "release" => _ = world.release(node(first), 0),
+        "pace" => throttle_learners(world, words),
+        "release" => _ = world.release_throttled(node(first), 0),
         "trim" => world.trim(node(first), 0, number(words.get(1).copied()) as u64),
         "checkpoint" => world.checkpoint(node(first)),
         "read" => world.read(node(first), 0),
@@ -122,7 +122,7 @@ fn step_down(world: &mut World, leader: usize, to: Option<&str>) {
             *other.expect("another voter could lead")
         }
     };
-    let begun = world.with_now(leader, 0, |replica| replica.transfer(to));
+    let begun = world.with_now(leader, 0, |replica| replica.transfer_leadership(to));
     if let Some(Err(refused)) = begun {
         world.trace.tell(|| format!("refused: {refused}"));
     }
@@ -149,13 +149,13 @@ fn change(world: &mut World, words: &[&str]) {
 
 /// `pace 1 4`: node 1 holds back the entries that node 4 lacks until they are released. `pace 1`: no replica is
 /// throttled.
-fn pace(world: &mut World, words: &[&str]) {
+fn throttle_learners(world: &mut World, words: &[&str]) {
     let paced = words[1..].iter().map(|word| node(Some(word)));
     let paced: Vec<u64> = paced.map(|node| replica_on(world, node)).collect();
     let leader = node(words.first().copied());
     let now_ms = world.now / 1000;
     world.nodes[leader].throttle.limit(now_ms, Some(0));
-    told(world.with_now(leader, 0, |replica| replica.pace(&paced)));
+    told(world.with_now(leader, 0, |replica| replica.throttle_learners(&paced)));
 }
 
 fn replica_on(world: &World, node: usize) -> u64 {

@@ -174,7 +174,9 @@ impl World {
                 group,
                 peer,
             } => {
-                self.with(node, life, group, |replica| replica.unreachable(peer));
+                self.with(node, life, group, |replica| {
+                    replica.report_unreachable(peer)
+                });
             }
             Event::Tell {
                 node,
@@ -427,7 +429,7 @@ impl World {
     pub(crate) fn leader(&self, group: usize) -> Option<usize> {
         let leads = |node: &&Node| {
             let hosted = node.hosted.get(&group);
-            hosted.is_some_and(|hosted| hosted.replica.group().readiness().is_ok())
+            hosted.is_some_and(|hosted| hosted.replica.group().check_can_propose().is_ok())
         };
         let newest = self
             .nodes
@@ -504,8 +506,8 @@ impl World {
             heartbeat_ticks: 3,
             applies_entries: group == STATE_GROUP,
             lag: Lag {
-                most_ticks: 30,
-                return_ticks: 10,
+                max_ticks: 30,
+                rejoin_ticks: 10,
             },
             planted: self.mutant.map_or(Planted::NOTHING, Mutant::planted),
         }
@@ -521,17 +523,18 @@ impl World {
         for group in 0..self.plan.groups {
             self.with_now(node, group, Machine::tick);
             let now_ms = self.now / 1000;
-            while self.nodes[node].throttle.is_open(now_ms) && self.release(node, group) {}
+            while self.nodes[node].throttle.is_open(now_ms) && self.release_throttled(node, group) {
+            }
         }
     }
 
     /// Sends the longest-waiting message to a throttled learner; returns whether there was one.
-    pub(crate) fn release(&mut self, node: usize, group: usize) -> bool {
+    pub(crate) fn release_throttled(&mut self, node: usize, group: usize) -> bool {
         let Node {
             hosted, throttle, ..
         } = &mut self.nodes[node];
         let hosted = hosted.get_mut(&group);
-        let Some(message) = hosted.and_then(|hosted| hosted.replica.release()) else {
+        let Some(message) = hosted.and_then(|hosted| hosted.replica.release_throttled()) else {
             return false;
         };
         throttle.spend(payload_bytes(&message));

@@ -6,7 +6,7 @@ use chronik_admin::v1::{
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{Catalog, Destination, Partition, Precondition, Reassignment};
 use chronik_core::ids::NodeId;
-use chronik_core::plan::rebalance::{self, Change, Goal, Impossible, Layout};
+use chronik_core::plan::rebalance::{self, Change, Goal, Layout, PlanError};
 
 use crate::admin::errors::{blocked, stale_plan};
 use crate::admin::names::{self, find_partition, raw_ids, replica_list};
@@ -33,7 +33,7 @@ pub(super) fn compute(
 ) -> Result<PlacementPlan, AdminError> {
     // A node that is being filled no longer counts as drained.
     let is_drained = |node: NodeId| catalog.drained.contains(&node) && goal != Goal::Fill(node);
-    let layout = Layout::of(catalog, |node| is_alive(node) && !is_drained(node));
+    let layout = Layout::from_catalog(catalog, |node| is_alive(node) && !is_drained(node));
     let changes = rebalance::plan(&layout, goal).map_err(plan_error)?;
     let assignments = names::assignments(catalog);
     let to_proto = |change: &Change| Reassignment {
@@ -182,13 +182,15 @@ fn node_assignments(
         .collect()
 }
 
-fn plan_error(error: Impossible) -> AdminError {
+fn plan_error(error: PlanError) -> AdminError {
     match error {
-        Impossible::UnknownNode(_) => {
+        PlanError::UnknownNode(_) => {
             AdminError::new(Code::NotFound, error.to_string()).hint("chronikctl node list")
         }
-        Impossible::NoRoom { .. } => blocked("NOT_ENOUGH_NODES", error).hint("add a node first"),
-        Impossible::Moving { .. } => {
+        PlanError::NoEligibleNode { .. } => {
+            blocked("NOT_ENOUGH_NODES", error).hint("add a node first")
+        }
+        PlanError::Reassigning { .. } => {
             blocked("OPERATION_RUNNING", error).hint("chronikctl rebalance status")
         }
     }

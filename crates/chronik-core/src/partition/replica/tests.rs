@@ -29,8 +29,8 @@ impl Three {
                 heartbeat_ticks: 1,
                 applies_entries: false,
                 lag: Lag {
-                    most_ticks: 40,
-                    return_ticks: 8,
+                    max_ticks: 40,
+                    rejoin_ticks: 8,
                 },
                 planted: Planted::NOTHING,
             })
@@ -138,7 +138,7 @@ fn a_leader_that_lost_and_regained_leadership_refuses_writes_of_its_old_epoch() 
     three.produce_in_epoch(1, 2, old);
     three.talk(3);
     for (from, to) in [(0, 2), (1, 1)] {
-        three.replicas[from].transfer(to).unwrap();
+        three.replicas[from].transfer_leadership(to).unwrap();
         three.talk(3);
     }
     assert!(three.replicas[0].group().is_leader());

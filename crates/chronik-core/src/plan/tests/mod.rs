@@ -145,14 +145,14 @@ fn what_stands_still_keeps_its_members_and_takes_a_wiped_one_back() {
     let mut members = Members::of_voters(vec![1, 2, 3]);
     members.learners = vec![4];
     assert_eq!(
-        membership::as_they_are(&members, |replica| replica),
+        membership::current_targets(&members, |replica| replica),
         (vec![1, 2, 3], vec![4])
     );
     // Node 2 was wiped, and its new replica is already a learner.
     members.learners.push(102);
     let present = |replica| if replica == 2 { 102 } else { replica };
     let wanted = (vec![1, 102, 3], vec![4]);
-    assert_eq!(membership::as_they_are(&members, present), wanted);
+    assert_eq!(membership::current_targets(&members, present), wanted);
     let peers = [4, 102].map(|replica| Peer {
         replica,
         matched: 9,
@@ -234,7 +234,7 @@ mod rebalance {
     use proptest::prelude::*;
 
     use crate::ids::{GroupUid, NodeId};
-    use crate::plan::rebalance::{Change, Goal, Impossible, Layout, Placed, plan};
+    use crate::plan::rebalance::{Assignment, Change, Goal, Layout, PlanError, plan};
 
     fn nodes(count: u64, racks: u64) -> BTreeMap<NodeId, Option<String>> {
         let rack = |id: u64| (racks > 0).then(|| format!("rack-{}", id % racks));
@@ -250,7 +250,7 @@ mod rebalance {
             let partitions = prop::collection::vec(placed, 1..40);
             partitions.prop_map(move |partitions| {
                 let numbered = partitions.into_iter().enumerate();
-                let placed = numbered.map(|(number, (topic, order, factor))| Placed {
+                let placed = numbered.map(|(number, (topic, order, factor))| Assignment {
                     group: GroupUid(1024 + number as u64),
                     topic,
                     replicas: order.into_iter().take(factor).map(NodeId).collect(),
@@ -330,7 +330,7 @@ mod rebalance {
                     prop_assert_eq!(layout.after(&changes).shares()[&node].0, 0);
                 }
                 Err(refused) => {
-                    let is_full = matches!(refused, Impossible::NoRoom { .. });
+                    let is_full = matches!(refused, PlanError::NoEligibleNode { .. });
                     prop_assert!(is_full, "{refused}");
                 }
             }
@@ -357,7 +357,7 @@ mod rebalance {
     }
 
     fn three_of_each(partitions: u64, nodes_there: u64) -> Layout {
-        let placed = |number: u64| Placed {
+        let placed = |number: u64| Assignment {
             group: GroupUid(1024 + number),
             topic: 0,
             replicas: (0..3)
@@ -388,16 +388,16 @@ mod rebalance {
         let refused = plan(&layout, Goal::Drain(NodeId(2))).unwrap_err();
         let node = NodeId(2);
         let partitions = 6;
-        assert_eq!(refused, Impossible::NoRoom { node, partitions });
+        assert_eq!(refused, PlanError::NoEligibleNode { node, partitions });
         let mut layout = three_of_each(6, 4);
         layout.partitions[0].is_reassigning = true;
         let refused = plan(&layout, Goal::Drain(node)).unwrap_err();
         let partitions = 1;
-        assert_eq!(refused, Impossible::Moving { node, partitions });
+        assert_eq!(refused, PlanError::Reassigning { node, partitions });
         let changes = plan(&layout, Goal::Balance).unwrap();
         assert!(changes.iter().all(|change| change.group != GroupUid(1024)));
         let unknown = plan(&layout, Goal::Fill(NodeId(9))).unwrap_err();
-        assert_eq!(unknown, Impossible::UnknownNode(NodeId(9)));
+        assert_eq!(unknown, PlanError::UnknownNode(NodeId(9)));
     }
 }
 

@@ -173,7 +173,7 @@ impl World {
         let partition = self.partition(at).clone();
         let Group { members, has } = &mut self.groups[at];
         let (voters, learners) = match self.catalog.is_paused(&partition) {
-            true => membership::as_they_are(members, |node| node),
+            true => membership::current_targets(members, |node| node),
             false => (
                 partition.replicas.iter().map(|node| node.0).collect(),
                 Vec::new(),

@@ -1,0 +1,73 @@
+//! The timeouts and limits of the election policy.
+
+use std::time::Duration;
+
+use chronik_fault::Planted;
+
+use crate::ids::NodeId;
+
+/// The settings of a [`Scheduler`](super::Scheduler).
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub node: NodeId,
+    /// A process that stalled for this long may have been deposed as leader.
+    pub max_stall: Duration,
+    /// Delay between the campaigns of two surviving nodes, so that the first has time to win.
+    pub rank_delay: Duration,
+    /// Delay before a failed campaign is retried: survivors do not detect a failure in the same millisecond, and those
+    /// that have not yet detected it silently ignore the request.
+    pub retry_delay: Duration,
+    /// Timeout for requested votes, since campaigning again starts another term. It doubles with each retry, because
+    /// every vote waits for an fsync.
+    pub vote_timeout: Duration,
+    pub max_vote_timeout_doublings: u32,
+    /// Time that the target of a leadership transfer gets before the transfer is considered failed.
+    pub transfer_timeout: Duration,
+    /// A starting node first waits this long for a leader's heartbeat; they are sent twice a second.
+    pub startup_delay: Duration,
+    /// Time allowed for an election that another node started.
+    pub other_election_timeout: Duration,
+    /// Maximum campaigns per timer event, so that the failure of a node that led many groups does not stall everything
+    /// else.
+    pub max_campaigns: usize,
+    /// Time until a node that came back counts as stable: it may be about to fail again.
+    pub stable_after: Duration,
+    /// How long an operator's choice of a leader lasts.
+    pub pin_duration: Duration,
+    /// Maximum time that clients asking for the leader wait for an election to finish. Most finish sooner: a dead
+    /// process is detected after 0.1 s.
+    pub failover_wait: Duration,
+    /// The same while it is unclear whether a node has failed: by then a broken connection has been re-established, or
+    /// the node is suspected.
+    pub reconnect_wait: Duration,
+    /// Maximum number of leadership transfers to preferred leaders at once.
+    pub max_transfers: usize,
+    /// Maximum number of entries that a transfer target may lack: writes wait until it has them.
+    pub max_transfer_lag: u64,
+    pub planted: Planted,
+}
+
+impl Settings {
+    /// The values used in production.
+    pub fn new(node: NodeId, max_stall: Duration, planted: Planted) -> Settings {
+        Settings {
+            node,
+            max_stall,
+            rank_delay: Duration::from_millis(400),
+            retry_delay: Duration::from_millis(50),
+            vote_timeout: Duration::from_millis(500),
+            max_vote_timeout_doublings: 2,
+            transfer_timeout: Duration::from_secs(2),
+            startup_delay: Duration::from_millis(600),
+            other_election_timeout: Duration::from_millis(500),
+            max_campaigns: 200,
+            stable_after: Duration::from_secs(10),
+            pin_duration: Duration::from_secs(600),
+            failover_wait: Duration::from_millis(600),
+            reconnect_wait: Duration::from_millis(250),
+            max_transfers: 50,
+            max_transfer_lag: 64,
+            planted,
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Chooses the follower to which a leader transfers its leadership.
+
+use std::cmp::Reverse;
+
+use super::{Host, Liveness, LocalReplica, Time};
+use crate::ids::{NodeId, ReplicaId};
+use crate::plan::election_priority::{election_priority, position_in};
+use crate::raft::Peer;
+
+/// The state on which the choice depends.
+pub(super) struct TransferTargets<'a, T, H> {
+    pub(super) host: &'a H,
+    pub(super) liveness: &'a Liveness<T>,
+    pub(super) max_lag: u64,
+}
+
+impl<T: Time, H: Host> TransferTargets<'_, T, H> {
+    /// Returns the voter on a node, if it is alive, healthy and almost caught up, so that it can take over immediately.
+    pub(super) fn ready_on(&self, replica: LocalReplica<'_>, node: NodeId) -> Option<u64> {
+        let raft = replica.raft;
+        let mut voters = raft.members().voters.into_iter();
+        let to = voters.find(|voter| ReplicaId(*voter).node() == node)?;
+        let is_caught_up =
+            |peer: &Peer| peer.replica == to && peer.matched + self.max_lag >= raft.last_index();
+        let is_ready = to != raft.replica()
+            && raft.is_in_sync(to)
+            && raft.peers().iter().any(is_caught_up)
+            && self.liveness.is_alive(node)
+            && self.liveness.is_eligible(node)
+            && !self.host.is_damaged_on(node, raft.uid())
+            && self.host.is_current_incarnation(ReplicaId(to));
+        is_ready.then_some(to)
+    }
+
+    /// Returns the highest-priority voter that is ready and has the entry that is damaged on the leader. A transfer
+    /// blocks writes until its target has caught up, which it cannot do across a damaged entry.
+    pub(super) fn ready_with_entry(&self, replica: LocalReplica<'_>, index: u64) -> Option<u64> {
+        let peers = replica.raft.peers();
+        let has_entry = |to: &u64| {
+            let mut peers = peers.iter();
+            peers.any(|peer| peer.replica == *to && peer.matched >= index)
+        };
+        election_priority(replica.raft.uid(), replica.assignment)
+            .into_iter()
+            .filter_map(|node| self.ready_on(replica, node))
+            .find(has_entry)
+    }
+
+    /// Returns the live voter with the longest log. One that cannot write, is damaged or is being removed is chosen
+    /// only if there is no other.
+    pub(super) fn best_available(&self, replica: LocalReplica<'_>) -> Option<u64> {
+        let raft = replica.raft;
+        let order = election_priority(raft.uid(), replica.assignment);
+        let voters = raft.members().voters;
+        let node = |peer: &Peer| ReplicaId(peer.replica).node();
+        let can_write = |peer: &Peer| self.liveness.is_eligible(node(peer));
+        raft.peers()
+            .into_iter()
+            .filter(|peer| peer.replica != raft.replica() && voters.contains(&peer.replica))
+            .filter(|peer| self.liveness.is_alive(node(peer)))
+            .filter(|peer| self.host.is_current_incarnation(ReplicaId(peer.replica)))
+            // Nothing is gained by transferring from one full disk to another.
+            .filter(|peer| can_write(peer) || !self.host.is_disk_full())
+            .max_by_key(|peer| {
+                let position = position_in(&order, node(peer));
+                let is_intact = !self.host.is_damaged_on(node(peer), raft.uid());
+                let is_assigned = position != usize::MAX;
+                let health = (can_write(peer), is_intact, is_assigned);
+                (health, peer.matched, Reverse(position))
+            })
+            .map(|peer| peer.replica)
+    }
+}
