@@ -148,7 +148,7 @@ fn one_node_of_three_refuses_and_says_why() {
     three.spawn(&[2]).unwrap();
     wait::until("the names of both others", CHANGE_BOUND, || {
         let (is_ready, text) = three.node(2).readiness()?;
-        (!is_ready && text.contains("nodes 1 and 3 do not answer")).then_some(())
+        (!is_ready && text.contains("nodes 1 and 3 are unreachable")).then_some(())
     })
     .unwrap();
     three.finish();

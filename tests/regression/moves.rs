@@ -134,7 +134,7 @@ fn what_moved_away_is_not_begun_again_after_all_nodes_crashed() {
     let log = cluster.node(old).log().to_owned();
     let destroyed = || {
         let log = std::fs::read_to_string(&log).expect("a log");
-        log.matches("a replica that moved away is destroyed")
+        log.matches("deleting a replica that was reassigned")
             .count()
     };
     wait::until("the end of the old replica", BOUND, || {

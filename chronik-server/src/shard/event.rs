@@ -14,11 +14,11 @@ use chronik_core::raft::eraftpb::Entry;
 use chronik_records::BatchHeader;
 use tokio::sync::{Notify, oneshot};
 
-use super::compaction::Surveyed;
 use super::history::Change;
 use super::inspect::{Inspection, NodeLiveness, Transfer};
 use super::leader_updates::NodeUpdate;
-use super::recovery::Membership;
+use super::maintenance::KeyScan;
+use super::metadata_service::Membership;
 use super::snapshot_source::Captured;
 use crate::peer::{GroupMessage, Liveness};
 use crate::rpc::Quorum;
@@ -76,7 +76,7 @@ pub(crate) enum PeerEvent {
 /// The result of disk I/O.
 #[derive(Debug)]
 pub(crate) enum LogEvent {
-    Wal(chronik_wal::WalEvent<super::Token>),
+    Wal(chronik_wal::WalEvent<super::log_io::Token>),
     /// Entries that were read from disk for a lagging follower.
     EntriesRead {
         group: GroupUid,
@@ -84,7 +84,7 @@ pub(crate) enum LogEvent {
         entries: Vec<Entry>,
     },
     /// The result of a compaction key scan.
-    KeysScanned(Surveyed),
+    KeysScanned(KeyScan),
 }
 
 /// A change of the cluster's metadata, of leadership, or of the node's lifecycle.
@@ -374,15 +374,15 @@ pub enum AppendError {
     UnknownGroup,
     #[error(transparent)]
     Sequence(#[from] SequenceRefused),
-    #[error("fewer replicas are in sync than min.insync.replicas asks for")]
+    #[error("fewer replicas are in sync than min.insync.replicas requires")]
     NotEnoughReplicas,
-    #[error("the node has as much work as it may take")]
+    #[error("the node is overloaded; retry later")]
     Overloaded,
     #[error("the disk is full")]
     DiskFull,
-    #[error("it is not known whether the batch was appended")]
+    #[error("the leader changed; the batch may or may not have been appended")]
     Unknown,
-    #[error("the batch has {bytes} bytes, the topic takes {most}")]
+    #[error("the batch has {bytes} bytes, and the limit is {most}")]
     TooLarge { bytes: usize, most: u32 },
     #[error("the node is shutting down")]
     Stopping,
@@ -400,7 +400,7 @@ pub enum ReadError {
     FencedEpoch(i32),
     #[error("the client's epoch is newer than {0}")]
     UnknownEpoch(i32),
-    #[error("the log has no such offset")]
+    #[error("the offset is out of range")]
     OutOfRange(Bounds),
     #[error("the records could not be read: {0}")]
     Storage(String),
@@ -410,9 +410,9 @@ pub enum ReadError {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    #[error("the metadata group has another leader, or none")]
+    #[error("this node does not lead the metadata log")]
     NotLeader(Option<NodeId>),
-    #[error("the change was not confirmed in time")]
+    #[error("the change was not committed in time")]
     TimedOut,
     #[error("the node is shutting down")]
     Stopping,

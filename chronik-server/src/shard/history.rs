@@ -30,7 +30,7 @@ struct PendingCause {
 
 /// The most recent leader changes.
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(crate) struct History {
     changes: VecDeque<Change>,
     /// The cause to which each group's next change will be attributed.
     causes: BTreeMap<GroupUid, PendingCause>,
@@ -44,20 +44,20 @@ const CAUSE_AGE: Duration = Duration::from_secs(30);
 
 impl History {
     /// Records the cause of a group's next leader change, should there be one.
-    pub(super) fn because(&mut self, group: GroupUid, why: Cause) {
+    pub(crate) fn set_cause(&mut self, group: GroupUid, why: Cause) {
         let since = Instant::now();
         self.causes.insert(group, PendingCause { why, since });
     }
 
     /// The same, unless another cause is already recorded.
-    pub(super) fn because_at_least(&mut self, group: GroupUid, why: Cause) {
+    pub(crate) fn set_default_cause(&mut self, group: GroupUid, why: Cause) {
         if self.cause(group).is_none() {
-            self.because(group, why);
+            self.set_cause(group, why);
         }
     }
 
     /// Records a new pair of term and leader.
-    pub(super) fn note(&mut self, group: GroupUid, term: u64, leader: Option<NodeId>) -> Change {
+    pub(crate) fn record(&mut self, group: GroupUid, term: u64, leader: Option<NodeId>) -> Change {
         let now = Instant::now();
         let why = self.cause(group);
         let since = match leader {
@@ -94,7 +94,7 @@ impl History {
     }
 
     /// Returns all retained changes, oldest first.
-    pub(super) fn changes(&self) -> Vec<Change> {
+    pub(crate) fn changes(&self) -> Vec<Change> {
         self.changes.iter().cloned().collect()
     }
 }
@@ -106,14 +106,14 @@ mod tests {
     const GROUP: GroupUid = GroupUid(1024);
 
     #[test]
-    fn a_new_leader_is_put_down_to_what_happened_before() {
+    fn a_new_leader_is_attributed_to_the_preceding_cause() {
         let mut history = History::default();
-        history.because(GROUP, Cause::Suspected(NodeId(1)));
-        history.because_at_least(GROUP, Cause::Leaderless);
-        history.note(GROUP, 7, None);
-        history.note(GROUP, 8, None);
-        history.note(GROUP, 8, Some(NodeId(2)));
-        history.note(GROUP, 9, Some(NodeId(3)));
+        history.set_cause(GROUP, Cause::Suspected(NodeId(1)));
+        history.set_default_cause(GROUP, Cause::Leaderless);
+        history.record(GROUP, 7, None);
+        history.record(GROUP, 8, None);
+        history.record(GROUP, 8, Some(NodeId(2)));
+        history.record(GROUP, 9, Some(NodeId(3)));
         let changes = history.changes();
         assert_eq!(changes.len(), 4);
         assert_eq!(changes[2].why, Some(Cause::Suspected(NodeId(1))));
@@ -122,10 +122,10 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_changes_are_forgotten() {
+    fn the_oldest_changes_are_dropped() {
         let mut history = History::default();
         for term in 0..MAX_CHANGES as u64 + 2 {
-            history.note(GROUP, term, Some(NodeId(1)));
+            history.record(GROUP, term, Some(NodeId(1)));
         }
         let changes = history.changes();
         assert_eq!((changes.len(), changes[0].term), (MAX_CHANGES, 2));

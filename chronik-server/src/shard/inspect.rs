@@ -1,16 +1,16 @@
 //! The operator's view of this node's Raft groups, and their only operator command: leadership transfer.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use chronik_core::election::GroupEvent;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::raft::RaftGroup;
+use chronik_wal::Index;
 use tokio::sync::oneshot;
-use tracing::info;
 
+use super::catch_up::CatchUpThrottle;
+use super::damage::DamagedReplicas;
 use super::history::Change;
-use super::replica::Replica;
-use super::shard::Shard;
+use super::replica::{Replica, ReplicaTable};
 
 /// Everything this node knows of its groups, at one moment.
 #[derive(Clone, Debug, Default)]
@@ -109,181 +109,134 @@ pub(crate) struct Transferring {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TransferError {
-    #[error("this node has no replica of the group")]
+    #[error("this node has no replica of the Raft group")]
     Unknown,
-    #[error("this node does not lead the group")]
+    #[error("this node is not the leader")]
     NotLeader(Option<NodeId>),
-    #[error("the group is in term {present}, not in term {expected}")]
-    Stale { present: u64, expected: u64 },
-    #[error("node {0} leads the group already")]
+    #[error("the current term is {current}, not {expected}")]
+    Stale { current: u64, expected: u64 },
+    #[error("node {0} is already the leader")]
     AlreadyLeader(NodeId),
-    #[error("node {0} has no vote in the group")]
+    #[error("node {0} is not a voter")]
     NotAVoter(NodeId),
-    #[error("node {0} does not answer")]
+    #[error("node {0} is unreachable")]
     Unreachable(NodeId),
-    #[error("node {node} lacks {entries} entries, which would stop all writes until it has them")]
+    #[error("node {node} is {entries} entries behind; writes would stop until it has caught up")]
     Lagging { node: NodeId, entries: u64 },
     #[error("the replica on node {0} is damaged")]
     Damaged(NodeId),
-    #[error("no other voter of the group is there")]
+    #[error("no other voter is available")]
     NoOtherVoter,
-    #[error("leadership is being handed over already")]
+    #[error("a leadership transfer is already in progress")]
     InProgress,
 }
 
-/// Samples of the log's last index over time, used to compute how long ago a member fell behind. Its size is bounded:
-/// older samples become sparser.
-#[derive(Debug, Default)]
-pub(super) struct LagHistory {
-    marks: VecDeque<(Instant, u64)>,
-}
-
-const MAX_MARKS: usize = 64;
 /// A target that lags by more entries would have to receive them first, and the group accepts no writes meanwhile.
 const MAX_TRANSFER_LAG: u64 = 1000;
 
-impl LagHistory {
-    /// Records the log's current last index.
-    pub(super) fn note(&mut self, now: Instant, last: u64) {
-        if self.marks.back().is_some_and(|(_, known)| *known >= last) {
-            return;
+/// Builds a point-in-time view of all groups, only on request.
+pub(crate) fn inspect(
+    replicas: &ReplicaTable,
+    index: &Index,
+    damaged: &DamagedReplicas,
+    throttle: &CatchUpThrottle,
+    has_free_slot: bool,
+) -> Vec<GroupView> {
+    let now = Instant::now();
+    let catch_up = |group: &RaftGroup| {
+        let learners = group.members().learners;
+        let held_back = learners
+            .iter()
+            .filter(|learner| group.has_throttled_message_for(**learner));
+        CatchUp {
+            log_bytes: index.bytes(group.uid().0),
+            bytes_per_second: throttle.bytes_per_second(group.uid(), now),
+            held_back: held_back
+                .map(|learner| ReplicaId(*learner).node())
+                .collect(),
+            waits_for_turn: !has_free_slot && learners.is_empty(),
         }
-        if self.marks.len() == MAX_MARKS {
-            let mut position = 0;
-            self.marks.retain(|_| {
-                position += 1;
-                position % 2 == 1
-            });
+    };
+    let views = replicas.iter().map(|replica| {
+        let is_reassigning =
+            replica.assignment().reassignment().is_some() && replica.group().is_leader();
+        GroupView {
+            catch_up: is_reassigning.then(|| catch_up(replica.group())),
+            damage: damaged.local(replica.uid()).cloned(),
+            ..view(replica, now)
         }
-        self.marks.push_back((now, last));
-    }
-
-    pub(super) fn forget(&mut self) {
-        self.marks.clear();
-    }
-
-    /// Returns the age of the oldest entry after `matched`.
-    fn lag(&self, now: Instant, matched: u64) -> Duration {
-        let missed = self.marks.iter().find(|(_, last)| *last > matched);
-        missed.map_or(Duration::ZERO, |(since, _)| now - *since)
-    }
+    });
+    let mut views: Vec<GroupView> = views.collect();
+    views.sort_unstable_by_key(|view| view.group);
+    views
 }
 
-impl Shard {
-    /// Builds a point-in-time view for operators, only on request.
-    pub(super) fn inspect(&self) -> Inspection {
-        let now = Instant::now();
-        let has_turns = self.has_turns();
-        let groups = self.replicas.iter().map(|(group, replica)| GroupView {
-            catch_up: replica.catch_up(now, self.index.bytes(group.0), has_turns),
-            damage: self.damaged.local(*group).cloned(),
-            ..view(replica, now)
-        });
-        let mut groups: Vec<GroupView> = groups.collect();
-        groups.sort_unstable_by_key(|view| view.group);
-        Inspection {
-            groups,
-            liveness: self.node_liveness(now),
-        }
+/// Validates an operator's transfer and returns its target. `is_alive` must be true for this node.
+pub(crate) fn plan_transfer(
+    transfer: &Transfer,
+    replicas: &ReplicaTable,
+    damaged: &DamagedReplicas,
+    is_alive: impl Fn(NodeId) -> bool,
+) -> Result<(ReplicaId, Transferring), TransferError> {
+    let replica = replicas.get(transfer.group).ok_or(TransferError::Unknown)?;
+    let me = ReplicaId(replica.group().replica()).node();
+    let view = view(replica, Instant::now());
+    if view.role != Role::Leader {
+        return Err(TransferError::NotLeader(view.leader));
     }
-
-    /// Transfers leadership as an operator requested, unless that would stall the group.
-    pub(super) fn transfer_for_operator(&mut self, transfer: Transfer) {
-        let outcome = self.check_transfer(&transfer).and_then(|(to, plan)| {
-            if !transfer.is_dry_run {
-                info!(group = %transfer.group, to = %plan.to, term = plan.term, "an operator hands leadership over");
-                self.replicas[&transfer.group].group().check_transfer(to.0)
-                    .map_err(|_| TransferError::InProgress)?;
-                self.step_group_election(transfer.group, GroupEvent::TransferRequested(to));
-            }
-            Ok(plan)
-        });
-        // The caller may have stopped waiting.
-        let _ = transfer.reply.send(outcome);
+    if let Some(expected) = transfer.expected_term.filter(|term| *term != view.term) {
+        let current = view.term;
+        return Err(TransferError::Stale { current, expected });
     }
-
-    fn check_transfer(
-        &self,
-        transfer: &Transfer,
-    ) -> Result<(ReplicaId, Transferring), TransferError> {
-        let me = self.settings.node;
-        let replica = self
-            .replicas
-            .get(&transfer.group)
-            .ok_or(TransferError::Unknown)?;
-        let view = view(replica, Instant::now());
-        if view.role != Role::Leader {
-            return Err(TransferError::NotLeader(view.leader));
+    // Between two damaged replicas the operator chooses.
+    let is_worse = |node: NodeId| {
+        damaged.is_damaged_on(node, transfer.group) && damaged.local(transfer.group).is_none()
+    };
+    let mut voters = view.progress.iter().filter(|peer| {
+        view.voters.contains(&peer.replica) && replicas.is_current_incarnation(peer.replica)
+    });
+    let to = match transfer.to {
+        Some(node) if node == me => return Err(TransferError::AlreadyLeader(node)),
+        Some(node) if is_worse(node) => return Err(TransferError::Damaged(node)),
+        Some(node) => voters
+            .find(|voter| voter.replica.node() == node)
+            .ok_or(TransferError::NotAVoter(node))?,
+        None => {
+            let may_lead = |node: NodeId| node != me && is_alive(node) && !is_worse(node);
+            let candidates = voters.filter(|voter| may_lead(voter.replica.node()));
+            candidates
+                .max_by_key(|voter| voter.matched)
+                .ok_or(TransferError::NoOtherVoter)?
         }
-        if let Some(expected) = transfer.expected_term.filter(|term| *term != view.term) {
-            let present = view.term;
-            return Err(TransferError::Stale { present, expected });
-        }
-        let is_there = |node: NodeId| node == me || self.elections.liveness().is_alive(node);
-        // Between two damaged replicas the operator chooses.
-        let is_worse = |node: NodeId| {
-            self.damaged.is_damaged_on(node, transfer.group)
-                && self.damaged.local(transfer.group).is_none()
-        };
-        let to = match transfer.to {
-            Some(node) if node == me => return Err(TransferError::AlreadyLeader(node)),
-            Some(node) if is_worse(node) => return Err(TransferError::Damaged(node)),
-            Some(node) => {
-                let lives =
-                    |voter: ReplicaId| voter.node() == node && self.is_current_incarnation(voter);
-                named(&view, lives).ok_or(TransferError::NotAVoter(node))?
-            }
-            None => {
-                let may_lead = |voter: ReplicaId| {
-                    voter.node() != me
-                        && is_there(voter.node())
-                        && self.is_current_incarnation(voter)
-                        && !is_worse(voter.node())
-                };
-                most_of_the_log(&view, may_lead).ok_or(TransferError::NoOtherVoter)?
-            }
-        };
-        let node = to.replica.node();
-        if !is_there(node) {
-            return Err(TransferError::Unreachable(node));
-        }
-        if to.lag_entries > MAX_TRANSFER_LAG {
-            let entries = to.lag_entries;
-            return Err(TransferError::Lagging { node, entries });
-        }
-        let alive = view
+    };
+    let node = to.replica.node();
+    if !is_alive(node) {
+        return Err(TransferError::Unreachable(node));
+    }
+    if to.lag_entries > MAX_TRANSFER_LAG {
+        let entries = to.lag_entries;
+        return Err(TransferError::Lagging { node, entries });
+    }
+    if !transfer.is_dry_run && replica.group().check_transfer(to.replica.0).is_err() {
+        return Err(TransferError::InProgress);
+    }
+    let plan = Transferring {
+        to: node,
+        term: view.term,
+        lag_entries: to.lag_entries,
+        voters: view.voters.len(),
+        voters_alive: view
             .voters
             .iter()
-            .filter(|voter| is_there(voter.node()))
-            .count();
-        let plan = Transferring {
-            to: node,
-            term: view.term,
-            lag_entries: to.lag_entries,
-            voters: view.voters.len(),
-            voters_alive: alive,
-        };
-        Ok((to.replica, plan))
-    }
-}
-
-fn named(view: &GroupView, is_meant: impl Fn(ReplicaId) -> bool) -> Option<Progress> {
-    let voter = view.voters.iter().find(|voter| is_meant(**voter))?;
-    let mut peers = view.progress.iter();
-    peers.find(|peer| peer.replica == *voter).copied()
-}
-
-fn most_of_the_log(view: &GroupView, may_lead: impl Fn(ReplicaId) -> bool) -> Option<Progress> {
-    let candidates = view.progress.iter().copied();
-    candidates
-        .filter(|peer| view.voters.contains(&peer.replica) && may_lead(peer.replica))
-        .max_by_key(|peer| peer.matched)
+            .filter(|voter| is_alive(voter.node()))
+            .count(),
+    };
+    Ok((to.replica, plan))
 }
 
 fn view(replica: &Replica, now: Instant) -> GroupView {
     let group = replica.group();
     let members = group.members();
-    let leadership = group.leadership();
     let me = group.replica();
     let role = match () {
         () if group.is_leader() => Role::Leader,
@@ -301,7 +254,7 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
             replica: ReplicaId(peer.replica),
             matched,
             lag_entries: last.saturating_sub(matched),
-            lag: replica.trail.lag(now, matched),
+            lag: replica.follower_lag(now, matched),
             is_active: peer.is_active,
             is_in_sync: group.is_in_sync(peer.replica),
         }
@@ -311,49 +264,19 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
         group: group.uid(),
         role,
         term: group.term(),
-        leader: (leadership.leader != 0).then(|| ReplicaId(leadership.leader).node()),
+        leader: replica.leader(),
         commit: group.committed(),
         applied: group.trimmable(),
         persisted: group.persisted_index(),
         first: group.trim().index + 1,
         last,
-        since: now - replica.led_since,
+        since: now - replica.leader_since(),
         progress: progress.collect(),
         voters: ids(&members.voters),
         learners: ids(&members.learners),
         outgoing: ids(&members.voters_outgoing),
         catch_up: None,
         damage: None,
-        last_election: replica.last_election.clone(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lag_is_the_age_of_the_oldest_entry_that_is_missing() {
-        let begin = Instant::now();
-        let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut trail = LagHistory::default();
-        trail.note(at(0), 10);
-        trail.note(at(1), 10);
-        trail.note(at(2), 20);
-        assert_eq!(trail.lag(at(5), 20), Duration::ZERO);
-        assert_eq!(trail.lag(at(5), 19), Duration::from_secs(3));
-        assert_eq!(trail.lag(at(5), 3), Duration::from_secs(5));
-        trail.forget();
-        assert_eq!(trail.lag(at(5), 3), Duration::ZERO);
-    }
-
-    #[test]
-    fn a_long_trail_keeps_its_beginning_and_its_bound() {
-        let begin = Instant::now();
-        let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut trail = LagHistory::default();
-        (0..10_000).for_each(|second| trail.note(at(second), second + 1));
-        assert!(trail.marks.len() <= MAX_MARKS);
-        assert_eq!(trail.lag(at(10_000), 0), Duration::from_secs(10_000));
+        last_election: replica.last_election().cloned(),
     }
 }

@@ -6,10 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chronik_core::catalog::Catalog;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use tokio::sync::mpsc;
 
-use super::maintenance::MEMBERS_EVERY;
-use super::shard::Shard;
+use super::damage::DamagedReplicas;
+use super::maintenance::{RECONCILE_INTERVAL, membership};
+use super::replica::{Replica, ReplicaTable};
 use crate::rpc::{CleanLog, LeaderAndIsr};
 
 /// An update that one node broadcasts to all others.
@@ -24,160 +27,117 @@ pub(crate) enum NodeUpdate {
     Damaged(Vec<GroupUid>),
 }
 
-/// The updates sent last, and the round counter that triggers a full resend.
-#[derive(Default)]
-pub(super) struct LeaderUpdates {
-    told: BTreeMap<GroupUid, LeaderAndIsr>,
+/// Sends this node's updates in rounds: the changes in each round, and everything in every few.
+pub(crate) struct UpdateBroadcaster {
+    /// Channel to the task that sends updates to other nodes.
+    updates: mpsc::Sender<NodeUpdate>,
+    last_sent: BTreeMap<GroupUid, LeaderAndIsr>,
     rounds: u32,
 }
 
-/// Number of rounds between full resends, since a node may have missed an update.
-const TELL_ALL_EVERY: u32 = 10;
-
-/// The time between two rounds in which a leader announces all its partitions.
-pub(super) fn full_round_interval(tick: Duration) -> Duration {
-    tick.max(MEMBERS_EVERY) * TELL_ALL_EVERY
+/// What a round of leader and ISR updates leaves to do.
+#[derive(Default)]
+pub(crate) struct Round {
+    /// Groups led here that have completed their reassignment; this node may also be the metadata leader.
+    pub(crate) reassigned: Vec<LeaderAndIsr>,
+    /// The other kinds of updates are due as well.
+    pub(crate) is_full: bool,
 }
 
-impl Shard {
-    /// Broadcasts the changes in the groups that this node leads.
-    pub(super) fn gossip(&mut self) {
-        if self.is_single() {
-            return;
+/// Number of rounds between full resends, since a node may have missed an update.
+const FULL_ROUND_EVERY: u32 = 10;
+
+/// The time between two rounds in which a leader announces all its partitions.
+pub(crate) fn full_round_interval(tick: Duration) -> Duration {
+    tick.max(RECONCILE_INTERVAL) * FULL_ROUND_EVERY
+}
+
+impl UpdateBroadcaster {
+    pub(crate) fn new(updates: mpsc::Sender<NodeUpdate>) -> UpdateBroadcaster {
+        UpdateBroadcaster {
+            updates,
+            last_sent: BTreeMap::new(),
+            rounds: 0,
         }
-        self.gossip.rounds += 1;
-        let tells_all = self.gossip.rounds.is_multiple_of(TELL_ALL_EVERY);
-        let Some(catalog) = self.meta().map(|meta| meta.catalog.clone()) else {
-            return;
+    }
+
+    /// If the sending task is busy, the update is dropped; the next full round repeats it.
+    pub(crate) fn send(&self, update: NodeUpdate) {
+        let _ = self.updates.try_send(update);
+    }
+
+    /// Publishes the ISR of the partitions that this node leads, and broadcasts what changed.
+    pub(crate) fn run_round(
+        &mut self,
+        replicas: &ReplicaTable,
+        damaged: &DamagedReplicas,
+    ) -> Round {
+        let Some(catalog) = replicas.catalog().filter(|_| !replicas.is_single_node()) else {
+            return Round::default();
         };
-        let mut leads = BTreeMap::new();
-        for (uid, replica) in &self.replicas {
-            let group = replica.group();
-            if group.leadership().leader == 0 && !group.is_candidate() {
-                leads.insert(*uid, LeaderAndIsr::leaderless(*uid, replica.epoch()));
+        self.rounds += 1;
+        let is_full = self.rounds.is_multiple_of(FULL_ROUND_EVERY);
+        let mut current = BTreeMap::new();
+        for replica in replicas.iter() {
+            let (uid, group) = (replica.uid(), replica.group());
+            if group.is_serving() && uid != GroupUid::META {
+                let update = leader_and_isr(replica, catalog, damaged);
+                replica.status().set_lagging(&update.lagging);
+                current.insert(uid, update);
+            } else if replica.leader().is_none() && !group.is_candidate() {
+                current.insert(uid, LeaderAndIsr::leaderless(uid, replica.epoch()));
             }
-            if !replica.is_serving() || *uid == GroupUid::META {
-                continue;
-            }
-            let members = group.members();
-            // A wiped node is in the ISR only once its new replica is a voter and the old one is not, whatever the old
-            // one held: while both are voters, one more node failure can lose the group.
-            let keeps_up = |node: &NodeId| {
-                let present = replica.number_of(*node, &catalog).0;
-                let is_needed = |voters: &Vec<u64>| voters.is_empty() || voters.contains(&present);
-                members.voters.contains(&present)
-                    && is_needed(&members.voters_outgoing)
-                    && group.is_in_sync(present)
-                    && !self.damaged.is_damaged_on(*node, *uid)
-            };
-            let nodes = replica.preference.iter().copied();
-            let lagging = nodes.filter(|node| !keeps_up(node)).collect();
-            let settled = replica.moving.filter(|_| replica.has_arrived(&catalog));
-            let voters = members.voters.iter().chain(&members.voters_outgoing);
-            let voters = voters.filter(|_| replica.moving.is_some());
-            let told = LeaderAndIsr {
-                group: *uid,
-                epoch: replica.epoch(),
-                is_leader: true,
-                lagging,
-                settled: settled.unwrap_or(0),
-                voters: voters.copied().map(ReplicaId).collect(),
-            };
-            replica.status.set_lagging(&told.lagging);
-            leads.insert(*uid, told);
         }
-        let settled: Vec<LeaderAndIsr> = leads
+        let is_due =
+            |update: &&LeaderAndIsr| is_full || self.last_sent.get(&update.group) != Some(update);
+        let due: Vec<LeaderAndIsr> = current.values().filter(is_due).cloned().collect();
+        if !due.is_empty() {
+            self.send(NodeUpdate::LeaderAndIsr(due));
+        }
+        let reassigned = current
             .values()
-            .filter(|told| told.settled != 0)
+            .filter(|update| update.settled != 0)
             .cloned()
             .collect();
-        self.finish_moves(&settled);
-        let is_news =
-            |told: &&LeaderAndIsr| tells_all || self.gossip.told.get(&told.group) != Some(told);
-        let news: Vec<LeaderAndIsr> = leads.values().filter(is_news).cloned().collect();
-        self.gossip.told = leads;
-        if !news.is_empty() {
-            // If the sending task is busy, the next full round repeats the update.
-            let _ = self.news.try_send(NodeUpdate::LeaderAndIsr(news));
-        }
-        if tells_all {
-            self.announce_eligibility();
-            let logs = self.clean_logs();
-            if !logs.is_empty() {
-                let _ = self.news.try_send(NodeUpdate::CleanOffsets(logs));
-            }
+        self.last_sent = current;
+        Round {
+            reassigned,
+            is_full,
         }
     }
+}
 
-    /// A node has a new incarnation: it is out of every ISR until the leaders report otherwise.
-    pub(super) fn note_new_life(&mut self, node: NodeId) {
-        let Some(meta) = self.meta() else {
-            return;
-        };
-        let topics = meta.catalog.topics.values();
-        let partitions = topics.flat_map(|topic| &topic.partitions);
-        for partition in partitions.filter(|partition| partition.replicas.contains(&node)) {
-            if let Some(status) = self.statuses.get(&partition.group) {
-                status.add_lagging(node);
-                let known = status.leader();
-                if known.node == Some(node) && !self.replicas.contains_key(&partition.group) {
-                    status.publish(known.epoch, None);
-                }
-            }
-        }
-    }
-
-    /// Handles another node's leader and ISR updates for the groups that it leads.
-    pub(super) fn hear(&mut self, from: NodeId, news: Vec<LeaderAndIsr>) {
-        self.finish_moves(&news);
-        for LeaderAndIsr {
-            group,
-            epoch,
-            is_leader,
-            lagging,
-            settled: _,
-            voters,
-        } in news
-        {
-            let Some(status) = self.statuses.get(&group).cloned() else {
-                continue;
-            };
-            let known = status.leader();
-            if !is_leader {
-                if known.node == Some(from) && known.epoch <= epoch {
-                    self.forget_leader(group);
-                }
-                continue;
-            }
-            if let Some(belong) = &self.belong {
-                self.readiness.note_leader(belong.replica, group, &voters);
-            }
-            let is_hosted = self.replicas.contains_key(&group);
-            if !is_hosted && epoch >= known.epoch {
-                status.publish(epoch, Some(from));
-                if known.node != Some(from) {
-                    self.leader_changes.send_modify(|changes| *changes += 1);
-                }
-                self.group_has_leader(group);
-            }
-            if epoch >= known.epoch {
-                status.set_lagging(&lagging);
-            }
-        }
-    }
-
-    /// The leader that this node knows reports that it has stepped down, and no successor is known.
-    fn forget_leader(&mut self, group: GroupUid) {
-        if let Some(replica) = self.replicas.get_mut(&group) {
-            let known = replica.group().leadership();
-            // A message of this cycle may have begun another term, which is not published yet.
-            if known.term == replica.group().term() {
-                replica.group_mut().forget_leader(known.leader);
-                self.touch(group);
-            }
-        } else if let Some(status) = self.statuses.get(&group) {
-            status.publish(status.leader().epoch, None);
-            self.leader_changes.send_modify(|changes| *changes += 1);
-        }
+fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplicas) -> LeaderAndIsr {
+    let (group, assignment) = (replica.group(), replica.assignment());
+    let members = group.members();
+    // A wiped node is in the ISR only once its new replica is a voter and the old one is not, whatever the old one
+    // held: while both are voters, one more node failure can lose the group.
+    let is_in_sync = |node: &NodeId| {
+        let current = assignment.replica_on(*node, catalog).0;
+        members.voters.contains(&current)
+            && (members.voters_outgoing.is_empty() || members.voters_outgoing.contains(&current))
+            && group.is_in_sync(current)
+            && !damaged.is_damaged_on(*node, group.uid())
+    };
+    let reassignment = assignment.reassignment();
+    let voters = members.voters.iter().chain(&members.voters_outgoing);
+    LeaderAndIsr {
+        group: group.uid(),
+        epoch: replica.epoch(),
+        is_leader: true,
+        lagging: assignment
+            .nodes()
+            .iter()
+            .copied()
+            .filter(|node| !is_in_sync(node))
+            .collect(),
+        settled: reassignment
+            .filter(|_| membership::has_target_members(replica, catalog))
+            .unwrap_or(0),
+        voters: voters
+            .filter(|_| reassignment.is_some())
+            .copied()
+            .map(ReplicaId)
+            .collect(),
     }
 }

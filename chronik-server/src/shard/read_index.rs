@@ -7,152 +7,153 @@
 //! leader before it has committed anything: until then it is treated like a follower. All reads of a partition that
 //! arrive while one ReadIndex request is in flight share the next one. Other reads need no confirmation.
 
-use std::collections::BTreeMap;
-use std::time::Instant;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
 
 use chronik_core::ids::GroupUid;
-use chronik_fault::Fault;
+use chronik_fault::{Fault, Planted};
+use rustc_hash::FxHashMap;
 
-use super::event::{Find, Read, ReadError, ReadPartition, Source};
-use super::replica::{Replica, State};
-use super::shard::Shard;
+use super::event::{Find, OffsetQuery, Read, ReadError, ReadPartition, Source};
+use super::replica::{Replica, ReplicaTable};
 
 /// Reads that wait to be confirmed. Each connection has one at most.
-#[derive(Default)]
-pub(super) struct ReadIndexQueue {
-    next_number: u64,
+pub(crate) struct ReadIndexQueue {
+    /// A leader that is silent for this long has lost leadership: the reader should look for the new one.
+    timeout: Duration,
+    planted: Planted,
+    next_id: u64,
     waiting: BTreeMap<u64, Waiting>,
+    /// For each partition, its ReadIndex rounds and the ids of the reads waiting for them, in order.
+    rounds: FxHashMap<GroupUid, VecDeque<(u64, u64)>>,
+}
+
+pub(crate) enum ReadRequest {
+    Records(Box<Read>),
+    Offset(Find),
 }
 
 struct Waiting {
-    asked: Asked,
-    /// Partitions that are not confirmed yet.
-    missing: usize,
-    until: Instant,
+    request: ReadRequest,
+    /// Number of partitions that are not confirmed yet.
+    unconfirmed: usize,
+    deadline: Instant,
 }
 
-enum Asked {
-    Read(Box<Read>),
-    End(Find),
-}
-
-impl Shard {
-    /// Returns the read if it can be answered now; otherwise parks it until it is confirmed.
-    pub(super) fn confirm_first(&mut self, mut read: Box<Read>) -> Option<Box<Read>> {
-        if read.source != Source::AnyReplica {
-            return Some(read);
+impl ReadIndexQueue {
+    pub(crate) fn new(timeout: Duration, planted: Planted) -> ReadIndexQueue {
+        ReadIndexQueue {
+            timeout,
+            planted,
+            next_id: 0,
+            waiting: BTreeMap::new(),
+            rounds: FxHashMap::default(),
         }
-        let needs_leader = |partition: &&ReadPartition| {
-            let replica = self.replicas.get(&partition.group);
-            replica.is_some_and(|replica| is_behind(replica, partition))
+    }
+
+    /// Returns the request if it can be served now. Otherwise keeps it, and starts ReadIndex in its partitions.
+    pub(crate) fn admit(
+        &mut self,
+        mut request: ReadRequest,
+        replicas: &mut ReplicaTable,
+    ) -> Option<ReadRequest> {
+        let groups: Vec<GroupUid> = match &mut request {
+            ReadRequest::Records(read) if read.source == Source::AnyReplica => {
+                read.source = Source::Confirmed;
+                let may_be_stale = |read: &&ReadPartition| {
+                    replicas
+                        .get(read.group)
+                        .is_some_and(|replica| may_be_stale(replica, read.offset))
+                };
+                read.partitions
+                    .iter()
+                    .filter(may_be_stale)
+                    .map(|read| read.group)
+                    .collect()
+            }
+            ReadRequest::Offset(find)
+                if find.what == OffsetQuery::End
+                    && !self.planted.is(Fault::ReadNotConfirmed)
+                    && replicas.is_leader(find.group) =>
+            {
+                vec![find.group]
+            }
+            _ => Vec::new(),
         };
-        let behind = read.partitions.iter().filter(needs_leader);
-        let behind: Vec<GroupUid> = behind.map(|partition| partition.group).collect();
-        read.source = Source::Confirmed;
-        if behind.is_empty() {
-            return Some(read);
+        if groups.is_empty() {
+            return Some(request);
         }
-        self.ask(&behind, Asked::Read(read));
-        None
-    }
-
-    /// Responds with the end offset of a log once a majority has confirmed that this node is still its leader.
-    pub(super) fn find_end(&mut self, find: Find) {
-        let confirms = !self.settings.planted.is(Fault::ReadNotConfirmed);
-        match confirms && self.leads(find.group) {
-            true => self.ask(&[find.group], Asked::End(find)),
-            false => self.answer_find(find),
-        }
-    }
-
-    /// Sends a ReadIndex request for each group, which its leader confirms with a majority.
-    fn ask(&mut self, groups: &[GroupUid], asked: Asked) {
-        let number = self.confirming.next_number;
-        self.confirming.next_number += 1;
-        for group in groups {
-            if let Some(replica) = self.replicas.get_mut(group) {
-                let round = replica.read_index();
-                if let Some(records) = replica.records() {
-                    records.confirming.push_back((round, number));
+        let id = self.next_id;
+        self.next_id += 1;
+        for group in &groups {
+            if let Some(replica) = replicas.touch(*group) {
+                let round = replica.group_mut().read_index();
+                if replica.partition().is_some() {
+                    self.rounds
+                        .entry(*group)
+                        .or_default()
+                        .push_back((round, id));
                 }
-                self.touch(*group);
             }
         }
         let waiting = Waiting {
-            asked,
-            missing: groups.len(),
-            // A leader that is silent for this long has lost leadership: the reader should look for the new one.
-            until: Instant::now() + self.settings.absence,
+            request,
+            unconfirmed: groups.len(),
+            deadline: Instant::now() + self.timeout,
         };
-        self.confirming.waiting.insert(number, waiting);
+        self.waiting.insert(id, waiting);
+        None
     }
 
-    /// Completes the reads waiting for ReadIndex rounds up to this one, whose entries are now visible locally.
-    pub(super) fn confirmed(&mut self, group: GroupUid, round: u64) {
-        while let Some(number) = self.next_confirmed(group, round) {
-            let all = &mut self.confirming.waiting;
-            let Some(waiting) = all.get_mut(&number) else {
+    /// The rounds of a group up to `round` are confirmed, and their entries are visible locally. Returns the next
+    /// request that this completes.
+    pub(crate) fn pop_confirmed(&mut self, group: GroupUid, round: u64) -> Option<ReadRequest> {
+        let rounds = self.rounds.get_mut(&group)?;
+        while let Some((_, id)) = rounds.pop_front_if(|(awaited, _)| *awaited <= round) {
+            let Some(waiting) = self.waiting.get_mut(&id) else {
                 continue;
             };
-            waiting.missing -= 1;
-            if waiting.missing > 0 {
-                continue;
-            }
-            match all.remove(&number).map(|waiting| waiting.asked) {
-                Some(Asked::Read(read)) => self.answer_read(*read),
-                Some(Asked::End(find)) => self.answer_find(find),
-                None => {}
+            waiting.unconfirmed -= 1;
+            if waiting.unconfirmed == 0 {
+                return self.waiting.remove(&id).map(|waiting| waiting.request);
             }
         }
+        None
     }
 
-    /// Expires reads that waited too long: the client is redirected to the leader, if one is known, or must retry.
-    pub(super) fn give_up_confirming(&mut self) {
-        let now = Instant::now();
-        let late = |_: &u64, waiting: &mut Waiting| waiting.until <= now;
-        let late: Vec<Waiting> = self
-            .confirming
+    /// Expires the requests that waited too long. Returns those to serve now, which redirects the client to the leader
+    /// if one is known; the clients of the others must retry.
+    pub(crate) fn expire(&mut self, now: Instant, replicas: &ReplicaTable) -> Vec<ReadRequest> {
+        let expired = self
             .waiting
-            .extract_if(.., late)
-            .map(|(_, waiting)| waiting)
-            .collect();
-        for waiting in late {
-            match waiting.asked {
-                Asked::Read(mut read) => {
-                    read.source = Source::Leader;
-                    self.answer_read(*read);
-                }
-                Asked::End(find) if self.leads(find.group) => {
-                    let _ = find.reply.send(Err(ReadError::NotReady));
-                }
-                Asked::End(find) => self.answer_find(find),
+            .extract_if(.., |_, waiting| waiting.deadline <= now);
+        let to_serve = expired.filter_map(|(_, waiting)| match waiting.request {
+            ReadRequest::Records(mut read) => {
+                read.source = Source::Leader;
+                Some(ReadRequest::Records(read))
             }
-        }
+            ReadRequest::Offset(find) if replicas.is_leader(find.group) => {
+                let _ = find.reply.send(Err(ReadError::NotReady));
+                None
+            }
+            request @ ReadRequest::Offset(_) => Some(request),
+        });
+        to_serve.collect()
     }
 
-    fn leads(&self, group: GroupUid) -> bool {
-        let replica = self.replicas.get(&group);
-        replica.is_some_and(|replica| replica.group().is_leader())
-    }
-
-    fn next_confirmed(&mut self, group: GroupUid, round: u64) -> Option<u64> {
-        let records = self.replicas.get_mut(&group)?.records()?;
-        let (_, number) = records
-            .confirming
-            .pop_front_if(|(asked, _)| *asked <= round)?;
-        Some(number)
+    /// A later replica of the group must not confirm this one's rounds. The reads that wait for them expire.
+    pub(crate) fn remove_group(&mut self, group: GroupUid) {
+        self.rounds.remove(&group);
     }
 }
 
 /// Whether a replica may be unaware of commits that the reader could already know of: it is a follower, was just
 /// elected, or has just started.
-fn is_behind(replica: &Replica, partition: &ReadPartition) -> bool {
-    let State::Records(records) = &replica.state else {
+fn may_be_stale(replica: &Replica, offset: i64) -> bool {
+    let Some(partition) = replica.partition() else {
         return false;
     };
     let group = replica.group();
-    let is_at_end = partition.offset >= records.log().high_watermark();
-    !group.is_serving()
-        && group.leadership().leader != 0
-        && (is_at_end || !group.has_current_commit())
+    let is_at_end = offset >= partition.log().high_watermark();
+    !group.is_serving() && replica.leader().is_some() && (is_at_end || !group.has_current_commit())
 }

@@ -6,15 +6,12 @@ use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::raft::RaftGroup;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::meta::Meta;
-use super::replica::{Replica, State};
-
-type Replicas = FxHashMap<GroupUid, Replica>;
+use super::replica::{Replica, ReplicaTable};
 
 /// A node is ready once it is a caught-up voter in the metadata group and in each of its partitions that has a leader.
-pub(super) struct Readiness {
+pub(crate) struct Readiness {
     /// A partition without a leader for this long no longer delays readiness.
-    leaderless_after: Duration,
+    leaderless_timeout: Duration,
     /// Partitions that have not caught up yet, and when each was last known to have a leader on any node.
     pending: FxHashMap<GroupUid, Instant>,
     /// Partitions under reassignment whose leader has reported that no earlier incarnation of this node votes in them.
@@ -26,9 +23,9 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    pub(super) fn new(leaderless_after: Duration) -> Readiness {
+    pub(crate) fn new(leaderless_timeout: Duration) -> Readiness {
         Readiness {
-            leaderless_after,
+            leaderless_timeout,
             pending: FxHashMap::default(),
             without_old_voter: FxHashSet::default(),
             metadata_current_since: None,
@@ -36,27 +33,32 @@ impl Readiness {
         }
     }
 
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.is_ready
     }
 
     /// A replica was recovered or created. Before readiness it has to learn the commit index from its leader.
-    pub(super) fn add_replica(&mut self, replica: &mut Replica) {
+    pub(crate) fn add_replica(&mut self, replica: &mut Replica) {
         if self.is_ready {
             return;
         }
-        replica.read_index();
+        replica.group_mut().read_index();
         if replica.uid() != GroupUid::META {
             self.pending.insert(replica.uid(), Instant::now());
         }
     }
 
-    pub(super) fn remove_replica(&mut self, group: GroupUid) {
+    pub(crate) fn remove_replica(&mut self, group: GroupUid) {
         self.pending.remove(&group);
     }
 
     /// Another node reports that it leads this partition. It may not have added this node's replica yet.
-    pub(super) fn note_leader(&mut self, me: ReplicaId, group: GroupUid, voters: &[ReplicaId]) {
+    pub(crate) fn on_leader_update(
+        &mut self,
+        me: ReplicaId,
+        group: GroupUid,
+        voters: &[ReplicaId],
+    ) {
         let Some(led_at) = self.pending.get_mut(&group) else {
             return;
         };
@@ -69,10 +71,10 @@ impl Readiness {
     }
 
     /// Checks one Raft group after it changed. Returns whether the node became ready.
-    pub(super) fn check_group(
+    pub(crate) fn check_group(
         &mut self,
         me: ReplicaId,
-        replicas: &Replicas,
+        replicas: &ReplicaTable,
         group: GroupUid,
     ) -> bool {
         if self.is_ready {
@@ -81,16 +83,17 @@ impl Readiness {
         if self.metadata_current_since.is_none() {
             return group == GroupUid::META && self.check_all(me, replicas);
         }
-        let replica = &replicas[&group];
-        if self.pending.contains_key(&group) && replica.moving.is_none() && is_settled(me, replica)
-        {
+        let is_done = |replica: &Replica| {
+            replica.assignment().reassignment().is_none() && is_caught_up_voter(me, replica)
+        };
+        if replicas.get(group).is_some_and(is_done) {
             self.pending.remove(&group);
         }
         self.pending.is_empty() && self.check_all(me, replicas)
     }
 
     /// Checks every pending partition. Returns whether the node became ready.
-    pub(super) fn check_all(&mut self, me: ReplicaId, replicas: &Replicas) -> bool {
+    pub(crate) fn check_all(&mut self, me: ReplicaId, replicas: &ReplicaTable) -> bool {
         if self.is_ready {
             return false;
         }
@@ -105,17 +108,17 @@ impl Readiness {
             self.pending.entry(*group).or_insert(now);
         }
         self.pending.retain(|group, led_at| {
-            let Some(replica) = replicas.get(group) else {
+            let Some(replica) = replicas.get(*group) else {
                 return reassigned.contains(group);
             };
             // A voter relies on the leader's reports, which only a leader that can commit sends.
             if replica.group().leadership().leader != 0 && !is_voter(replica.group()) {
                 *led_at = now;
             }
-            reassigned.contains(group) || !is_settled(me, replica)
+            reassigned.contains(group) || !is_caught_up_voter(me, replica)
         });
         let stays_leaderless =
-            |led_at: &Instant| now - current_since.max(*led_at) >= self.leaderless_after;
+            |led_at: &Instant| now - current_since.max(*led_at) >= self.leaderless_timeout;
         self.is_ready = self.pending.values().all(stays_leaderless);
         if self.is_ready {
             self.pending = FxHashMap::default();
@@ -125,7 +128,7 @@ impl Readiness {
     }
 
     /// Returns what the node is waiting for; `None` once it is ready.
-    pub(super) fn missing(&self, me: ReplicaId, replicas: &Replicas) -> Option<String> {
+    pub(crate) fn missing(&self, me: ReplicaId, replicas: &ReplicaTable) -> Option<String> {
         if self.is_ready {
             return None;
         }
@@ -137,12 +140,16 @@ impl Readiness {
     }
 
     /// Partitions that are being moved to or from this node and may still count on data that it lost in a wipe.
-    fn may_have_old_voter(&self, me: ReplicaId, replicas: &Replicas) -> FxHashSet<GroupUid> {
-        let meta = meta_of(replicas).filter(|_| me.incarnation() > 1);
-        let moving = meta.into_iter().flat_map(|meta| meta.catalog.reassigning());
+    fn may_have_old_voter(&self, me: ReplicaId, replicas: &ReplicaTable) -> FxHashSet<GroupUid> {
+        let meta = replicas.metadata().filter(|_| me.incarnation() > 1);
+        let moving = meta
+            .into_iter()
+            .flat_map(|meta| meta.catalog().reassigning());
         let here = moving.filter(|(_, _, partition)| partition.all_replicas().contains(&me.node()));
         let is_open = |group: &GroupUid| {
-            let votes = replicas.get(group).is_some_and(|own| is_voter(own.group()));
+            let votes = replicas
+                .get(*group)
+                .is_some_and(|own| is_voter(own.group()));
             !votes && !self.without_old_voter.contains(group)
         };
         let groups = here.map(|(_, _, partition)| partition.group);
@@ -150,25 +157,18 @@ impl Readiness {
     }
 }
 
-fn meta_of(replicas: &Replicas) -> Option<&Meta> {
-    match &replicas.get(&GroupUid::META)?.state {
-        State::Meta(meta) => Some(meta),
-        State::Records(_) => None,
-    }
-}
-
-fn missing_in_metadata(me: ReplicaId, replicas: &Replicas) -> Option<&'static str> {
-    let Some(meta) = meta_of(replicas) else {
+fn missing_in_metadata(me: ReplicaId, replicas: &ReplicaTable) -> Option<&'static str> {
+    let Some(meta) = replicas.metadata() else {
         return Some("it has not joined a cluster yet");
     };
-    let registered = meta.catalog.nodes.get(&me.node());
-    if meta.group.leadership().leader == 0 {
+    let registered = meta.catalog().nodes.get(&me.node());
+    if meta.group().leadership().leader == 0 {
         Some("it knows no leader of the metadata log")
-    } else if !meta.group.is_caught_up() {
+    } else if !meta.group().is_caught_up() {
         Some("it has not caught up with the metadata log")
     } else if registered.is_none_or(|node| node.incarnation != me.incarnation()) {
         Some("it is not registered in its cluster yet")
-    } else if meta.catalog.meta_voters.contains(&me.node()) && !is_voter(&meta.group) {
+    } else if meta.catalog().meta_voters.contains(&me.node()) && !is_voter(meta.group()) {
         Some("it is not yet a voter of the metadata log")
     } else {
         None
@@ -176,9 +176,9 @@ fn missing_in_metadata(me: ReplicaId, replicas: &Replicas) -> Option<&'static st
 }
 
 /// A replica that a reassignment adds or removes need not catch up: the reassignment may be throttled or paused.
-fn is_settled(me: ReplicaId, replica: &Replica) -> bool {
-    let node = me.node();
-    let is_assigned = replica.preference.contains(&node) && !replica.coming.contains(&node);
+fn is_caught_up_voter(me: ReplicaId, replica: &Replica) -> bool {
+    let (node, assignment) = (me.node(), replica.assignment());
+    let is_assigned = assignment.nodes().contains(&node) && !assignment.adding().contains(&node);
     !is_assigned || (replica.group().is_caught_up() && is_voter(replica.group()))
 }
 

@@ -1,141 +1,177 @@
 //! The local replica of one Raft group: the metadata group or a partition.
 
+mod assignment;
+mod creation;
+mod lag_history;
+mod metadata;
+mod partition;
+mod restored_state;
+mod table;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::catalog::{Catalog, Partition, Topic};
+use chronik_core::catalog::Topic;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
-use chronik_core::raft::eraftpb::{Entry, Message};
-use chronik_core::raft::{Change, ChangeRejected, Fetch, InvalidMessage, RaftGroup, Trim};
+use chronik_core::raft::eraftpb::Message;
+use chronik_core::raft::{InvalidMessage, RaftGroup, Trim};
 
-use super::catch_up::Flow;
-use super::event::{Bounds, Hint};
-use super::history;
-use super::inspect::LagHistory;
-use super::meta::Meta;
-use super::records::{Records, Ticket};
+use super::acks::Ticket;
+use super::event::Hint;
+use super::history::Change;
 use crate::metadata::GroupStatus;
+pub(crate) use assignment::{Assignment, GroupName};
+pub(crate) use creation::{InitialState, ReplicaCreation};
+use lag_history::LagHistory;
+pub(crate) use metadata::MetadataReplica;
+pub(crate) use partition::{PartitionReplica, batches_of, header_of};
+pub(crate) use restored_state::{RestoredState, RestoredStateError};
+pub(crate) use table::ReplicaTable;
 
 /// A Raft group and the state built from its log.
-pub(super) struct Replica {
-    pub(super) state: State,
-    pub(super) status: Arc<GroupStatus>,
-    /// The nodes assigned to the group, preferred leader first.
-    pub(super) preference: Vec<NodeId>,
-    /// Nodes that held the group and destroyed their replica, and how many times.
-    pub(super) left: Vec<(NodeId, u32)>,
-    /// Its records store internal state, such as consumer group offsets.
-    is_internal: bool,
-    /// The catalog version in which the ongoing reassignment started.
-    pub(super) moving: Option<u64>,
-    /// Nodes that this reassignment adds.
-    pub(super) coming: Vec<NodeId>,
-    /// The rate of catch-up traffic from this node to those nodes.
-    pub(super) flow: Flow,
-    /// Queued among the groups that wait for the throttle to open.
-    pub(super) is_in_line: bool,
-    /// Something changed since the last checkpoint.
-    pub(super) dirty: bool,
-    /// In the shard's list of groups to process in this cycle.
-    pub(super) touched: bool,
-    /// Whether it was serving at the last check.
-    pub(super) served: bool,
+pub(crate) struct Replica {
+    state: State,
+    /// The leader and ISR, shared with the published views.
+    status: Arc<GroupStatus>,
+    assignment: Assignment,
+    /// Changed since the last checkpoint.
+    is_dirty: bool,
+    /// Listed among the groups to drain in this cycle. Only the table uses it.
+    is_touched: bool,
+    was_serving: bool,
     /// Since when its current term and leader have been known.
-    pub(super) led_since: Instant,
+    leader_since: Instant,
     /// The most recent election of a leader since the process started.
-    pub(super) last_election: Option<history::Change>,
-    /// When a follower last sent this leader a ReadIndex request.
-    pub(super) read_elsewhere: Option<Instant>,
-    /// The growth of the leader's log over time.
-    pub(super) trail: LagHistory,
+    last_election: Option<Change>,
+    lag_history: LagHistory,
     /// The last index of each proposal in flight, and when it was proposed.
     proposed: VecDeque<(u64, Instant)>,
 }
 
-pub(super) enum State {
-    Meta(Box<Meta>),
-    Records(Box<Records>),
+pub(crate) enum State {
+    Metadata(Box<MetadataReplica>),
+    Partition(Box<PartitionReplica>),
+}
+
+/// Identifies the replica that wrote records. While they are in flight, it may be destroyed and another replica of the
+/// same group created, which must not mistake them for its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReplicaKey {
+    pub(crate) group: GroupUid,
+    replica: u64,
 }
 
 impl Replica {
-    pub(super) fn new(state: State, preference: Vec<NodeId>) -> Replica {
+    /// `nodes` is the order of preference until the catalog provides one.
+    pub(crate) fn new(state: State, nodes: Vec<NodeId>, status: Arc<GroupStatus>) -> Replica {
         Replica {
             state,
-            status: Arc::default(),
-            preference,
-            left: Vec::new(),
-            is_internal: false,
-            moving: None,
-            coming: Vec::new(),
-            flow: Flow::default(),
-            is_in_line: false,
-            dirty: true,
-            touched: false,
-            served: false,
-            led_since: Instant::now(),
+            status,
+            assignment: Assignment::initial(nodes),
+            is_dirty: true,
+            is_touched: false,
+            was_serving: false,
+            leader_since: Instant::now(),
             last_election: None,
-            read_elsewhere: None,
-            trail: LagHistory::default(),
+            lag_history: LagHistory::default(),
             proposed: VecDeque::new(),
         }
     }
 
-    /// Updates the replica from its partition's catalog entry.
-    pub(super) fn follow(&mut self, topic: &Topic, partition: &Partition) {
-        self.is_internal = topic.internal;
-        self.preference.clone_from(&partition.replicas);
-        self.left.clone_from(&partition.removal_counts);
-        self.moving = partition
-            .is_reassigning()
-            .then_some(partition.reassigned_at);
-        self.coming = partition.adding();
-    }
-
-    /// Returns a node's current replica id in this group.
-    pub(super) fn number_of(&self, node: NodeId, catalog: &Catalog) -> ReplicaId {
-        let left = self.left.iter().find(|(other, _)| *other == node);
-        let times = left.map_or(0, |(_, times)| *times);
-        catalog.replica_on(node).again(times)
-    }
-
-    /// Whether its log holds state that is included in snapshots.
-    pub(super) fn keeps_state(&self) -> bool {
-        self.is_internal || matches!(self.state, State::Meta(_))
-    }
-
-    pub(super) fn group(&self) -> &RaftGroup {
+    pub(crate) fn group(&self) -> &RaftGroup {
         match &self.state {
-            State::Meta(meta) => &meta.group,
-            State::Records(records) => records.replica.group(),
+            State::Metadata(metadata) => metadata.group(),
+            State::Partition(partition) => partition.core().group(),
         }
     }
 
-    pub(super) fn group_mut(&mut self) -> &mut RaftGroup {
+    /// Messages, ticks, trims and output must go through this replica instead, which keeps its state in step.
+    pub(crate) fn group_mut(&mut self) -> &mut RaftGroup {
         match &mut self.state {
-            State::Meta(meta) => &mut meta.group,
-            State::Records(records) => records.replica.group_mut(),
+            State::Metadata(metadata) => metadata.group_mut(),
+            State::Partition(partition) => partition.core_mut().group_mut(),
         }
     }
 
-    pub(super) fn uid(&self) -> GroupUid {
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub(crate) fn partition(&self) -> Option<&PartitionReplica> {
+        match &self.state {
+            State::Partition(partition) => Some(partition),
+            State::Metadata(_) => None,
+        }
+    }
+
+    pub(crate) fn partition_mut(&mut self) -> Option<&mut PartitionReplica> {
+        match &mut self.state {
+            State::Partition(partition) => Some(partition),
+            State::Metadata(_) => None,
+        }
+    }
+
+    pub(crate) fn metadata(&self) -> Option<&MetadataReplica> {
+        match &self.state {
+            State::Metadata(metadata) => Some(metadata),
+            State::Partition(_) => None,
+        }
+    }
+
+    pub(crate) fn metadata_mut(&mut self) -> Option<&mut MetadataReplica> {
+        match &mut self.state {
+            State::Metadata(metadata) => Some(metadata),
+            State::Partition(_) => None,
+        }
+    }
+
+    pub(crate) fn uid(&self) -> GroupUid {
         self.group().uid()
     }
 
-    pub(super) fn records(&mut self) -> Option<&mut Records> {
-        match &mut self.state {
-            State::Records(records) => Some(records),
-            State::Meta(_) => None,
+    pub(crate) fn key(&self) -> ReplicaKey {
+        ReplicaKey {
+            group: self.uid(),
+            replica: self.group().replica(),
         }
     }
 
-    pub(super) fn epoch(&self) -> i32 {
-        i32::try_from(self.group().term()).expect("a term fits the epochs of Kafka")
+    pub(crate) fn name(&self) -> GroupName {
+        self.assignment.name(self.uid())
     }
 
-    pub(super) fn hint(&self) -> Hint {
+    pub(crate) fn assignment(&self) -> &Assignment {
+        &self.assignment
+    }
+
+    /// Updates the assignment from the catalog entry of a topic's partition.
+    pub(crate) fn assign(&mut self, topic: &Topic, number: usize) {
+        self.assignment.update(topic, number);
+    }
+
+    pub(crate) fn status(&self) -> &GroupStatus {
+        &self.status
+    }
+
+    /// Whether its log holds internal state, which is included in snapshots.
+    pub(crate) fn is_stateful(&self) -> bool {
+        self.assignment.is_internal() || self.metadata().is_some()
+    }
+
+    pub(crate) fn epoch(&self) -> i32 {
+        leader_epoch(self.group())
+    }
+
+    /// The node of the leader that Raft knows.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        let leader = self.group().leadership().leader;
+        (leader != 0).then(|| ReplicaId(leader).node())
+    }
+
+    pub(crate) fn leader_hint(&self) -> Hint {
         let leader = self.status.leader();
         Hint {
             leader: leader.node,
@@ -143,39 +179,115 @@ impl Replica {
         }
     }
 
-    /// Whether it may serve requests for its group.
-    pub(super) fn is_serving(&self) -> bool {
-        self.group().is_serving()
+    pub(crate) fn leader_since(&self) -> Instant {
+        self.leader_since
     }
 
-    pub(super) fn bounds(&self, records: &Records) -> Bounds {
-        let log = records.log();
-        Bounds {
-            start_offset: log.start_offset(),
-            high_watermark: records.visible_end(),
-            end_offset: log.end_offset(),
-            epoch: self.epoch(),
+    pub(crate) fn last_election(&self) -> Option<&Change> {
+        self.last_election.as_ref()
+    }
+
+    /// On a leader, the age of the oldest entry after `matched`.
+    pub(crate) fn follower_lag(&self, now: Instant, matched: u64) -> Duration {
+        self.lag_history.lag(now, matched)
+    }
+
+    pub(crate) fn is_dirty(&self) -> bool {
+        self.is_dirty
+    }
+
+    pub(crate) fn mark_dirty(&mut self) {
+        self.is_dirty = true;
+    }
+
+    /// Encodes the group's state for a checkpoint, if it changed since the last one.
+    pub(crate) fn take_dirty_state(&mut self) -> Option<Bytes> {
+        std::mem::take(&mut self.is_dirty).then(|| self.encode())
+    }
+
+    /// Encodes the group's state, exactly as of the appended log.
+    pub(crate) fn encode(&self) -> Bytes {
+        match &self.state {
+            State::Metadata(metadata) => metadata.encode(),
+            State::Partition(partition) => partition.core().encode(),
         }
     }
 
-    pub(super) fn drain(&mut self, out: &mut Vec<Action<Ticket>>) {
+    pub(crate) fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
+        match &mut self.state {
+            State::Metadata(metadata) => metadata.step(message),
+            State::Partition(partition) => partition.core_mut().step(message),
+        }
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.group_mut().tick();
+        match self.group().is_leader() {
+            true => self
+                .lag_history
+                .record(Instant::now(), self.group().last_index()),
+            false => self.lag_history.clear(),
+        }
+    }
+
+    /// Proposes what is queued, and turns Raft's pending output into actions.
+    pub(crate) fn drain(&mut self, out: &mut Vec<Action<Ticket>>) {
         let before = self.group().last_index();
         match &mut self.state {
-            State::Meta(meta) => meta.drain(out),
-            State::Records(records) => records.replica.drain(out),
+            State::Metadata(metadata) => metadata.drain(out),
+            State::Partition(partition) => partition.core_mut().drain(out),
         }
         let last_index = self.group().last_index();
-        if last_index > before && self.group().is_leader() {
+        if !self.group().is_leader() {
+            // Otherwise a follower would keep these timestamps forever.
+            self.proposed.clear();
+        } else if last_index > before {
             self.proposed.push_back((last_index, Instant::now()));
         }
-        // Otherwise a follower would keep these timestamps forever.
-        if !self.group().is_leader() {
-            self.proposed.clear();
+    }
+
+    /// The Raft ready with this number is durable.
+    pub(crate) fn persisted(&mut self, number: u64, out: &mut Vec<Action<Ticket>>) {
+        match &mut self.state {
+            State::Metadata(metadata) => metadata.persisted(number, out),
+            State::Partition(partition) => partition.core_mut().persisted(number, out),
         }
+    }
+
+    /// A trim is durable. Returns false if it is obsolete: a snapshot with a later start was installed meanwhile.
+    pub(crate) fn trimmed(&mut self, trim: Trim, offset: i64) -> bool {
+        if trim.index <= self.group().trim().index {
+            return false;
+        }
+        self.is_dirty = true;
+        match &mut self.state {
+            State::Metadata(metadata) => metadata.group_mut().trimmed(trim),
+            State::Partition(partition) => partition.core_mut().trimmed(trim, offset),
+        }
+        true
+    }
+
+    /// Publishes a new term or leader, and wakes the waiting fetches so that they retry here or on another node.
+    pub(crate) fn on_leader_change(&mut self, change: Change) {
+        self.status.publish(self.epoch(), change.leader);
+        self.is_dirty = true;
+        self.leader_since = Instant::now();
+        if change.leader.is_some() {
+            self.last_election = Some(change);
+        }
+        if let Some(partition) = self.partition_mut() {
+            partition.wake_all_fetches();
+        }
+    }
+
+    /// Whether it has started to serve as leader since the last call.
+    pub(crate) fn poll_started_serving(&mut self) -> bool {
+        let is_serving = self.group().is_serving();
+        !std::mem::replace(&mut self.was_serving, is_serving) && is_serving
     }
 
     /// Returns the commit latency of each newly committed proposal.
-    pub(super) fn commit_latencies(&mut self) -> impl Iterator<Item = Duration> {
+    pub(crate) fn take_commit_latencies(&mut self) -> impl Iterator<Item = Duration> {
         let committed = self.group().committed();
         let count = self
             .proposed
@@ -185,100 +297,15 @@ impl Replica {
             .map(|(_, proposed_at)| proposed_at.elapsed())
     }
 
-    pub(super) fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
-        match &mut self.state {
-            State::Meta(meta) => meta.step(message),
-            State::Records(records) => records.replica.step(message),
+    /// Frees the committed entries of a partition without followers. Readers have their own cache.
+    pub(crate) fn evict_if_unreplicated(&mut self) {
+        if self.partition().is_some() && self.group().is_sole_member() {
+            let committed = self.group().committed();
+            self.group_mut().evict(committed);
         }
     }
+}
 
-    pub(super) fn tick(&mut self) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.tick(),
-            State::Records(records) => records.replica.tick(),
-        }
-        match self.group().is_leader() {
-            true => self.trail.note(Instant::now(), self.group().last_index()),
-            false => self.trail.forget(),
-        }
-    }
-
-    /// Starts a ReadIndex request and returns its round; the response confirms this round or a later one.
-    pub(super) fn read_index(&mut self) -> u64 {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.read_index(),
-            State::Records(records) => records.replica.read_index(),
-        }
-    }
-
-    pub(super) fn announce_commit(&mut self, index: u64) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.announce_commit(index),
-            State::Records(records) => records.replica.announce_commit(index),
-        }
-    }
-
-    pub(super) fn report_unreachable(&mut self, peer: u64) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.report_unreachable(peer),
-            State::Records(records) => records.replica.report_unreachable(peer),
-        }
-    }
-
-    pub(super) fn snapshot_sent(&mut self, peer: u64, has_arrived: bool) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.snapshot_sent(peer, has_arrived),
-            State::Records(records) => records.replica.snapshot_sent(peer, has_arrived),
-        }
-    }
-
-    pub(super) fn fetched(&mut self, fetch: Fetch, entries: Vec<Entry>) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.fetched(fetch.id, entries),
-            State::Records(records) => records.replica.fetched(fetch, entries),
-        }
-    }
-
-    pub(super) fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRejected> {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.change_members(changes),
-            State::Records(records) => records.replica.change_members(changes),
-        }
-    }
-
-    pub(super) fn throttle_learners(&mut self, peers: &[u64]) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.throttle_learners(peers),
-            State::Records(records) => records.replica.throttle_learners(peers),
-        }
-    }
-
-    pub(super) fn release_throttled(&mut self) -> Option<Message> {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.release_throttled(),
-            State::Records(records) => records.replica.release_throttled(),
-        }
-    }
-
-    pub(super) fn persisted(&mut self, number: u64, out: &mut Vec<Action<Ticket>>) {
-        match &mut self.state {
-            State::Meta(meta) => meta.persisted(number, out),
-            State::Records(records) => records.replica.persisted(number, out),
-        }
-    }
-
-    pub(super) fn trimmed(&mut self, trim: Trim, offset: i64) {
-        match &mut self.state {
-            State::Meta(meta) => meta.group.trimmed(trim),
-            State::Records(records) => records.replica.trimmed(trim, offset),
-        }
-    }
-
-    /// Encodes the group's state for a checkpoint, exactly as of the appended log.
-    pub(super) fn encode(&self) -> Bytes {
-        match &self.state {
-            State::Meta(meta) => meta.encode(),
-            State::Records(records) => records.replica.encode(),
-        }
-    }
+fn leader_epoch(group: &RaftGroup) -> i32 {
+    i32::try_from(group.term()).expect("a term fits a Kafka leader epoch")
 }

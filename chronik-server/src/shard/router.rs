@@ -13,7 +13,7 @@ use super::event::{
 use super::history::Change;
 use super::inspect::{Inspection, NodeLiveness, Transfer, TransferError, Transferring};
 use super::leader_updates::NodeUpdate;
-use super::recovery::Membership;
+use super::metadata_service::Membership;
 use super::snapshot_source::Captured;
 use crate::peer::{GroupMessage, Liveness};
 use crate::telemetry::metrics::{Metrics, Queue};
@@ -40,7 +40,7 @@ impl ShardRouter {
 
     /// Queues another node's messages, unless they are corrupt or the inbox is full: Raft retransmits what is needed.
     pub(crate) fn deliver_messages(&self, from: NodeId, messages: &mut Vec<GroupMessage>) {
-        super::peers::sound(from, messages, &self.metrics);
+        super::peer_io::drop_corrupt(from, messages, &self.metrics);
         if !messages.is_empty() {
             let messages = std::mem::take(messages);
             self.send(PeerEvent::Messages { from, messages });

@@ -6,10 +6,7 @@ use chronik_core::ids::GroupUid;
 use chronik_core::partition::Log;
 use chronik_core::raft::eraftpb::Entry;
 
-use super::meta::Meta;
-use super::records::Records;
-use super::replica::{Replica, State};
-use super::shard::Shard;
+use super::replica::{MetadataReplica, PartitionReplica, ReplicaTable, State};
 use crate::storage::snapshot::Part;
 
 /// The result of a capture request.
@@ -29,42 +26,37 @@ pub(crate) struct StateLog {
 }
 
 /// Limits on what one loop iteration captures. A larger state is captured alone.
-const TURN_BYTES: usize = 256 << 10;
-const TURN_GROUPS: usize = 64;
+const MAX_BYTES: usize = 256 << 10;
+const MAX_GROUPS: usize = 64;
 
-impl Shard {
-    pub(super) fn capture(&self, groups: &[GroupUid]) -> Captured {
-        let mut captured = Captured {
-            processed: 0,
-            parts: Vec::new(),
-        };
-        let mut bytes = 0;
-        for group in groups.iter().take(TURN_GROUPS) {
-            if bytes >= TURN_BYTES {
-                break;
-            }
-            captured.processed += 1;
-            if let Some(part) = self.replicas.get(group).and_then(Replica::part) {
-                bytes += part.weight_bytes();
-                captured.parts.push(part);
-            }
+pub(crate) fn capture(groups: &[GroupUid], replicas: &ReplicaTable) -> Captured {
+    let mut captured = Captured {
+        processed: 0,
+        parts: Vec::new(),
+    };
+    let mut bytes = 0;
+    for group in groups.iter().take(MAX_GROUPS) {
+        if bytes >= MAX_BYTES {
+            break;
         }
-        captured
-    }
-}
-
-impl Replica {
-    /// Returns `None` while the replica has no state of its group.
-    fn part(&self) -> Option<Part> {
-        match &self.state {
-            State::Meta(meta) => part_of_meta(meta),
-            State::Records(records) => part_of_records(records),
+        captured.processed += 1;
+        // A replica that has no state of its group yet has no part.
+        let part = replicas
+            .get(*group)
+            .and_then(|replica| match replica.state() {
+                State::Metadata(metadata) => metadata_part(metadata),
+                State::Partition(partition) => partition_part(partition),
+            });
+        if let Some(part) = part {
+            bytes += part.weight_bytes();
+            captured.parts.push(part);
         }
     }
+    captured
 }
 
 impl StateLog {
-    pub(super) fn note(&self, entries: &[Entry]) {
+    pub(crate) fn record(&self, entries: &[Entry]) {
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
         self.entries
             .fetch_add(entries.len() as u64, Ordering::Relaxed);
@@ -80,24 +72,24 @@ impl StateLog {
     }
 }
 
-fn part_of_meta(meta: &Meta) -> Option<Part> {
-    let committed = meta.applied;
+fn metadata_part(metadata: &MetadataReplica) -> Option<Part> {
+    let (group, committed) = (metadata.group(), metadata.applied());
     Some(Part {
-        group: meta.group.uid(),
-        term: meta.group.term(),
+        group: group.uid(),
+        term: group.term(),
         committed,
-        committed_term: meta.group.term_of(committed)?,
+        committed_term: group.term_of(committed)?,
         start_offset: 0,
         high_watermark: 0,
         epochs: Vec::new(),
-        install: meta.group.snapshot(committed, meta.catalog.encode())?,
+        install: group.snapshot(committed, metadata.catalog().encode())?,
         consumer_groups: None,
     })
 }
 
-fn part_of_records(records: &Records) -> Option<Part> {
-    let group = records.replica.group();
-    let log: &Log = records.log();
+fn partition_part(partition: &PartitionReplica) -> Option<Part> {
+    let group = partition.core().group();
+    let log: &Log = partition.log();
     let committed = group.committed();
     Some(Part {
         group: group.uid(),
@@ -107,7 +99,7 @@ fn part_of_records(records: &Records) -> Option<Part> {
         start_offset: log.start_offset(),
         high_watermark: log.high_watermark(),
         epochs: log.epochs().to_vec(),
-        install: records.replica.snapshot()?,
+        install: partition.core().snapshot()?,
         consumer_groups: None,
     })
 }

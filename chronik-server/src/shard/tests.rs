@@ -1,5 +1,7 @@
 //! A replica's checkpoint state round-trips, and the decoder survives arbitrary bytes.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{Catalog, Command, Origin, Proposal};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
@@ -11,12 +13,10 @@ use chronik_wal::{RecoveredGroup, Trim, Visitor};
 use proptest::prelude::*;
 use tokio::sync::oneshot;
 
+use super::acks::Ticket;
 use super::event::Append;
-use super::membership::ReplicaCreation;
-use super::meta::Meta;
-use super::records::{Records, Ticket};
-use super::recovery::{Replay, Replayed, rebuild};
-use super::replica::{Replica, State};
+use super::recovery::{Replay, Replayed};
+use super::replica::{MetadataReplica, PartitionReplica, Replica, ReplicaCreation, State};
 
 const GROUP: GroupUid = GroupUid(2000);
 const ME: ReplicaId = ReplicaId(7 | 1 << 32);
@@ -37,35 +37,33 @@ fn settings(uid: GroupUid, replica: ReplicaId) -> Settings {
     }
 }
 
-fn led(state: State) -> Replica {
-    let mut replica = Replica::new(state, vec![NodeId(7)]);
+fn leader(state: State) -> Replica {
+    let mut replica = Replica::new(state, vec![NodeId(7)], Arc::default());
     replica.group_mut().campaign();
-    settle(&mut replica);
+    run_to_idle(&mut replica);
     replica
 }
 
 fn partition() -> Replica {
     let replica = Restore::born(vec![ME.0]).into_replica(&settings(GROUP, ME));
-    led(State::Records(Box::new(Records::new(replica))))
+    leader(State::Partition(Box::new(PartitionReplica::new(replica))))
 }
 
-fn settle(replica: &mut Replica) {
+fn run_to_idle(replica: &mut Replica) {
     loop {
         let mut actions = Vec::new();
         replica.drain(&mut actions);
         if actions.is_empty() {
             return;
         }
-        for order in actions {
-            match order {
+        for action in actions {
+            match action {
                 Action::Raft(RaftAction::Persist(persist)) => {
                     replica.persisted(persist.number, &mut Vec::new())
                 }
                 Action::Raft(RaftAction::Apply(entries)) => {
                     let last = entries.last().expect("never empty").index;
-                    if let State::Meta(meta) = &mut replica.state {
-                        meta.group.applied(last);
-                    }
+                    replica.group_mut().applied(last);
                 }
                 Action::Raft(RaftAction::Send(messages)) => assert!(messages.is_empty()),
                 _ => {}
@@ -85,18 +83,21 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
     batch::set_log_append_time(&mut bytes, 5);
     let header = BatchHeader::check(&bytes).expect("a whole batch");
     let (reply, _) = oneshot::channel();
-    replica.records().expect("a partition").append(Append {
-        group: GROUP,
-        header,
-        batch: bytes,
-        acks: Acks::Leader,
-        expected_epoch: None,
-        reply,
-    });
+    replica
+        .partition_mut()
+        .expect("a partition")
+        .append(Append {
+            group: GROUP,
+            header,
+            batch: bytes,
+            acks: Acks::Leader,
+            expected_epoch: None,
+            reply,
+        });
 }
 
 fn recovered(replica: &Replica) -> RecoveredGroup {
-    let birth = ReplicaCreation {
+    let creation = ReplicaCreation {
         topic: TopicId([3; 16]),
         partition: 1,
         replica: ME,
@@ -104,7 +105,7 @@ fn recovered(replica: &Replica) -> RecoveredGroup {
     };
     RecoveredGroup {
         uid: replica.uid().0,
-        create: birth.encode(),
+        create: creation.encode(),
         hard_state: None,
         conf_state: None,
         snapshot: None,
@@ -120,33 +121,38 @@ fn recovered(replica: &Replica) -> RecoveredGroup {
     }
 }
 
-fn come_back(replica: &Replica) -> Replica {
+fn rebuild(replay: &mut Replay, group: &RecoveredGroup) -> Replica {
+    let rebuilt = replay.rebuild(group, |me| settings(GroupUid(group.uid), me));
+    let (state, nodes) = rebuilt.expect("a state of this version");
+    Replica::new(state, nodes, Arc::default())
+}
+
+fn restart(replica: &Replica) -> Replica {
     let group = recovered(replica);
-    let state = group.state.clone().expect("it has a checkpoint");
-    let replayed = Replayed::decode(replica.uid(), &state);
-    rebuild(&group, Some(replayed), |me| settings(replica.uid(), me))
-        .expect("a state of this version")
+    let mut replay = Replay::default();
+    replay.checkpointed(&group);
+    rebuild(&mut replay, &group)
 }
 
 #[test]
-fn a_partition_comes_back_from_its_checkpoint() {
+fn a_partition_is_recovered_from_its_checkpoint() {
     let mut before = partition();
     for sequence in 0..9 {
         append(&mut before, 40 + i64::from(sequence % 2), sequence / 2, 1);
-        settle(&mut before);
+        run_to_idle(&mut before);
     }
     let kept = Control::Keep {
         offset: 3,
         state: Bytes::from_static(b"kept"),
     };
-    let records = before.records().expect("a partition");
-    records.replica.order(Ticket::Unawaited, kept, None);
-    settle(&mut before);
-    let mut after = come_back(&before);
+    let records = before.partition_mut().expect("a partition");
+    records.core_mut().order(Ticket::Unawaited, kept, None);
+    run_to_idle(&mut before);
+    let mut after = restart(&before);
     assert_eq!(before.group().members(), after.group().members());
     let (before, after) = (
-        before.records().expect("records").log(),
-        after.records().expect("records").log(),
+        before.partition_mut().expect("records").log(),
+        after.partition_mut().expect("records").log(),
     );
     assert_eq!(before, after);
     assert_eq!((after.start_offset(), after.end_offset()), (3, 9));
@@ -154,37 +160,39 @@ fn a_partition_comes_back_from_its_checkpoint() {
 }
 
 #[test]
-fn a_replica_that_begins_again_has_nothing_of_the_one_before() {
+fn a_recreated_replica_inherits_nothing_from_its_predecessor() {
     let mut before = partition();
     append(&mut before, 40, 0, 1);
-    settle(&mut before);
+    run_to_idle(&mut before);
     let old = recovered(&before);
     let mut replay = Replay::default();
     replay.checkpointed(&old);
     // The replica was reassigned away and back since the checkpoint.
     replay.destroyed(GROUP.0);
-    let birth = ReplicaCreation {
+    let creation = ReplicaCreation {
         topic: TopicId([3; 16]),
         partition: 1,
         replica: ME.again(1),
         voters: Vec::new(),
     };
     let new = RecoveredGroup {
-        create: birth.encode(),
+        create: creation.encode(),
         trim: Trim::default(),
         last_index: 0,
         last_term: 0,
         state: None,
         ..old
     };
-    let replayed = replay.groups.remove(&GROUP.0);
-    let mut after = rebuild(&new, replayed, |me| settings(GROUP, me)).expect("a birth");
+    let mut after = rebuild(&mut replay, &new);
     assert_eq!(after.group().last_index(), 0);
-    assert_eq!(after.records().expect("records").log().end_offset(), 0);
+    assert_eq!(
+        after.partition_mut().expect("records").log().end_offset(),
+        0
+    );
 }
 
 #[test]
-fn the_catalog_comes_back_with_proposals_that_were_not_applied() {
+fn the_catalog_is_recovered_with_its_unapplied_proposals() {
     let command = Command::Bootstrap {
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(7)],
@@ -193,27 +201,27 @@ fn the_catalog_comes_back_with_proposals_that_were_not_applied() {
     let mut catalog = Catalog::default();
     catalog.apply(command.clone());
     let group = RaftGroup::new(&settings(GroupUid::META, ME), Stored::new(vec![ME.0]));
-    let mut before = led(State::Meta(Box::new(Meta::new(group, catalog.clone(), 2))));
-    let State::Meta(meta) = &mut before.state else {
-        panic!("the metadata group has a catalog")
-    };
+    let mut before = leader(State::Metadata(Box::new(MetadataReplica::new(
+        group,
+        catalog.clone(),
+        2,
+    ))));
     let origin = Origin { boot: 1, number: 1 };
     let proposal = Proposal { origin, command };
-    meta.group
+    before
+        .group_mut()
         .propose([proposal.encode()])
         .expect("the only voter leads");
     before.drain(&mut Vec::new());
-    let after = come_back(&before);
-    let State::Meta(meta) = &after.state else {
-        panic!("the metadata group has a catalog")
-    };
-    assert_eq!((&meta.catalog, meta.applied), (&catalog, 2));
-    assert_eq!(meta.group.unapplied().len(), 1);
+    let after = restart(&before);
+    let metadata = after.metadata().expect("the metadata group");
+    assert_eq!((metadata.catalog(), metadata.applied()), (&catalog, 2));
+    assert_eq!(after.group().unapplied().len(), 1);
 }
 
 proptest! {
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = Replayed::decode(GROUP, &bytes);
         let _ = Replayed::decode(GroupUid::META, &bytes);
         let _ = ReplicaCreation::decode(&bytes);
@@ -223,7 +231,7 @@ proptest! {
     fn damaged_states_do_not_panic(at in any::<prop::sample::Index>(), bit in 0u8..8) {
         let mut replica = partition();
         append(&mut replica, 1, 0, 3);
-        settle(&mut replica);
+        run_to_idle(&mut replica);
         let mut state = replica.encode().to_vec();
         let at = at.index(state.len());
         state[at] ^= 1 << bit;

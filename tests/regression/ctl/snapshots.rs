@@ -199,11 +199,7 @@ fn restore_wiped_node(three: &mut Three, copy: &str) {
         .start()
         .expect("the node restarts");
     three.await_caught_up();
-    assert!(
-        three
-            .log(2)
-            .contains("the node begins with the state of a snapshot")
-    );
+    assert!(three.log(2).contains("restoring this node from a snapshot"));
     assert_eq!(three.incarnation_of(2), incarnation + 1);
     // Make it the leader, so that reads return its data.
     let transfer = [

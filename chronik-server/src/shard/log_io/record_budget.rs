@@ -7,25 +7,25 @@ use chronik_core::ids::GroupUid;
 use chronik_core::raft::RaftGroup;
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 
-use super::records::batches_of;
+use crate::shard::replica::batches_of;
 
 /// Bytes of records that this node may still accept in the current cycle.
 #[derive(Debug, Default)]
-pub(super) struct RecordBudget {
+pub(crate) struct RecordBudget {
     bytes: u64,
 }
 
 impl RecordBudget {
-    /// `room` is what the log has left for records. It does not yet count those that wait to be submitted.
-    pub(super) fn renew(&mut self, room: u64, has_unsubmitted: bool) {
+    /// `writable` is what the log has left for records. It does not yet count those that wait to be submitted.
+    pub(super) fn renew(&mut self, writable: u64, has_unsubmitted: bool) {
         self.bytes = match has_unsubmitted {
-            true => self.bytes.min(room),
-            false => room,
+            true => self.bytes.min(writable),
+            false => writable,
         };
     }
 
     /// Charges a batch to the budget, unless it does not fit.
-    pub(super) fn admit_batch(&mut self, bytes: usize) -> bool {
+    pub(crate) fn admit_batch(&mut self, bytes: usize) -> bool {
         let left = self.bytes.checked_sub(bytes as u64);
         self.bytes = left.unwrap_or(self.bytes);
         left.is_some()
@@ -33,17 +33,17 @@ impl RecordBudget {
 
     /// Cuts a leader's append before the first new batch that does not fit. To Raft this is a shorter append: the
     /// follower acknowledges only what it wrote, and the leader sends the rest again.
-    pub(super) fn admit_append(&mut self, group: &RaftGroup, message: &mut Message) {
+    pub(crate) fn admit_append(&mut self, group: &RaftGroup, message: &mut Message) {
         if group.uid() == GroupUid::META || message.get_msg_type() != MessageType::MsgAppend {
             return;
         }
-        let is_refused = |entry: &Entry| {
+        let is_rejected = |entry: &Entry| {
             batches_of(entry).is_some_and(|batches| {
                 let is_stored = group.term_of(entry.index) == Some(entry.term);
                 !is_stored && !self.admit_batch(batches.len())
             })
         };
-        if let Some(first) = message.entries.iter().position(is_refused) {
+        if let Some(first) = message.entries.iter().position(is_rejected) {
             message.entries.truncate(first);
         }
     }

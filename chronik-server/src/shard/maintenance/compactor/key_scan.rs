@@ -12,12 +12,13 @@ use chronik_wal::{Plan, Reader, StoredEntry};
 use tracing::warn;
 
 use crate::limits::LARGE_BATCH_BYTES;
-use crate::shard::effects::CHANGES_MEMBERS;
 use crate::shard::event::{Event, LogEvent};
+use crate::shard::log_io::CHANGES_MEMBERS;
+use crate::shard::replica::GroupName;
 
 /// The result of scanning the dirty part of a log.
 #[derive(Debug)]
-pub(crate) struct Surveyed {
+pub(crate) struct KeyScan {
     pub(super) group: GroupUid,
     pub(super) keys: OffsetMap,
     /// The last index covered by the keys; `None` if the log could not be read.
@@ -26,6 +27,7 @@ pub(crate) struct Surveyed {
 
 /// A request to scan the dirty part of a log.
 pub(super) struct Job {
+    pub(super) name: GroupName,
     pub(super) group: GroupUid,
     pub(super) plan: Plan,
     pub(super) last_index: u64,
@@ -37,15 +39,15 @@ pub(super) fn start(reader: Reader, inbox: Sender<Event>) -> std::io::Result<Syn
     let (jobs, work) = sync_channel(1);
     std::thread::Builder::new()
         .name("compaction".to_owned())
-        .spawn(move || survey_all(&reader, &inbox, &work))?;
+        .spawn(move || run(&reader, &inbox, &work))?;
     Ok(jobs)
 }
 
-fn survey_all(reader: &Reader, inbox: &Sender<Event>, work: &Receiver<Job>) {
+fn run(reader: &Reader, inbox: &Sender<Event>, work: &Receiver<Job>) {
     while let Ok(job) = work.recv() {
         // The shard has stopped, so the result is no longer needed.
         if inbox
-            .send(LogEvent::KeysScanned(survey(reader, job)).into())
+            .send(LogEvent::KeysScanned(scan(reader, job)).into())
             .is_err()
         {
             return;
@@ -53,8 +55,9 @@ fn survey_all(reader: &Reader, inbox: &Sender<Event>, work: &Receiver<Job>) {
     }
 }
 
-fn survey(reader: &Reader, job: Job) -> Surveyed {
+fn scan(reader: &Reader, job: Job) -> KeyScan {
     let Job {
+        name,
         group,
         plan,
         last_index,
@@ -62,23 +65,23 @@ fn survey(reader: &Reader, job: Job) -> Surveyed {
     } = job;
     let mut reached_index = 0;
     let read = reader.each(&plan, &mut |entry| {
-        if entry.row.index > last_index || look_at(&entry, &mut keys).is_err() {
+        if entry.row.index > last_index || scan_entry(&entry, &mut keys).is_err() {
             return ControlFlow::Break(());
         }
         reached_index = entry.row.index;
         ControlFlow::Continue(())
     });
     if let Err(error) = &read {
-        warn!(%group, %error, "a log could not be read for compaction");
+        warn!(partition = %name, %error, "cannot read the log for compaction; the pass will be retried");
     }
-    Surveyed {
+    KeyScan {
         group,
         keys,
         reached_index: read.ok().map(|()| reached_index),
     }
 }
 
-fn look_at(entry: &StoredEntry, keys: &mut OffsetMap) -> Result<(), OffsetMapFull> {
+fn scan_entry(entry: &StoredEntry, keys: &mut OffsetMap) -> Result<(), OffsetMapFull> {
     let has_records = entry.row.flags & CHANGES_MEMBERS == 0 && !Control::is(&entry.bytes);
     let header = BatchHeader::read(&entry.bytes).ok().filter(|_| has_records);
     match (header, decompress_records(&entry.bytes, LARGE_BATCH_BYTES)) {

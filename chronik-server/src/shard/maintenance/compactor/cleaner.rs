@@ -10,18 +10,18 @@ use chronik_records::{BatchHeader, Compression, batch, compress, decompress_reco
 use chronik_wal::{Rewrite, Rewritten, Row};
 
 use crate::limits::LARGE_BATCH_BYTES;
-use crate::shard::effects::CHANGES_MEMBERS;
+use crate::shard::log_io::CHANGES_MEMBERS;
 
 /// Decides whether each log entry is kept, rewritten or erased.
 #[derive(Debug)]
 pub(super) struct Cleaner {
-    pub(super) pass: Pass,
+    pass: Pass,
     /// The offset after the last record of the pass. That record's batch is kept as a placeholder.
-    pub(super) end_offset: i64,
+    end_offset: i64,
     /// Per producer, the base offsets of the batches from which its state is recovered.
-    pub(super) producers: HashMap<i64, Vec<i64>>,
+    producers: HashMap<i64, Vec<i64>>,
     /// When the first retained tombstone may be removed.
-    pub(super) tombstones_until_ms: AtomicI64,
+    tombstones_until_ms: AtomicI64,
 }
 
 impl Rewrite for Cleaner {
@@ -53,30 +53,47 @@ impl Rewrite for Cleaner {
         }
         match retained {
             Retained::Unchanged => Rewritten::Unchanged,
-            Retained::Nothing if !self.keeps_place(&header) => Rewritten::Erased,
+            Retained::Nothing if !self.needs_placeholder(&header) => Rewritten::Erased,
             Retained::Nothing if header.record_count == 0 => Rewritten::Unchanged,
-            Retained::Nothing => whole(&without_records(&header), &[]),
+            Retained::Nothing => replacement(&without_records(&header), &[]),
             Retained::Records(header, records) => match header.compression() {
                 Ok(codec @ (Compression::Gzip | Compression::Snappy | Compression::Lz4)) => {
-                    whole(&header, &compress(codec, &records))
+                    replacement(&header, &compress(codec, &records))
                 }
                 // The zstd encoder is young, and a rewritten batch may become the only copy of its records.
-                _ => whole(&header.uncompressed(), &records),
+                _ => replacement(&header.uncompressed(), &records),
             },
         }
     }
 }
 
 impl Cleaner {
+    pub(super) fn new(pass: Pass, end_offset: i64, producers: HashMap<i64, Vec<i64>>) -> Cleaner {
+        Cleaner {
+            pass,
+            end_offset,
+            producers,
+            tombstones_until_ms: AtomicI64::new(i64::MAX),
+        }
+    }
+
+    pub(super) fn pass(&self) -> &Pass {
+        &self.pass
+    }
+
+    pub(super) fn tombstones_until_ms(&self) -> i64 {
+        self.tombstones_until_ms.load(Ordering::Relaxed)
+    }
+
     /// Whether an empty batch must be kept: to mark the end of the log, or to detect its producer's duplicates.
-    fn keeps_place(&self, header: &BatchHeader) -> bool {
+    fn needs_placeholder(&self, header: &BatchHeader) -> bool {
         let offsets = self.producers.get(&header.producer_id);
         let is_remembered = offsets.is_some_and(|offsets| offsets.contains(&header.base_offset));
         header.next_offset() >= self.end_offset || (header.is_idempotent() && is_remembered)
     }
 }
 
-fn whole(header: &BatchHeader, records: &[u8]) -> Rewritten {
+fn replacement(header: &BatchHeader, records: &[u8]) -> Rewritten {
     Rewritten::Replaced {
         bytes: Bytes::from(batch::assemble(header, records)),
         max_ts: header.max_timestamp,

@@ -1,0 +1,66 @@
+//! Responses to the callers that wait for a partition's proposal: producers and DeleteRecords.
+
+use chronik_core::partition::{self, Answer};
+use tokio::sync::oneshot;
+
+use super::event::{AppendError, Appended, GroupError, Hint, TrimError};
+use super::replica::Replica;
+
+/// The caller waiting for the outcome of a proposal.
+#[derive(Debug)]
+pub(crate) enum Ticket {
+    Append(oneshot::Sender<Result<Appended, AppendError>>),
+    Trim(oneshot::Sender<Result<i64, TrimError>>),
+    Unawaited,
+}
+
+/// The outcome of a proposal, pending delivery to its caller.
+pub(crate) struct PendingAck {
+    ticket: Ticket,
+    outcome: Answer,
+    /// The leader that the client should use instead.
+    hint: Hint,
+    /// Returned to the producer together with its offset.
+    log_start_offset: i64,
+}
+
+impl PendingAck {
+    pub(crate) fn new(replica: &Replica, ticket: Ticket, outcome: Answer) -> PendingAck {
+        let partition = replica.partition();
+        PendingAck {
+            ticket,
+            outcome,
+            hint: replica.leader_hint(),
+            log_start_offset: partition.map_or(0, |partition| partition.log().start_offset()),
+        }
+    }
+
+    pub(crate) fn complete(self) {
+        let log_start_offset = self.log_start_offset;
+        match self.ticket {
+            Ticket::Append(reply) => {
+                let result = match self.outcome {
+                    Answer::Appended { base_offset } | Answer::Written { base_offset } => {
+                        Ok(Appended {
+                            base_offset,
+                            log_start_offset,
+                        })
+                    }
+                    Answer::Refused(partition::Refused::Sequence(error)) => Err(error.into()),
+                    Answer::NotLeader(_) => Err(AppendError::NotLeader(self.hint)),
+                    Answer::NotEnoughReplicas => Err(AppendError::NotEnoughReplicas),
+                    Answer::Unknown | Answer::Done => Err(AppendError::Unknown),
+                };
+                let _ = reply.send(result);
+            }
+            Ticket::Trim(reply) => {
+                let result = match self.outcome {
+                    Answer::Done => Ok(log_start_offset),
+                    _ => Err(GroupError::NotLeader(self.hint).into()),
+                };
+                let _ = reply.send(result);
+            }
+            Ticket::Unawaited => {}
+        }
+    }
+}

@@ -1,0 +1,611 @@
+//! The thread that owns every Raft group of this node: one inbox, one cycle, no lock.
+//!
+//! A cycle passes the events that have arrived to the parts of the shard, drains each touched group, and submits all
+//! their entries to the log at once, so that one fsync serves many groups. This file has the loop, the dispatch and the
+//! timers; [`actions`] executes what Raft groups and the log report.
+
+mod actions;
+pub(crate) mod startup;
+
+use std::sync::Arc;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
+
+use chronik_core::election::{self, Cause, GroupEvent};
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::partition::Action;
+use chronik_core::raft::eraftpb::{Message, MessageType};
+use chronik_core::raft::is_vote_request;
+use chronik_fault::Fault;
+use chronik_inbox::Inbox;
+use tokio::sync::oneshot;
+use tracing::{info, warn};
+
+use super::acks::{PendingAck, Ticket};
+use super::catch_up::CatchUpThrottle;
+use super::commit_notifier::CommitNotifier;
+use super::damage::DamagedReplicas;
+use super::elections::Elections;
+use super::event::{
+    Append, AppendError, Appended, ControlEvent, DataEvent, Event, LogEvent, PeerEvent, Query,
+};
+use super::health::HealthMonitor;
+use super::inspect::{self, Inspection, Transfer, TransferError, Transferring};
+use super::leader_updates::{NodeUpdate, UpdateBroadcaster};
+use super::log_io::LogIo;
+use super::maintenance::{self, Checkpointer, Compactor, Retention, Ticker, gauges, membership};
+use super::metadata_service::MetadataService;
+use super::peer_io::PeerIo;
+use super::read_index::{ReadIndexQueue, ReadRequest};
+use super::replica::{Replica, ReplicaTable, RestoredState};
+use super::settings::Settings;
+use super::tail_cache::TailCache;
+use super::{reads, snapshot_source};
+use crate::clock;
+use crate::peer::{Liveness, SuspectReason};
+use crate::telemetry::metrics::{Metrics, Queue};
+
+/// The inbox, the replicas, and the parts that each own one concern. No part can reach the shard: it receives what it
+/// needs as arguments.
+struct Shard {
+    settings: Settings,
+    inbox: Inbox<Event>,
+    replicas: ReplicaTable,
+    /// On a restored node, the initial state of the replicas that have not been created yet.
+    restored: RestoredState,
+    damaged: DamagedReplicas,
+    log: LogIo,
+    peers: PeerIo,
+    cache: TailCache,
+    read_index: ReadIndexQueue,
+    commit_notifier: CommitNotifier,
+    catch_up: CatchUpThrottle,
+    elections: Elections,
+    metadata: MetadataService,
+    broadcaster: UpdateBroadcaster,
+    health: HealthMonitor,
+    ticker: Ticker,
+    checkpointer: Checkpointer,
+    retention: Retention,
+    compactor: Compactor,
+    /// A buffer for the actions of one group, reused to avoid allocations.
+    actions: Vec<Action<Ticket>>,
+    /// Responses sent to clients at the end of the cycle.
+    acks: Vec<PendingAck>,
+    metrics: Arc<Metrics>,
+}
+
+/// Maximum events per cycle: enough to fill a frame, few enough to keep the cycle short.
+const MAX_CYCLE_EVENTS: u64 = 4096;
+
+impl Shard {
+    /// Runs until it receives a stop event or all senders are dropped.
+    fn run(mut self) {
+        self.flush();
+        let stop_reply = loop {
+            match self.inbox.recv_timeout(self.time_to_next_deadline()) {
+                Ok(event) => {
+                    if let Some(reply) = self.run_cycle(event) {
+                        break Some(reply);
+                    }
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break None,
+            }
+            self.tick_if_due();
+            self.step_elections(election::Event::Timer);
+            self.commit_notifier.run(Instant::now(), &mut self.replicas);
+            self.flush();
+        };
+        self.stop();
+        if let Some(reply) = stop_reply {
+            let _ = reply.send(());
+        }
+    }
+
+    /// Handles the queued events, then flushes their effects. Returns the reply channel of a stop request, if there was
+    /// one.
+    fn run_cycle(&mut self, first: Event) -> Option<oneshot::Sender<()>> {
+        let started = Instant::now();
+        self.step_down_if_stalled(started);
+        self.poll_disk();
+        let mut stop_reply = self.dispatch(first);
+        let mut handled = 1;
+        while stop_reply.is_none()
+            && handled < MAX_CYCLE_EVENTS
+            && let Ok(event) = self.inbox.try_recv()
+        {
+            stop_reply = self.dispatch(event);
+            handled += 1;
+        }
+        self.flush();
+        self.metrics.queue.note(Queue::Shard, handled);
+        let spent = started.elapsed();
+        self.metrics.shard.busy.add(spent);
+        self.metrics.shard.cycle.observe(spent);
+        stop_reply
+    }
+
+    /// Drains the touched groups, then sends their messages, submits their records and completes their acks.
+    fn flush(&mut self) {
+        while let Some(replica) = self.replicas.pop_touched() {
+            let group = replica.uid();
+            replica.drain(&mut self.actions);
+            self.execute_actions(group);
+            self.after_drain(group);
+        }
+        self.catch_up.release(&mut self.replicas, &mut self.peers);
+        self.peers.flush();
+        self.log.submit();
+        // In reverse order: a task waiting for several acks awaits the first one first, so it wakes only once.
+        self.acks.drain(..).rev().for_each(PendingAck::complete);
+        self.cache.evict_to_limit(&mut self.replicas);
+    }
+
+    fn time_to_next_deadline(&self) -> Duration {
+        let now = Instant::now();
+        let deadlines = [
+            self.elections.next_deadline(),
+            self.catch_up.next_deadline(now),
+            self.commit_notifier.next_deadline(),
+            self.log.next_deadline(now),
+        ];
+        let next = deadlines
+            .into_iter()
+            .flatten()
+            .fold(self.ticker.next_deadline(), Instant::min);
+        next.saturating_duration_since(now)
+    }
+
+    /// Writes the accepted tasks, takes a checkpoint, and acknowledges the batches that became durable and commit
+    /// without any other replica.
+    fn stop(mut self) {
+        self.log.submit_all();
+        self.checkpointer.run_final(&mut self.replicas, &self.log);
+        for (key, number) in self.log.close(&mut self.inbox) {
+            let replica = self.replicas.get_mut(key.group);
+            let Some(replica) = replica.filter(|replica| replica.key() == key) else {
+                continue;
+            };
+            replica.persisted(number, &mut self.actions);
+            replica.drain(&mut self.actions);
+            for action in self.actions.drain(..) {
+                if let Action::Answer(ticket, outcome) = action {
+                    PendingAck::new(replica, ticket, outcome).complete();
+                }
+            }
+        }
+    }
+
+    /// Returns the reply channel of a stop request.
+    fn dispatch(&mut self, event: Event) -> Option<oneshot::Sender<()>> {
+        self.metrics.shard.events.at(event.kind()).increment();
+        match event {
+            Event::Data(event) => self.on_data(event),
+            Event::Peer(event) => self.on_peer(event),
+            Event::Log(event) => self.on_log(event),
+            Event::Control(event) => return self.on_control(event),
+            Event::Query(query) => self.on_query(query),
+        }
+        None
+    }
+
+    fn on_data(&mut self, event: DataEvent) {
+        match event {
+            DataEvent::Append(appends) => {
+                appends.into_iter().for_each(|append| self.append(append))
+            }
+            DataEvent::Read(read) => self.read(ReadRequest::Records(read)),
+            DataEvent::FindOffset(find) => self.read(ReadRequest::Offset(find)),
+            DataEvent::DeleteRecords {
+                group,
+                offset,
+                reply,
+            } => maintenance::delete_records(group, offset, reply, &mut self.replicas),
+            DataEvent::KeepState {
+                group,
+                epoch,
+                offset,
+                state,
+            } => {
+                let (max_bytes, replicas) = (self.settings.max_batch_bytes, &mut self.replicas);
+                maintenance::keep_state(
+                    group,
+                    epoch,
+                    offset,
+                    state,
+                    max_bytes,
+                    replicas,
+                    &self.metrics,
+                );
+            }
+        }
+    }
+
+    fn on_peer(&mut self, event: PeerEvent) {
+        match event {
+            PeerEvent::Messages { from, mut messages } => {
+                self.peers.drop_foreign(from, &mut messages, &self.replicas);
+                for message in messages {
+                    self.deliver(GroupUid(message.group), message.message);
+                }
+            }
+            PeerEvent::Liveness(change) => self.on_liveness(change),
+            PeerEvent::Update { from, update } => match update {
+                NodeUpdate::LeaderAndIsr(updates) => {
+                    let readiness = self.health.readiness();
+                    self.metadata
+                        .on_leader_updates(from, &updates, &mut self.replicas, readiness);
+                }
+                NodeUpdate::CleanOffsets(reports) => {
+                    self.compactor
+                        .on_clean_offsets(from, reports, &self.replicas)
+                }
+                NodeUpdate::LeaderIneligible(is_ineligible) => {
+                    let (node, is_eligible) = (from, !is_ineligible);
+                    self.step_elections(election::Event::NodeEligibility { node, is_eligible });
+                }
+                NodeUpdate::Damaged(groups) => self.damaged.set_remote(from, groups),
+            },
+        }
+    }
+
+    fn on_log(&mut self, event: LogEvent) {
+        match event {
+            LogEvent::Wal(event) => self.on_wal_event(event),
+            LogEvent::EntriesRead {
+                group,
+                fetch,
+                entries,
+            } => {
+                if let Some(replica) = self.replicas.touch(group) {
+                    replica.group_mut().fetched(fetch.id, entries);
+                }
+            }
+            LogEvent::KeysScanned(scan) => {
+                self.compactor
+                    .on_keys_scanned(scan, &self.replicas, &self.log, &self.damaged)
+            }
+        }
+    }
+
+    fn on_control(&mut self, event: ControlEvent) -> Option<oneshot::Sender<()>> {
+        match event {
+            ControlEvent::SetMembership(membership) => self.set_membership(membership),
+            ControlEvent::AwaitProposal { number, reply } => {
+                self.metadata.await_proposal(number, reply)
+            }
+            ControlEvent::Propose { proposal, reply } => {
+                let is_disk_full = self.log.is_disk_full();
+                _ = reply.send(
+                    self.metadata
+                        .propose(&proposal, is_disk_full, &mut self.replicas),
+                );
+            }
+            ControlEvent::NextProducerId { reply } => {
+                _ = reply.send(self.metadata.next_producer_id())
+            }
+            ControlEvent::AddProducerIds(ids) => self.metadata.add_producer_ids(ids),
+            ControlEvent::PinLeader(group) => {
+                self.step_elections(election::Event::LeaderPinned(group));
+                // The old leader records the cause too, but may be down when the history is requested.
+                self.elections.history().set_cause(group, Cause::Operator);
+            }
+            ControlEvent::TransferLeadership(transfer) => {
+                let result = self.transfer_leadership(&transfer);
+                _ = transfer.reply.send(result);
+            }
+            ControlEvent::TransferToNodes(targets) => {
+                for (group, node) in targets {
+                    self.step_group_election(group, GroupEvent::LeaderRequested(node));
+                }
+            }
+            ControlEvent::HandOffLeadership { reply } => {
+                self.elections.await_handoff(reply, &self.replicas);
+                self.step_elections(election::Event::ShuttingDown);
+                // Otherwise the new leaders would soon transfer the groups back to this node as their preferred leader.
+                self.announce_eligibility();
+                self.complete_handoff_if_done();
+            }
+            ControlEvent::Stop { reply } => return Some(reply),
+        }
+        None
+    }
+
+    fn on_query(&mut self, query: Query) {
+        let (replicas, index) = (&self.replicas, self.log.index());
+        match query {
+            Query::Describe { groups, reply } => {
+                _ = reply.send(reads::describe(&groups, replicas, index))
+            }
+            Query::Inspect { reply } => {
+                let has_slot = membership::has_free_slot(replicas, &self.is_alive());
+                let groups =
+                    inspect::inspect(replicas, index, &self.damaged, &self.catch_up, has_slot);
+                let liveness = self.elections.describe_liveness();
+                _ = reply.send(Inspection { groups, liveness });
+            }
+            Query::Capture { groups, reply } => {
+                _ = reply.send(snapshot_source::capture(&groups, replicas))
+            }
+            Query::Liveness { reply } => _ = reply.send(self.elections.describe_liveness()),
+            Query::History { reply } => _ = reply.send(self.elections.history().changes()),
+            Query::Producers { group, reply } => {
+                _ = reply.send(reads::describe_producers(group, replicas))
+            }
+            Query::KeptState {
+                group,
+                source,
+                reply,
+            } => _ = reply.send(reads::kept_state(group, source, replicas)),
+            Query::Quorum { reply } => _ = reply.send(reads::describe_quorum(replicas)),
+        }
+    }
+
+    /// Queues a batch in its partition, which assigns its offset when it is drained.
+    fn append(&mut self, append: Append) {
+        let (bytes, most) = (append.batch.len(), self.settings.max_batch_bytes);
+        let result = if bytes > most as usize {
+            Err(AppendError::TooLarge { bytes, most })
+        } else if !self.log.record_budget().admit_batch(bytes) {
+            match self.settings.planted.is(Fault::FullDiskAcked) {
+                true => Ok(Appended {
+                    base_offset: -1,
+                    log_start_offset: 0,
+                }),
+                false => Err(AppendError::DiskFull),
+            }
+        } else if let Some(partition) = self
+            .replicas
+            .touch(append.group)
+            .and_then(Replica::partition_mut)
+        {
+            return partition.append(append);
+        } else {
+            Err(AppendError::UnknownGroup)
+        };
+        let _ = append.reply.send(result);
+    }
+
+    fn read(&mut self, request: ReadRequest) {
+        if let Some(request) = self.read_index.admit(request, &mut self.replicas) {
+            self.serve_read(request);
+        }
+    }
+
+    fn serve_read(&mut self, request: ReadRequest) {
+        let (replicas, index) = (&mut self.replicas, self.log.index());
+        match request {
+            ReadRequest::Records(read) => {
+                reads::read_records(*read, replicas, index, &self.damaged, &self.metrics)
+            }
+            ReadRequest::Offset(find) => reads::find_offset(find, replicas, index),
+        }
+    }
+
+    /// Passes another node's Raft message to the local replica.
+    fn deliver(&mut self, group: GroupUid, message: Message) {
+        let Some(mut message) = self.peers.admit(group, message, &self.replicas) else {
+            return;
+        };
+        let (kind, from) = (message.get_msg_type(), ReplicaId(message.from).node());
+        if is_vote_request(kind) {
+            self.step_group_election(group, GroupEvent::VoteRequested);
+        }
+        let replica = self
+            .replicas
+            .touch(group)
+            .expect("an admitted message has a replica");
+        let is_stale_candidate = replica.group().is_stale_candidate(&message);
+        self.log
+            .record_budget()
+            .admit_append(replica.group(), &mut message);
+        match replica.step(message) {
+            Err(reason) => self
+                .peers
+                .record_invalid(from, group, reason, &self.replicas),
+            Ok(()) if kind == MessageType::MsgReadIndex => {
+                self.commit_notifier.on_follower_read(replica)
+            }
+            Ok(()) if is_stale_candidate => {
+                self.step_group_election(group, GroupEvent::StaleCandidate)
+            }
+            Ok(()) => {}
+        }
+    }
+
+    fn on_liveness(&mut self, change: Liveness) {
+        let (event, changes_view) = match change {
+            Liveness::Alive { node, boot } => (election::Event::NodeAlive { node, boot }, true),
+            Liveness::Suspect { node, why } => {
+                let is_stalled = why == SuspectReason::Stalled;
+                (election::Event::NodeSuspected { node, is_stalled }, true)
+            }
+            Liveness::Unreachable(node) => {
+                let was_alive = self.elections.liveness().is_alive(node);
+                (election::Event::ConnectionLost(node), was_alive)
+            }
+        };
+        self.step_elections(event);
+        if changes_view {
+            self.publish_view();
+        }
+    }
+
+    /// Transfers leadership as an operator requested, unless that would stall the group.
+    fn transfer_leadership(&mut self, transfer: &Transfer) -> Result<Transferring, TransferError> {
+        let (to, plan) =
+            inspect::plan_transfer(transfer, &self.replicas, &self.damaged, self.is_alive())?;
+        if !transfer.is_dry_run {
+            let name = self.replicas.name(transfer.group);
+            info!(partition = %name, to = %plan.to, term = plan.term, "transferring leadership at an operator's request");
+            self.step_group_election(transfer.group, GroupEvent::TransferRequested(to));
+        }
+        Ok(plan)
+    }
+
+    fn tick_if_due(&mut self) {
+        let now = clock::now(self.settings.planted);
+        if now < self.ticker.next_deadline() {
+            return;
+        }
+        self.step_down_if_stalled(now);
+        let liveness = self.elections.liveness();
+        let tick = self
+            .ticker
+            .tick(now, &mut self.replicas, |group| liveness.may_quiesce(group));
+        for request in self.read_index.expire(Instant::now(), &self.replicas) {
+            self.serve_read(request);
+        }
+        self.publish_health();
+        self.poll_disk();
+        gauges::update(&self.metrics, &self.replicas, &self.log.writer().stats());
+        if self.compactor.take_checkpoint_request() {
+            self.checkpointer.request();
+        }
+        if now >= self.checkpointer.next_deadline() {
+            self.checkpointer.run(now, &mut self.replicas, &self.log);
+        }
+        if now >= self.retention.next_deadline(self.log.is_disk_full()) {
+            self.retention.run(now, &mut self.replicas, &mut self.log);
+        }
+        if now >= self.compactor.next_deadline() {
+            self.compactor
+                .run(now, &self.replicas, &self.log, &self.damaged);
+        }
+        if tick.reconcile {
+            self.reconcile_members();
+            self.metadata.drop_abandoned_callers();
+            self.shed_leadership();
+            self.broadcast_updates();
+        }
+        if tick.balance {
+            self.step_elections(election::Event::BalanceLeaders);
+        }
+    }
+
+    fn step_down_if_stalled(&mut self, now: Instant) {
+        let late = now.saturating_duration_since(self.ticker.next_deadline());
+        if !late.is_zero() && !self.replicas.is_single_node() {
+            self.step_elections(election::Event::TickDelayed(late));
+        }
+    }
+
+    /// The remaining space is reserved for trimming, so no records may be accepted once the disk is known to be full.
+    fn poll_disk(&mut self) {
+        if !self.log.poll_disk() {
+            return;
+        }
+        if self.log.is_disk_full() {
+            // More segments are worth defragmenting on a full disk.
+            self.checkpointer.request();
+            warn!(
+                "the disk is full; rejecting writes and transferring leadership until space is freed"
+            );
+        } else {
+            warn!("the disk has space again; accepting writes");
+        }
+        self.announce_eligibility();
+    }
+
+    /// Moves every group that this node leads one step towards its target membership.
+    fn reconcile_members(&mut self) {
+        if self.replicas.is_single_node() {
+            return;
+        }
+        self.catch_up.apply_catalog(&mut self.replicas);
+        let steps = membership::plan_changes(&self.replicas, &self.is_alive());
+        for (group, changes) in steps {
+            if !membership::propose_changes(group, changes, &mut self.replicas) {
+                self.step_group_election(group, GroupEvent::Leaving);
+            }
+        }
+    }
+
+    /// A node that cannot write gives up all leadership that another node could take: otherwise clients would be
+    /// rejected for as long as the condition lasts, and its messages would keep the others from ever suspecting it. It
+    /// also gives up groups that it cannot read, and retries the transfers of a shutdown.
+    fn shed_leadership(&mut self) {
+        if self.log.is_disk_full() || !self.log.sync_watch().is_ok() {
+            self.step_elections(election::Event::StorageUnwritable);
+        }
+        if self
+            .damaged
+            .clear_trimmed(&self.replicas, self.log.index(), &self.metrics)
+        {
+            self.announce_eligibility();
+        }
+        for group in self.damaged.local_groups() {
+            if let Some(index) = self.damaged.last_damaged_index(group) {
+                self.step_group_election(group, GroupEvent::Damaged { index });
+            }
+        }
+        if self.elections.is_shutting_down() {
+            self.step_elections(election::Event::ShuttingDown);
+            self.complete_handoff_if_done();
+        }
+    }
+
+    fn broadcast_updates(&mut self) {
+        let round = self.broadcaster.run_round(&self.replicas, &self.damaged);
+        self.metadata
+            .finish_reassignments(&round.reassigned, &mut self.replicas);
+        if round.is_full {
+            self.announce_eligibility();
+            let offsets = self
+                .compactor
+                .clean_offsets(&self.replicas, self.log.index());
+            if !offsets.is_empty() {
+                self.broadcaster.send(NodeUpdate::CleanOffsets(offsets));
+            }
+        }
+    }
+
+    /// Announces to the other nodes whether they may transfer leadership to this node.
+    fn announce_eligibility(&self) {
+        let is_ineligible = self.log.is_disk_full() || self.elections.is_shutting_down();
+        self.broadcaster
+            .send(NodeUpdate::LeaderIneligible(is_ineligible));
+        self.broadcaster
+            .send(NodeUpdate::Damaged(self.damaged.local_groups()));
+    }
+
+    fn publish_view(&self) {
+        let liveness = self.elections.liveness();
+        self.metadata.publish_view(
+            &self.replicas,
+            liveness.unreachable(),
+            liveness.failover_pending(),
+        );
+    }
+
+    fn publish_health(&mut self) {
+        if let Some(me) = self.metadata.identity() {
+            let is_alive = |node| self.elections.liveness().is_alive(node);
+            let lost_entries = self.peers.lost_entries();
+            self.health
+                .publish(me, &self.replicas, &self.log, lost_entries, is_alive);
+        }
+    }
+
+    fn step_elections(&mut self, event: election::Event) {
+        let is_disk_full = self.log.is_disk_full();
+        self.elections
+            .step(event, &mut self.replicas, &self.damaged, is_disk_full);
+    }
+
+    fn step_group_election(&mut self, group: GroupUid, event: GroupEvent) {
+        self.step_elections(election::Event::Group(group, event));
+    }
+
+    fn complete_handoff_if_done(&mut self) {
+        let is_disk_full = self.log.is_disk_full();
+        self.elections
+            .complete_handoff_if_done(&self.replicas, &self.damaged, is_disk_full);
+    }
+
+    /// Returns a test for whether a node is alive, which this node always is.
+    fn is_alive(&self) -> impl Fn(NodeId) -> bool {
+        |node| node == self.settings.node || self.elections.liveness().is_alive(node)
+    }
+}

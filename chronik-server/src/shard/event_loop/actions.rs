@@ -1,0 +1,408 @@
+//! Executes, in order, what Raft groups and the log report: actions, durable writes, and the committed catalog changes
+//! that create and destroy replicas.
+
+use std::collections::BTreeSet;
+
+use chronik_core::catalog::{Outcome, Topic, TopicOutcome};
+use chronik_core::election::GroupEvent;
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::partition::Action;
+use chronik_core::raft::eraftpb::Entry;
+use chronik_core::raft::{Leadership, RaftAction};
+use chronik_wal::{SegmentChange, WalEvent};
+use tracing::{error, info};
+
+use super::Shard;
+use crate::shard::acks::PendingAck;
+use crate::shard::log_io::Token;
+use crate::shard::metadata_service::{Membership, MetaBootstrap};
+use crate::shard::replica::{Replica, ReplicaCreation, RestoredState};
+use crate::telemetry::metrics::ProducePhase;
+
+/// The exit code of a node that can no longer guarantee durability.
+const STORAGE_FAILED: i32 = 70;
+
+impl Shard {
+    /// Executes the actions that a group has put into the buffer.
+    pub(super) fn execute_actions(&mut self, group: GroupUid) {
+        let mut actions = std::mem::take(&mut self.actions);
+        for action in actions.drain(..) {
+            // Only the metadata group destroys replicas, and never its own.
+            let replica = self
+                .replicas
+                .get_mut(group)
+                .expect("a replica outlives its actions");
+            match action {
+                Action::Raft(RaftAction::Leadership(leadership)) => {
+                    self.on_leader_change(group, leadership)
+                }
+                Action::Raft(RaftAction::Send(messages)) => {
+                    for message in messages {
+                        self.catch_up
+                            .record_sent(group, self.peers.send(replica, message));
+                    }
+                }
+                Action::Raft(RaftAction::Persist(persist)) => {
+                    let replaces_catalog = persist.install.is_some() && group == GroupUid::META;
+                    self.log.write_ready(replica, persist, &mut self.cache);
+                    if replaces_catalog {
+                        self.on_catalog_replaced();
+                    }
+                }
+                Action::Raft(RaftAction::Members { as_of, members }) => {
+                    self.log.write_members(replica, as_of, &members)
+                }
+                Action::Raft(RaftAction::Apply(entries)) => {
+                    assert_eq!(group, GroupUid::META, "records are not applied");
+                    self.apply_metadata(&entries);
+                }
+                Action::Raft(RaftAction::Fetch(fetch)) => {
+                    self.log.read_for_follower(replica, fetch)
+                }
+                Action::Raft(RaftAction::ReadConfirmed { round, .. }) => {
+                    while let Some(request) = self.read_index.pop_confirmed(group, round) {
+                        self.serve_read(request);
+                    }
+                }
+                Action::Raft(RaftAction::Committed { .. } | RaftAction::SnapshotWanted) => {
+                    unreachable!("replicas handle these themselves")
+                }
+                Action::Answer(ticket, outcome) => {
+                    self.acks.push(PendingAck::new(replica, ticket, outcome))
+                }
+                Action::HighWatermark(offset) => {
+                    if let Some(partition) = replica.partition_mut() {
+                        partition.on_high_watermark(offset);
+                    }
+                }
+                Action::LogStart(offset) => self.log.trim_below(replica, offset),
+            }
+        }
+        self.actions = actions;
+    }
+
+    /// Lets the parts that follow a group's state see its result.
+    pub(super) fn after_drain(&mut self, group: GroupUid) {
+        let Some(replica) = self.replicas.get_mut(group) else {
+            return;
+        };
+        for latency in replica.take_commit_latencies() {
+            self.metrics.raft.commit_latency.observe(latency);
+            let phases = &self.metrics.produce.latency;
+            phases.at(ProducePhase::Commit).observe(latency);
+        }
+        replica.evict_if_unreplicated();
+        if replica.poll_started_serving() {
+            self.metadata.stop_waiting_for_leader(group);
+            if group == GroupUid::META {
+                self.metadata.bootstrap_if_new(&mut self.replicas);
+            }
+        }
+        self.check_readiness(group);
+        if let Some(replica) = self.replicas.get(group) {
+            self.commit_notifier.schedule(replica);
+        }
+        self.catch_up.enqueue(group, &self.replicas);
+    }
+
+    pub(super) fn on_wal_event(&mut self, event: WalEvent<Token>) {
+        match event {
+            WalEvent::Durable(tasks) => {
+                self.log.on_synced(tasks.len());
+                for task in tasks {
+                    if let Some((group, number)) = self.log.on_durable(task, &mut self.replicas)
+                        && let Some(replica) = self.replicas.get_mut(group)
+                    {
+                        replica.persisted(number, &mut self.actions);
+                        self.execute_actions(group);
+                        self.replicas.touch(group);
+                    }
+                }
+            }
+            WalEvent::Segment(change) => {
+                match change {
+                    SegmentChange::Opened(_) => self.checkpointer.request(),
+                    // The checkpoint frees the sources of the copy.
+                    SegmentChange::Moved { .. } if self.log.is_disk_full() => {
+                        self.checkpointer.request()
+                    }
+                    _ => {}
+                }
+                self.log.on_segment_change(change);
+            }
+            WalEvent::Checkpointed { .. } => {
+                self.checkpointer
+                    .on_complete(&self.replicas, &mut self.log, &self.metrics)
+            }
+            WalEvent::Rewritten { group, last_index } => {
+                let (group, replicas) = (GroupUid(group), &mut self.replicas);
+                self.compactor
+                    .on_rewritten(group, last_index, replicas, &self.log, &self.damaged);
+            }
+            WalEvent::Damaged { group, damage } => {
+                let (group, index) = (GroupUid(group), self.log.index());
+                if self
+                    .damaged
+                    .record(group, &damage, &self.replicas, index, &self.metrics)
+                {
+                    self.announce_eligibility();
+                }
+            }
+            WalEvent::Failed(failure) => {
+                error!(error = %failure, "the log could not be written; exiting so that no write is acknowledged without being durable");
+                std::process::exit(STORAGE_FAILED);
+            }
+        }
+    }
+
+    /// Sets the node's cluster identity, and creates the metadata replica if it does not exist yet.
+    pub(super) fn set_membership(&mut self, membership: Membership) {
+        let me = membership.replica;
+        let voters = match &membership.meta {
+            MetaBootstrap::Founded { founders, .. } => founders.clone(),
+            MetaBootstrap::Joined => Vec::new(),
+        };
+        self.metadata.set_membership(membership);
+        if !self.replicas.contains(GroupUid::META) {
+            // Restore the partitions first, so that the snapshot is no longer needed if a restart finds the metadata
+            // group.
+            if let Some(catalog) = self.restored.catalog() {
+                info!(
+                    version = catalog.version,
+                    "restoring this node from a snapshot"
+                );
+                catalog
+                    .topics
+                    .values()
+                    .for_each(|topic| self.host_partitions(topic, 0));
+            }
+            self.create_replica(
+                GroupUid::META,
+                &ReplicaCreation::of_metadata(me, &voters),
+                voters,
+            );
+            self.restored = RestoredState::default();
+        }
+        // Apply the catalog before any request arrives. It is not older than any destruction record in the log; groups
+        // that it does not list were created after it.
+        self.host_all_partitions();
+        self.publish_view();
+        self.announce_eligibility();
+        self.check_readiness(GroupUid::META);
+    }
+
+    fn check_readiness(&mut self, group: GroupUid) {
+        if let Some(me) = self.metadata.identity()
+            && self
+                .health
+                .readiness()
+                .check_group(me, &self.replicas, group)
+        {
+            self.publish_health();
+        }
+    }
+
+    fn on_leader_change(&mut self, group: GroupUid, leadership: Leadership) {
+        let Some(replica) = self.replicas.get_mut(group) else {
+            return;
+        };
+        let leader = (leadership.leader != 0).then(|| ReplicaId(leadership.leader).node());
+        let is_new_term = replica.epoch() > replica.status().leader().epoch;
+        replica.on_leader_change(
+            self.elections
+                .history()
+                .record(group, leadership.term, leader),
+        );
+        let unknown = GroupEvent::LeaderUnknown { is_new_term };
+        self.step_group_election(group, leader.map_or(unknown, GroupEvent::LeaderElected));
+        self.metadata.notify_leader_change();
+        match leader {
+            Some(node) if node == self.settings.node => {
+                self.metrics.raft.election_count.increment()
+            }
+            Some(_) => self.metadata.stop_waiting_for_leader(group),
+            None => {}
+        }
+        self.complete_handoff_if_done();
+    }
+
+    /// Applies committed proposals in order, publishes the result, and only then responds.
+    fn apply_metadata(&mut self, entries: &[Entry]) {
+        let mut outcomes = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let replica = self
+                .replicas
+                .touch(GroupUid::META)
+                .expect("the metadata group applies");
+            replica.mark_dirty();
+            let Some(applied) = replica
+                .metadata_mut()
+                .and_then(|metadata| metadata.apply(entry))
+            else {
+                continue;
+            };
+            if let Outcome::Topics(topics) = &applied.outcome {
+                topics
+                    .iter()
+                    .for_each(|topic| self.on_topic_change(topic, applied.is_first_time));
+            }
+            if let Some((node, is_new_incarnation)) = applied.registered {
+                if is_new_incarnation {
+                    self.metadata.on_new_incarnation(node, &self.replicas);
+                }
+                if node == self.settings.node {
+                    // A new incarnation starts without replicas.
+                    self.host_all_partitions();
+                }
+            }
+            outcomes.push((applied.origin, applied.outcome));
+        }
+        self.catch_up.apply_catalog(&mut self.replicas);
+        self.publish_view();
+        for (origin, outcome) in outcomes {
+            self.metadata.respond(origin, outcome, &self.replicas);
+        }
+    }
+
+    fn on_topic_change(&mut self, outcome: &TopicOutcome, is_first_time: bool) {
+        match outcome {
+            TopicOutcome::Created(topic) => self.on_partitions_created(topic, 0, is_first_time),
+            TopicOutcome::Extended { topic, first } => {
+                self.on_partitions_created(topic, *first, is_first_time)
+            }
+            TopicOutcome::Deleted(topic) => {
+                info!(topic = &*topic.name, "topic deleted");
+                for partition in &topic.partitions {
+                    self.destroy_replica(partition.group);
+                    self.metadata.unregister_group(partition.group);
+                }
+            }
+            TopicOutcome::Reassigned(topic) => self.host_partitions(topic, 0),
+            TopicOutcome::Rejected(_) => {}
+        }
+    }
+
+    fn on_partitions_created(&mut self, topic: &Topic, first: usize, is_first_time: bool) {
+        let partitions = topic.partitions.len();
+        info!(
+            topic = &*topic.name,
+            partitions, first, "topic partitions created"
+        );
+        self.host_partitions(topic, first);
+        // An earlier process that saw this creation might have led already.
+        for partition in topic.partitions[first..].iter().filter(|_| is_first_time) {
+            if partition.initial_voters.first().copied() == self.metadata.identity() {
+                self.step_group_election(partition.group, GroupEvent::CreatedAsInitialLeader);
+            }
+        }
+    }
+
+    /// After a snapshot replaced the catalog, creates and destroys local replicas to match it.
+    fn on_catalog_replaced(&mut self) {
+        let topics = self
+            .replicas
+            .catalog()
+            .into_iter()
+            .flat_map(|catalog| catalog.topics.values());
+        let partitions = topics.flat_map(|topic| &topic.partitions);
+        let known: BTreeSet<GroupUid> = partitions.map(|partition| partition.group).collect();
+        let is_deleted = |group: &GroupUid| *group != GroupUid::META && !known.contains(group);
+        let deleted: Vec<GroupUid> = self
+            .replicas
+            .iter()
+            .map(Replica::uid)
+            .filter(is_deleted)
+            .collect();
+        deleted
+            .into_iter()
+            .for_each(|group| self.destroy_replica(group));
+        self.host_all_partitions();
+        self.publish_view();
+    }
+
+    fn host_all_partitions(&mut self) {
+        if let Some(topics) = self
+            .replicas
+            .catalog()
+            .map(|catalog| catalog.topics.clone())
+        {
+            topics
+                .values()
+                .for_each(|topic| self.host_partitions(topic, 0));
+            self.catch_up.apply_catalog(&mut self.replicas);
+        }
+    }
+
+    /// Makes the local replicas of a topic's partitions, from `first` on, match their assignments.
+    fn host_partitions(&mut self, topic: &Topic, first: usize) {
+        let Some(me) = self.metadata.identity() else {
+            return;
+        };
+        for (number, partition) in topic.partitions.iter().enumerate().skip(first) {
+            let group = partition.group;
+            // A replica that left the group must no longer take part in it. This catalog may be older than the replica,
+            // as after a restart, so a replica is destroyed only if the catalog records that it left.
+            let has_left = |replica: &Replica| {
+                ReplicaId(replica.group().replica()).times() < partition.removal_count(me.node())
+            };
+            if self.replicas.get(group).is_some_and(has_left) {
+                info!(
+                    topic = &*topic.name,
+                    partition = number,
+                    "deleting a replica that was reassigned to another node"
+                );
+                self.destroy_replica(group);
+            }
+            if !self.replicas.contains(group) {
+                match ReplicaCreation::of_partition(
+                    me,
+                    topic,
+                    number,
+                    self.restored.contains(group),
+                ) {
+                    Some(creation) => {
+                        self.create_replica(group, &creation, partition.replicas.clone())
+                    }
+                    None => _ = self.metadata.register_group(group),
+                }
+            }
+            if let Some(replica) = self.replicas.get_mut(group) {
+                replica.assign(topic, number);
+            }
+        }
+    }
+
+    fn create_replica(&mut self, group: GroupUid, creation: &ReplicaCreation, nodes: Vec<NodeId>) {
+        let settings = self.settings.of_group(group, creation.replica);
+        let initial = self
+            .restored
+            .take(&settings)
+            .unwrap_or_else(|| creation.initial_state(&settings));
+        self.log
+            .write_creation(group, creation, initial.start, initial.records);
+        let mut replica = Replica::new(initial.state, nodes, self.metadata.register_group(group));
+        self.health.readiness().add_replica(&mut replica);
+        self.replicas.insert(replica);
+        self.replicas.touch(group);
+        self.step_group_election(group, GroupEvent::Created);
+        for message in self.peers.take_early_messages(group) {
+            self.deliver(group, message);
+        }
+    }
+
+    fn destroy_replica(&mut self, group: GroupUid) {
+        let Some(mut replica) = self.replicas.remove(group) else {
+            return;
+        };
+        if let Some(partition) = replica.partition_mut() {
+            partition.wake_all_fetches();
+        }
+        self.health.readiness().remove_replica(group);
+        self.read_index.remove_group(group);
+        self.commit_notifier.remove_group(group);
+        self.catch_up.remove_group(group);
+        self.compactor.remove_group(group);
+        self.log.write_destruction(group, &self.replicas);
+        self.metadata.stop_waiting_for_leader(group);
+    }
+}

@@ -1,0 +1,262 @@
+//! Opens the node's log, assembles a shard from its parts, and starts its thread.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use chronik_core::election;
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::wire::WireError;
+use chronik_fault::Planted;
+use chronik_wal::{RecoveredGroup, WalEvent};
+use tokio::sync::{mpsc, watch};
+use tracing::info;
+
+use super::Shard;
+use crate::metadata::View;
+use crate::peer::Peers;
+use crate::shard::catch_up::CatchUpThrottle;
+use crate::shard::commit_notifier::CommitNotifier;
+use crate::shard::damage::DamagedReplicas;
+use crate::shard::elections::Elections;
+use crate::shard::event::LogEvent;
+use crate::shard::health::{Health, HealthMonitor};
+use crate::shard::leader_updates::{self, NodeUpdate, UpdateBroadcaster};
+use crate::shard::log_io::{CatchUpReader, LogIo, SyncWatch};
+use crate::shard::maintenance::{Checkpointer, Compactor, Retention, Ticker};
+use crate::shard::metadata_service::MetadataService;
+use crate::shard::peer_io::PeerIo;
+use crate::shard::read_index::ReadIndexQueue;
+use crate::shard::readiness::Readiness;
+use crate::shard::recovery::Replay;
+use crate::shard::replica::{GroupName, Replica, ReplicaTable, RestoredState, RestoredStateError};
+use crate::shard::router::ShardRouter;
+use crate::shard::settings::Settings;
+use crate::shard::snapshot_source::StateLog;
+use crate::shard::tail_cache::TailCache;
+use crate::storage::snapshot::{Restored, RestoredError};
+use crate::telemetry::metrics::Metrics;
+
+/// Everything that a shard needs to start.
+pub(crate) struct Start {
+    pub(crate) log: chronik_wal::Options,
+    pub(crate) planted: Planted,
+    pub(crate) node: NodeId,
+    /// Different for every start of the process.
+    pub(crate) boot: u64,
+    pub(crate) peers: Peers,
+    pub(crate) sync_watch: Arc<SyncWatch>,
+    pub(crate) tick: Duration,
+    pub(crate) election_ticks: usize,
+    pub(crate) heartbeat_ticks: usize,
+    /// Failure timeout after which the other nodes suspect this one.
+    pub(crate) suspect_after: Duration,
+    pub(crate) lag_max: Duration,
+    pub(crate) cache_bytes: usize,
+    pub(crate) retention_interval: Duration,
+    pub(crate) producer_id_expiration: Duration,
+    pub(crate) compaction_interval: Duration,
+    pub(crate) key_bytes: usize,
+    pub(crate) min_insync_replicas: u32,
+    pub(crate) snapshot_log_entries: u64,
+    /// The snapshot that this node was restored from, if any.
+    pub(crate) restored: Option<Restored>,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+/// A running shard.
+pub(crate) struct Started {
+    pub(crate) shard: ShardRouter,
+    pub(crate) view: watch::Receiver<Arc<View>>,
+    pub(crate) reader: chronik_wal::Reader,
+    /// Counts leader changes.
+    pub(crate) leader_changes: watch::Receiver<u64>,
+    /// Updates for other nodes about the groups that this node leads.
+    pub(crate) updates: mpsc::Receiver<NodeUpdate>,
+    pub(crate) health: watch::Receiver<Health>,
+    pub(crate) thread: JoinHandle<()>,
+    pub(crate) state_log: Arc<StateLog>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    #[error("the log cannot be opened")]
+    Log(#[from] chronik_wal::OpenError),
+    #[error("this version cannot decode the stored state of {group}")]
+    State {
+        group: GroupName,
+        #[source]
+        source: WireError,
+    },
+    #[error("the snapshot that the node was restored from cannot be used: restore it again")]
+    Restored(#[source] RestoredError),
+    #[error("the snapshot that the node was restored from cannot be used")]
+    RestoredState(#[from] RestoredStateError),
+    #[error("cannot start a thread of the shard")]
+    Thread(#[from] std::io::Error),
+}
+
+/// Capacity of the shard's inbox; a full inbox rejects requests.
+const INBOX_EVENTS: usize = 16 * 1024;
+/// Maximum number of updates queued for other nodes.
+const QUEUED_UPDATES: usize = 8;
+/// How long a replica must stay in sync before it rejoins the ISR.
+const ISR_REJOIN_AFTER: Duration = Duration::from_secs(2);
+
+/// Recovers the log and starts the shard's thread. Returns before groups have leaders.
+pub(crate) fn start(start: Start) -> Result<Started, StartError> {
+    let mut replay = Replay::default();
+    let recovered = chronik_wal::open(start.log.clone(), &mut replay)?;
+    info!(
+        replicas = recovered.groups.len(),
+        direct_io = recovered.direct_io,
+        torn_bytes = recovered.torn_bytes,
+        "log recovered"
+    );
+    let settings = settings(&start);
+    let (health, health_receiver) = HealthMonitor::new(Readiness::new(leaderless_timeout(&start)));
+    let groups = recovered.groups.clone();
+    let restored = restored_state(&start, &groups, settings.max_batch_bytes)?;
+    let (sender, inbox) = chronik_inbox::inbox(INBOX_EVENTS);
+    let wal_events = sender.clone();
+    let (writer, reader, index) = recovered.start(move |event| {
+        // Sending fails only after the shard has stopped, and then no caller is waiting.
+        let _ = wal_events.send(LogEvent::Wal(event).into());
+    })?;
+    let damage_reports = sender.clone();
+    let reader = reader.on_damage(move |group, damage| {
+        // Queued before the client gets its error, so a `health` that follows the error shows the damage.
+        let _ = damage_reports.send(LogEvent::Wal(WalEvent::Damaged { group, damage }).into());
+    });
+    let metrics = start.metrics;
+    let catch_up_reader = CatchUpReader::start(reader.clone(), sender.clone(), start.planted)?;
+    let state_log = Arc::new(StateLog::default());
+    let (view, view_receiver) = watch::channel(Arc::new(View::default()));
+    let (leader_changes, leader_receiver) = watch::channel(0);
+    let (updates, update_receiver) = mpsc::channel(QUEUED_UPDATES);
+    let mut shard = Shard {
+        inbox,
+        replicas: ReplicaTable::default(),
+        restored,
+        damaged: DamagedReplicas::default(),
+        log: LogIo::new(
+            writer,
+            index,
+            catch_up_reader,
+            start.sync_watch,
+            state_log.clone(),
+            metrics.clone(),
+        ),
+        peers: PeerIo::new(start.peers, metrics.clone()),
+        cache: TailCache::new(start.cache_bytes),
+        read_index: ReadIndexQueue::new(settings.stall_timeout, start.planted),
+        commit_notifier: CommitNotifier::default(),
+        catch_up: CatchUpThrottle::new(metrics.clone()),
+        elections: Elections::new(election::Settings::new(
+            start.node,
+            settings.stall_timeout,
+            start.planted,
+        )),
+        metadata: MetadataService::new(start.boot, view, leader_changes, metrics.clone()),
+        broadcaster: UpdateBroadcaster::new(updates),
+        health,
+        ticker: Ticker::new(start.tick),
+        checkpointer: Checkpointer::new(start.snapshot_log_entries),
+        retention: Retention::new(
+            start.retention_interval,
+            start.producer_id_expiration,
+            start.min_insync_replicas,
+        ),
+        compactor: Compactor::start(
+            start.compaction_interval,
+            start.key_bytes,
+            start.min_insync_replicas,
+            reader.clone(),
+            sender.clone(),
+            metrics.clone(),
+        )?,
+        actions: Vec::new(),
+        acks: Vec::new(),
+        metrics: metrics.clone(),
+        settings,
+    };
+    for group in groups {
+        let uid = GroupUid(group.uid);
+        let rebuilt = replay.rebuild(&group, |replica| shard.settings.of_group(uid, replica));
+        let (state, nodes) = rebuilt.map_err(|source| StartError::State {
+            group: GroupName::from_uid(uid),
+            source,
+        })?;
+        let mut replica = Replica::new(state, nodes, shard.metadata.register_group(uid));
+        shard.health.readiness().add_replica(&mut replica);
+        shard.replicas.insert(replica);
+    }
+    // Apply the entries known to be committed before any replica is created from the catalog.
+    shard.replicas.touch(GroupUid::META);
+    shard.step_elections(election::Event::Started);
+    Ok(Started {
+        thread: spawn(shard)?,
+        shard: ShardRouter::new(sender, metrics),
+        view: view_receiver,
+        reader,
+        leader_changes: leader_receiver,
+        updates: update_receiver,
+        health: health_receiver,
+        state_log,
+    })
+}
+
+/// Returns the initial state of groups that are not in the log: none, unless the node was restored and has not run
+/// since.
+fn restored_state(
+    start: &Start,
+    groups: &[RecoveredGroup],
+    max_bytes: u32,
+) -> Result<RestoredState, StartError> {
+    let Some(restored) = &start.restored else {
+        return Ok(RestoredState::default());
+    };
+    if groups.iter().any(|group| group.uid == GroupUid::META.0) {
+        restored.remove();
+        return Ok(RestoredState::default());
+    }
+    let parts = restored.read().map_err(StartError::Restored)?;
+    Ok(RestoredState::new(parts, max_bytes)?)
+}
+
+fn settings(start: &Start) -> Settings {
+    let in_ticks = |time: Duration| {
+        let ticks = time.as_millis() / start.tick.as_millis().max(1);
+        u64::try_from(ticks).unwrap_or(u64::MAX).max(1)
+    };
+    Settings {
+        node: start.node,
+        boot: start.boot,
+        election_ticks: start.election_ticks,
+        heartbeat_ticks: start.heartbeat_ticks,
+        stall_timeout: (start.tick * start.election_ticks as u32).min(start.suspect_after),
+        lag_ticks: in_ticks(start.lag_max),
+        lag_rejoin_ticks: in_ticks(ISR_REJOIN_AFTER.min(start.lag_max)),
+        max_batch_bytes: u32::try_from(start.log.segment_bytes / 2).unwrap_or(u32::MAX),
+        planted: start.planted,
+    }
+}
+
+/// Three election timeouts, and long enough for a leader on another node to have announced itself twice.
+fn leaderless_timeout(start: &Start) -> Duration {
+    let election_timeout = start.tick * start.election_ticks as u32;
+    (3 * election_timeout).max(leader_updates::full_round_interval(start.tick) * 5 / 2)
+}
+
+/// Spawns the shard thread. It owns all groups, so a panic leaves no trustworthy state and aborts the process.
+fn spawn(shard: Shard) -> std::io::Result<JoinHandle<()>> {
+    let run = move || {
+        let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| shard.run()));
+        if ran.is_err() {
+            std::process::abort();
+        }
+    };
+    std::thread::Builder::new()
+        .name("shard".to_owned())
+        .spawn(run)
+}

@@ -1,0 +1,485 @@
+//! The shard's side of the WAL: builds the records to write, submits them once per cycle, and keeps the index of what
+//! is durable.
+
+mod catch_up_reader;
+mod record_budget;
+mod sync_watch;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use chronik_core::ids::GroupUid;
+use chronik_core::partition::Log;
+use chronik_core::raft::eraftpb::Entry;
+use chronik_core::raft::{Fetch, Install, Members, Persist, Trim, changes_members};
+use chronik_core::wire;
+use chronik_fault::Fault;
+use chronik_inbox::Inbox;
+use chronik_wal::{
+    Durable, From, Index, Kind, Record, RejectReason, Retention, SegmentChange, Task, WalEvent,
+    Writer,
+};
+
+use super::event::{Event, LogEvent};
+use super::replica::{
+    PartitionReplica, Replica, ReplicaCreation, ReplicaKey, ReplicaTable, batches_of, header_of,
+};
+use super::snapshot_source::StateLog;
+use super::tail_cache::TailCache;
+use crate::telemetry::metrics::Metrics;
+pub(crate) use catch_up_reader::CatchUpReader;
+use record_budget::RecordBudget;
+pub(crate) use sync_watch::SyncWatch;
+
+pub(crate) struct LogIo {
+    writer: Writer<Token>,
+    index: Index,
+    /// Tasks not yet submitted to the writer, in order.
+    tasks: Vec<Task<Token>>,
+    /// Number of submitted tasks that are not durable yet.
+    unsynced: usize,
+    sync_watch: Arc<SyncWatch>,
+    is_disk_full: bool,
+    record_budget: RecordBudget,
+    catch_up_reader: CatchUpReader,
+    state_log: Arc<StateLog>,
+    metrics: Arc<Metrics>,
+}
+
+/// The purpose of a log task, returned when the task is durable.
+#[derive(Debug)]
+pub(crate) enum Token {
+    /// A replica's Raft ready with this number, and the snapshot that it installs, if any.
+    Ready {
+        of: ReplicaKey,
+        number: u64,
+        installed: Option<Installed>,
+    },
+    /// The log start offset advanced.
+    Trimmed {
+        of: ReplicaKey,
+        trim: Trim,
+        offset: i64,
+    },
+    /// No action is needed on completion.
+    Unawaited,
+}
+
+/// A snapshot from another node that is being written to the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Installed {
+    /// The new start of the group's log.
+    start: chronik_wal::Trim,
+    since: Instant,
+}
+
+/// The row flag of an entry that changes the group's membership.
+pub(crate) const CHANGES_MEMBERS: u8 = 0x01;
+/// Delay before rejected tasks are resubmitted while the writer's queue is full.
+const RESUBMIT_AFTER: Duration = Duration::from_millis(1);
+const MAX_CATCH_UP_READ_BYTES: u64 = 1 << 20;
+
+impl LogIo {
+    pub(crate) fn new(
+        writer: Writer<Token>,
+        index: Index,
+        catch_up_reader: CatchUpReader,
+        sync_watch: Arc<SyncWatch>,
+        state_log: Arc<StateLog>,
+        metrics: Arc<Metrics>,
+    ) -> LogIo {
+        LogIo {
+            writer,
+            index,
+            tasks: Vec::new(),
+            unsynced: 0,
+            sync_watch,
+            is_disk_full: false,
+            record_budget: RecordBudget::default(),
+            catch_up_reader,
+            state_log,
+            metrics,
+        }
+    }
+
+    pub(crate) fn index(&self) -> &Index {
+        &self.index
+    }
+
+    /// For checkpoints, rewrites and statistics. Records must go through this struct, which keeps them in order.
+    pub(crate) fn writer(&self) -> &Writer<Token> {
+        &self.writer
+    }
+
+    pub(crate) fn sync_watch(&self) -> &SyncWatch {
+        &self.sync_watch
+    }
+
+    pub(crate) fn record_budget(&mut self) -> &mut RecordBudget {
+        &mut self.record_budget
+    }
+
+    pub(crate) fn has_unsubmitted(&self) -> bool {
+        !self.tasks.is_empty()
+    }
+
+    /// When to submit the tasks again that the writer rejected.
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        self.has_unsubmitted().then(|| now + RESUBMIT_AFTER)
+    }
+
+    /// As of the last [`LogIo::poll_disk`].
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.is_disk_full
+    }
+
+    /// Renews the record budget. Returns whether the disk became full, or stopped being full.
+    pub(crate) fn poll_disk(&mut self) -> bool {
+        self.record_budget
+            .renew(self.writer.writable_bytes(), !self.tasks.is_empty());
+        let is_full = self.writer.is_disk_full();
+        std::mem::replace(&mut self.is_disk_full, is_full) != is_full
+    }
+
+    /// Queues a replica's creation record, which precedes all its other records in the log.
+    pub(crate) fn write_creation(
+        &mut self,
+        group: GroupUid,
+        creation: &ReplicaCreation,
+        start: chronik_wal::Trim,
+        following: Vec<Record>,
+    ) {
+        let created_at = match following.is_empty() {
+            true => start,
+            // The following records define where the log begins.
+            false => chronik_wal::Trim::default(),
+        };
+        let created = Record {
+            index: created_at.index,
+            term: created_at.term,
+            ..Record::new(Kind::GroupCreate, group.0, creation.encode())
+        };
+        self.queue(
+            std::iter::once(created).chain(following).collect(),
+            Token::Unawaited,
+        );
+        self.index.reset(group.0, start);
+    }
+
+    /// Queues a replica's destruction record after the metadata commit that caused it: otherwise recovery with an older
+    /// catalog would recreate the replica empty, under an id that has already voted.
+    pub(crate) fn write_destruction(&mut self, group: GroupUid, replicas: &ReplicaTable) {
+        self.index.remove(group.0);
+        let commit = replicas
+            .metadata()
+            .map(|metadata| metadata.group().hard_state().encode());
+        let commit = commit.map(|state| Record::new(Kind::HardState, GroupUid::META.0, state));
+        let destroyed = Record::new(Kind::GroupDestroy, group.0, Bytes::new());
+        self.queue(
+            commit.into_iter().chain([destroyed]).collect(),
+            Token::Unawaited,
+        );
+    }
+
+    /// Queues a Raft ready as one task (snapshot, hard state, entries), and caches its batches.
+    pub(crate) fn write_ready(
+        &mut self,
+        replica: &mut Replica,
+        persist: Persist,
+        cache: &mut TailCache,
+    ) {
+        let group = replica.uid();
+        replica.mark_dirty();
+        if replica.is_stateful() {
+            self.state_log.record(&persist.entries);
+        }
+        let mut records = Vec::with_capacity(persist.entries.len() + 2);
+        let mut installed = None;
+        if let Some(install) = &persist.install {
+            let log = replica.partition().map(PartitionReplica::log);
+            let (record, start) = install_record(group, install, log);
+            installed = Some(Installed {
+                start,
+                since: Instant::now(),
+            });
+            records.push(record);
+            if let Some(partition) = replica.partition_mut() {
+                partition.cache_mut().clear();
+            }
+        }
+        if let Some(hard_state) = persist.hard_state {
+            records.push(Record::new(Kind::HardState, group.0, hard_state.encode()));
+        }
+        match replica.partition_mut() {
+            Some(partition) => {
+                push_partition_entries(partition, persist.entries, cache, &mut records)
+            }
+            None => records.extend(
+                persist
+                    .entries
+                    .into_iter()
+                    .map(|entry| entry_record(group, entry)),
+            ),
+        }
+        let token = Token::Ready {
+            of: replica.key(),
+            number: persist.number,
+            installed,
+        };
+        self.queue(records, token);
+    }
+
+    pub(crate) fn write_members(&mut self, replica: &mut Replica, as_of: u64, members: &Members) {
+        replica.mark_dirty();
+        let mut body = wire::Writer::new();
+        members.encode(&mut body);
+        let mut record = Record::new(Kind::ConfState, replica.uid().0, body.finish());
+        record.index = as_of;
+        self.queue(vec![record], Token::Unawaited);
+    }
+
+    pub(crate) fn write_trim(&mut self, replica: &Replica, trim: Trim, offset: i64) {
+        let mut record = Record::new(Kind::TrimPrefix, replica.uid().0, Bytes::new());
+        record.index = trim.index;
+        record.term = trim.term;
+        record.base_offset = offset as u64;
+        self.queue(
+            vec![record],
+            Token::Trimmed {
+                of: replica.key(),
+                trim,
+                offset,
+            },
+        );
+    }
+
+    /// Removes the entries that hold only records below `offset` from this node's disk.
+    pub(crate) fn trim_below(&mut self, replica: &Replica, offset: i64) {
+        let retention = Retention {
+            below_offset: Some(offset as u64),
+            limit_index: replica.group().trimmable(),
+            ..Retention::default()
+        };
+        // A batch is removed only when all of it is below the offset: until then the log start offset lies inside the
+        // first entry.
+        if let Some(start) = self.index.offset_to_keep(replica.uid().0, retention) {
+            let trim = Trim {
+                index: start.index,
+                term: start.term,
+            };
+            self.write_trim(replica, trim, start.offset as i64);
+        }
+    }
+
+    /// Submits all tasks at once. If the writer's queue is full, they stay here, in order, for the next cycle.
+    pub(crate) fn submit(&mut self) {
+        if self.tasks.is_empty() {
+            return;
+        }
+        let count = self.tasks.len();
+        match self.writer.submit(std::mem::take(&mut self.tasks)) {
+            Ok(()) => {
+                if self.unsynced == 0 {
+                    self.sync_watch.restart(true);
+                }
+                self.unsynced += count;
+            }
+            Err(rejected) => {
+                assert_ne!(
+                    rejected.reason,
+                    RejectReason::TooLarge,
+                    "batch sizes are checked on arrival"
+                );
+                self.tasks = rejected.returned;
+            }
+        }
+    }
+
+    /// Counts tasks as durable. The wait of any remaining tasks for their own fsync starts now.
+    pub(crate) fn on_synced(&mut self, tasks: usize) {
+        self.unsynced -= tasks;
+        self.sync_watch.restart(self.unsynced > 0);
+    }
+
+    /// Updates the index with a durable task. Returns the group and the number of the Raft ready that it completes.
+    pub(crate) fn on_durable(
+        &mut self,
+        task: Durable<Token>,
+        replicas: &mut ReplicaTable,
+    ) -> Option<(GroupUid, u64)> {
+        if let Token::Ready { of, .. } | Token::Trimmed { of, .. } = task.token
+            && !replicas.contains_key(of)
+        {
+            return None;
+        }
+        if let Token::Ready {
+            of,
+            installed: Some(installed),
+            ..
+        } = task.token
+        {
+            self.index.reset(of.group.0, installed.start);
+            let latency = &self.metrics.raft.snapshot_apply_latency;
+            latency.observe(installed.since.elapsed());
+        }
+        for (group, row) in task.rows {
+            // A group may have been destroyed while its entries were being written.
+            if replicas.contains(GroupUid(group)) {
+                self.index.insert(group, row);
+            }
+        }
+        match task.token {
+            Token::Ready { of, number, .. } => return Some((of.group, number)),
+            // Only now do readers and recovery agree on the trim.
+            Token::Trimmed { of, trim, offset } => {
+                if replicas.get_mut(of.group)?.trimmed(trim, offset) {
+                    let start = chronik_wal::Trim {
+                        index: trim.index,
+                        term: trim.term,
+                        offset: offset as u64,
+                    };
+                    self.index.trim(of.group.0, start);
+                }
+            }
+            Token::Unawaited => {}
+        }
+        None
+    }
+
+    pub(crate) fn on_segment_change(&mut self, change: SegmentChange) {
+        self.index.apply(change);
+    }
+
+    /// Starts reading the entries that a lagging follower needs.
+    pub(crate) fn read_for_follower(&self, replica: &mut Replica, fetch: Fetch) {
+        let max_bytes = fetch.max_bytes.min(MAX_CATCH_UP_READ_BYTES) as usize;
+        let plan = self
+            .index
+            .plan(replica.uid().0, From::Index(fetch.low), max_bytes);
+        if !self.catch_up_reader.try_read(replica, fetch, plan) {
+            // The follower's next heartbeat response triggers a retry.
+            replica.group_mut().fetched(fetch.id, Vec::new());
+        }
+    }
+
+    /// Blocks until all tasks are submitted. A full disk accepts no more; those writes were never acknowledged.
+    pub(crate) fn submit_all(&mut self) {
+        while !self.tasks.is_empty() && !self.writer.is_disk_full() {
+            self.submit();
+            std::thread::sleep(RESUBMIT_AFTER);
+        }
+    }
+
+    /// Closes the log. Returns the Raft readies that became durable meanwhile; all other events are dropped.
+    pub(crate) fn close(self, inbox: &mut Inbox<Event>) -> Vec<(ReplicaKey, u64)> {
+        // Closing waits for the log's thread, which may be blocked on a full inbox, so keep draining it.
+        let writer = self.writer;
+        let closing = std::thread::spawn(move || writer.close());
+        let mut readies = Vec::new();
+        loop {
+            let is_closed = closing.is_finished();
+            while let Ok(event) = inbox.try_recv() {
+                if let Event::Log(LogEvent::Wal(WalEvent::Durable(tasks))) = event {
+                    readies.extend(tasks.into_iter().filter_map(|task| match task.token {
+                        Token::Ready { of, number, .. } => Some((of, number)),
+                        Token::Trimmed { .. } | Token::Unawaited => None,
+                    }));
+                }
+            }
+            if is_closed {
+                return readies;
+            }
+            std::thread::sleep(RESUBMIT_AFTER);
+        }
+    }
+
+    fn queue(&mut self, records: Vec<Record>, token: Token) {
+        self.tasks.push(Task { records, token });
+    }
+}
+
+/// Returns the log record of an installed snapshot, and where the log then starts; `log` is the resulting partition
+/// state.
+pub(crate) fn install_record(
+    group: GroupUid,
+    install: &Install,
+    log: Option<&Log>,
+) -> (Record, chronik_wal::Trim) {
+    let start = chronik_wal::Trim {
+        index: install.trim.index,
+        term: install.trim.term,
+        offset: log.map_or(0, |log| log.first_entry_offset() as u64),
+    };
+    let mut record = Record::new(Kind::SnapshotInstall, group.0, install.encode());
+    record.index = start.index;
+    record.term = start.term;
+    record.base_offset = start.offset;
+    (record, start)
+}
+
+/// Converts a partition's entries to log records, and caches those with batches. The others take the next offset.
+fn push_partition_entries(
+    partition: &mut PartitionReplica,
+    entries: Vec<Entry>,
+    cache: &mut TailCache,
+    records: &mut Vec<Record>,
+) {
+    let group = partition.core().group();
+    let (uid, planted) = (group.uid(), group.planted());
+    if let Some(first) = entries.first()
+        && !planted.is(Fault::ReplacedRecordsKept)
+    {
+        partition.cache_mut().truncate_from(first.index);
+    }
+    let mut next_offset = match entries.iter().find_map(batches_of) {
+        Some(bytes) => header_of(bytes).base_offset,
+        None => partition.log().end_offset(),
+    };
+    for entry in entries {
+        let header = batches_of(&entry).map(|bytes| header_of(bytes));
+        if let Some(header) = &header {
+            cache.insert(partition, &entry, header);
+        }
+        let mut record = entry_record(uid, entry);
+        match header {
+            Some(header) => {
+                record.base_offset = header.base_offset as u64;
+                record.record_count = header.offset_span();
+                record.max_ts = header.max_timestamp;
+                next_offset = header.next_offset();
+            }
+            None => {
+                record.base_offset = next_offset as u64;
+                record.max_ts = -1;
+            }
+        }
+        records.push(record);
+    }
+}
+
+fn entry_record(group: GroupUid, entry: Entry) -> Record {
+    let mut record = Record::new(Kind::Entry, group.0, Bytes::new());
+    record.term = entry.term;
+    record.index = entry.index;
+    record.flags = match changes_members(&entry) {
+        true => CHANGES_MEMBERS,
+        false => 0,
+    };
+    record.body = entry.data;
+    record
+}
+
+/// The inverse of [`entry_record`].
+pub(crate) fn stored_entry(row: &chronik_wal::Row, data: Bytes) -> Entry {
+    let mut entry = Entry {
+        index: row.index,
+        term: row.term,
+        data,
+        ..Entry::default()
+    };
+    if row.flags & CHANGES_MEMBERS != 0 {
+        entry.set_entry_type(chronik_core::raft::eraftpb::EntryType::EntryConfChangeV2);
+    }
+    entry
+}

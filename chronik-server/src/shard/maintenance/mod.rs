@@ -1,0 +1,13 @@
+//! A shard's periodic work. All of it runs on the Raft tick, so the deadlines here are rounded up to a tick.
+
+mod checkpointer;
+mod compactor;
+pub(crate) mod gauges;
+pub(crate) mod membership;
+mod retention;
+mod ticker;
+
+pub(crate) use checkpointer::Checkpointer;
+pub(crate) use compactor::{Compactor, KeyScan};
+pub(crate) use retention::{Retention, delete_records, keep_state};
+pub(crate) use ticker::{RECONCILE_INTERVAL, Ticker};

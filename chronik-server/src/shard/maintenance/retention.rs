@@ -1,0 +1,189 @@
+//! Removes old data through control entries: by retention time and size, by producer expiry, and on request.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use chronik_core::catalog::topic_config::LogConfig;
+use chronik_core::ids::GroupUid;
+use chronik_core::partition::Control;
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use crate::clock;
+use crate::shard::acks::Ticket;
+use crate::shard::event::{Source, TrimError};
+use crate::shard::log_io::LogIo;
+use crate::shard::reads::find_partition;
+use crate::shard::replica::{MetadataReplica, ReplicaTable};
+use crate::telemetry::metrics::Metrics;
+
+pub(crate) struct Retention {
+    last_run: Instant,
+    interval: Duration,
+    producer_id_expiration: Duration,
+    min_insync_replicas: u32,
+}
+
+const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Retention {
+    pub(crate) fn new(
+        interval: Duration,
+        producer_id_expiration: Duration,
+        min_insync_replicas: u32,
+    ) -> Retention {
+        Retention {
+            last_run: Instant::now(),
+            interval,
+            producer_id_expiration,
+            min_insync_replicas,
+        }
+    }
+
+    pub(crate) fn next_deadline(&self, is_disk_full: bool) -> Instant {
+        match is_disk_full {
+            true => self.last_run + self.interval.min(FULL_DISK_INTERVAL),
+            false => self.last_run + self.interval,
+        }
+    }
+
+    pub(crate) fn run(&mut self, now: Instant, replicas: &mut ReplicaTable, log: &mut LogIo) {
+        self.last_run = now;
+        self.trim_topics(replicas, log);
+        // The reserve of a full disk is for entries that free space.
+        if !log.is_disk_full() {
+            self.expire_producers(replicas);
+        }
+    }
+
+    fn trim_topics(&self, replicas: &mut ReplicaTable, log: &mut LogIo) {
+        let Some(topics) = replicas.catalog().map(|catalog| catalog.topics.clone()) else {
+            return;
+        };
+        let now_ms = clock::wall_ms();
+        for topic in topics.values().filter(|topic| !topic.internal) {
+            let config = LogConfig::of(topic, self.min_insync_replicas);
+            let is_unlimited = config.retention_ms.is_none() && config.retention_bytes.is_none();
+            if is_unlimited || !config.deletes {
+                continue;
+            }
+            let oldest_ts = config
+                .retention_ms
+                .map(|ms| now_ms.saturating_sub_unsigned(ms));
+            for partition in &topic.partitions {
+                trim_partition(
+                    partition.group,
+                    config.retention_bytes,
+                    oldest_ts,
+                    replicas,
+                    log,
+                );
+            }
+        }
+    }
+
+    /// Proposes an expiry entry in each partition led here that needs one.
+    fn expire_producers(&self, replicas: &mut ReplicaTable) {
+        let now_ms = clock::wall_ms();
+        let expiration_ms = self.producer_id_expiration.as_millis() as i64;
+        let led = replicas
+            .iter()
+            .filter(|replica| replica.group().is_serving());
+        let due = led.filter_map(|replica| {
+            let log = replica.partition()?.log();
+            let expiry =
+                log.producers()
+                    .plan_expiry(log.high_watermark(), now_ms, expiration_ms)?;
+            Some((replica.uid(), Control::ExpireProducers(expiry)))
+        });
+        for (group, control) in due.collect::<Vec<_>>() {
+            replicas.propose_control(group, Ticket::Unawaited, control, None);
+        }
+    }
+}
+
+fn trim_partition(
+    group: GroupUid,
+    bytes: Option<u64>,
+    oldest_ts: Option<i64>,
+    replicas: &mut ReplicaTable,
+    log: &mut LogIo,
+) {
+    // On a full disk every replica trims its own log: the leader's trim entry may be behind records for which followers
+    // have no space. The topic's config must be current, though.
+    let trims_locally =
+        log.is_disk_full() && replicas.metadata().is_some_and(MetadataReplica::is_current);
+    let Some(replica) = replicas.get(group) else {
+        return;
+    };
+    let is_leader = replica.group().is_serving();
+    let Some(partition) = replica.partition().filter(|_| is_leader || trims_locally) else {
+        return;
+    };
+    let limits = chronik_wal::Retention {
+        bytes,
+        oldest_ts,
+        below_offset: None,
+        limit_index: replica.group().trimmable(),
+    };
+    let Some(start) = log.index().offset_to_keep(group.0, limits) else {
+        return;
+    };
+    let offset = start.offset as i64;
+    if trims_locally {
+        log.trim_below(replica, offset);
+    }
+    if is_leader && offset > partition.log().start_offset() {
+        replicas.propose_control(group, Ticket::Unawaited, Control::Trim { offset }, None);
+    }
+}
+
+/// DeleteRecords: responds once a majority knows the new log start offset.
+pub(crate) fn delete_records(
+    group: GroupUid,
+    offset: i64,
+    reply: oneshot::Sender<Result<i64, TrimError>>,
+    replicas: &mut ReplicaTable,
+) {
+    let (start, high_watermark) = match find_partition(group, Source::Leader, replicas) {
+        Ok(partition) => (
+            partition.log().start_offset(),
+            partition.log().high_watermark(),
+        ),
+        Err(error) => {
+            let _ = reply.send(Err(error.into()));
+            return;
+        }
+    };
+    let offset = if offset == -1 { high_watermark } else { offset };
+    if offset > high_watermark {
+        let _ = reply.send(Err(TrimError::AboveHighWatermark(high_watermark)));
+    } else if offset <= start {
+        let _ = reply.send(Ok(start));
+    } else {
+        replicas.propose_control(group, Ticket::Trim(reply), Control::Trim { offset }, None);
+    }
+}
+
+/// Replicates a state that replaces old records through the log, so that every replica has it before they are trimmed.
+pub(crate) fn keep_state(
+    group: GroupUid,
+    epoch: i32,
+    offset: i64,
+    state: Bytes,
+    max_bytes: u32,
+    replicas: &mut ReplicaTable,
+    metrics: &Metrics,
+) {
+    if state.len() > max_bytes as usize {
+        warn!(partition = %replicas.name(group), bytes = state.len(), "the coordinator's snapshot exceeds half of `wal.segment_size`; the partition is not trimmed");
+        return;
+    }
+    metrics.raft.note_snapshot(state.len());
+    replicas.propose_control(
+        group,
+        Ticket::Unawaited,
+        Control::Keep { offset, state },
+        Some(epoch),
+    );
+}

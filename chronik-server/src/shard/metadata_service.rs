@@ -1,0 +1,395 @@
+//! This node's use of the metadata group: its cluster membership, its proposals, and the view that it publishes to the
+//! other components.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+use chronik_core::catalog::{Command, Origin, Outcome, Proposal, TopicOutcome};
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use imbl::OrdMap;
+use tokio::sync::{oneshot, watch};
+
+use super::event::ProposeError;
+use super::readiness::Readiness;
+use super::replica::{Replica, ReplicaTable};
+use crate::metadata::{GroupStatus, View};
+use crate::rpc::LeaderAndIsr;
+use crate::storage::DirectoryId;
+use crate::telemetry::metrics::{Metrics, TopicPhase};
+
+/// The metadata replica and its catalog are in the replica table, because they are driven like any other Raft group.
+pub(crate) struct MetadataService {
+    /// Different for every start of the process; identifies this process's proposals.
+    boot: u64,
+    /// This node's identity in its cluster, once it has one.
+    membership: Option<Membership>,
+    /// This node has proposed bootstrapping the cluster, which may not be committed yet.
+    has_proposed_bootstrap: bool,
+    /// The callers waiting for this node's proposals, by proposal number.
+    callers: BTreeMap<u64, Caller>,
+    /// Topic creations that are applied, but whose partitions do not all have a leader yet.
+    creations: Vec<PendingCreation>,
+    producer_ids: Range<i64>,
+    /// The leader and ISR of each group, shared with the published views.
+    statuses: OrdMap<GroupUid, Arc<GroupStatus>>,
+    view: watch::Sender<Arc<View>>,
+    /// Counts leader changes, for tasks that wait for one.
+    leader_changes: watch::Sender<u64>,
+    metrics: Arc<Metrics>,
+}
+
+/// A node's identity in its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Membership {
+    pub(crate) replica: ReplicaId,
+    /// How the local metadata replica is bootstrapped, unless it already exists.
+    pub(crate) meta: MetaBootstrap,
+    /// The cluster id to use if this node bootstraps the cluster.
+    pub(crate) cluster_id: String,
+}
+
+/// How a node becomes a member of the metadata group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MetaBootstrap {
+    /// The nodes bootstrap a cluster together, each in its first incarnation.
+    Founded {
+        founders: Vec<NodeId>,
+        /// Data directories of other nodes that were empty at the time: those nodes are bootstrap voters even if they
+        /// arrive late.
+        seen: Vec<(NodeId, DirectoryId)>,
+    },
+    /// The cluster exists, and its leader sends the current state.
+    Joined,
+}
+
+struct Caller {
+    reply: oneshot::Sender<Outcome>,
+    since: Instant,
+}
+
+struct PendingCreation {
+    leaderless: BTreeSet<GroupUid>,
+    outcome: Outcome,
+    caller: Caller,
+}
+
+impl MetadataService {
+    pub(crate) fn new(
+        boot: u64,
+        view: watch::Sender<Arc<View>>,
+        leader_changes: watch::Sender<u64>,
+        metrics: Arc<Metrics>,
+    ) -> MetadataService {
+        MetadataService {
+            boot,
+            membership: None,
+            has_proposed_bootstrap: false,
+            callers: BTreeMap::new(),
+            creations: Vec::new(),
+            producer_ids: 0..0,
+            statuses: OrdMap::new(),
+            view,
+            leader_changes,
+            metrics,
+        }
+    }
+
+    pub(crate) fn set_membership(&mut self, membership: Membership) {
+        self.membership = Some(membership);
+    }
+
+    /// This node and its incarnation, once it is a member of a cluster.
+    pub(crate) fn identity(&self) -> Option<ReplicaId> {
+        self.membership
+            .as_ref()
+            .map(|membership| membership.replica)
+    }
+
+    /// Returns the next producer id from this node's block.
+    pub(crate) fn next_producer_id(&mut self) -> Option<i64> {
+        self.producer_ids.next()
+    }
+
+    pub(crate) fn add_producer_ids(&mut self, ids: Range<i64>) {
+        if self.producer_ids.is_empty() {
+            self.producer_ids = ids;
+        }
+    }
+
+    /// Registers the caller waiting for a proposal of this node.
+    pub(crate) fn await_proposal(&mut self, number: u64, reply: oneshot::Sender<Outcome>) {
+        let since = Instant::now();
+        self.callers.insert(number, Caller { reply, since });
+    }
+
+    /// Accepts a proposal if this node leads the metadata group.
+    pub(crate) fn propose(
+        &self,
+        proposal: &Proposal,
+        is_disk_full: bool,
+        replicas: &mut ReplicaTable,
+    ) -> Result<(), ProposeError> {
+        // Commands that free space are accepted as long as any space is left.
+        let grows = matches!(
+            proposal.command,
+            Command::CreateTopics { .. } | Command::AddPartitions { .. }
+        );
+        if is_disk_full && grows {
+            return Err(ProposeError::DiskFull);
+        }
+        let replica = replicas
+            .get_mut(GroupUid::META)
+            .ok_or(ProposeError::NotLeader(None))?;
+        if replica.group_mut().propose([proposal.encode()]).is_err() {
+            return Err(ProposeError::NotLeader(replica.leader()));
+        }
+        replicas.touch(GroupUid::META);
+        Ok(())
+    }
+
+    /// Called when this node leads the metadata group: bootstraps the cluster if it has no id yet.
+    pub(crate) fn bootstrap_if_new(&mut self, replicas: &mut ReplicaTable) {
+        let is_new = replicas
+            .catalog()
+            .is_some_and(|catalog| catalog.cluster_id.is_empty());
+        if is_new
+            && !self.has_proposed_bootstrap
+            && let Some(Membership {
+                meta: MetaBootstrap::Founded { founders, seen },
+                cluster_id,
+                ..
+            }) = self.membership.clone()
+        {
+            let command = Command::Bootstrap {
+                cluster_id,
+                voters: founders,
+                seen,
+            };
+            self.has_proposed_bootstrap = self.propose_unawaited(command, replicas);
+        }
+    }
+
+    /// On the metadata leader, completes the reassignments whose groups have reached their target membership.
+    pub(crate) fn finish_reassignments(
+        &self,
+        updates: &[LeaderAndIsr],
+        replicas: &mut ReplicaTable,
+    ) {
+        if updates.iter().all(|update| update.settled == 0) {
+            return;
+        }
+        let Some(metadata) = replicas
+            .metadata()
+            .filter(|metadata| metadata.group().is_serving())
+        else {
+            return;
+        };
+        let finished = metadata
+            .catalog()
+            .reassigning()
+            .filter_map(|(topic, number, partition)| {
+                let update = updates
+                    .iter()
+                    .find(|update| update.group == partition.group)?;
+                (update.settled == partition.reassigned_at).then_some(Command::FinishReassignment {
+                    topic: topic.id,
+                    partition: number as u32,
+                    reassigned_at: partition.reassigned_at,
+                })
+            });
+        for command in finished.collect::<Vec<_>>() {
+            // If this fails, the next metadata leader receives the update again.
+            self.propose_unawaited(command, replicas);
+        }
+    }
+
+    /// Responds to the caller of an applied proposal. A topic creation first waits until its partitions have leaders.
+    pub(crate) fn respond(&mut self, origin: Origin, outcome: Outcome, replicas: &ReplicaTable) {
+        if origin.boot != self.boot {
+            return;
+        }
+        let Some(caller) = self.callers.remove(&origin.number) else {
+            return;
+        };
+        let mut leaderless: BTreeSet<GroupUid> = match &outcome {
+            Outcome::Topics(topics) => topics.iter().flat_map(created_groups).collect(),
+            _ => BTreeSet::new(),
+        };
+        if leaderless.is_empty() {
+            let _ = caller.reply.send(outcome);
+            return;
+        }
+        let phases = &self.metrics.catalog.topic_creation;
+        phases
+            .at(TopicPhase::Commit)
+            .observe(caller.since.elapsed());
+        leaderless.retain(|group| {
+            replicas
+                .get(*group)
+                .is_some_and(|replica| !has_usable_leader(replica))
+        });
+        let creation = PendingCreation {
+            leaderless,
+            outcome,
+            caller,
+        };
+        match creation.leaderless.is_empty() {
+            true => creation.complete(&self.metrics),
+            false => self.creations.push(creation),
+        }
+    }
+
+    /// A group has a leader, or is gone: completes the topic creations that were waiting only for it.
+    pub(crate) fn stop_waiting_for_leader(&mut self, group: GroupUid) {
+        let complete = self.creations.extract_if(.., |creation| {
+            creation.leaderless.remove(&group);
+            creation.leaderless.is_empty()
+        });
+        complete.for_each(|creation| creation.complete(&self.metrics));
+    }
+
+    /// Drops the callers that have stopped waiting.
+    pub(crate) fn drop_abandoned_callers(&mut self) {
+        self.callers.retain(|_, caller| !caller.reply.is_closed());
+        self.creations
+            .retain(|creation| !creation.caller.reply.is_closed());
+    }
+
+    /// Returns a group's shared status, which is part of the next published view.
+    pub(crate) fn register_group(&mut self, group: GroupUid) -> Arc<GroupStatus> {
+        self.statuses.entry(group).or_default().clone()
+    }
+
+    pub(crate) fn unregister_group(&mut self, group: GroupUid) {
+        self.statuses.remove(&group);
+    }
+
+    pub(crate) fn publish_view(
+        &self,
+        replicas: &ReplicaTable,
+        unreachable: BTreeMap<NodeId, Instant>,
+        failover_pending: BTreeMap<NodeId, Instant>,
+    ) {
+        if let Some(catalog) = replicas.catalog() {
+            self.view.send_replace(Arc::new(View {
+                catalog: catalog.clone(),
+                groups: self.statuses.clone(),
+                unreachable,
+                failover_pending,
+            }));
+        }
+    }
+
+    pub(crate) fn notify_leader_change(&self) {
+        self.leader_changes.send_modify(|changes| *changes += 1);
+    }
+
+    /// A node has a new incarnation: it is out of every ISR until the leaders report otherwise.
+    pub(crate) fn on_new_incarnation(&self, node: NodeId, replicas: &ReplicaTable) {
+        let topics = replicas
+            .catalog()
+            .into_iter()
+            .flat_map(|catalog| catalog.topics.values());
+        let partitions = topics.flat_map(|topic| &topic.partitions);
+        for partition in partitions.filter(|partition| partition.replicas.contains(&node)) {
+            if let Some(status) = self.statuses.get(&partition.group) {
+                status.add_lagging(node);
+                let known = status.leader();
+                if known.node == Some(node) && !replicas.contains(partition.group) {
+                    status.publish(known.epoch, None);
+                }
+            }
+        }
+    }
+
+    /// Applies another node's leader and ISR updates.
+    pub(crate) fn on_leader_updates(
+        &mut self,
+        from: NodeId,
+        updates: &[LeaderAndIsr],
+        replicas: &mut ReplicaTable,
+        readiness: &mut Readiness,
+    ) {
+        self.finish_reassignments(updates, replicas);
+        for update in updates {
+            let group = update.group;
+            let Some(status) = self.statuses.get(&group).cloned() else {
+                continue;
+            };
+            let known = status.leader();
+            if !update.is_leader {
+                if known.node == Some(from) && known.epoch <= update.epoch {
+                    self.clear_leader(group, &status, replicas);
+                }
+                continue;
+            }
+            if let Some(me) = self.identity() {
+                readiness.on_leader_update(me, group, &update.voters);
+            }
+            if update.epoch < known.epoch {
+                continue;
+            }
+            if !replicas.contains(group) {
+                status.publish(update.epoch, Some(from));
+                if known.node != Some(from) {
+                    self.notify_leader_change();
+                }
+                self.stop_waiting_for_leader(group);
+            }
+            status.set_lagging(&update.lagging);
+        }
+    }
+
+    /// The leader that this node knows reports that it has stepped down, and no successor is known.
+    fn clear_leader(&self, group: GroupUid, status: &GroupStatus, replicas: &mut ReplicaTable) {
+        let Some(replica) = replicas.get_mut(group) else {
+            status.publish(status.leader().epoch, None);
+            return self.notify_leader_change();
+        };
+        let known = replica.group().leadership();
+        // A message of this cycle may have begun another term, which is not published yet.
+        if known.term == replica.group().term() {
+            replica.group_mut().forget_leader(known.leader);
+            replicas.touch(group);
+        }
+    }
+
+    /// Proposes a command that a full disk does not block and no caller waits for. Returns whether it was accepted.
+    fn propose_unawaited(&self, command: Command, replicas: &mut ReplicaTable) -> bool {
+        let origin = Origin {
+            boot: self.boot,
+            number: 0,
+        };
+        self.propose(&Proposal { origin, command }, false, replicas)
+            .is_ok()
+    }
+}
+
+impl PendingCreation {
+    fn complete(self, metrics: &Metrics) {
+        let phases = &metrics.catalog.topic_creation;
+        phases
+            .at(TopicPhase::Total)
+            .observe(self.caller.since.elapsed());
+        let _ = self.caller.reply.send(self.outcome);
+    }
+}
+
+/// Whether clients could be sent to a leader of this group, which may be this node.
+fn has_usable_leader(replica: &Replica) -> bool {
+    match replica.group().is_leader() {
+        true => replica.group().is_serving(),
+        false => replica.leader().is_some(),
+    }
+}
+
+fn created_groups(outcome: &TopicOutcome) -> impl Iterator<Item = GroupUid> {
+    let partitions = match outcome {
+        TopicOutcome::Created(topic) => &topic.partitions[..],
+        TopicOutcome::Extended { topic, first } => &topic.partitions[*first..],
+        TopicOutcome::Deleted(_) | TopicOutcome::Reassigned(_) | TopicOutcome::Rejected(_) => &[],
+    };
+    partitions.iter().map(|partition| partition.group)
+}

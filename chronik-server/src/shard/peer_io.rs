@@ -1,0 +1,210 @@
+//! Raft messages between this node's replicas and those of other nodes: sending, and the checks on receipt.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
+use chronik_core::raft::{
+    InvalidMessage, announces_initial_leader, is_vote_request, payload_bytes,
+};
+use chronik_records::batch;
+use tracing::warn;
+
+use super::replica::{Replica, ReplicaTable, batches_of};
+use crate::peer::{GroupMessage, Lane, Peers};
+use crate::rpc::LostEntries;
+use crate::telemetry::metrics::Metrics;
+
+pub(crate) struct PeerIo {
+    peers: Peers,
+    /// Messages from candidates and initial leaders for groups that this node is about to learn of, with their expiry.
+    early_messages: VecDeque<(Instant, GroupUid, Message)>,
+    /// When an invalid message was last logged.
+    logged_at: Option<Instant>,
+    /// The latest report that this node acknowledged entries which are not in its log.
+    lost_entries: Option<(LostEntries, Instant)>,
+    metrics: Arc<Metrics>,
+}
+
+/// How long a message is held until its group is created.
+const EARLY_MESSAGE_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_EARLY_MESSAGES: usize = 16 * 1024;
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// A leader repeats a true report with every heartbeat.
+const LOST_ENTRIES_EXPIRE_AFTER: Duration = Duration::from_secs(5);
+
+impl PeerIo {
+    pub(crate) fn new(peers: Peers, metrics: Arc<Metrics>) -> PeerIo {
+        PeerIo {
+            peers,
+            early_messages: VecDeque::new(),
+            logged_at: None,
+            lost_entries: None,
+            metrics,
+        }
+    }
+
+    /// Passes a message to the transport; if that rejects it, the loss is reported to Raft. Returns the bytes sent to
+    /// catch up a replica that a reassignment adds, and 0 for any other message.
+    pub(crate) fn send(&mut self, replica: &mut Replica, message: Message) -> u64 {
+        let (to, kind) = (message.to, message.get_msg_type());
+        let node = ReplicaId(to).node();
+        // All appends, including empty ones, share a lane to stay in order: one that overtakes another is rejected and
+        // costs a round trip.
+        let lane = match kind {
+            MessageType::MsgAppend | MessageType::MsgSnapshot => Lane::Bulk,
+            _ => Lane::Control,
+        };
+        let assignment = replica.assignment();
+        let is_catch_up = assignment.reassignment().is_some()
+            && assignment.adding().contains(&node)
+            && replica.group().is_learner(to);
+        let catch_up_bytes = if is_catch_up {
+            payload_bytes(&message)
+        } else {
+            0
+        };
+        let group = replica.uid().0;
+        let is_sent = self
+            .peers
+            .send(node, lane, GroupMessage { group, message })
+            .is_ok();
+        if kind == MessageType::MsgSnapshot {
+            replica.group_mut().snapshot_sent(to, is_sent);
+        } else if !is_sent && replica.group().is_leader() {
+            replica.group_mut().report_unreachable(to);
+        }
+        if is_sent { catch_up_bytes } else { 0 }
+    }
+
+    pub(crate) fn flush(&mut self) {
+        self.peers.flush();
+    }
+
+    /// Drops the messages that node `from` may not send: it must be a cluster member, and send only from its own
+    /// replicas.
+    pub(crate) fn drop_foreign(
+        &mut self,
+        from: NodeId,
+        messages: &mut Vec<GroupMessage>,
+        replicas: &ReplicaTable,
+    ) {
+        let is_member = self.peers.is_member(from);
+        messages.retain(|GroupMessage { group, message }| {
+            let is_valid = is_member && ReplicaId(message.from).node() == from;
+            // A former leader forwards ReadIndex requests; their sender retries.
+            let is_forwarded = is_member && message.get_msg_type() == MessageType::MsgReadIndex;
+            if !is_valid && !is_forwarded {
+                self.record_invalid(from, GroupUid(*group), InvalidMessage::NotMember, replicas);
+            }
+            is_valid
+        });
+    }
+
+    /// Returns the message if the local replica should process it now.
+    ///
+    /// A stale incarnation is rejected, unless it is still a member of the group. Other non-members pass: a lagging
+    /// replica may not know its leader yet.
+    pub(crate) fn admit(
+        &mut self,
+        group: GroupUid,
+        message: Message,
+        replicas: &ReplicaTable,
+    ) -> Option<Message> {
+        let Some(replica) = replicas.get(group) else {
+            self.hold_early_message(group, message);
+            return None;
+        };
+        let sender = ReplicaId(message.from);
+        let is_stale = replicas.catalog().is_some_and(|catalog| {
+            catalog
+                .ending(sender.node(), sender.incarnation())
+                .is_some()
+        });
+        if is_stale && !replica.group().members().contains(sender.0) {
+            self.record_invalid(sender.node(), group, InvalidMessage::NotMember, replicas);
+            return None;
+        }
+        Some(message)
+    }
+
+    /// Returns the messages that arrived before their group was created.
+    pub(crate) fn take_early_messages(&mut self, group: GroupUid) -> Vec<Message> {
+        let mut messages = Vec::new();
+        self.early_messages.retain_mut(|(_, other, message)| {
+            if *other == group {
+                messages.push(std::mem::take(message));
+            }
+            *other != group
+        });
+        messages
+    }
+
+    /// Counts and logs an invalid message, and remembers it if it suggests that this node has lost entries.
+    pub(crate) fn record_invalid(
+        &mut self,
+        from: NodeId,
+        group: GroupUid,
+        reason: InvalidMessage,
+        replicas: &ReplicaTable,
+    ) {
+        let now = Instant::now();
+        self.metrics.raft.invalid_messages.increment();
+        if self.logged_at.is_none_or(|at| now - at >= LOG_INTERVAL) {
+            self.logged_at = Some(now);
+            warn!(%from, partition = %replicas.name(group), "dropped an invalid Raft message: {reason}");
+        }
+        if matches!(reason, InvalidMessage::CommitBeyondLog { .. }) {
+            self.lost_entries = Some((
+                LostEntries {
+                    group,
+                    leader: from,
+                },
+                now,
+            ));
+        }
+    }
+
+    pub(crate) fn lost_entries(&self) -> Option<LostEntries> {
+        let (lost, reported_at) = self.lost_entries?;
+        (reported_at.elapsed() < LOST_ENTRIES_EXPIRE_AFTER).then_some(lost)
+    }
+
+    fn hold_early_message(&mut self, group: GroupUid, message: Message) {
+        let now = Instant::now();
+        let held = &mut self.early_messages;
+        while held.pop_front_if(|(expiry, ..)| *expiry <= now).is_some() {}
+        let is_first =
+            is_vote_request(message.get_msg_type()) || announces_initial_leader(&message);
+        if is_first && held.len() < MAX_EARLY_MESSAGES {
+            held.push_back((now + EARLY_MESSAGE_TIMEOUT, group, message));
+        }
+    }
+}
+
+/// Drops messages whose batches were corrupted in transit. Runs on the receiving task, not in the event loop.
+pub(crate) fn drop_corrupt(from: NodeId, messages: &mut Vec<GroupMessage>, metrics: &Metrics) {
+    messages.retain(|GroupMessage { group, message }| {
+        // ReadIndex messages also carry entries, but those are not log entries.
+        let has_batches = *group != GroupUid::META.0 && message.get_msg_type() == MessageType::MsgAppend;
+        let is_intact = !has_batches || message.entries.iter().all(is_intact);
+        if !is_intact {
+            metrics.raft.damaged_messages.increment();
+            warn!(%from, raft_group = group, "dropped a replication message with a corrupt record batch; the leader will resend it");
+        }
+        is_intact
+    });
+}
+
+fn is_intact(entry: &Entry) -> bool {
+    let Some(bytes) = batches_of(entry) else {
+        return true;
+    };
+    batch::each(bytes).all(|batch| {
+        batch.is_ok_and(|(header, bytes)| {
+            header.last_offset_delta >= 0 && header.crc == batch::checksum(bytes)
+        })
+    })
+}

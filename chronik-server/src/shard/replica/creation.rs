@@ -1,0 +1,148 @@
+//! The initial state of a new replica, and the record from which recovery can create it again.
+
+use bytes::Bytes;
+use chronik_core::catalog::{Catalog, Topic};
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
+use chronik_core::partition::Restore;
+use chronik_core::raft::{RaftGroup, Settings as GroupSettings, Stored};
+use chronik_core::wire::{Reader, WireError, Writer};
+use chronik_wal::{Record, Trim};
+
+use super::{MetadataReplica, PartitionReplica, State};
+
+/// The contents of a group's `GroupCreate` record, from which the group can be built before the catalog is known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReplicaCreation {
+    pub(crate) topic: TopicId,
+    pub(crate) partition: u32,
+    /// The id of this node's replica.
+    pub(crate) replica: ReplicaId,
+    /// In order of preference. If empty, the replica joins an existing group.
+    pub(crate) voters: Vec<ReplicaId>,
+}
+
+/// A newly created replica, and what is written to the log for it.
+pub(crate) struct InitialState {
+    pub(crate) state: State,
+    /// Where its log begins.
+    pub(crate) start: Trim,
+    /// Records that follow its creation record, if it starts with more state than that.
+    pub(crate) records: Vec<Record>,
+}
+
+const VERSION: u8 = 2;
+
+impl ReplicaCreation {
+    /// The replica of a partition that node incarnation `me` should hold, if any. A restored cluster starts with one
+    /// node that holds all partitions, assigned to it or not, until the other nodes have joined.
+    pub(crate) fn of_partition(
+        me: ReplicaId,
+        topic: &Topic,
+        number: usize,
+        is_restored: bool,
+    ) -> Option<ReplicaCreation> {
+        let partition = &topic.partitions[number];
+        let replica = me.again(partition.removal_count(me.node()));
+        let is_initial_voter = partition.initial_voters.contains(&replica);
+        let is_hosted =
+            partition.replicas.contains(&me.node()) || (is_initial_voter && is_restored);
+        is_hosted.then(|| ReplicaCreation {
+            topic: topic.id,
+            partition: number as u32,
+            replica,
+            voters: match is_initial_voter {
+                true => partition.initial_voters.clone(),
+                false => Vec::new(),
+            },
+        })
+    }
+
+    /// The metadata replica. The bootstrap voters are in their first incarnation; without any, the replica joins.
+    pub(crate) fn of_metadata(replica: ReplicaId, voters: &[NodeId]) -> ReplicaCreation {
+        ReplicaCreation {
+            topic: TopicId::ZERO,
+            partition: 0,
+            replica,
+            voters: voters.iter().map(|node| ReplicaId::new(*node, 1)).collect(),
+        }
+    }
+
+    /// Creates a replica of a new group, or one that joins an existing group.
+    pub(crate) fn initial_state(&self, settings: &GroupSettings) -> InitialState {
+        let voters: Vec<u64> = self.voters.iter().map(|voter| voter.0).collect();
+        let start = match voters.is_empty() {
+            true => Trim::default(),
+            false => Trim {
+                index: 1,
+                term: 1,
+                offset: 0,
+            },
+        };
+        let state = match settings.uid {
+            GroupUid::META => {
+                let stored = match voters.is_empty() {
+                    true => Stored::empty(),
+                    false => Stored::new(voters),
+                };
+                let applied = stored.applied.max(stored.trim.index);
+                let group = RaftGroup::new(settings, stored);
+                State::Metadata(Box::new(MetadataReplica::new(
+                    group,
+                    Catalog::default(),
+                    applied,
+                )))
+            }
+            _ => {
+                let restore = match voters.is_empty() {
+                    true => Restore::joining(),
+                    false => Restore::born(voters),
+                };
+                State::Partition(Box::new(PartitionReplica::new(
+                    restore.into_replica(settings),
+                )))
+            }
+        };
+        InitialState {
+            state,
+            start,
+            records: Vec::new(),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Writer::new();
+        out.u8(VERSION)
+            .raw(&self.topic.0)
+            .u32(self.partition)
+            .u64(self.replica.0)
+            .count(self.voters.len());
+        self.voters.iter().for_each(|voter| _ = out.u64(voter.0));
+        out.finish()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<ReplicaCreation, WireError> {
+        let mut input = Reader::new(bytes);
+        match input.u8()? {
+            VERSION => {}
+            other => return Err(input.unknown("replica creation version", other.into())),
+        }
+        let topic = TopicId(input.array()?);
+        let partition = input.u32()?;
+        let replica = ReplicaId(input.u64()?);
+        let voters = (0..input.count(8)?)
+            .map(|_| Ok(ReplicaId(input.u64()?)))
+            .collect::<Result<_, _>>()?;
+        input.end()?;
+        Ok(ReplicaCreation {
+            topic,
+            partition,
+            replica,
+            voters,
+        })
+    }
+
+    /// Returns the leader preference order to use until the catalog provides one.
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        self.voters.iter().map(|voter| voter.node()).collect()
+    }
+}

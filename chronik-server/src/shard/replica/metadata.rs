@@ -1,0 +1,176 @@
+//! The replica of the metadata group: every node applies the same proposals in the same order to its catalog.
+
+use bytes::Bytes;
+use chronik_core::catalog::{Catalog, Command, Origin, Outcome, Proposal};
+use chronik_core::ids::NodeId;
+use chronik_core::partition::Action;
+use chronik_core::raft::eraftpb::{Entry, Message};
+use chronik_core::raft::{Install, InvalidMessage, RaftAction, RaftGroup, changes_members};
+use chronik_core::wire::{Reader, WireError, Writer};
+
+use crate::shard::acks::Ticket;
+
+/// The metadata group and the catalog built from its entries.
+pub(crate) struct MetadataReplica {
+    group: RaftGroup,
+    catalog: Catalog,
+    applied: u64,
+    /// The last index in the log when this process opened the group: an earlier process may have applied it.
+    last_index_at_start: u64,
+    actions: Vec<RaftAction>,
+}
+
+/// The effect of one committed proposal.
+pub(crate) struct Applied {
+    pub(crate) origin: Origin,
+    pub(crate) outcome: Outcome,
+    /// No earlier process of this node can have applied it.
+    pub(crate) is_first_time: bool,
+    /// The node that it registered, and whether that replaced another incarnation.
+    pub(crate) registered: Option<(NodeId, bool)>,
+}
+
+const STATE_VERSION: u8 = 2;
+/// Number of applied entries kept in memory for slightly lagging nodes.
+const CACHED_ENTRIES: u64 = 256;
+
+impl MetadataReplica {
+    pub(crate) fn new(group: RaftGroup, catalog: Catalog, applied: u64) -> MetadataReplica {
+        MetadataReplica {
+            last_index_at_start: group.last_index(),
+            group,
+            catalog,
+            applied,
+            actions: Vec::new(),
+        }
+    }
+
+    pub(crate) fn group(&self) -> &RaftGroup {
+        &self.group
+    }
+
+    pub(super) fn group_mut(&mut self) -> &mut RaftGroup {
+        &mut self.group
+    }
+
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    pub(crate) fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// Whether the metadata group has a leader, and this node has applied an entry of that leader's term, everything
+    /// that was committed when it started, and everything that it has received since.
+    pub(crate) fn is_current(&self) -> bool {
+        let leadership = self.group.leadership();
+        leadership.leader != 0
+            && self.group.term_of(self.applied) == Some(leadership.term)
+            && self.group.is_caught_up()
+            // Only committed entries are applied, so the commit index is at the last index too.
+            && self.applied == self.group.last_index()
+    }
+
+    /// Applies a committed entry; `None` if it holds no proposal.
+    pub(crate) fn apply(&mut self, entry: &Entry) -> Option<Applied> {
+        self.applied = entry.index;
+        let applied = (!entry.data.is_empty()).then(|| {
+            let proposal =
+                Proposal::decode(&entry.data).expect("proposals are validated on receipt");
+            let registered = match &proposal.command {
+                Command::RegisterNode(node) => {
+                    let before = self.catalog.nodes.get(&node.id);
+                    let is_replaced =
+                        before.is_some_and(|before| before.incarnation != node.incarnation);
+                    Some((node.id, is_replaced))
+                }
+                _ => None,
+            };
+            Applied {
+                origin: proposal.origin,
+                outcome: self.catalog.apply(proposal.command),
+                is_first_time: entry.index > self.last_index_at_start,
+                registered,
+            }
+        });
+        self.group.applied(entry.index);
+        self.group.evict(entry.index.saturating_sub(CACHED_ENTRIES));
+        applied
+    }
+
+    /// Processes a peer's message, unless it carries a command or a catalog that could not be applied.
+    pub(super) fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
+        let install = Install::from_message(&message);
+        if install.is_some_and(|install| Catalog::decode(&install.state).is_err()) {
+            return Err(InvalidMessage::Snapshot);
+        }
+        let is_readable = |entry: &Entry| {
+            entry.data.is_empty() || changes_members(entry) || Proposal::decode(&entry.data).is_ok()
+        };
+        if !self.group.new_entries(&message).iter().all(is_readable) {
+            return Err(InvalidMessage::Payload);
+        }
+        self.group.step(message)
+    }
+
+    pub(super) fn drain(&mut self, out: &mut Vec<Action<Ticket>>) {
+        loop {
+            self.group.drain(&mut self.actions);
+            if !self.forward_actions(out) {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn persisted(&mut self, number: u64, out: &mut Vec<Action<Ticket>>) {
+        self.group.persisted(number, &mut self.actions);
+        self.forward_actions(out);
+    }
+
+    /// Encodes the whole state for a checkpoint.
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = Writer::new();
+        out.u8(STATE_VERSION)
+            .u64(self.applied)
+            .blob(&self.catalog.encode());
+        self.group.stored().encode(&mut out);
+        out.finish()
+    }
+
+    /// Reads the applied index and the catalog of a checkpoint; the Raft group's own state follows them.
+    pub(crate) fn decode_state(input: &mut Reader<'_>) -> Result<(u64, Catalog), WireError> {
+        match input.u8()? {
+            STATE_VERSION => {}
+            other => return Err(input.unknown("metadata state version", other.into())),
+        }
+        let applied = input.u64()?;
+        Ok((applied, Catalog::decode(input.blob()?)?))
+    }
+
+    /// Forwards the group's actions. Returns whether a snapshot was offered, which lets the group make further
+    /// progress.
+    fn forward_actions(&mut self, out: &mut Vec<Action<Ticket>>) -> bool {
+        let mut offered_snapshot = false;
+        for action in self.actions.drain(..) {
+            match action {
+                RaftAction::Committed { .. } => {}
+                RaftAction::SnapshotWanted => {
+                    self.group
+                        .offer_snapshot(self.applied, self.catalog.encode());
+                    offered_snapshot = true;
+                }
+                RaftAction::Persist(persist) => {
+                    if let Some(install) = &persist.install {
+                        self.catalog = Catalog::decode(&install.state)
+                            .expect("snapshots are validated on receipt");
+                        self.applied = install.trim.index;
+                    }
+                    out.push(Action::Raft(RaftAction::Persist(persist)));
+                }
+                action => out.push(Action::Raft(action)),
+            }
+        }
+        offered_snapshot
+    }
+}

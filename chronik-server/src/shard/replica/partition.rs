@@ -1,0 +1,115 @@
+//! A partition on this node: its replicated log, the newest batches in memory, and the fetches waiting on it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_core::partition::{self, Control, Log};
+use chronik_core::raft::changes_members;
+use chronik_core::raft::eraftpb::Entry;
+use chronik_fault::Fault;
+use chronik_records::BatchHeader;
+
+use crate::shard::acks::Ticket;
+use crate::shard::event::{Append, Bounds, Waiter};
+use crate::shard::tail_cache::CachedBatches;
+
+pub(crate) struct PartitionReplica {
+    core: partition::Replica<Ticket>,
+    cache: CachedBatches,
+    /// Fetches waiting for more records.
+    waiters: Vec<Arc<Waiter>>,
+    /// The high watermark last announced to waiting fetches.
+    announced: i64,
+}
+
+impl PartitionReplica {
+    pub(crate) fn new(core: partition::Replica<Ticket>) -> PartitionReplica {
+        PartitionReplica {
+            announced: core.log().high_watermark(),
+            core,
+            cache: CachedBatches::default(),
+            waiters: Vec::new(),
+        }
+    }
+
+    pub(crate) fn core(&self) -> &partition::Replica<Ticket> {
+        &self.core
+    }
+
+    pub(crate) fn core_mut(&mut self) -> &mut partition::Replica<Ticket> {
+        &mut self.core
+    }
+
+    pub(crate) fn log(&self) -> &Log {
+        self.core.log()
+    }
+
+    pub(crate) fn cache(&self) -> &CachedBatches {
+        &self.cache
+    }
+
+    pub(crate) fn cache_mut(&mut self) -> &mut CachedBatches {
+        &mut self.cache
+    }
+
+    /// The offset bounds as readers see them.
+    pub(crate) fn bounds(&self) -> Bounds {
+        let (log, group) = (self.log(), self.core.group());
+        Bounds {
+            start_offset: log.start_offset(),
+            high_watermark: match group.planted().is(Fault::ServeAboveCommit) {
+                true => log.end_offset(),
+                false => log.high_watermark(),
+            },
+            end_offset: log.end_offset(),
+            epoch: super::leader_epoch(group),
+        }
+    }
+
+    pub(crate) fn append(&mut self, append: Append) {
+        let ticket = Ticket::Append(append.reply);
+        self.core.produce(
+            ticket,
+            append.header,
+            append.batch,
+            append.acks,
+            append.expected_epoch,
+        );
+    }
+
+    /// Registers a fetch. Also drops finished ones, which bounds the list by the number of fetches in flight.
+    pub(crate) fn add_waiter(&mut self, waiter: Arc<Waiter>) {
+        self.waiters
+            .retain(|waiter| !waiter.is_done() && Arc::strong_count(waiter) > 1);
+        self.waiters.push(waiter);
+    }
+
+    /// Credits the newly visible bytes to the waiting fetches.
+    pub(crate) fn on_high_watermark(&mut self, high_watermark: i64) {
+        let from = std::mem::replace(&mut self.announced, high_watermark);
+        if self.waiters.is_empty() {
+            return;
+        }
+        // At least one byte: evicted entries count as well.
+        let bytes = self.cache.bytes_between(from, high_watermark).max(1);
+        self.waiters.iter().for_each(|waiter| waiter.add(bytes));
+        self.waiters.retain(|waiter| !waiter.is_done());
+    }
+
+    pub(crate) fn wake_all_fetches(&mut self) {
+        self.waiters.drain(..).for_each(|waiter| waiter.wake());
+    }
+}
+
+/// Returns the batches of an entry, if it has any: it may instead be a control entry, a membership change, or the start
+/// of a term.
+pub(crate) fn batches_of(entry: &Entry) -> Option<&Bytes> {
+    let has_batches =
+        !entry.data.is_empty() && !changes_members(entry) && !Control::is(&entry.data);
+    has_batches.then_some(&entry.data)
+}
+
+/// The header of a batch that was validated before it was proposed, or when it arrived.
+pub(crate) fn header_of(bytes: &[u8]) -> BatchHeader {
+    BatchHeader::read(bytes).expect("only validated batches are accepted")
+}

@@ -1,0 +1,125 @@
+//! The initial state of a restored node: the parts of a snapshot, each for the replica of its group.
+
+use std::collections::BTreeMap;
+
+use chronik_core::catalog::Catalog;
+use chronik_core::ids::GroupUid;
+use chronik_core::partition::{Log, Restore};
+use chronik_core::raft::{HardState, RaftGroup, Settings as GroupSettings, Stored};
+use chronik_core::wire::WireError;
+use chronik_wal::{Kind, Record};
+
+use super::{GroupName, InitialState, MetadataReplica, PartitionReplica, State};
+use crate::shard::log_io::install_record;
+use crate::storage::snapshot::Part;
+
+/// Parts from which no replica has been created yet.
+#[derive(Default)]
+pub(crate) struct RestoredState {
+    parts: BTreeMap<GroupUid, Part>,
+}
+
+/// Why the parts cannot be used on this node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoredStateError {
+    #[error("cannot decode the state of {group}")]
+    Wire {
+        group: GroupName,
+        #[source]
+        source: WireError,
+    },
+    #[error(
+        "the state of {group} has {bytes} bytes, and the limit is {max_bytes}: raise wal.segment_size"
+    )]
+    TooLarge {
+        group: GroupName,
+        bytes: usize,
+        max_bytes: u32,
+    },
+}
+
+const VALIDATED: &str = "the snapshot was validated at startup";
+
+impl RestoredState {
+    /// Validates the parts up front, rejecting any that would fail later.
+    pub(crate) fn new(
+        parts: Vec<Part>,
+        max_bytes: u32,
+    ) -> Result<RestoredState, RestoredStateError> {
+        for part in &parts {
+            let group = GroupName::from_uid(part.group);
+            let state = &part.install.state;
+            let decoded = match part.group {
+                GroupUid::META => Catalog::decode(state).map(drop),
+                _ => Log::installed(state).map(drop),
+            };
+            if let Err(source) = decoded {
+                return Err(RestoredStateError::Wire { group, source });
+            }
+            let bytes = part.install.encode().len();
+            if bytes > max_bytes as usize {
+                return Err(RestoredStateError::TooLarge {
+                    group,
+                    bytes,
+                    max_bytes,
+                });
+            }
+        }
+        let parts = parts.into_iter().map(|part| (part.group, part)).collect();
+        Ok(RestoredState { parts })
+    }
+
+    pub(crate) fn contains(&self, group: GroupUid) -> bool {
+        self.parts.contains_key(&group)
+    }
+
+    pub(crate) fn take(&mut self, settings: &GroupSettings) -> Option<InitialState> {
+        let part = self.parts.remove(&settings.uid)?;
+        Some(initial_state(&part, settings))
+    }
+
+    pub(crate) fn catalog(&self) -> Option<Catalog> {
+        let part = self.parts.get(&GroupUid::META)?;
+        Some(Catalog::decode(&part.install.state).expect(VALIDATED))
+    }
+}
+
+fn initial_state(part: &Part, settings: &GroupSettings) -> InitialState {
+    let (group, install) = (part.group, &part.install);
+    // This replica has not voted in any term.
+    let hard_state = HardState {
+        term: part.term.max(install.trim.term),
+        vote: 0,
+        commit: install.trim.index,
+    };
+    let state = match group {
+        GroupUid::META => {
+            let mut stored = Stored::empty();
+            stored.hard_state = hard_state;
+            stored.install(install);
+            let catalog = Catalog::decode(&install.state).expect(VALIDATED);
+            let applied = stored.applied;
+            let group = RaftGroup::new(settings, stored);
+            State::Metadata(Box::new(MetadataReplica::new(group, catalog, applied)))
+        }
+        _ => {
+            let mut restore = Restore::joining();
+            restore.hard_state(hard_state);
+            restore.install(install).expect(VALIDATED);
+            State::Partition(Box::new(PartitionReplica::new(
+                restore.into_replica(settings),
+            )))
+        }
+    };
+    let log = match &state {
+        State::Partition(partition) => Some(partition.log()),
+        State::Metadata(_) => None,
+    };
+    let (installed, start) = install_record(group, install, log);
+    let vote = Record::new(Kind::HardState, group.0, hard_state.encode());
+    InitialState {
+        state,
+        start,
+        records: vec![installed, vote],
+    }
+}

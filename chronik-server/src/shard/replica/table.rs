@@ -1,0 +1,166 @@
+//! All replicas of a shard, and the list of those that must be drained in this cycle.
+
+use std::collections::BTreeSet;
+
+use chronik_core::catalog::Catalog;
+use chronik_core::ids::{GroupUid, ReplicaId};
+use chronik_core::partition::Control;
+use chronik_core::raft::RaftGroup;
+use rustc_hash::FxHashMap;
+
+use super::{GroupName, MetadataReplica, PartitionReplica, Replica, ReplicaKey};
+use crate::shard::acks::Ticket;
+
+/// A replica that may have output must be touched: a cycle drains only those, so it costs nothing per idle partition.
+#[derive(Default)]
+pub(crate) struct ReplicaTable {
+    replicas: FxHashMap<GroupUid, Replica>,
+    touched: Vec<GroupUid>,
+}
+
+/// Maximum number of partitions that one log line names.
+const MAX_NAMES: usize = 3;
+
+impl ReplicaTable {
+    pub(crate) fn insert(&mut self, replica: Replica) {
+        self.replicas.insert(replica.uid(), replica);
+    }
+
+    pub(crate) fn remove(&mut self, group: GroupUid) -> Option<Replica> {
+        self.replicas.remove(&group)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.replicas.len()
+    }
+
+    pub(crate) fn contains(&self, group: GroupUid) -> bool {
+        self.replicas.contains_key(&group)
+    }
+
+    /// Whether this very replica still exists, rather than a later one of the same group.
+    pub(crate) fn contains_key(&self, key: ReplicaKey) -> bool {
+        self.get(key.group)
+            .is_some_and(|replica| replica.key() == key)
+    }
+
+    pub(crate) fn get(&self, group: GroupUid) -> Option<&Replica> {
+        self.replicas.get(&group)
+    }
+
+    pub(crate) fn get_mut(&mut self, group: GroupUid) -> Option<&mut Replica> {
+        self.replicas.get_mut(&group)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Replica> {
+        self.replicas.values()
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
+        self.replicas.values_mut()
+    }
+
+    pub(crate) fn partition_mut(&mut self, group: GroupUid) -> Option<&mut PartitionReplica> {
+        self.get_mut(group)?.partition_mut()
+    }
+
+    pub(crate) fn metadata(&self) -> Option<&MetadataReplica> {
+        self.get(GroupUid::META)?.metadata()
+    }
+
+    pub(crate) fn catalog(&self) -> Option<&Catalog> {
+        self.metadata().map(MetadataReplica::catalog)
+    }
+
+    pub(crate) fn name(&self, group: GroupUid) -> GroupName {
+        self.get(group)
+            .map_or(GroupName::from_uid(group), Replica::name)
+    }
+
+    /// Names groups for one log line, however many they are: "the metadata log and 5 partitions (a/0, a/1, a/2, ...)".
+    pub(crate) fn summarize(&self, groups: impl IntoIterator<Item = GroupUid>) -> String {
+        let mut partitions: BTreeSet<GroupUid> = groups.into_iter().collect();
+        let metadata = partitions
+            .remove(&GroupUid::META)
+            .then(|| GroupName::Metadata.to_string());
+        let names = partitions
+            .iter()
+            .take(MAX_NAMES)
+            .map(|group| self.name(*group).to_string());
+        let names = names.collect::<Vec<_>>().join(", ");
+        let partitions = match partitions.len() {
+            0 => metadata.is_none().then(|| "0 partitions".to_owned()),
+            1 => Some(format!("partition {names}")),
+            2..=MAX_NAMES => Some(format!("partitions {names}")),
+            count => Some(format!("{count} partitions ({names}, ...)")),
+        };
+        metadata
+            .into_iter()
+            .chain(partitions)
+            .collect::<Vec<_>>()
+            .join(" and ")
+    }
+
+    /// Marks a replica to be drained in this cycle, and returns it.
+    pub(crate) fn touch(&mut self, group: GroupUid) -> Option<&mut Replica> {
+        let replica = self.replicas.get_mut(&group)?;
+        if !std::mem::replace(&mut replica.is_touched, true) {
+            self.touched.push(group);
+        }
+        Some(replica)
+    }
+
+    /// Calls `update` for every replica, and touches those for which it returns true.
+    pub(crate) fn update_all(&mut self, mut update: impl FnMut(&mut Replica) -> bool) {
+        for (group, replica) in &mut self.replicas {
+            if update(replica) && !std::mem::replace(&mut replica.is_touched, true) {
+                self.touched.push(*group);
+            }
+        }
+    }
+
+    /// Returns the next replica to drain.
+    pub(crate) fn pop_touched(&mut self) -> Option<&mut Replica> {
+        let mut touched = std::iter::from_fn(|| self.touched.pop());
+        let group = touched.find(|group| self.replicas.contains_key(group))?;
+        let replica = self.replicas.get_mut(&group)?;
+        replica.is_touched = false;
+        Some(replica)
+    }
+
+    /// Queues a control entry in a partition. With `epoch`, it is proposed in that leader epoch or not at all.
+    pub(crate) fn propose_control(
+        &mut self,
+        group: GroupUid,
+        ticket: Ticket,
+        control: Control,
+        epoch: Option<i32>,
+    ) {
+        if let Some(partition) = self.touch(group).and_then(Replica::partition_mut) {
+            partition.core_mut().order(ticket, control, epoch);
+        }
+    }
+
+    pub(crate) fn is_leader(&self, group: GroupUid) -> bool {
+        self.get(group)
+            .map(Replica::group)
+            .is_some_and(RaftGroup::is_leader)
+    }
+
+    /// Whether a replica belongs to its node's current incarnation. A wiped node responds, but not for the replicas of
+    /// its earlier incarnation.
+    pub(crate) fn is_current_incarnation(&self, replica: ReplicaId) -> bool {
+        self.catalog()
+            .is_none_or(|catalog| catalog.incarnation(replica.node()) == replica.incarnation())
+    }
+
+    /// Whether there is no other node to hold replicas or receive updates. The last node removed from the catalog may
+    /// still be a voter.
+    pub(crate) fn is_single_node(&self) -> bool {
+        self.metadata().is_none_or(|metadata| {
+            let catalog = metadata.catalog();
+            catalog.nodes.len().max(catalog.meta_voters.len()) <= 1
+                && metadata.group().is_sole_member()
+        })
+    }
+}

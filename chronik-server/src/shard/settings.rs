@@ -1,0 +1,45 @@
+//! A shard's settings, and the settings of a Raft group that follow from them.
+
+use std::time::Duration;
+
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::raft::{Lag, Settings as GroupSettings};
+use chronik_fault::Planted;
+
+/// The settings that the event loop itself needs, fixed at startup.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub(crate) node: NodeId,
+    /// Different for every start of the process.
+    pub(crate) boot: u64,
+    pub(crate) election_ticks: usize,
+    pub(crate) heartbeat_ticks: usize,
+    /// A process that stalled for this long may have been deposed as leader.
+    pub(crate) stall_timeout: Duration,
+    /// A replica that lags longer leaves the ISR, and must stay in sync for the second period to rejoin it.
+    pub(crate) lag_ticks: u64,
+    pub(crate) lag_rejoin_ticks: u64,
+    /// The largest batch that fits into a segment, whatever else is in its frame.
+    pub(crate) max_batch_bytes: u32,
+    pub(crate) planted: Planted,
+}
+
+impl Settings {
+    pub(crate) fn of_group(&self, group: GroupUid, replica: ReplicaId) -> GroupSettings {
+        let spread = (replica.node().0 + group.0) % self.election_ticks as u64;
+        GroupSettings {
+            uid: group,
+            replica: replica.0,
+            boot: self.boot,
+            // Differs among the voters of a group, provided that their nodes have consecutive ids.
+            election_ticks: self.election_ticks + spread as usize,
+            heartbeat_ticks: self.heartbeat_ticks,
+            applies_entries: group == GroupUid::META,
+            lag: Lag {
+                max_ticks: self.lag_ticks,
+                rejoin_ticks: self.lag_rejoin_ticks,
+            },
+            planted: self.planted,
+        }
+    }
+}
