@@ -4,7 +4,7 @@ use chronik_admin::v1::{
     NodeAssignment, PlacementPlan, PlanRequest, Reassignment, ReassignmentCheck,
 };
 use chronik_admin::{AdminError, Code};
-use chronik_core::catalog::{Catalog, Destination, Partition, Precondition, Reassignment};
+use chronik_core::catalog::{self, Catalog, Destination, Partition, Precondition};
 use chronik_core::ids::NodeId;
 use chronik_core::plan::rebalance::{self, Change, Goal, Layout, PlanError};
 
@@ -94,11 +94,11 @@ pub(super) fn check_current(catalog: &Catalog, plan: &[Reassignment]) -> Result<
 pub(super) fn to_catalog(
     catalog: &Catalog,
     plan: &[Reassignment],
-) -> Result<Vec<Reassignment>, AdminError> {
+) -> Result<Vec<catalog::Reassignment>, AdminError> {
     let node_ids = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect();
     let converted = plan.iter().map(|planned| {
         let (topic, partition, _) = find_partition(catalog, &planned.group)?;
-        Ok(Reassignment {
+        Ok(catalog::Reassignment {
             topic: topic.id,
             partition,
             to: Destination::Nodes(node_ids(&planned.to)),
