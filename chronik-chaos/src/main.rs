@@ -5,6 +5,7 @@ mod commands;
 mod contain;
 mod disk;
 mod history;
+mod kafka;
 mod nemesis;
 mod net;
 mod output;
@@ -17,7 +18,6 @@ mod span;
 mod sys;
 mod target;
 mod verdict;
-mod wire;
 mod workload;
 
 use std::process::ExitCode;

@@ -12,18 +12,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Span(pub(crate) Duration);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no duration; write a number and a unit: 200ms, 15s, 10m, 8h")]
-pub(crate) struct NoSpan(String);
-
-/// Units with their nanoseconds; longer names first, so that `ms` is not read as minutes.
-const UNITS: [(&str, f64); 6] = [
-    ("us", 1e3),
-    ("ms", 1e6),
-    ("ns", 1.0),
-    ("s", 1e9),
-    ("m", 6e10),
-    ("h", 3.6e12),
-];
+#[error("invalid duration `{0}`; use a number and a unit: 200ms, 15s, 10m, 8h")]
+pub(crate) struct InvalidSpan(String);
 
 impl Span {
     pub(crate) fn ns(self) -> u64 {
@@ -36,27 +26,22 @@ impl Span {
 }
 
 impl FromStr for Span {
-    type Err = NoSpan;
+    type Err = InvalidSpan;
 
-    fn from_str(text: &str) -> Result<Self, NoSpan> {
-        let refused = || NoSpan(text.to_owned());
-        let trimmed = text.trim();
-        let unit = UNITS.iter().find(|(unit, _)| trimmed.ends_with(unit));
-        let (unit, unit_ns) = unit.ok_or_else(refused)?;
-        let number = trimmed[..trimmed.len() - unit.len()].trim_end();
-        let number: f64 = number.parse().map_err(|_| refused())?;
-        let ns = number * unit_ns;
-        if !(0.0..=1e18).contains(&ns) {
-            return Err(refused());
+    fn from_str(text: &str) -> Result<Self, InvalidSpan> {
+        let duration = humantime::parse_duration(text).map_err(|_| InvalidSpan(text.to_owned()))?;
+        // The schedule counts nanoseconds in 64 bits and adds spans up.
+        if duration > Duration::from_secs(1_000_000_000) {
+            return Err(InvalidSpan(text.to_owned()));
         }
-        Ok(Self(Duration::from_nanos(ns.round() as u64)))
+        Ok(Self(duration))
     }
 }
 
 impl TryFrom<String> for Span {
-    type Error = NoSpan;
+    type Error = InvalidSpan;
 
-    fn try_from(text: String) -> Result<Self, NoSpan> {
+    fn try_from(text: String) -> Result<Self, InvalidSpan> {
         text.parse()
     }
 }
@@ -69,20 +54,7 @@ impl From<Span> for String {
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ns = self.ns();
-        let exact = [
-            ("h", 3_600_000_000_000),
-            ("m", 60_000_000_000),
-            ("s", 1_000_000_000),
-            ("ms", 1_000_000),
-            ("us", 1_000),
-        ];
-        for (unit, unit_ns) in exact {
-            if ns != 0 && ns.is_multiple_of(unit_ns) {
-                return write!(f, "{}{unit}", ns / unit_ns);
-            }
-        }
-        write!(f, "{ns}ns")
+        humantime::format_duration(self.0).fmt(f)
     }
 }
 
@@ -92,7 +64,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn spans_are_read_as_written() {
+    fn spans_are_parsed() {
         let rows = [
             ("15s", 15_000),
             ("200ms", 200),
@@ -110,7 +82,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn spans_come_back(ns in 0u64..1_000_000_000_000) {
+        fn spans_round_trip(ns in 0u64..1_000_000_000_000) {
             let span = Span(Duration::from_nanos(ns));
             prop_assert_eq!(span.to_string().parse(), Ok(span));
         }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use chronik_local::foreign::maven;
-use chronik_local::{free_port, kafka, wait};
+use chronik_local::{probe, free_port, kafka, wait};
+use reqwest::Method;
 
 use crate::support::{Broker, is_kafka_the_target};
 
@@ -35,7 +35,7 @@ fn connect_copies_a_file_through_a_topic_and_goes_on_after_a_restart() {
 
     let worker = Worker::start(&properties, &dir);
     wait::until("a worker that answers", BOUND, || {
-        let (status, _) = ask(rest, "GET", "/connectors", "")?;
+        let (status, _) = call_rest(rest, Method::GET, "/connectors", "")?;
         (status == 200).then_some(())
     })
     .unwrap_or_else(|late| panic!("{late}\n{}", worker.log()));
@@ -147,7 +147,7 @@ fn create(rest: SocketAddr, connector: &serde_json::Value) {
     let unused = if is_source { "topics" } else { "topic" };
     connector["config"].as_object_mut().unwrap().remove(unused);
     wait::until("a worker that takes a connector", BOUND, || {
-        let (status, body) = ask(rest, "POST", "/connectors", &connector.to_string())?;
+        let (status, body) = call_rest(rest, Method::POST, "/connectors", &connector.to_string())?;
         match status {
             201 | 409 => (status == 201).then_some(()),
             500.. => None,
@@ -168,17 +168,10 @@ fn await_lines(sink: &Path, expected: &str, worker: &Worker) {
 }
 
 /// Returns the status and body of the response; none if the server does not respond yet.
-fn ask(rest: SocketAddr, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(rest).ok()?;
-    stream.set_read_timeout(Some(BOUND)).ok()?;
-    let request = format!(
-        "{method} {path} HTTP/1.0\r\nHost: {rest}\r\nContent-Type: application/json\r\n\
-         Content-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let status = answer.split_whitespace().nth(1)?.parse().ok()?;
-    Some((status, answer))
+fn call_rest(rest: SocketAddr, method: Method, path: &str, body: &str) -> Option<(u16, String)> {
+    let client = probe::http_client(BOUND).expect("an HTTP client");
+    let request = client.request(method, format!("http://{rest}{path}"));
+    let request = request.header("content-type", "application/json");
+    let response = request.body(body.to_owned()).send().ok()?;
+    Some((response.status().as_u16(), response.text().ok()?))
 }

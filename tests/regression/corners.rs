@@ -179,11 +179,11 @@ fn who_asks_for_offsets_sees_what_it_committed_before() {
         let fetch = OffsetFetchRequest::default()
             .with_group_id(group.clone())
             .with_topics(Some(vec![topic]));
-        wire.send(7, &commit);
-        wire.send(7, &fetch);
-        let committed = wire.receive::<OffsetCommitRequest>(7);
+        let commit = wire.send(7, &commit);
+        let fetch = wire.send(7, &fetch);
+        let committed = wire.receive(commit);
         assert_eq!(committed.topics[0].partitions[0].error_code, 0);
-        let fetched = wire.receive::<OffsetFetchRequest>(7);
+        let fetched = wire.receive(fetch);
         assert_eq!(fetched.topics[0].partitions[0].committed_offset, offset);
     }
     broker.finish();

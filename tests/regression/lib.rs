@@ -1,1 +1,4 @@
-//! Cargo wants a library in every package. The tests are in `main.rs`.
+//! Third-party test tools that the tests share with xtask. The tests are in `main.rs`.
+
+pub mod javac;
+pub mod schemathesis;

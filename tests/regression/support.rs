@@ -215,7 +215,7 @@ pub(crate) fn java(version: &str, class: &str) -> Command {
     );
     let jars = jars.unwrap_or_else(|failed| panic!("{}", chain(&failed)));
     let sources = files_of("java", "java");
-    let classes = maven::compile(&format!("java-drivers-{version}"), &sources, &jars)
+    let classes = regression::javac::compile(&format!("java-drivers-{version}"), &sources, &jars)
         .unwrap_or_else(|failed| panic!("{}", chain(&failed)));
     let mut command = Command::new("java");
     command

@@ -206,11 +206,10 @@ fn pipelined_requests_keep_their_order_however_long_they_take_to_validate() {
         batch(0, 1, (0, 0), &small),
         batch(GZIP, 1, (0, 0), &gzip(&small)),
     ];
-    for batch in batches.iter().cycle().take(12) {
-        wire.send(9, &request("ordered", std::slice::from_ref(batch)));
-    }
-    for offset in 0..12 {
-        let answer = wire.receive::<ProduceRequest>(9);
+    let send = |batch| wire.send(9, &request("ordered", std::slice::from_ref(batch)));
+    let in_flight: Vec<_> = batches.iter().cycle().take(12).map(send).collect();
+    for (offset, in_flight) in (0..).zip(in_flight) {
+        let answer = wire.receive(in_flight);
         let answer = &answer.responses[0].partition_responses[0];
         assert_eq!((answer.error_code, answer.base_offset), (0, offset));
     }

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use chronik_local::foreign::schemathesis;
+use regression::schemathesis;
 use chronik_local::{ChronikOptions, probe};
 use clap::Args;
 

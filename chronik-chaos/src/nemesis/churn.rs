@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use chronik_client::{create_topic};
+
 use super::{Active, Hold, NemesisFault, Proof, World};
-use crate::wire::{Connection, create_topic, delete_topic, error_code};
+use crate::kafka::{delete_topic, error_code, connect};
 use crate::workload::{rest, spawn};
 
 const PARTITIONS: i32 = 6;
@@ -64,7 +66,7 @@ fn stir(address: SocketAddr, node: u32, replicas: i16, ends: &AtomicBool, made: 
             return;
         }
         let name = format!("churn-{node}-{turn}");
-        let done = Connection::open(address, CALL_BOUND).and_then(|mut connection| {
+        let done = connect(address, CALL_BOUND).and_then(|mut connection| {
             let configs = &[];
             create_topic(
                 &mut connection,

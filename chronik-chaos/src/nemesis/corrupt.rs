@@ -14,7 +14,7 @@ use super::operator::{BOUND, await_health, join_proofs, wipe_node};
 use super::{Active, Hold, NemesisFault, Proof, World};
 use crate::scenario::{DataFile, Parameters};
 use crate::target::admin::read_metric;
-use crate::wire::{Connection, error_code, metadata};
+use crate::kafka::{error_code, metadata, connect};
 use crate::workload::{HEALTHY_BUT_UNREADABLE, ReadOutcome, TOPIC, read_at};
 
 const BITS: u32 = 8;
@@ -117,14 +117,14 @@ fn find_damage(
     admin: SocketAddr,
     node: u32,
 ) -> Result<Option<(String, ReadOutcome)>, wait::TimedOut> {
-    let open = || Connection::open(address, CALL_BOUND).ok();
+    let open = || connect(address, CALL_BOUND).ok();
     let knows_damage =
         || read_metric(admin, "chronik_wal_damaged_replicas").is_some_and(|count| count > 0);
     let view = wait::until("the topic's metadata", BOUND, || {
         let view = metadata(&mut open()?, TOPIC, CALL_BOUND).ok()?;
-        (!view.partitions.is_empty()).then_some(view)
+        (!view.partitions(TOPIC).is_empty()).then_some(view)
     })?;
-    let partitions = view.partitions.iter();
+    let partitions = view.partitions(TOPIC).iter();
     for partition in partitions.filter(|partition| partition.replicas.contains(&node.cast_signed()))
     {
         let (index, mut offset) = (partition.index, 0);

@@ -3,14 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use chronik_client::{Connection, create_topic};
 use chronik_local::wait;
 
 use super::operator::{BOUND, await_health};
 use super::{Proof, World};
 use crate::target::admin::read_metric;
-use crate::wire::{
-    Connection, Sequence, create_topic, delete_topic, error_code, metadata, produce,
-};
+use crate::kafka::{Sequence, delete_topic, error_code, metadata, produce, connect};
 
 const TOPIC: &str = "chaos-filler";
 const RECORD_BYTES: usize = 512 << 10;
@@ -78,17 +77,15 @@ fn call_any(
 ) -> Result<(), wait::TimedOut> {
     let mut addresses = bootstrap.iter().cycle();
     wait::until("a node that takes the request", BOUND, || {
-        let code = call(&mut Connection::open(*addresses.next()?, CALL_BOUND).ok()?)?;
+        let code = call(&mut connect(*addresses.next()?, CALL_BOUND).ok()?)?;
         (code == error_code::NONE || code == done).then_some(())
     })
 }
 
 fn produce_record(bootstrap: &[SocketAddr]) -> Option<()> {
-    let open = |address: &SocketAddr| Connection::open(*address, CALL_BOUND).ok();
+    let open = |address: &SocketAddr| connect(*address, CALL_BOUND).ok();
     let view = metadata(&mut bootstrap.iter().find_map(open)?, TOPIC, CALL_BOUND).ok()?;
-    let leader = view.partitions.first()?.leader;
-    let broker = view.brokers.iter().find(|broker| broker.id == leader)?;
-    let mut connection = open(&broker.address()?)?;
+    let mut connection = open(&view.leader(TOPIC, 0)?.address()?)?;
     let (values, bounds) = ([vec![0; RECORD_BYTES]], (CALL_BOUND, CALL_BOUND));
     let answer = produce(
         &mut connection,

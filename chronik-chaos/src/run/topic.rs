@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use chronik_client::{ClientError, create_topic};
+
 use super::{Plan, RunFault, Stage, TICK};
 use crate::contain::Promise;
 use crate::output::Progress as Screen;
 use crate::target::TargetKind;
-use crate::wire::{CallFailed, Connection, create_topic, error_code};
+use crate::kafka::{error_code, connect};
 use crate::workload::{TOPIC, remove_topic, rest};
 
 const CREATED_BOUND: Duration = Duration::from_secs(60);
@@ -64,7 +66,7 @@ impl Stage {
         self.world.undo.promise(promise).map_err(RunFault::Undo)
     }
 
-    fn create_at(&self, address: SocketAddr, plan: &Plan) -> Result<i16, CallFailed> {
+    fn create_at(&self, address: SocketAddr, plan: &Plan) -> Result<i16, ClientError> {
         let cluster = &plan.scenario.cluster;
         let partitions = i32::try_from(cluster.partitions).expect("a topic has few partitions");
         // An external cluster may be smaller than the scenario assumes.
@@ -80,7 +82,7 @@ impl Stage {
         } else {
             &configs[..1]
         };
-        let mut connection = Connection::open(address, CALL_BOUND)?;
+        let mut connection = connect(address, CALL_BOUND)?;
         create_topic(
             &mut connection,
             TOPIC,

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::contain::Promise;
 use crate::scenario::Fault;
-use crate::wire::{Connection, metadata};
+use crate::kafka::{metadata, connect};
 use crate::workload::TOPIC;
 
 const ASK_BOUND: Duration = Duration::from_secs(5);
@@ -88,7 +88,7 @@ impl Attachment {
         let addresses = self.bootstrap.to_socket_addrs();
         let mut addresses = addresses.into_iter().flatten();
         let view = addresses.find_map(|address| {
-            let mut connection = Connection::open(address, ASK_BOUND).ok()?;
+            let mut connection = connect(address, ASK_BOUND).ok()?;
             metadata(&mut connection, TOPIC, ASK_BOUND).ok()
         });
         let mut brokers = view

@@ -10,7 +10,7 @@ use chronik_check::history::{
 use super::router::Router;
 use super::{Clients, TOPIC, rest};
 use crate::seed::Stream;
-use crate::wire::{Fetched, LATEST, error_code, fetch, list_offsets};
+use crate::kafka::{Fetched, LATEST, error_code, fetch, list_offsets};
 
 pub(super) const FETCH_BOUND: Duration = Duration::from_secs(3);
 pub(super) const FETCH_WAIT: Duration = Duration::from_millis(200);

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use chronik_client::{Connection};
 use chronik_check::history::{Action, FinalRead, Isolation, Poll, PollMode};
 
 use super::auditor::{FETCH_BOUND, FETCH_BYTES, FETCH_WAIT, runs_of};
@@ -9,7 +10,7 @@ use super::router::Router;
 use super::{Clients, TOPIC, rest, spawn};
 use crate::net::Network;
 use crate::seed::Stream;
-use crate::wire::{Connection, EARLIEST, LATEST, error_code, fetch, list_offsets};
+use crate::kafka::{EARLIEST, LATEST, error_code, fetch, list_offsets};
 use std::sync::atomic::Ordering;
 
 const ANEW_EVERY: Duration = Duration::from_millis(500);

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use chronik_client::{Connection};
 use chronik_check::history::{Action, Invariant};
 
 use super::auditor::{FETCH_BOUND, FETCH_WAIT};
@@ -15,7 +16,7 @@ use super::router::Router;
 use super::{Clients, TOPIC, rest};
 use crate::seed::Stream;
 use crate::target::admin::health_reasons;
-use crate::wire::{Connection, error_code, fetch};
+use crate::kafka::{error_code, fetch};
 
 /// The name of the invariant in histories and reports.
 pub(crate) const HEALTHY_BUT_UNREADABLE: &str = "healthy-but-unreadable";

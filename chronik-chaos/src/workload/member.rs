@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use chronik_client::{ClientError, Connection};
 use chronik_check::history::{
     Action, Commit, CommitEnd, FetchCommittedEnd, Isolation, Name, Outcome, Poll, PollMode,
 };
@@ -11,11 +13,7 @@ use super::auditor::{FETCH_BOUND, FETCH_BYTES, runs_of};
 use super::router::Router;
 use super::{Clients, GROUP, TOPIC, rest, rest_until};
 use crate::seed::Stream;
-use crate::wire::{
-    CallFailed, Connection, Joined, commit_offsets, committed_offsets, decode_assignment,
-    encode_assignment, error_code, fetch, find_coordinator, heartbeat, join_group, leave_group,
-    sync_group,
-};
+use crate::kafka::{Joined, commit_offsets, committed_offsets, decode_assignment, encode_assignment, error_code, fetch, find_coordinator, heartbeat, join_group, leave_group, sync_group, connect};
 
 const SESSION: Duration = Duration::from_secs(6);
 /// A join waits for the other members, for up to a session timeout.
@@ -98,10 +96,10 @@ impl Member {
         let mut order = self.clients.bootstrap.to_vec();
         self.chance.shuffle(&mut order);
         let found = order.into_iter().find_map(|address| {
-            let mut connection = Connection::open(address, CALL_BOUND).ok()?;
+            let mut connection = connect(address, CALL_BOUND).ok()?;
             find_coordinator(&mut connection, GROUP, CALL_BOUND).ok()?
         })?;
-        let mut coordinator = Connection::open(found.address, CALL_BOUND).ok()?;
+        let mut coordinator = connect(found.address, CALL_BOUND).ok()?;
         let joined = self.join_until_known(&mut coordinator)?;
         let assignments = self.assign(&joined);
         let place = (joined.generation, joined.member.as_str());
@@ -163,7 +161,7 @@ impl Member {
     }
 
     /// Computes the range assignment; only the group leader does this.
-    fn assign(&self, joined: &Joined) -> Vec<(String, Vec<u8>)> {
+    fn assign(&self, joined: &Joined) -> Vec<(String, Bytes)> {
         let mut members = joined.members.clone();
         members.sort();
         let count = members.len();
@@ -304,7 +302,7 @@ impl Member {
         let outcome = match &answer {
             Ok(error_code::NONE) => Outcome::Ok,
             Ok(error_code::ILLEGAL_GENERATION | error_code::UNKNOWN_MEMBER_ID) => Outcome::Fail,
-            Err(CallFailed::NotSent(_)) => Outcome::Fail,
+            Err(ClientError::NotSent(_)) => Outcome::Fail,
             _ => Outcome::Info,
         };
         self.record(Action::CommitEnd(CommitEnd { op, outcome }));

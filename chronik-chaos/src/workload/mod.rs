@@ -33,7 +33,7 @@ use self::member::{Manner, Member};
 use crate::history::Journal;
 use crate::net::Network;
 use crate::scenario::Workload;
-use crate::wire::{Connection, delete_topic, error_code};
+use crate::kafka::{delete_topic, error_code, connect};
 
 /// The one topic of a run.
 pub(crate) const TOPIC: &str = "chaos";
@@ -45,7 +45,7 @@ pub(crate) const GROUP: &str = "chaos-group";
 /// Deletes the topic through the first of these addresses that succeeds; a missing topic counts as deleted.
 pub(crate) fn remove_topic(addresses: &[SocketAddr]) -> bool {
     addresses.iter().any(|address| {
-        let removed = Connection::open(*address, CALL_BOUND)
+        let removed = connect(*address, CALL_BOUND)
             .and_then(|mut connection| delete_topic(&mut connection, TOPIC, CALL_BOUND));
         matches!(
             removed,

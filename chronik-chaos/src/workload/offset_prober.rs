@@ -4,11 +4,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use chronik_client::{Connection};
 use chronik_check::history::{Action, ListOffsetsEnd};
 
 use super::auditor::FETCH_BOUND;
 use super::{Clients, TOPIC, rest};
-use crate::wire::{Connection, LATEST, list_offsets};
+use crate::kafka::{LATEST, list_offsets, connect};
 
 const CONNECT_BOUND: Duration = Duration::from_millis(500);
 const EVERY: Duration = Duration::from_millis(10);
@@ -41,7 +42,7 @@ impl Asker {
             rest(EVERY);
             let connection = kept
                 .take()
-                .map_or_else(|| Connection::open(self.address, CONNECT_BOUND), Ok);
+                .map_or_else(|| connect(self.address, CONNECT_BOUND), Ok);
             kept = connection
                 .ok()
                 .and_then(|connection| self.ask(connection, partition));

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use chronik_client::{ClientError};
 use chronik_check::classify::{classify, classify_result};
 use chronik_check::header::{Header, body_hash};
 use chronik_check::history::{
@@ -11,7 +12,7 @@ use chronik_check::history::{
 use super::router::Router;
 use super::{Clients, TOPIC, rest, rest_until};
 use crate::seed::Stream;
-use crate::wire::{CallFailed, ProduceAnswer, Sequence, error_code, init_producer_id, produce};
+use crate::kafka::{Produced, Sequence, error_code, init_producer_id, produce};
 
 /// A batch that is not acknowledged within this time stays indeterminate; the producer continues under a new identity.
 const DELIVERY_BOUND: Duration = Duration::from_secs(20);
@@ -214,7 +215,7 @@ impl Producer {
         end
     }
 
-    fn attempt(&mut self, batch: &Batch) -> Option<(i32, Result<ProduceAnswer, CallFailed>)> {
+    fn attempt(&mut self, batch: &Batch) -> Option<(i32, Result<Produced, ClientError>)> {
         let acks = self.clients.workload.acks;
         let partition = self.partition;
         let (node, connection) = match self.router.connect()? {
@@ -267,19 +268,19 @@ pub(super) fn payload(
 /// Records carry a fixed timestamp: nothing here uses time-based retention, and runs are more reproducible this way.
 const TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
-fn verdict_of(answer: &Result<ProduceAnswer, CallFailed>) -> (AttemptResult, Option<u64>) {
+fn verdict_of(answer: &Result<Produced, ClientError>) -> (AttemptResult, Option<u64>) {
     match answer {
-        Ok(ProduceAnswer {
+        Ok(Produced {
             error: error_code::NONE,
             base_offset,
         }) => (AttemptResult::Ok, u64::try_from(*base_offset).ok()),
-        Ok(ProduceAnswer { error, .. }) => {
+        Ok(Produced { error, .. }) => {
             (AttemptResult::Error(KafkaError::from_code(*error)), None)
         }
-        Err(CallFailed::NotSent(_)) => (AttemptResult::NotSent, None),
-        Err(CallFailed::Timeout) => (AttemptResult::Timeout, None),
+        Err(ClientError::NotSent(_) | ClientError::InvalidRequest(_)) => (AttemptResult::NotSent, None),
+        Err(ClientError::Timeout) => (AttemptResult::Timeout, None),
         // An undecodable response is as indeterminate as none.
-        Err(CallFailed::Disconnected(_) | CallFailed::Answer(_)) => {
+        Err(ClientError::Disconnected(_) | ClientError::InvalidResponse(_)) => {
             (AttemptResult::Disconnected, None)
         }
     }

@@ -5,12 +5,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use chronik_client::{Connection};
 use chronik_check::history::{Action, FinalRead, LogDigest};
 
 use super::auditor::{FETCH_BOUND, FETCH_BYTES, FETCH_WAIT};
 use super::{Clients, TOPIC, rest, spawn};
 use crate::net::Network;
-use crate::wire::{Connection, error_code, fetch, metadata};
+use crate::kafka::{error_code, fetch, metadata, connect};
 
 /// A digest is recorded at every multiple of this many offsets.
 const EVERY: u64 = 1_000;
@@ -50,7 +51,7 @@ fn read_node(
     for (partition, read) in (0..).zip(reads) {
         let mut trail = Trail::new(read.start);
         while trail.next < read.end {
-            let went_on = Connection::open(address, FETCH_BOUND)
+            let went_on = connect(address, FETCH_BOUND)
                 .ok()
                 .and_then(|connection| trail.follow(connection, (node, partition), read));
             match went_on {
@@ -108,10 +109,7 @@ impl Trail {
         read: &FinalRead,
     ) -> Option<Held> {
         let view = metadata(&mut connection, TOPIC, FETCH_BOUND).ok()?;
-        let known = view
-            .partitions
-            .iter()
-            .find(|known| known.index == partition)?;
+        let known = view.partition(TOPIC, partition)?;
         if !known.replicas.contains(&i32::try_from(node).ok()?) {
             return Some(Held::Elsewhere);
         }

@@ -4,10 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_client::{ClientError, Connection, Metadata, Partition};
+
 use super::TOPIC;
 use crate::scenario::Cluster;
 use crate::seed::Stream;
-use crate::wire::{CallFailed, Connection, Metadata, PartitionView, find_coordinator, metadata};
+use crate::kafka::{find_coordinator, metadata, connect};
 
 /// Connect timeout; a node that exceeds it is retried later.
 const CONNECT_BOUND: Duration = Duration::from_millis(500);
@@ -38,13 +40,13 @@ impl Router {
     }
 
     /// Returns the leader's node id and a connection to it, or `None` if no leader is currently known.
-    pub(crate) fn connect(&mut self) -> Option<Result<Led<'_>, (i32, CallFailed)>> {
+    pub(crate) fn connect(&mut self) -> Option<Result<Led<'_>, (i32, ClientError)>> {
         if self.leader.is_none() {
             self.leader = self.find_leader();
         }
         let (node, address) = self.leader?;
         if self.connection.is_none() {
-            match Connection::open(address, CONNECT_BOUND) {
+            match connect(address, CONNECT_BOUND) {
                 Ok(connection) => self.connection = Some(connection),
                 Err(failed) => {
                     self.leader = None;
@@ -70,11 +72,7 @@ impl Router {
             .iter()
             .filter_map(|address| ask(*address))
             .collect();
-        let knows = |view: &Metadata| {
-            view.partitions
-                .iter()
-                .any(|known| known.index == self.partition)
-        };
+        let knows = |view: &Metadata| view.partition(TOPIC, self.partition).is_some();
         !views.is_empty() && !views.iter().any(knows)
     }
 
@@ -83,14 +81,7 @@ impl Router {
         self.chance.shuffle(&mut order);
         order.into_iter().find_map(|address| {
             let view = ask(address)?;
-            let partition = view
-                .partitions
-                .iter()
-                .find(|known| known.index == self.partition)?;
-            let broker = view
-                .brokers
-                .iter()
-                .find(|broker| broker.id == partition.leader)?;
+            let broker = view.leader(TOPIC, self.partition)?;
             Some((broker.id, broker.address()?))
         })
     }
@@ -104,7 +95,7 @@ fn ask(address: SocketAddr) -> Option<Metadata> {
 pub(super) fn ask_over(kept: &mut Option<Connection>, address: SocketAddr) -> Option<Metadata> {
     let mut connection = match kept.take() {
         Some(connection) => connection,
-        None => Connection::open(address, CONNECT_BOUND).ok()?,
+        None => connect(address, CONNECT_BOUND).ok()?,
     };
     let view = metadata(&mut connection, TOPIC, METADATA_BOUND).ok()?;
     *kept = Some(connection);
@@ -115,8 +106,8 @@ pub(super) fn ask_over(kept: &mut Option<Connection>, address: SocketAddr) -> Op
 pub(crate) fn replicas_on(bootstrap: &[SocketAddr], node: u32) -> Option<usize> {
     let node = i32::try_from(node).ok()?;
     let view = bootstrap.iter().find_map(|address| ask(*address))?;
-    let on_it = |partition: &&PartitionView| partition.replicas.contains(&node);
-    Some(view.partitions.iter().filter(on_it).count())
+    let on_it = |partition: &&Partition| partition.replicas.contains(&node);
+    Some(view.partitions(TOPIC).iter().filter(on_it).count())
 }
 
 /// The cluster as clients see it, according to the first node that responds and knows leaders.
@@ -134,11 +125,9 @@ pub(crate) fn cluster_view(
         let Some(view) = ask(*address) else {
             continue;
         };
-        cluster.metadata_leader = u32::try_from(view.controller).ok().filter(|node| *node > 0);
-        for partition in &view.partitions {
-            let leader = u32::try_from(partition.leader)
-                .ok()
-                .filter(|node| *node > 0);
+        cluster.metadata_leader = node_number(view.controller);
+        for partition in view.partitions(TOPIC) {
+            let leader = node_number(partition.leader);
             let place = usize::try_from(partition.index)
                 .ok()
                 .and_then(|index| cluster.leaders.get_mut(index));
@@ -152,10 +141,15 @@ pub(crate) fn cluster_view(
     }
     if let Some(group) = group {
         cluster.coordinator = bootstrap.iter().find_map(|address| {
-            let mut connection = Connection::open(*address, CONNECT_BOUND).ok()?;
+            let mut connection = connect(*address, CONNECT_BOUND).ok()?;
             let found = find_coordinator(&mut connection, group, METADATA_BOUND).ok()??;
             u32::try_from(found.node).ok()
         });
     }
     cluster
+}
+
+/// The nodes of a run are numbered from 1.
+fn node_number(id: Option<i32>) -> Option<u32> {
+    id.filter(|id| *id > 0).map(i32::cast_unsigned)
 }

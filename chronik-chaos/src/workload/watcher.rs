@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use chronik_client::{Connection};
 use chronik_check::history::{Action, LeaderView, RaftStatus};
 
 use super::router::ask_over;
-use super::{Clients, rest};
-use crate::wire::Connection;
+use super::{Clients, TOPIC, rest};
 
 const EVERY: Duration = Duration::from_millis(50);
 
@@ -34,19 +34,19 @@ impl Watcher {
 
     pub(super) fn run(self) {
         let mut connection: Option<Connection> = None;
-        let mut known: BTreeMap<i32, (i32, i32)> = BTreeMap::new();
+        let mut known: BTreeMap<i32, (Option<i32>, i32)> = BTreeMap::new();
         while !self.clients.progress.readers_stop() {
             rest(EVERY);
             let Some(view) = ask_over(&mut connection, self.address) else {
                 continue;
             };
             let mut changed = Vec::new();
-            for partition in view.partitions {
+            for partition in view.partitions(TOPIC) {
                 let now = (partition.leader, partition.leader_epoch);
                 if known.insert(partition.index, now) == Some(now) {
                     continue;
                 }
-                if let (Ok(leader), Ok(term)) = (u32::try_from(now.0), u64::try_from(now.1)) {
+                if let (Some(leader), Ok(term)) = (now.0.map(i32::cast_unsigned), u64::try_from(now.1)) {
                     let view = LeaderView { term, leader };
                     changed.push((self.clients.name_of(partition.index), view));
                 }

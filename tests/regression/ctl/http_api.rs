@@ -4,7 +4,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use chronik_local::foreign::schemathesis;
+use chronik_local::probe;
+use regression::schemathesis;
 use serde_json::Value;
 
 use super::Three;
@@ -216,23 +217,17 @@ fn malformed_requests(path: &str, parameters: &Value) -> Vec<(String, String)> {
 
 /// Streams cluster events from now on from a node over HTTP: one object per line, until the caller disconnects.
 pub(super) fn events(address: &str) -> impl Iterator<Item = Value> + use<> {
-    let mut stream = TcpStream::connect(address).expect("the port is open");
-    let bound = stream.set_read_timeout(Some(Duration::from_secs(20)));
-    bound.expect("a read timeout");
-    let request = b"GET /v1/cluster/events HTTP/1.1\r\nhost: localhost\r\n\r\n";
-    stream.write_all(request).expect("a request");
-    let mut lines = BufReader::new(stream).lines();
+    let client = probe::http_client(Duration::from_secs(20)).expect("an HTTP client");
     // Once the response headers have arrived, all later events are reported.
-    let begins = lines.any(|line| line.expect("a head").is_empty());
-    assert!(begins, "{address} closed the connection");
-    // The lines between the objects are chunk lengths.
+    let response = client.get(format!("http://{address}/v1/cluster/events")).send();
+    let lines = BufReader::new(response.expect("a response")).lines();
     let objects = lines
         .map_while(Result::ok)
         .filter(|line| line.starts_with('{'));
     objects.map(|line| serde_json::from_str(&line).expect("an event"))
 }
 
-/// One request on a connection of its own.
+/// One request on a raw socket, so that invalid paths and oversized bodies are sent as they are.
 fn http(address: &str, verb: &str, path: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("the port is open");
     stream

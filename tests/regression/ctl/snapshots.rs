@@ -2,11 +2,9 @@
 //! cluster.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 
-use chronik_local::wait;
+use chronik_local::{probe, wait};
 use serde_json::{Value, json};
 
 use super::{ALL, CHANGE_BOUND, Ended, Three, run};
@@ -28,13 +26,9 @@ impl Three {
 
     /// Returns the raw body of a response of the HTTP API.
     fn download(&self, queried: usize, path: &str) -> Vec<u8> {
-        let mut stream = TcpStream::connect(self.admin(queried)).expect("the port is open");
-        // An HTTP/1.0 response is not chunked.
-        write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("the request is sent");
-        let mut response = Vec::new();
-        stream.read_to_end(&mut response).expect("a response");
-        let head = response.windows(4).position(|bytes| bytes == b"\r\n\r\n");
-        response.split_off(head.expect("a head") + 4)
+        let client = probe::http_client(CHANGE_BOUND).expect("an HTTP client");
+        let response = client.get(format!("http://{}{path}", self.admin(queried))).send();
+        response.expect("a response").bytes().expect("a body").into()
     }
 
     fn peers(&self) -> String {

@@ -91,7 +91,7 @@ fn build(version: &str) -> Result<(String, String), XtaskError> {
         sources.push(entry.map_err(XtaskError::file("list", &dir))?.path());
     }
     sources.sort();
-    let classes = maven::compile(&format!("java-drivers-{version}"), &sources, &jars)?;
+    let classes = regression::javac::compile(&format!("java-drivers-{version}"), &sources, &jars)?;
     Ok((classes.display().to_string(), jars))
 }
 

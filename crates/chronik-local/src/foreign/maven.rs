@@ -1,6 +1,6 @@
 //! Java artifacts from Maven Central, copied into one folder per set.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use super::tool::{install_once, require, run};
@@ -17,31 +17,6 @@ pub fn class_path(name: &str, artifacts: &[Coordinate<'_>]) -> Result<String, Lo
     let pom = pom(artifacts);
     install_once(&dir, &pom, || copy_dependencies(&dir, &pom))?;
     Ok(format!("{}/jars/*", dir.display()))
-}
-
-/// Compiles the `.java` files of a folder against a class path; returns the folder of the classes.
-pub fn compile(name: &str, sources: &[PathBuf], class_path: &str) -> Result<PathBuf, LocalError> {
-    let dir = target_dir().join("foreign").join(name);
-    let mut recipe = class_path.to_owned();
-    for source in sources {
-        let text = std::fs::read_to_string(source).map_err(LocalError::file("read", source))?;
-        recipe.push_str(&text);
-    }
-    let classes = dir.join("classes");
-    install_once(&dir, &recipe, || {
-        let mut javac = Command::new("javac");
-        javac.args([
-            "--release",
-            "11",
-            "-Xlint:-options",
-            "-cp",
-            class_path,
-            "-d",
-        ]);
-        javac.arg(&classes).args(sources);
-        run("javac", &mut javac).map(drop)
-    })?;
-    Ok(classes)
 }
 
 /// Checks for Java 17 and Maven; the error names the command that installs them.

@@ -1,8 +1,7 @@
-//! Third-party programs that tests need: found on the machine, or installed into the build directory at a pinned
-//! version.
+//! Third-party programs that `chronik-bench` and `chronik-chaos` run, such as Apache Kafka and the Python clients:
+//! found on the machine, or installed into the build directory at a pinned version.
 
 pub mod maven;
-pub mod schemathesis;
 mod tool;
 pub mod venv;
 

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use super::{run, venv};
-use crate::error::LocalError;
+use chronik_local::LocalError;
+use chronik_local::foreign::{run, venv};
 
 /// Its requirements, at pinned versions.
 const REQUIREMENTS: &str = "\
@@ -18,12 +18,12 @@ response_schema_conformance,allow_header_conformance";
 const REQUEST_SECONDS: &str = "20";
 
 /// Tests every operation of the document at `url` with this many requests, except those whose path matches
-/// `passed_over`. Findings are returned as the error.
+/// `excluded`. Findings are returned as the error.
 pub fn try_api(
     url: &str,
-    questions: u32,
+    examples: u32,
     seed: u32,
-    passed_over: &str,
+    excluded: &str,
 ) -> Result<String, LocalError> {
     let python = venv::python("schemathesis", REQUIREMENTS)?;
     let program = python.with_file_name("st");
@@ -40,8 +40,8 @@ pub fn try_api(
             REQUEST_SECONDS,
             "--continue-on-failure",
         ])
-        .args(["--exclude-path-regex", passed_over])
-        .args(["--max-examples", &questions.to_string()])
+        .args(["--exclude-path-regex", excluded])
+        .args(["--max-examples", &examples.to_string()])
         .args(["--seed", &seed.to_string()]);
     run("schemathesis", &mut schemathesis)
 }

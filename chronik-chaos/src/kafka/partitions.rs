@@ -1,0 +1,272 @@
+//! Producer and consumer requests, each for a single partition.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_client::{
+    ClientError, Connection, complete_batches, millis, topic_name, verified_batches,
+};
+use chronik_records::batch::HEADER_LEN;
+use chronik_records::{BatchBuilder, Compression, RecordsError};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{
+    BrokerId, FetchRequest, InitProducerIdRequest, ListOffsetsRequest, ProduceRequest,
+};
+
+use super::first;
+
+/// The ListOffsets timestamps for the two ends of a log.
+pub(crate) const LATEST: i64 = -1;
+pub(crate) const EARLIEST: i64 = -2;
+/// The replica id of a client.
+const CONSUMER: BrokerId = BrokerId(-1);
+
+/// Producer identity and sequence for the broker's duplicate detection; all -1 without idempotence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sequence {
+    pub(crate) producer_id: i64,
+    pub(crate) epoch: i16,
+    pub(crate) base: i32,
+}
+
+impl Sequence {
+    pub(crate) const NONE: Sequence = Sequence {
+        producer_id: -1,
+        epoch: -1,
+        base: -1,
+    };
+}
+
+/// The response for the single partition of a produce request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Produced {
+    pub(crate) error: i16,
+    pub(crate) base_offset: i64,
+}
+
+/// The response for the single partition of a fetch.
+#[derive(Debug)]
+pub(crate) struct Fetched {
+    pub(crate) error: i16,
+    pub(crate) high_watermark: i64,
+    records: Bytes,
+}
+
+/// One record of a fetched batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FetchedRecord<'a> {
+    pub(crate) offset: i64,
+    pub(crate) leader_epoch: i32,
+    /// Transaction markers take an offset but are not data.
+    pub(crate) is_control: bool,
+    pub(crate) value: &'a [u8],
+}
+
+impl Fetched {
+    /// Verifies and decodes all complete batches. The workload never compresses, so a compressed batch is an error.
+    pub(crate) fn records(&self) -> Result<Vec<FetchedRecord<'_>>, RecordsError> {
+        let mut records = Vec::new();
+        for batch in verified_batches(&self.records) {
+            let (header, bytes) = batch?;
+            if header.compression()? != Compression::None {
+                return Err(RecordsError::Malformed("compression"));
+            }
+            for record in chronik_records::records(&header, &bytes[HEADER_LEN..]) {
+                let record = record?;
+                let offset = header.base_offset.checked_add(record.offset_delta.into());
+                records.push(FetchedRecord {
+                    offset: offset.ok_or(RecordsError::Malformed("offset"))?,
+                    leader_epoch: header.leader_epoch,
+                    is_control: header.is_control(),
+                    value: record.value.unwrap_or_default(),
+                });
+            }
+        }
+        Ok(records)
+    }
+
+    /// The complete batches as they are stored, unverified, each with the offset after it.
+    pub(crate) fn batches(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        complete_batches(&self.records).map_while(|batch| {
+            let (header, bytes) = batch.ok()?;
+            let base_offset = u64::try_from(header.base_offset).ok()?;
+            Some((base_offset + u64::from(header.offset_span()), bytes))
+        })
+    }
+}
+
+/// Produces one batch to one partition, without retries.
+pub(crate) fn produce(
+    connection: &mut Connection,
+    (topic, partition): (&str, i32),
+    values: &[Vec<u8>],
+    sequence: Sequence,
+    acks: i16,
+    (broker_timeout, timeout): (Duration, Duration),
+    timestamp_ms: i64,
+) -> Result<Produced, ClientError> {
+    let partition = PartitionProduceData::default()
+        .with_index(partition)
+        .with_records(Some(encode_batch(values, sequence, timestamp_ms).into()));
+    let topic = TopicProduceData::default()
+        .with_name(topic_name(topic))
+        .with_partition_data(vec![partition]);
+    let request = ProduceRequest::default()
+        .with_transactional_id(None)
+        .with_acks(acks)
+        .with_timeout_ms(millis(broker_timeout))
+        .with_topic_data(vec![topic]);
+    let response = connection.call(8, &request, timeout)?;
+    let partition = first(first(response.responses)?.partition_responses)?;
+    Ok(Produced {
+        error: partition.error_code,
+        base_offset: partition.base_offset,
+    })
+}
+
+fn encode_batch(values: &[Vec<u8>], sequence: Sequence, timestamp_ms: i64) -> Vec<u8> {
+    let mut batch = BatchBuilder::idempotent(sequence.producer_id, sequence.epoch, sequence.base);
+    for value in values {
+        batch.push(timestamp_ms, None, Some(value), &[]);
+    }
+    batch.build()
+}
+
+/// Fetches one partition from an offset; the broker waits up to `max_wait` for records.
+pub(crate) fn fetch(
+    connection: &mut Connection,
+    (topic, partition): (&str, i32),
+    offset: u64,
+    max_bytes: i32,
+    max_wait: Duration,
+    timeout: Duration,
+) -> Result<Fetched, ClientError> {
+    let partition = FetchPartition::default()
+        .with_partition(partition)
+        .with_fetch_offset(offset.cast_signed())
+        .with_partition_max_bytes(max_bytes);
+    let topic = FetchTopic::default()
+        .with_topic(topic_name(topic))
+        .with_partitions(vec![partition]);
+    let request = FetchRequest::default()
+        .with_replica_id(CONSUMER)
+        .with_max_wait_ms(millis(max_wait))
+        .with_min_bytes(1)
+        .with_max_bytes(max_bytes)
+        .with_topics(vec![topic]);
+    let response = connection.call(11, &request, timeout)?;
+    if response.error_code != 0 {
+        return Ok(Fetched {
+            error: response.error_code,
+            high_watermark: -1,
+            records: Bytes::new(),
+        });
+    }
+    let partition = first(first(response.responses)?.partitions)?;
+    Ok(Fetched {
+        error: partition.error_code,
+        high_watermark: partition.high_watermark,
+        records: partition.records.unwrap_or_default(),
+    })
+}
+
+/// One end of a partition's log: an offset, or an error code.
+pub(crate) fn list_offsets(
+    connection: &mut Connection,
+    (topic, partition): (&str, i32),
+    timestamp: i64,
+    timeout: Duration,
+) -> Result<Result<u64, i16>, ClientError> {
+    let partition = ListOffsetsPartition::default()
+        .with_partition_index(partition)
+        .with_timestamp(timestamp);
+    let topic = ListOffsetsTopic::default()
+        .with_name(topic_name(topic))
+        .with_partitions(vec![partition]);
+    let request = ListOffsetsRequest::default()
+        .with_replica_id(CONSUMER)
+        .with_topics(vec![topic]);
+    let response = connection.call(5, &request, timeout)?;
+    let partition = first(first(response.topics)?.partitions)?;
+    Ok(u64::try_from(partition.offset).map_err(|_| partition.error_code))
+}
+
+/// A new producer id and epoch, or an error code.
+pub(crate) fn init_producer_id(
+    connection: &mut Connection,
+    timeout: Duration,
+) -> Result<Result<(i64, i16), i16>, ClientError> {
+    let request = InitProducerIdRequest::default()
+        .with_transactional_id(None)
+        .with_transaction_timeout_ms(60_000);
+    let response = connection.call(1, &request, timeout)?;
+    Ok(match response.error_code {
+        0 => Ok((response.producer_id.0, response.producer_epoch)),
+        error => Err(error),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_records::BatchError;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Bytes before the part that the CRC covers.
+    const UNCHECKED_LEN: usize = 21;
+    const SEQUENCE: Sequence = Sequence {
+        producer_id: 7,
+        epoch: 1,
+        base: 40,
+    };
+
+    fn fetched(bytes: &[u8]) -> Fetched {
+        Fetched {
+            error: 0,
+            high_watermark: 0,
+            records: Bytes::copy_from_slice(bytes),
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn values_round_trip_and_every_flipped_bit_is_detected(
+            values in vec(vec(any::<u8>(), 0..40), 1..6),
+            bit: prop::sample::Index,
+        ) {
+            let mut bytes = encode_batch(&values, SEQUENCE, 5);
+            let intact = fetched(&bytes);
+            let found = intact.records().unwrap();
+            prop_assert_eq!(found.iter().map(|record| record.value.to_vec()).collect::<Vec<_>>(), values);
+            prop_assert!(found.iter().zip(0..).all(|(record, at)| record.offset == at));
+            let bit = UNCHECKED_LEN * 8 + bit.index((bytes.len() - UNCHECKED_LEN) * 8);
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            // A negative offset delta is detected before the CRC is computed.
+            let is_detected = matches!(
+                fetched(&bytes).records(),
+                Err(RecordsError::Batch(BatchError::Checksum { .. } | BatchError::Count { .. }))
+            );
+            prop_assert!(is_detected);
+        }
+
+        #[test]
+        fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..200)) {
+            let _ = fetched(&bytes).records();
+            let _ = fetched(&bytes).batches().count();
+        }
+    }
+
+    #[test]
+    fn a_truncated_last_batch_is_left_for_the_next_fetch() {
+        let batch = encode_batch(&[b"one".to_vec()], SEQUENCE, 5);
+        for len in 0..batch.len() {
+            let fetched = fetched(&[&batch, &batch[..len]].concat());
+            assert_eq!(fetched.records().unwrap().len(), 1);
+            assert_eq!(fetched.batches().collect::<Vec<_>>(), [(1, &batch[..])]);
+        }
+    }
+}
