@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use chronik_local::foreign::maven;
-use chronik_local::{probe, free_port, kafka, wait};
+use chronik_local::{free_port, kafka, probe, wait};
 use reqwest::Method;
 
 use crate::support::{Broker, is_kafka_the_target};

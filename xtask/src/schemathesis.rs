@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use regression::schemathesis;
 use chronik_local::{ChronikOptions, probe};
 use clap::Args;
+use regression::schemathesis;
 
 use crate::error::XtaskError;
 use crate::{Outcome, output, step};

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use chronik_client::{create_topic};
+use chronik_client::create_topic;
 
 use super::{Active, Hold, NemesisFault, Proof, World};
-use crate::kafka::{delete_topic, error_code, connect};
+use crate::kafka::{connect, delete_topic, error_code};
 use crate::workload::{rest, spawn};
 
 const PARTITIONS: i32 = 6;

@@ -12,9 +12,9 @@ use chronik_local::wait;
 
 use super::operator::{BOUND, await_health, join_proofs, wipe_node};
 use super::{Active, Hold, NemesisFault, Proof, World};
+use crate::kafka::{connect, error_code, metadata};
 use crate::scenario::{DataFile, Parameters};
 use crate::target::admin::read_metric;
-use crate::kafka::{error_code, metadata, connect};
 use crate::workload::{HEALTHY_BUT_UNREADABLE, ReadOutcome, TOPIC, read_at};
 
 const BITS: u32 = 8;

@@ -8,8 +8,8 @@ use chronik_local::wait;
 
 use super::operator::{BOUND, await_health};
 use super::{Proof, World};
+use crate::kafka::{Sequence, connect, delete_topic, error_code, metadata, produce};
 use crate::target::admin::read_metric;
-use crate::kafka::{Sequence, delete_topic, error_code, metadata, produce, connect};
 
 const TOPIC: &str = "chaos-filler";
 const RECORD_BYTES: usize = 512 << 10;

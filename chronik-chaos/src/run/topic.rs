@@ -7,9 +7,9 @@ use chronik_client::{ClientError, create_topic};
 
 use super::{Plan, RunFault, Stage, TICK};
 use crate::contain::Promise;
+use crate::kafka::{connect, error_code};
 use crate::output::Progress as Screen;
 use crate::target::TargetKind;
-use crate::kafka::{error_code, connect};
 use crate::workload::{TOPIC, remove_topic, rest};
 
 const CREATED_BOUND: Duration = Duration::from_secs(60);

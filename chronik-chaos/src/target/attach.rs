@@ -13,8 +13,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
 use crate::contain::Promise;
+use crate::kafka::{connect, metadata};
 use crate::scenario::Fault;
-use crate::kafka::{metadata, connect};
 use crate::workload::TOPIC;
 
 const ASK_BOUND: Duration = Duration::from_secs(5);

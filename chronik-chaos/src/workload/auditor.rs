@@ -9,8 +9,8 @@ use chronik_check::history::{
 
 use super::router::Router;
 use super::{Clients, TOPIC, rest};
-use crate::seed::Stream;
 use crate::kafka::{Fetched, LATEST, error_code, fetch, list_offsets};
+use crate::seed::Stream;
 
 pub(super) const FETCH_BOUND: Duration = Duration::from_secs(3);
 pub(super) const FETCH_WAIT: Duration = Duration::from_millis(200);

@@ -2,15 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_client::{Connection};
 use chronik_check::history::{Action, FinalRead, Isolation, Poll, PollMode};
+use chronik_client::Connection;
 
 use super::auditor::{FETCH_BOUND, FETCH_BYTES, FETCH_WAIT, runs_of};
 use super::router::Router;
 use super::{Clients, TOPIC, rest, spawn};
+use crate::kafka::{EARLIEST, LATEST, error_code, fetch, list_offsets};
 use crate::net::Network;
 use crate::seed::Stream;
-use crate::kafka::{EARLIEST, LATEST, error_code, fetch, list_offsets};
 use std::sync::atomic::Ordering;
 
 const ANEW_EVERY: Duration = Duration::from_millis(500);

@@ -8,15 +8,15 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chronik_client::{Connection};
 use chronik_check::history::{Action, Invariant};
+use chronik_client::Connection;
 
 use super::auditor::{FETCH_BOUND, FETCH_WAIT};
 use super::router::Router;
 use super::{Clients, TOPIC, rest};
+use crate::kafka::{error_code, fetch};
 use crate::seed::Stream;
 use crate::target::admin::health_reasons;
-use crate::kafka::{error_code, fetch};
 
 /// The name of the invariant in histories and reports.
 pub(crate) const HEALTHY_BUT_UNREADABLE: &str = "healthy-but-unreadable";

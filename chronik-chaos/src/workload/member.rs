@@ -4,16 +4,19 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_client::{ClientError, Connection};
 use chronik_check::history::{
     Action, Commit, CommitEnd, FetchCommittedEnd, Isolation, Name, Outcome, Poll, PollMode,
 };
+use chronik_client::{ClientError, Connection};
 
 use super::auditor::{FETCH_BOUND, FETCH_BYTES, runs_of};
 use super::router::Router;
 use super::{Clients, GROUP, TOPIC, rest, rest_until};
+use crate::kafka::{
+    Joined, commit_offsets, committed_offsets, connect, decode_assignment, encode_assignment,
+    error_code, fetch, find_coordinator, heartbeat, join_group, leave_group, sync_group,
+};
 use crate::seed::Stream;
-use crate::kafka::{Joined, commit_offsets, committed_offsets, decode_assignment, encode_assignment, error_code, fetch, find_coordinator, heartbeat, join_group, leave_group, sync_group, connect};
 
 const SESSION: Duration = Duration::from_secs(6);
 /// A join waits for the other members, for up to a session timeout.

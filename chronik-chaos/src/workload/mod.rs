@@ -31,9 +31,9 @@ pub(crate) use router::{cluster_view, replicas_on};
 use self::black_box::BlackBox;
 use self::member::{Manner, Member};
 use crate::history::Journal;
+use crate::kafka::{connect, delete_topic, error_code};
 use crate::net::Network;
 use crate::scenario::Workload;
-use crate::kafka::{delete_topic, error_code, connect};
 
 /// The one topic of a run.
 pub(crate) const TOPIC: &str = "chaos";

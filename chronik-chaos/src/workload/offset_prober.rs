@@ -4,12 +4,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use chronik_client::{Connection};
 use chronik_check::history::{Action, ListOffsetsEnd};
+use chronik_client::Connection;
 
 use super::auditor::FETCH_BOUND;
 use super::{Clients, TOPIC, rest};
-use crate::kafka::{LATEST, list_offsets, connect};
+use crate::kafka::{LATEST, connect, list_offsets};
 
 const CONNECT_BOUND: Duration = Duration::from_millis(500);
 const EVERY: Duration = Duration::from_millis(10);

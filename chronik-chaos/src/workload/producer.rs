@@ -2,17 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_client::{ClientError};
 use chronik_check::classify::{classify, classify_result};
 use chronik_check::header::{Header, body_hash};
 use chronik_check::history::{
     Action, Attempt, AttemptResult, KafkaError, Name, Outcome, SendEnd, SendInvoke, Value, Wire,
 };
+use chronik_client::ClientError;
 
 use super::router::Router;
 use super::{Clients, TOPIC, rest, rest_until};
-use crate::seed::Stream;
 use crate::kafka::{Produced, Sequence, error_code, init_producer_id, produce};
+use crate::seed::Stream;
 
 /// A batch that is not acknowledged within this time stays indeterminate; the producer continues under a new identity.
 const DELIVERY_BOUND: Duration = Duration::from_secs(20);
@@ -274,10 +274,10 @@ fn verdict_of(answer: &Result<Produced, ClientError>) -> (AttemptResult, Option<
             error: error_code::NONE,
             base_offset,
         }) => (AttemptResult::Ok, u64::try_from(*base_offset).ok()),
-        Ok(Produced { error, .. }) => {
-            (AttemptResult::Error(KafkaError::from_code(*error)), None)
+        Ok(Produced { error, .. }) => (AttemptResult::Error(KafkaError::from_code(*error)), None),
+        Err(ClientError::NotSent(_) | ClientError::InvalidRequest(_)) => {
+            (AttemptResult::NotSent, None)
         }
-        Err(ClientError::NotSent(_) | ClientError::InvalidRequest(_)) => (AttemptResult::NotSent, None),
         Err(ClientError::Timeout) => (AttemptResult::Timeout, None),
         // An undecodable response is as indeterminate as none.
         Err(ClientError::Disconnected(_) | ClientError::InvalidResponse(_)) => {

@@ -5,13 +5,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use chronik_client::{Connection};
 use chronik_check::history::{Action, FinalRead, LogDigest};
+use chronik_client::Connection;
 
 use super::auditor::{FETCH_BOUND, FETCH_BYTES, FETCH_WAIT};
 use super::{Clients, TOPIC, rest, spawn};
+use crate::kafka::{connect, error_code, fetch, metadata};
 use crate::net::Network;
-use crate::kafka::{error_code, fetch, metadata, connect};
 
 /// A digest is recorded at every multiple of this many offsets.
 const EVERY: u64 = 1_000;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use chronik_client::{ClientError, Connection, Metadata, Partition};
 
 use super::TOPIC;
+use crate::kafka::{connect, find_coordinator, metadata};
 use crate::scenario::Cluster;
 use crate::seed::Stream;
-use crate::kafka::{find_coordinator, metadata, connect};
 
 /// Connect timeout; a node that exceeds it is retried later.
 const CONNECT_BOUND: Duration = Duration::from_millis(500);

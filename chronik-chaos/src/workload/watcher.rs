@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use chronik_client::{Connection};
 use chronik_check::history::{Action, LeaderView, RaftStatus};
+use chronik_client::Connection;
 
 use super::router::ask_over;
 use super::{Clients, TOPIC, rest};
@@ -46,7 +46,9 @@ impl Watcher {
                 if known.insert(partition.index, now) == Some(now) {
                     continue;
                 }
-                if let (Some(leader), Ok(term)) = (now.0.map(i32::cast_unsigned), u64::try_from(now.1)) {
+                if let (Some(leader), Ok(term)) =
+                    (now.0.map(i32::cast_unsigned), u64::try_from(now.1))
+                {
                     let view = LeaderView { term, leader };
                     changed.push((self.clients.name_of(partition.index), view));
                 }

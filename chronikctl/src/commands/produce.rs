@@ -164,7 +164,7 @@ async fn send(
 ) -> Result<(i32, i64), Failure> {
     let deadline = Instant::now() + session.settings.bounds.call;
     let now = i64::try_from(clock::wall_ms()).unwrap_or(i64::MAX);
-    let batch = kafka::encode(records, now).map_err(Failure::usage)?;
+    let batch = kafka::encode(records, now);
     loop {
         let outcome = attempt(kafka, args, batch_number, batch.clone()).await;
         match outcome {

@@ -11,15 +11,17 @@ use std::time::Duration;
 
 use chronik_admin::Code;
 use chronik_admin::client::Bounds;
+use chronik_client::{metadata_request, millis};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
-use kafka_protocol::protocol::{Request, StrBytes};
+use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
+use kafka_protocol::protocol::Request;
 use tokio::time::sleep;
 
 use crate::exit::Failure;
 use connection::Connection;
 
+pub(crate) use chronik_client::{text, topic_name};
 pub(crate) use errors::{check, is_retriable, outcome, refusal};
 pub(crate) use partition::for_key;
 pub(crate) use records::{Read, decode, encode};
@@ -52,10 +54,10 @@ impl Kafka {
             let address = address.clone();
             async move {
                 sleep(STAGGER * u32::try_from(place).unwrap_or(u32::MAX)).await;
-                let mut connection = Connection::open(&address, bounds).await?;
+                let mut connection = Connection::open(&address, bounds.connect).await?;
                 let nothing = MetadataRequest::default().with_topics(Some(Vec::new()));
                 let metadata = connection
-                    .ask(versions::METADATA, &nothing, bounds.call)
+                    .call(versions::METADATA, &nothing, bounds.call)
                     .await?;
                 Ok::<_, Failure>((connection, metadata))
             }
@@ -91,7 +93,9 @@ impl Kafka {
         &mut self,
         topics: Option<&[String]>,
     ) -> Result<MetadataResponse, Failure> {
-        let metadata = self.any(versions::METADATA, &about(topics)).await?;
+        let metadata = self
+            .any(versions::METADATA, &metadata_request(topics))
+            .await?;
         self.learn(&metadata);
         Ok(metadata)
     }
@@ -102,7 +106,8 @@ impl Kafka {
         broker: i32,
         topics: Option<&[String]>,
     ) -> Result<MetadataResponse, Failure> {
-        self.ask(broker, versions::METADATA, &about(topics)).await
+        self.ask(broker, versions::METADATA, &metadata_request(topics))
+            .await
     }
 
     /// Requests a topic's metadata with auto-creation allowed, as producers do, so that the cluster may create it.
@@ -121,11 +126,11 @@ impl Kafka {
         request: &R,
     ) -> Result<R::Response, Failure> {
         let bound = self.bounds.call + GRACE;
-        let answer = self.any.ask(version, request, bound).await;
+        let answer = self.any.call(version, request, bound).await;
         if answer.is_err() {
             // Send the next request to a reachable broker, if there is one.
             for address in self.addresses.values() {
-                if let Ok(connection) = Connection::open(address, self.bounds).await {
+                if let Ok(connection) = Connection::open(address, self.bounds.connect).await {
                     self.any = connection;
                     break;
                 }
@@ -144,7 +149,7 @@ impl Kafka {
         self.reach(node).await?;
         let bound = self.bounds.call + GRACE;
         let connection = self.connections.get_mut(&node).expect("it was just made");
-        let answer = connection.ask(version, request, bound).await;
+        let answer = connection.call(version, request, bound).await;
         if answer.is_err() {
             // Anything else on this connection would be the response to an earlier request.
             self.connections.remove(&node);
@@ -178,14 +183,14 @@ impl Kafka {
             let message = format!("broker {node} is not in the cluster's metadata");
             Failure::new(Code::Unreachable, message)
         })?;
-        let connection = Connection::open(address, self.bounds).await?;
+        let connection = Connection::open(address, self.bounds.connect).await?;
         self.connections.insert(node, connection);
         Ok(())
     }
 
     /// The timeout sent to the broker, in milliseconds.
     pub(crate) fn timeout_ms(&self) -> i32 {
-        i32::try_from(self.bounds.call.as_millis()).unwrap_or(i32::MAX)
+        millis(self.bounds.call)
     }
 
     /// The request timeout.
@@ -207,20 +212,4 @@ impl Kafka {
         let id = metadata.cluster_id.as_ref();
         self.cluster_id = id.map(ToString::to_string).unwrap_or_default();
     }
-}
-
-/// Builds a Metadata request that does not auto-create topics.
-fn about(topics: Option<&[String]>) -> MetadataRequest {
-    let wanted = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-    MetadataRequest::default()
-        .with_topics(topics.map(|topics| topics.iter().map(wanted).collect()))
-        .with_allow_auto_topic_creation(false)
-}
-
-pub(crate) fn topic_name(name: &str) -> TopicName {
-    TopicName(StrBytes::from_string(name.to_owned()))
-}
-
-pub(crate) fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }

@@ -54,7 +54,8 @@ impl Codec {
             .encode(&mut frame, R::header_version(version))
             .and_then(|()| request.encode(&mut frame, version))
             .map_err(ClientError::invalid_request)?;
-        let len = i32::try_from(frame.len() - LENGTH_BYTES).map_err(ClientError::invalid_request)?;
+        let len =
+            i32::try_from(frame.len() - LENGTH_BYTES).map_err(ClientError::invalid_request)?;
         frame[..LENGTH_BYTES].copy_from_slice(&len.to_be_bytes());
         let in_flight = InFlight {
             correlation_id: self.correlation_id,

@@ -111,8 +111,8 @@ mod tests {
         let broker = MetadataResponseBroker::default()
             .with_host(text(&"h".repeat(200)))
             .with_port(i32::MAX);
-        let partition = MetadataResponsePartition::default()
-            .with_offline_replicas(vec![1_000_000.into(); 130]);
+        let partition =
+            MetadataResponsePartition::default().with_offline_replicas(vec![1_000_000.into(); 130]);
         let topic = MetadataResponseTopic::default()
             .with_name(Some(topic_name("t")))
             .with_is_internal(true)

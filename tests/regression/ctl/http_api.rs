@@ -219,7 +219,9 @@ fn malformed_requests(path: &str, parameters: &Value) -> Vec<(String, String)> {
 pub(super) fn events(address: &str) -> impl Iterator<Item = Value> + use<> {
     let client = probe::http_client(Duration::from_secs(20)).expect("an HTTP client");
     // Once the response headers have arrived, all later events are reported.
-    let response = client.get(format!("http://{address}/v1/cluster/events")).send();
+    let response = client
+        .get(format!("http://{address}/v1/cluster/events"))
+        .send();
     let lines = BufReader::new(response.expect("a response")).lines();
     let objects = lines
         .map_while(Result::ok)

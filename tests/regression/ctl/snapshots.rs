@@ -27,8 +27,14 @@ impl Three {
     /// Returns the raw body of a response of the HTTP API.
     fn download(&self, queried: usize, path: &str) -> Vec<u8> {
         let client = probe::http_client(CHANGE_BOUND).expect("an HTTP client");
-        let response = client.get(format!("http://{}{path}", self.admin(queried))).send();
-        response.expect("a response").bytes().expect("a body").into()
+        let response = client
+            .get(format!("http://{}{path}", self.admin(queried)))
+            .send();
+        response
+            .expect("a response")
+            .bytes()
+            .expect("a body")
+            .into()
     }
 
     fn peers(&self) -> String {

@@ -193,7 +193,11 @@ async fn await_ready(node: &LocalNode, launch: &Launch, until: Instant) -> Resul
         if !process_exists(pid) {
             break format!("{name} exited during startup");
         }
-        if probe::serves_kafka(node.kafka) && probe::http_ok(node.admin, "/readyz").is_some() {
+        // The probes block, and the blocking HTTP client must not run inside an async task.
+        let (kafka, admin) = (node.kafka, node.admin);
+        let is_ready =
+            move || probe::serves_kafka(kafka) && probe::http_ok(admin, "/readyz").is_some();
+        if tokio::task::spawn_blocking(is_ready).await.unwrap_or(false) {
             return Ok(());
         }
         if Instant::now() >= until {
