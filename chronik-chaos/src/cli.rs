@@ -17,7 +17,7 @@ Examples:
   chronik-chaos run --suite pr --times 3
   chronik-chaos fuzz --duration 60m
   chronik-chaos replay .chronik/chaos/kill-random-7 --times 10
-  chronik-chaos compare power-loss-patient --targets chronik,kafka";
+  chronik-chaos compare power-loss-spaced --targets chronik,kafka";
 
 /// Injects faults into a running cluster and checks its guarantees.
 ///
@@ -51,28 +51,28 @@ pub(crate) enum Command {
     Run(RunArguments),
     /// Checks the history of a run again, with the current rules.
     Check {
-        /// The run's folder, which contains its `report.html`.
+        /// The run's directory, which contains its `report.html`.
         run: PathBuf,
     },
     /// Replays the faults of a run, with the same times and targets.
     Replay {
-        /// The run's folder, which contains its `report.html`.
+        /// The run's directory, which contains its `report.html`.
         run: PathBuf,
         /// Number of replays; the reproduction rate is printed.
         #[arg(long, default_value_t = 1)]
         times: u32,
         #[command(flatten)]
-        place: Place,
+        options: RunOptions,
     },
     /// Searches for fewer and shorter faults that still violate the same guarantee.
     Shrink {
-        /// The run's folder, which contains its `report.html`.
+        /// The run's directory, which contains its `report.html`.
         run: PathBuf,
         /// Maximum time to search.
         #[arg(long, default_value = "30m")]
         within: Span,
         #[command(flatten)]
-        place: Place,
+        options: RunOptions,
     },
     /// Runs random fault schedules until the time is up or a guarantee is violated.
     Fuzz {
@@ -86,16 +86,16 @@ pub(crate) enum Command {
         #[arg(long, default_value_t = 0)]
         seed: u64,
         #[command(flatten)]
-        place: Place,
+        options: RunOptions,
     },
     /// Regenerates the report of a run as one self-contained HTML file.
     Report {
-        /// The run's folder, which contains its `report.html`.
+        /// The run's directory, which contains its `report.html`.
         run: PathBuf,
     },
     /// Prints all lines of a history that concern one offset.
     Trace {
-        /// The run's folder, which contains its `report.html`.
+        /// The run's directory, which contains its `report.html`.
         run: PathBuf,
         /// `TOPIC/PARTITION:OFFSET`.
         #[arg(long)]
@@ -112,7 +112,7 @@ pub(crate) enum Command {
         #[arg(long, default_value = "pr")]
         suite: String,
         #[command(flatten)]
-        place: Place,
+        options: RunOptions,
     },
     /// Plants anomalies in a clean history, and optionally bugs in a real server; each must be detected.
     ///
@@ -121,7 +121,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         arguments: SelftestArguments,
         #[command(flatten)]
-        place: Place,
+        options: RunOptions,
     },
     /// Puts a cluster into the situation of a runbook and holds it there, for operator practice and for tests of
     /// runbooks.
@@ -133,7 +133,7 @@ pub(crate) enum Command {
         /// Name of the drill; without one the drills are listed.
         name: Option<String>,
         #[command(flatten)]
-        place: Place,
+        options: RunOptions,
     },
     /// Cleans up after a killed run.
     Heal {
@@ -143,7 +143,10 @@ pub(crate) enum Command {
     #[command(name = crate::contain::enter::JANITOR, hide = true)]
     Janitor { run: PathBuf },
     #[command(name = crate::contain::enter::STAGE, hide = true)]
-    Stage { run: PathBuf, front: String },
+    Stage {
+        run: PathBuf,
+        parent_process: String,
+    },
     #[command(name = crate::contain::enter::WORKER, hide = true)]
     Worker { run: PathBuf },
     #[command(name = crate::contain::enter::MUTANT, hide = true)]
@@ -180,7 +183,7 @@ pub(crate) struct RunArguments {
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) options: RunOptions,
 }
 
 #[derive(Debug, Args)]
@@ -203,7 +206,7 @@ pub(crate) struct SelftestArguments {
 }
 
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct RunOptions {
     /// `chronik`, `kafka`, or `attach:HOST:PORT` for an existing cluster; `attach:FILE` also describes how to access
     /// its nodes.
     #[arg(long, default_value = "chronik")]
@@ -211,7 +214,7 @@ pub(crate) struct Place {
     /// Path of `chronik-server`; by default the one next to this program.
     #[arg(long)]
     pub(crate) server: Option<PathBuf>,
-    /// Folder in which runs are stored.
+    /// Directory in which runs are stored.
     #[arg(long, default_value = ".chronik/chaos")]
     pub(crate) out: PathBuf,
     #[arg(long, value_enum, default_value_t = NetChoice::Auto)]
@@ -244,7 +247,7 @@ impl FromStr for TargetName {
         match (text, text.strip_prefix("attach:")) {
             ("chronik", _) => Ok(TargetName::Chronik),
             ("kafka", _) => Ok(TargetName::Kafka),
-            (_, Some(place)) => Ok(TargetName::Attach(place.to_owned())),
+            (_, Some(options)) => Ok(TargetName::Attach(options.to_owned())),
             _ => Err("a target is `chronik`, `kafka`, `attach:HOST:PORT` or `attach:FILE`"),
         }
     }

@@ -48,7 +48,7 @@ pub(crate) struct Journal {
     queue: SyncSender<Entry>,
     operations: Arc<AtomicU64>,
     procs: Arc<AtomicU64>,
-    is_broken: Arc<AtomicBool>,
+    has_violation: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
@@ -75,8 +75,8 @@ impl Recorder {
     ) -> io::Result<(Recorder, Journal)> {
         let file = BufWriter::new(File::create(path)?);
         let (queue, entries) = sync_channel(QUEUE_EVENTS);
-        let is_broken = Arc::new(AtomicBool::new(false));
-        let flag = Arc::clone(&is_broken);
+        let has_violation = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&has_violation);
         let thread = thread::Builder::new()
             .name("recorder".into())
             .spawn(move || Writer::new(file, contract, flag).run(&entries))?;
@@ -85,7 +85,7 @@ impl Recorder {
             queue,
             operations: Arc::default(),
             procs: Arc::default(),
-            is_broken,
+            has_violation,
         };
         journal.record(
             0,
@@ -136,8 +136,8 @@ impl Journal {
     }
 
     /// Whether the checker has already found a violation.
-    pub(crate) fn is_broken(&self) -> bool {
-        self.is_broken.load(Ordering::Relaxed)
+    pub(crate) fn has_violation(&self) -> bool {
+        self.has_violation.load(Ordering::Relaxed)
     }
 
     fn enqueue(&self, entry: Entry) {
@@ -149,17 +149,17 @@ impl Journal {
 struct Writer {
     file: BufWriter<File>,
     checker: Option<Checker>,
-    is_broken: Arc<AtomicBool>,
+    has_violation: Arc<AtomicBool>,
     last_time_ns: u64,
     line: u64,
 }
 
 impl Writer {
-    fn new(file: BufWriter<File>, contract: Contract, is_broken: Arc<AtomicBool>) -> Writer {
+    fn new(file: BufWriter<File>, contract: Contract, has_violation: Arc<AtomicBool>) -> Writer {
         Writer {
             file,
             checker: Some(Checker::online(contract)),
-            is_broken,
+            has_violation,
             last_time_ns: 0,
             line: 0,
         }
@@ -201,7 +201,7 @@ impl Writer {
             // A malformed history is checked at the end, where the error can be reported.
             self.checker = None;
         } else if checker.has_error() {
-            self.is_broken.store(true, Ordering::Relaxed);
+            self.has_violation.store(true, Ordering::Relaxed);
         }
     }
 }

@@ -35,15 +35,23 @@ fn main() -> ExitCode {
         },
         Command::Run(arguments) => commands::run::run(&arguments),
         Command::Check { run } => commands::check::check(&run),
-        Command::Replay { run, times, place } => commands::replay::replay(&run, times, &place),
-        Command::Shrink { run, within, place } => commands::shrink::shrink(&run, within, &place),
+        Command::Replay {
+            run,
+            times,
+            options,
+        } => commands::replay::replay(&run, times, &options),
+        Command::Shrink {
+            run,
+            within,
+            options,
+        } => commands::shrink::shrink(&run, within, &options),
         Command::Fuzz {
             duration,
             profile,
             nodes,
             seed,
-            place,
-        } => commands::fuzz::fuzz(duration, profile, nodes, seed, &place),
+            options,
+        } => commands::fuzz::fuzz(duration, profile, nodes, seed, &options),
         Command::Report { run } => commands::report::report(&run),
         Command::Trace { run, offset } => commands::trace::trace(&run, &offset),
         Command::Diff { left, right } => commands::diff::diff(&left, &right),
@@ -51,20 +59,25 @@ fn main() -> ExitCode {
             targets,
             scenarios,
             suite,
-            place,
-        } => commands::compare::compare(&targets, &scenarios, &suite, &place),
-        Command::Selftest { arguments, place } => commands::selftest::selftest(&arguments, &place),
-        Command::Drill { name, place } => commands::drill::drill(name.as_deref(), &place),
+            options,
+        } => commands::compare::compare(&targets, &scenarios, &suite, &options),
+        Command::Selftest { arguments, options } => {
+            commands::selftest::selftest(&arguments, &options)
+        }
+        Command::Drill { name, options } => commands::drill::drill(name.as_deref(), &options),
         Command::Heal { run } => commands::heal::heal(run.as_deref()),
         Command::Janitor { run } => commands::inside::janitor(&run),
-        Command::Stage { run, front } => commands::inside::stage(&run, &front),
+        Command::Stage {
+            run,
+            parent_process,
+        } => commands::inside::stage(&run, &parent_process),
         Command::Worker { run } => commands::inside::worker(&run),
         Command::Mutant { command } => commands::inside::mutant(&command),
     };
     match outcome {
         Ok(code) => ExitCode::from(code),
         Err(failed) => {
-            output::complain(output::chain(&failed));
+            output::stderr_line(output::chain(&failed));
             ExitCode::from(failed.exit_code())
         }
     }

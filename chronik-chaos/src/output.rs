@@ -1,7 +1,7 @@
 //! The only place that prints.
 #![expect(
     clippy::print_stderr,
-    reason = "a command line program talks to people and scripts here"
+    reason = "this module is the program's only output"
 )]
 
 use std::fmt::Display;
@@ -24,7 +24,7 @@ impl Progress {
         }
     }
 
-    pub(crate) fn say(&self, text: &str) {
+    pub(crate) fn log(&self, text: &str) {
         if !self.is_quiet {
             eprintln!("  {text}");
         }
@@ -36,8 +36,8 @@ impl Progress {
         let last = self.last_second.load(Ordering::Relaxed);
         if second >= last + 5 {
             self.last_second.store(second, Ordering::Relaxed);
-            self.say(&format!(
-                "{second:>4} s  {acked} batches acknowledged, {faults} faults at work"
+            self.log(&format!(
+                "{second:>4} s  {acked} batches acknowledged, {faults} active faults"
             ));
         }
     }
@@ -48,7 +48,7 @@ pub(crate) fn line(text: impl Display) {
     _ = writeln!(io::stdout(), "{text}");
 }
 
-pub(crate) fn complain(text: impl Display) {
+pub(crate) fn stderr_line(text: impl Display) {
     eprintln!("chronik-chaos: {text}");
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Choice, Fault, Parameters, RandomSteps, Scenario};
-use crate::seed::Stream;
+use crate::seed::Rng;
 use crate::span::Span;
 
 /// A fault that is scheduled but not yet injected.
@@ -15,7 +15,7 @@ pub(crate) struct Planned {
     pub(crate) id: String,
     pub(crate) when: When,
     pub(crate) fault: Fault,
-    pub(crate) whom: Whom,
+    pub(crate) target: FaultTarget,
     pub(crate) lasts: Option<Span>,
     pub(crate) with: Parameters,
     /// A random fault may hit a node that is already down; that does not invalidate the run.
@@ -40,7 +40,7 @@ pub(crate) enum Edge {
 
 /// The fault's target: still an expression, or resolved by an earlier run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Whom {
+pub(crate) enum FaultTarget {
     Expression(String),
     Resolved {
         nodes: Vec<u32>,
@@ -68,7 +68,7 @@ pub(crate) struct Injection {
     pub(crate) proof: Option<String>,
     /// Evidence that it had no effect.
     #[serde(default)]
-    pub(crate) doubt: Option<String>,
+    pub(crate) no_effect: Option<String>,
     #[serde(default)]
     pub(crate) may_miss: bool,
     /// Number of batches acknowledged before it took effect, and by the time it was healed.
@@ -88,11 +88,11 @@ pub(crate) struct NoSuchStep(String);
 pub(crate) fn plan(scenario: &Scenario, seed: u64) -> Result<Vec<Planned>, NoSuchStep> {
     let mut planned = Vec::new();
     let mut ids = BTreeSet::new();
-    for (place, step) in scenario.step.iter().enumerate() {
+    for (index, step) in scenario.step.iter().enumerate() {
         let id = step
             .id
             .clone()
-            .unwrap_or_else(|| format!("{}{}", step.fault, place + 1));
+            .unwrap_or_else(|| format!("{}{}", step.fault, index + 1));
         let first = match (&step.at, &step.after) {
             (Some(at), _) => When::At(at.0),
             (None, Some(after)) => parse_after(after, &ids)?,
@@ -108,7 +108,7 @@ pub(crate) fn plan(scenario: &Scenario, seed: u64) -> Result<Vec<Planned>, NoSuc
                 },
                 when: first.later(every * round),
                 fault: step.fault,
-                whom: Whom::Expression(step.target.clone()),
+                target: FaultTarget::Expression(step.target.clone()),
                 lasts: step.lasts,
                 with: step.with.clone(),
                 may_miss: false,
@@ -116,25 +116,25 @@ pub(crate) fn plan(scenario: &Scenario, seed: u64) -> Result<Vec<Planned>, NoSuc
         }
         ids.insert(id);
     }
-    for (place, random) in scenario.random.iter().enumerate() {
-        let chance = Stream::new(seed, &format!("schedule {place}"));
+    for (index, random) in scenario.random.iter().enumerate() {
+        let rng = Rng::new(seed, &format!("schedule {index}"));
         let end = scenario.duration.0.as_secs_f64();
-        add_random(&mut planned, random, chance, end);
+        add_random(&mut planned, random, rng, end);
     }
     Ok(planned)
 }
 
 /// Draws times, kinds and durations of random faults until the end of the run.
-fn add_random(planned: &mut Vec<Planned>, random: &RandomSteps, mut chance: Stream, end: f64) {
+fn add_random(planned: &mut Vec<Planned>, random: &RandomSteps, mut rng: Rng, end: f64) {
     let weights: u32 = random.pick.iter().map(|choice| choice.w).sum();
     let mut at = random.from.0.as_secs_f64();
     loop {
-        at += chance.exponential(random.every.0.as_secs_f64());
+        at += rng.exponential(random.every.0.as_secs_f64());
         if at >= end || weights == 0 {
             return;
         }
-        let drawn = chance.below(u64::from(weights)) as u32;
-        let stretch = 1.0 + chance.fraction();
+        let drawn = rng.below(u64::from(weights)) as u32;
+        let stretch = 1.0 + rng.fraction();
         let Some(choice) = weighted(&random.pick, drawn) else {
             return;
         };
@@ -143,7 +143,7 @@ fn add_random(planned: &mut Vec<Planned>, random: &RandomSteps, mut chance: Stre
             id: format!("{}-r{}", choice.fault, planned.len() + 1),
             when: When::At(Duration::from_millis((at * 1e3) as u64)),
             fault: choice.fault,
-            whom: Whom::Expression(choice.target.clone()),
+            target: FaultTarget::Expression(choice.target.clone()),
             lasts: Some(Span(Duration::from_millis(lasts.as_millis() as u64))),
             with: choice.with.clone(),
             may_miss: true,
@@ -160,13 +160,13 @@ fn weighted(choices: &[Choice], mut drawn: u32) -> Option<&Choice> {
     })
 }
 
-/// The same faults again, at the same times and places.
+/// The same faults again, with the same times and targets.
 pub(crate) fn repeat(injections: &[Injection]) -> Vec<Planned> {
     let again = |injection: &Injection| Planned {
         id: injection.id.clone(),
         when: When::At(Duration::from_nanos(injection.at_ns)),
         fault: injection.fault,
-        whom: Whom::Resolved {
+        target: FaultTarget::Resolved {
             nodes: injection.nodes.clone(),
             links: injection.links.clone(),
         },
@@ -178,22 +178,22 @@ pub(crate) fn repeat(injections: &[Injection]) -> Vec<Planned> {
 }
 
 fn parse_after(text: &str, known: &BTreeSet<String>) -> Result<When, NoSuchStep> {
-    let refused = || NoSuchStep(text.to_owned());
+    let invalid = || NoSuchStep(text.to_owned());
     let (event, plus) = match text.split_once('+') {
         Some((event, plus)) => (
             event.trim(),
-            plus.trim().parse::<Span>().map_err(|_| refused())?,
+            plus.trim().parse::<Span>().map_err(|_| invalid())?,
         ),
         None => (text.trim(), Span::default()),
     };
-    let (id, edge) = event.rsplit_once('.').ok_or_else(refused)?;
+    let (id, edge) = event.rsplit_once('.').ok_or_else(invalid)?;
     let edge = match edge {
         "started" => Edge::Started,
         "healed" => Edge::Healed,
-        _ => return Err(refused()),
+        _ => return Err(invalid()),
     };
     if !known.contains(id) {
-        return Err(refused());
+        return Err(invalid());
     }
     Ok(When::After {
         id: id.to_owned(),

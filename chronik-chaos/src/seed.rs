@@ -2,14 +2,14 @@
 
 /// A stream of numbers that depends on the run's seed and the stream's own name, and on nothing else.
 #[derive(Clone, Debug)]
-pub(crate) struct Stream {
+pub(crate) struct Rng {
     state: u64,
 }
 
 /// The odd constant of SplitMix64: the golden ratio in 64 bits.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-impl Stream {
+impl Rng {
     pub(crate) fn new(seed: u64, name: &str) -> Self {
         let mut stream = Self { state: seed };
         for byte in name.bytes() {
@@ -27,10 +27,10 @@ impl Stream {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`, which is not zero; the bias of the remainder is far below what a test can see.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "there is no number below zero");
-        self.next() % bound
+    /// A number below `limit`, which is not zero; the bias of the remainder is far below what a test can see.
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
+        assert!(limit > 0, "the range must not be empty");
+        self.next() % limit
     }
 
     /// A number from 0 up to, but not including, 1.
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn streams_are_repeatable_and_independent() {
         let numbers = |seed, name| {
-            let mut stream = Stream::new(seed, name);
+            let mut stream = Rng::new(seed, name);
             (0..4).map(|_| stream.next()).collect::<Vec<_>>()
         };
         assert_eq!(numbers(1, "schedule"), numbers(1, "schedule"));
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn waiting_times_have_their_mean() {
-        let mut stream = Stream::new(3, "waits");
+        let mut stream = Rng::new(3, "waits");
         let sum: f64 = (0..20_000).map(|_| stream.exponential(6.0)).sum();
         assert!((sum / 20_000.0 - 6.0).abs() < 0.2);
     }

@@ -72,7 +72,7 @@ pub(crate) fn attach_loop(image: &Path) -> io::Result<LoopDevice> {
         .read(true)
         .write(true)
         .open("/dev/loop-control")?;
-    let mut refused = io::Error::from(io::ErrorKind::NotFound);
+    let mut last_error = io::Error::from(io::ErrorKind::NotFound);
     for _ in 0..TRIES {
         // SAFETY: the request takes no argument.
         let number = check(unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE) })?;
@@ -85,11 +85,11 @@ pub(crate) fn attach_loop(image: &Path) -> io::Result<LoopDevice> {
                     _device: device,
                 });
             }
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => refused = error,
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => last_error = error,
             Err(error) => return Err(error),
         }
     }
-    Err(refused)
+    Err(last_error)
 }
 
 fn configure_loop(device: &File, backing: RawFd) -> io::Result<()> {
@@ -210,7 +210,7 @@ pub(crate) fn stop_thread(thread: u32) -> io::Result<()> {
         let done = unsafe { libc::ptrace(request, thread, 0, 0) };
         check(libc::c_int::try_from(done).unwrap_or(-1))?;
     }
-    match look_at(thread, 0) {
+    match wait_status(thread, 0) {
         Some(status) if libc::WIFSTOPPED(status) => Ok(()),
         _ => Err(io::ErrorKind::NotFound.into()),
     }
@@ -219,11 +219,11 @@ pub(crate) fn stop_thread(thread: u32) -> io::Result<()> {
 /// Polls the status of a stopped thread; a killed thread cannot exit until it is polled. Returns false once it is gone.
 pub(crate) fn is_still_stopped(thread: u32) -> bool {
     let thread = libc::pid_t::try_from(thread).unwrap_or(-1);
-    look_at(thread, libc::WNOHANG).is_some_and(|status| status == 0 || libc::WIFSTOPPED(status))
+    wait_status(thread, libc::WNOHANG).is_some_and(|status| status == 0 || libc::WIFSTOPPED(status))
 }
 
 /// Returns the wait status of a traced thread; 0 if it has not changed since the last call.
-fn look_at(thread: libc::pid_t, flags: libc::c_int) -> Option<libc::c_int> {
+fn wait_status(thread: libc::pid_t, flags: libc::c_int) -> Option<libc::c_int> {
     let mut status = 0;
     // SAFETY: the call writes one number, which lives until it returns.
     let seen = unsafe { libc::waitpid(thread, &raw mut status, libc::__WALL | flags) };
@@ -238,7 +238,7 @@ pub(crate) fn unshare(flags: rustix::thread::UnshareFlags) -> io::Result<()> {
 }
 
 /// Makes disk flushes return success without flushing, in this process and every program that it executes.
-pub(crate) fn lie_about_flushes() -> io::Result<()> {
+pub(crate) fn skip_fsync() -> io::Result<()> {
     const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
     const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
@@ -247,9 +247,9 @@ pub(crate) fn lie_about_flushes() -> io::Result<()> {
     // The system call number is the first word of the filter's input.
     let mut filter = vec![step(LOAD, 0, 0)];
     for (place, call) in calls.iter().enumerate() {
-        let to_the_lie = u8::try_from(calls.len() - place).expect("three calls");
+        let jump_distance = u8::try_from(calls.len() - place).expect("three calls");
         let call = u32::try_from(*call).expect("call numbers are small");
-        filter.push(step(JUMP_IF_EQUAL, to_the_lie, call));
+        filter.push(step(JUMP_IF_EQUAL, jump_distance, call));
     }
     filter.push(step(RETURN, 0, libc::SECCOMP_RET_ALLOW));
     // An errno of zero makes the call succeed without doing anything.

@@ -93,7 +93,7 @@ fn nothing_acknowledged_is_lost_on_a_bad_network() {
 #[test]
 fn what_is_sent_again_is_not_appended_again() {
     if has_hosts() {
-        passes(&["run", "lost-answers", "--duration", "19s"]);
+        passes(&["run", "lost-responses", "--duration", "19s"]);
     }
 }
 
@@ -207,8 +207,8 @@ fn had_no_time(runs: &Path) -> bool {
     let [result] = results.as_slice() else {
         return false;
     };
-    let mut doubts = result["doubts"].as_array().unwrap().iter();
-    doubts.all(|doubt| doubt.to_string().contains("kept the tool waiting"))
+    let mut doubts = result["inconclusive_reasons"].as_array().unwrap().iter();
+    doubts.all(|doubt| doubt.to_string().contains("itself was stalled"))
 }
 
 fn said(output: &Output) -> String {

@@ -7,14 +7,14 @@ use chronik_local::{Store, checkout_commit};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::CommandFault;
+use super::CommandError;
 use super::launch::launch;
-use crate::cli::Place;
+use crate::cli::RunOptions;
 use crate::output;
 use crate::run::Plan;
 use crate::verdict::Verdict;
 
-/// Folder of stored results, next to the folders of runs.
+/// Directory of stored results, next to the directories of runs.
 const RESULTS: &str = "results";
 
 /// One command at one commit.
@@ -26,20 +26,20 @@ pub(crate) struct Campaign {
 
 /// The stored outcome of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Ended {
+pub(crate) struct RunResult {
     pub(crate) verdict: Verdict,
     pub(crate) run_dir: PathBuf,
     pub(crate) took_ms: u64,
 }
 
 impl Campaign {
-    pub(crate) fn open(name: &str, place: &Place) -> Result<Campaign, CommandFault> {
+    pub(crate) fn open(name: &str, options: &RunOptions) -> Result<Campaign, CommandError> {
         // A program that was copied away from its checkout has no commit to name.
         let commit = checkout_commit().unwrap_or_else(|_| "no-checkout".to_owned());
-        let store = Store::open(&place.out.join(RESULTS), name, commit, place.resume)?;
+        let store = Store::open(&options.out.join(RESULTS), name, commit, options.resume)?;
         Ok(Campaign {
             store,
-            out: place.out.clone(),
+            out: options.out.clone(),
         })
     }
 
@@ -51,12 +51,12 @@ impl Campaign {
     pub(crate) fn run(
         &self,
         key: &str,
-        plan: impl FnOnce() -> Result<Plan, CommandFault>,
-    ) -> Result<Ended, CommandFault> {
-        self.keep(key, || {
+        plan: impl FnOnce() -> Result<Plan, CommandError>,
+    ) -> Result<RunResult, CommandError> {
+        self.cached(key, || {
             let start = Instant::now();
             let (verdict, run_dir) = launch(&plan()?, &self.out)?;
-            Ok(Ended {
+            Ok(RunResult {
                 verdict,
                 run_dir,
                 took_ms: u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -68,11 +68,11 @@ impl Campaign {
     pub(crate) fn attempt(
         &self,
         key: &str,
-        plan: impl FnOnce() -> Result<Plan, CommandFault>,
-    ) -> Result<Option<Ended>, CommandFault> {
+        plan: impl FnOnce() -> Result<Plan, CommandError>,
+    ) -> Result<Option<RunResult>, CommandError> {
         match self.run(key, plan) {
-            Err(fault @ (CommandFault::NoResult(_) | CommandFault::Judge(_))) => {
-                output::complain(output::chain(&fault));
+            Err(fault @ (CommandError::NoResult(_) | CommandError::Verdict(_))) => {
+                output::stderr_line(output::chain(&fault));
                 Ok(None)
             }
             ended => ended.map(Some),
@@ -80,21 +80,21 @@ impl Campaign {
     }
 
     /// Returns the value stored by an earlier attempt at this command, or computes and stores it.
-    pub(crate) fn keep<T: Serialize + DeserializeOwned>(
+    pub(crate) fn cached<T: Serialize + DeserializeOwned>(
         &self,
         key: &str,
-        make: impl FnOnce() -> Result<T, CommandFault>,
-    ) -> Result<T, CommandFault> {
-        if let Some(kept) = self.store.read(key)? {
-            return Ok(kept);
+        compute: impl FnOnce() -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        if let Some(stored) = self.store.read(key)? {
+            return Ok(stored);
         }
-        let made = make()?;
-        self.store.write(key, &made)?;
-        Ok(made)
+        let value = compute()?;
+        self.store.write(key, &value)?;
+        Ok(value)
     }
 
     /// Prints a one-line summary of all runs and the location of their results.
-    pub(crate) fn conclude<'a>(&self, ended: impl IntoIterator<Item = &'a Ended>) {
+    pub(crate) fn print_summary<'a>(&self, ended: impl IntoIterator<Item = &'a RunResult>) {
         let (mut passed, mut count, mut took) = (0, 0, Duration::ZERO);
         for ended in ended {
             count += 1;

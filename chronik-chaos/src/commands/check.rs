@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
-use super::Done;
+use super::CommandResult;
 use super::launch::show;
 use crate::report;
 use crate::run::Plan;
-use crate::verdict::judge;
+use crate::verdict::compute_verdict;
 
-pub(crate) fn check(run_dir: &Path) -> Done {
+pub(crate) fn check(run_dir: &Path) -> CommandResult {
     let plan = Plan::read(run_dir)?;
-    let (verdict, timeline) = judge(run_dir, plan.target.contract(), &plan.scenario.expect)?;
+    let (verdict, timeline) =
+        compute_verdict(run_dir, plan.target.contract(), &plan.scenario.expect)?;
     report::write_all(run_dir, &plan, &verdict, &timeline)?;
     show(&verdict, run_dir);
     Ok(verdict.outcome.exit_code())

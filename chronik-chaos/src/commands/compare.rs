@@ -1,10 +1,10 @@
 //! `compare`: runs the same scenarios on several targets and prints one table of the outcomes.
 
-use super::Done;
+use super::CommandResult;
 use super::campaign::Campaign;
 use super::launch::{plan, show, worst};
 use super::run::suite;
-use crate::cli::{Place, TargetName};
+use crate::cli::{RunOptions, TargetName};
 use crate::output;
 use crate::run::Plan;
 use crate::scenario::Scenario;
@@ -15,14 +15,14 @@ pub(crate) fn compare(
     targets: &[TargetName],
     scenarios: &[String],
     tag: &str,
-    place: &Place,
-) -> Done {
+    options: &RunOptions,
+) -> CommandResult {
     let names = if scenarios.is_empty() {
         suite(tag)?
     } else {
         scenarios.to_vec()
     };
-    let campaign = Campaign::open("compare", place)?;
+    let campaign = Campaign::open("compare", options)?;
     let mut rows = Vec::new();
     let mut outcomes = Vec::new();
     for (name, position) in names.iter().zip(1..) {
@@ -30,20 +30,20 @@ pub(crate) fn compare(
         // Two targets, and two files, may have the same name.
         let key = format!("{position}-{}", scenario.name);
         // All targets get the same seed, so that chance favors none of them.
-        let seed = campaign.keep(&format!("{key}-seed"), || match scenario.seed {
+        let seed = campaign.cached(&format!("{key}-seed"), || match scenario.seed {
             0 => Ok(seed::fresh()),
             seed => Ok(seed),
         })?;
         for (target, number) in targets.iter().zip(1..) {
-            let place = Place {
+            let options = RunOptions {
                 target: target.clone(),
-                ..place.clone()
+                ..options.clone()
             };
             let ended = campaign.attempt(&format!("{key}-on-{number}-{target}"), || {
                 Ok(Plan {
                     // A target that violates a guarantee early is still measured for as long as the others.
-                    keeps_going: true,
-                    ..plan(&scenario, Some(seed), None, &place)?
+                    keep_going: true,
+                    ..plan(&scenario, Some(seed), None, &options)?
                 })
             })?;
             let Some(ended) = ended else {
@@ -57,7 +57,7 @@ pub(crate) fn compare(
         }
     }
     output::line(
-        "| scenario | target | outcome | anomalies | acked batches | longest gap ms | back ms | p99 ms |",
+        "| scenario | target | outcome | anomalies | acked batches | longest gap ms | recovery ms | p99 ms |",
     );
     output::line("|---|---|---|---|---|---|---|---|");
     for row in rows {
@@ -81,7 +81,7 @@ fn row(verdict: &Verdict, scenario: &Scenario) -> String {
         "| {} | {} | {} | {} | {} | {} | {} | {:.1} |",
         verdict.scenario,
         verdict.target,
-        verdict.outcome.word(),
+        verdict.outcome.name(),
         anomalies.collect::<Vec<_>>().join(", "),
         verdict.acked_batches,
         gaps,

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use super::{CommandFault, Done};
+use super::{CommandError, CommandResult};
 use crate::output;
 use crate::verdict::Verdict;
 
-pub(crate) fn diff(left: &Path, right: &Path) -> Done {
+pub(crate) fn diff(left: &Path, right: &Path) -> CommandResult {
     let (left, right) = (result(left)?, result(right)?);
     let mut is_same = true;
     let mut row = |name: &str, left: String, right: String| {
@@ -21,8 +21,8 @@ pub(crate) fn diff(left: &Path, right: &Path) -> Done {
     row("seed", left.seed.to_string(), right.seed.to_string());
     row(
         "outcome",
-        left.outcome.word().into(),
-        right.outcome.word().into(),
+        left.outcome.name().into(),
+        right.outcome.name().into(),
     );
     row(
         "faults",
@@ -40,7 +40,7 @@ pub(crate) fn diff(left: &Path, right: &Path) -> Done {
         format!("{} ms", right.gap_ms),
     );
     row(
-        "back after the heal",
+        "recovery after the heal",
         format!("{:?} ms", left.recovery_ms),
         format!("{:?} ms", right.recovery_ms),
     );
@@ -65,9 +65,9 @@ pub(crate) fn diff(left: &Path, right: &Path) -> Done {
 }
 
 /// The stored result of a run.
-pub(crate) fn result(run_dir: &Path) -> Result<Verdict, CommandFault> {
+pub(crate) fn result(run_dir: &Path) -> Result<Verdict, CommandError> {
     let path = run_dir.join("result.json");
-    let text = fs::read(&path).map_err(CommandFault::file("read", &path))?;
+    let text = fs::read(&path).map_err(CommandError::file("read", &path))?;
     serde_json::from_slice(&text)
-        .map_err(|_| CommandFault::Usage(format!("{} is not a result", path.display())))
+        .map_err(|_| CommandError::Usage(format!("{} is not a result", path.display())))
 }

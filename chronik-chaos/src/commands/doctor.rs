@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
-use super::Done;
+use super::CommandResult;
 use crate::contain::Controller;
 use crate::output;
 
-pub(crate) fn doctor() -> Done {
+pub(crate) fn doctor() -> CommandResult {
     let is_root = rustix::process::getuid().is_root();
     let namespaces = can_unshare();
-    let row = |what: &str, works: bool, says: &str| {
+    let row = |what: &str, works: bool, description: &str| {
         output::line(format!(
-            "{} {what:<34} {says}",
+            "{} {what:<34} {description}",
             if works { "yes" } else { "no " }
         ));
         works
@@ -22,13 +22,13 @@ pub(crate) fn doctor() -> Done {
         if is_root {
             ""
         } else {
-            "faults of disks need it"
+            "required for disk faults"
         },
     );
     let contained = row(
         "namespaces",
         namespaces,
-        "every run lives in them: user, mount, network, process ids",
+        "required for every run: user, mount, network, PID",
     );
     let tun = row(
         "/dev/net/tun",
@@ -37,43 +37,31 @@ pub(crate) fn doctor() -> Done {
             .write(true)
             .open("/dev/net/tun")
             .is_ok(),
-        "hosts of their own: partition, delay, loss, duplicate, reorder, bandwidth",
+        "network faults: partition, delay, loss, duplicate, reorder, bandwidth",
     );
     let loops = row(
         "loop devices",
         is_root && Path::new("/dev/loop-control").exists(),
-        "disks of their own: power_loss, disk_full, dead_disk",
+        "disk faults: power_loss, disk_full, dead_disk",
     );
-    let ext4 = row(
-        "ext4",
-        kernel_knows("ext4"),
-        "the file system that can be shut down",
-    );
+    let ext4 = row("ext4", kernel_knows("ext4"), "required for disk faults");
     let mkfs = row("mkfs.ext4", finds("mkfs.ext4"), "package e2fsprogs");
-    let blkio = row(
-        "control group of disks",
-        Controller::Disk.find().is_some(),
-        "slow_disk",
-    );
+    let blkio = row("I/O cgroup", Controller::Disk.find().is_some(), "slow_disk");
+    row("CPU cgroup", Controller::Cpu.find().is_some(), "cpu");
     row(
-        "control group of processors",
-        Controller::Cpu.find().is_some(),
-        "cpu",
-    );
-    row(
-        "control group of memory",
+        "memory cgroup",
         Controller::Memory.find().is_some(),
         "memory",
     );
     row("java", finds("java"), "target kafka");
     let missing = [
-        (!contained, "no run at all"),
-        (!tun, "no faults between hosts"),
-        (!(loops && ext4 && mkfs), "no faults of disks"),
-        (!blkio, "no slow disk"),
+        (!contained, "all scenarios"),
+        (!tun, "network faults"),
+        (!(loops && ext4 && mkfs), "disk faults"),
+        (!blkio, "slow_disk"),
     ];
     for (_, what) in missing.iter().filter(|(is_missing, _)| *is_missing) {
-        output::line(format!("without the above: {what}"));
+        output::line(format!("unavailable on this machine: {what}"));
     }
     Ok(if contained { 0 } else { 3 })
 }
@@ -96,7 +84,7 @@ fn kernel_knows(file_system: &str) -> bool {
     known.lines().any(|line| line.trim() == file_system)
 }
 
-/// Whether a program is in one of the usual folders.
+/// Whether a program is in one of the usual directories.
 fn finds(program: &str) -> bool {
     let tried = std::process::Command::new(program).arg("-V").output();
     tried.is_ok()

@@ -1,8 +1,8 @@
 //! `drill`: puts a cluster into the situation of a runbook and holds it there until the operator ends it.
 
 use super::launch::{launch, plan, show};
-use super::{CommandFault, Done};
-use crate::cli::Place;
+use super::{CommandError, CommandResult};
+use crate::cli::RunOptions;
 use crate::output;
 use crate::run::{NetChoice, Plan};
 use crate::scenario::{BUILTIN, Scenario};
@@ -10,34 +10,34 @@ use crate::scenario::{BUILTIN, Scenario};
 /// Name prefix of drill scenarios.
 const PREFIX: &str = "drill-";
 
-pub(crate) fn drill(name: Option<&str>, place: &Place) -> Done {
+pub(crate) fn drill(name: Option<&str>, options: &RunOptions) -> CommandResult {
     let Some(name) = name else {
         return list();
     };
     let known = format!("{PREFIX}{name}");
     if !BUILTIN.iter().any(|builtin| builtin.name == known) {
-        return Err(CommandFault::Usage(format!(
+        return Err(CommandError::Usage(format!(
             "there is no drill `{name}`; `chronik-chaos drill` lists them"
         )));
     }
     let scenario = Scenario::find(&known)?;
     output::line(format!("situation: {}", scenario.summary));
-    output::line("`heal` on standard input ends it, the end of standard input ends everything");
-    let place = Place {
+    output::line("type `heal` to end the fault; close standard input to stop the cluster");
+    let options = RunOptions {
         net: NetChoice::Outside,
-        ..place.clone()
+        ..options.clone()
     };
     let plan = Plan {
         holds: true,
-        keeps_going: true,
-        ..plan(&scenario, None, None, &place)?
+        keep_going: true,
+        ..plan(&scenario, None, None, &options)?
     };
-    let (verdict, run_dir) = launch(&plan, &place.out)?;
+    let (verdict, run_dir) = launch(&plan, &options.out)?;
     show(&verdict, &run_dir);
     Ok(verdict.outcome.exit_code())
 }
 
-fn list() -> Done {
+fn list() -> CommandResult {
     for builtin in BUILTIN {
         if let Some(name) = builtin.name.strip_prefix(PREFIX) {
             let scenario = Scenario::find(builtin.name)?;

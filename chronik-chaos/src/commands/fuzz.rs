@@ -2,13 +2,13 @@
 
 use super::campaign::Campaign;
 use super::launch::{plan, show, worst};
-use super::{CommandFault, Done};
-use crate::cli::{Place, Profile};
+use super::{CommandError, CommandResult};
+use crate::cli::{Profile, RunOptions};
 use crate::output;
 use crate::scenario::{
     Choice, ClusterSpec, Expect, Fault, Parameters, RandomSteps, Scenario, Workload,
 };
-use crate::seed::{self, Stream};
+use crate::seed::{self, Rng};
 use crate::span::Span;
 use crate::verdict::Outcome;
 
@@ -19,11 +19,17 @@ const GAP_MAX: Span = Span::from_ms(15_000);
 /// Limit on consecutive runs without a result: the tool may fail to execute one schedule, but not every one.
 const WITHOUT_RESULT_MAX: u32 = 5;
 
-pub(crate) fn fuzz(duration: Span, profile: Profile, nodes: u32, seed: u64, place: &Place) -> Done {
+pub(crate) fn fuzz(
+    duration: Span,
+    profile: Profile,
+    nodes: u32,
+    seed: u64,
+    options: &RunOptions,
+) -> CommandResult {
     let name = format!("fuzz-{profile:?}-{nodes}-nodes").to_lowercase();
-    let campaign = Campaign::open(&name, place)?;
-    let first = campaign.keep("seed", || Ok(if seed == 0 { seed::fresh() } else { seed }))?;
-    let mut seeds = Stream::new(first, "fuzz");
+    let campaign = Campaign::open(&name, options)?;
+    let first = campaign.cached("seed", || Ok(if seed == 0 { seed::fresh() } else { seed }))?;
+    let mut seeds = Rng::new(first, "fuzz");
     let (mut all, mut took_ms) = (Vec::new(), 0);
     let mut without_result = 0;
     for number in 1.. {
@@ -32,19 +38,19 @@ pub(crate) fn fuzz(duration: Span, profile: Profile, nodes: u32, seed: u64, plac
         }
         let seed = seeds.next() >> 16;
         let ended = campaign.attempt(&format!("schedule-{number}"), || {
-            plan(&schedule(seed, profile, nodes), Some(seed), None, place)
+            plan(&schedule(seed, profile, nodes), Some(seed), None, options)
         })?;
         let Some(ended) = ended else {
             without_result += 1;
             if without_result == WITHOUT_RESULT_MAX {
-                return Err(CommandFault::NoResults(without_result));
+                return Err(CommandError::NoResults(without_result));
             }
             continue;
         };
         without_result = 0;
         show(&ended.verdict, &ended.run_dir);
         let outcome = ended.verdict.outcome;
-        // A clean run can be reproduced from its seed; keeping thousands of their folders would fill the disk.
+        // A clean run can be reproduced from its seed; keeping thousands of their directories would fill the disk.
         if outcome == Outcome::Pass {
             let _ = std::fs::remove_dir_all(&ended.run_dir);
         }
@@ -52,28 +58,28 @@ pub(crate) fn fuzz(duration: Span, profile: Profile, nodes: u32, seed: u64, plac
         all.push(ended);
         if outcome == Outcome::Safety {
             output::line(
-                "a promise is broken; `chronik-chaos shrink RUN` looks for the shortest way",
+                "a guarantee was violated; `chronik-chaos shrink RUN` minimizes the fault schedule",
             );
             break;
         }
     }
-    campaign.conclude(&all);
+    campaign.print_summary(&all);
     Ok(worst(all.iter().map(|ended| ended.verdict.outcome)))
 }
 
 /// Generates a scenario from its seed alone.
 fn schedule(seed: u64, profile: Profile, nodes: u32) -> Scenario {
-    let mut chance = Stream::new(seed, "profile");
+    let mut rng = Rng::new(seed, "profile");
     let mut pick: Vec<Choice> = CHOICES.iter().map(choice).collect();
     if profile == Profile::Swarm {
         // Omitting some faults reaches states that never occur when all of them are enabled.
-        pick.retain(|_| chance.below(2) == 0);
+        pick.retain(|_| rng.below(2) == 0);
     }
     let mut expect = Expect::default();
     if profile == Profile::Liveness {
-        let victim = 1 + chance.below(u64::from(nodes));
+        let victim = 1 + rng.below(u64::from(nodes));
         pick.iter_mut()
-            .for_each(|choice| forever_on(choice, victim));
+            .for_each(|choice| make_permanent(choice, victim));
         expect.gap_max = Some(GAP_MAX);
     }
     Scenario {
@@ -84,24 +90,24 @@ fn schedule(seed: u64, profile: Profile, nodes: u32) -> Scenario {
         duration: SCHEDULE,
         cluster: ClusterSpec {
             nodes,
-            partitions: 1 + chance.below(6) as u32,
+            partitions: 1 + rng.below(6) as u32,
             rf: nodes.min(3),
             min_isr: if nodes > 1 { 2 } else { 1 },
             ..ClusterSpec::default()
         },
         workload: Workload {
-            rate: 50 + chance.below(400) as u32,
-            batch: 1 + chance.below(20) as u32,
-            idempotent: chance.below(4) > 0,
-            producers: 1 + chance.below(2) as u32,
-            reread: chance.below(2) as u32,
-            group: chance.below(3) as u32,
+            rate: 50 + rng.below(400) as u32,
+            batch: 1 + rng.below(20) as u32,
+            idempotent: rng.below(4) > 0,
+            producers: 1 + rng.below(2) as u32,
+            reread: rng.below(2) as u32,
+            group: rng.below(3) as u32,
             ..Workload::default()
         },
         step: Vec::new(),
         random: vec![RandomSteps {
             from: Span::from_ms(2_000),
-            every: Span::from_ms(1_500 + chance.below(5_000)),
+            every: Span::from_ms(1_500 + rng.below(5_000)),
             pick,
         }],
         expect,
@@ -110,7 +116,7 @@ fn schedule(seed: u64, profile: Profile, nodes: u32) -> Scenario {
 
 /// Applies the fault to one node that never recovers: healing would hide that the others cannot make progress without
 /// it.
-fn forever_on(choice: &mut Choice, victim: u64) {
+fn make_permanent(choice: &mut Choice, victim: u64) {
     choice.target = match choice.fault.is_between_hosts() {
         true => format!("isolate(n{victim})"),
         false => format!("n{victim}"),
@@ -168,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schedules_are_scenarios_and_come_from_their_seed() {
+    fn schedules_are_valid_and_deterministic() {
         for seed in 0..20 {
             for profile in [Profile::Safety, Profile::Liveness, Profile::Swarm] {
                 let made = schedule(seed, profile, 3);

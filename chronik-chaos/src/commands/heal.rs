@@ -3,14 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{CommandFault, Done};
+use super::{CommandError, CommandResult};
 use crate::contain::UndoLog;
-use crate::contain::enter::{DISKS, hold, remove_disks};
+use crate::contain::enter::{DISKS, lock_run_dir, remove_disks};
 use crate::output;
 
 const RUNS: &str = ".chronik/chaos";
 
-pub(crate) fn heal(run: Option<&Path>) -> Done {
+pub(crate) fn heal(run: Option<&Path>) -> CommandResult {
     let runs: Vec<PathBuf> = match run {
         Some(run) => vec![run.to_owned()],
         None => all_runs(Path::new(RUNS)),
@@ -18,10 +18,12 @@ pub(crate) fn heal(run: Option<&Path>) -> Done {
     let mut undone = 0;
     let mut failed = None;
     for run in runs {
-        let held = hold(&run).map_err(CommandFault::file("open", &run))?;
-        if held.is_none() {
+        let lock = lock_run_dir(&run).map_err(CommandError::file("open", &run))?;
+        if lock.is_none() {
             let run = run.display();
-            output::line(format!("{run} goes on, and cleans up after itself"));
+            output::line(format!(
+                "{run} is still running and will clean up after itself"
+            ));
             continue;
         }
         match UndoLog::of(&run).finish() {
@@ -31,15 +33,15 @@ pub(crate) fn heal(run: Option<&Path>) -> Done {
             }
             // If one run cannot be cleaned up, continue with the others.
             Err(error) => {
-                let fault = CommandFault::file("undo", &run)(error);
-                output::complain(output::chain(&fault));
+                let fault = CommandError::file("undo", &run)(error);
+                output::stderr_line(output::chain(&fault));
                 failed = Some(fault);
             }
         }
         // Mounts and devices went away with the namespaces; the images are plain files.
         let disks = run.join(DISKS);
         if disks.is_dir() {
-            remove_disks(&run).map_err(CommandFault::file("remove", &disks))?;
+            remove_disks(&run).map_err(CommandError::file("remove", &disks))?;
             output::line(format!("removed {}", disks.display()));
             undone += 1;
         }

@@ -3,33 +3,34 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::{CommandFault, Done};
+use super::{CommandError, CommandResult};
 use crate::contain::enter;
 use crate::output::Progress;
 use crate::run::{Plan, run};
-use crate::target::become_mutant;
+use crate::target::exec_mutant;
 
-pub(crate) fn janitor(run_dir: &Path) -> Done {
-    enter::be_janitor(run_dir).map_err(CommandFault::Processes)?;
+pub(crate) fn janitor(run_dir: &Path) -> CommandResult {
+    enter::run_janitor(run_dir).map_err(CommandError::Processes)?;
     Ok(0)
 }
 
-pub(crate) fn stage(run_dir: &Path, front: &str) -> Done {
-    let shares = Plan::read(run_dir)?.shares();
-    let status = enter::be_stage(run_dir, front, shares).map_err(CommandFault::Processes)?;
+pub(crate) fn stage(run_dir: &Path, parent_process: &str) -> CommandResult {
+    let sharing = Plan::read(run_dir)?.sharing();
+    let status =
+        enter::run_stage(run_dir, parent_process, sharing).map_err(CommandError::Processes)?;
     Ok(status
         .code()
         .and_then(|code| u8::try_from(code).ok())
         .unwrap_or(3))
 }
 
-pub(crate) fn worker(run_dir: &Path) -> Done {
+pub(crate) fn worker(run_dir: &Path) -> CommandResult {
     let plan = Plan::read(run_dir)?;
-    enter::settle_worker(plan.shares()).map_err(CommandFault::Processes)?;
+    enter::init_worker(plan.sharing()).map_err(CommandError::Processes)?;
     run(&plan, run_dir, &Progress::new(plan.is_quiet))?;
     Ok(0)
 }
 
-pub(crate) fn mutant(command: &[OsString]) -> Done {
-    Err(CommandFault::Processes(become_mutant(command)))
+pub(crate) fn mutant(command: &[OsString]) -> CommandResult {
+    Err(CommandError::Processes(exec_mutant(command)))
 }

@@ -9,27 +9,27 @@ use std::time::Duration;
 
 use chronik_local::{kafka, target_dir, wait};
 
-use super::CommandFault;
-use crate::cli::{Place, TargetName};
+use super::CommandError;
+use crate::cli::{RunOptions, TargetName};
 use crate::contain::enter::{Janitor, start_stage};
 use crate::report;
 use crate::run::Plan;
 use crate::scenario::Scenario;
 use crate::schedule::Injection;
 use crate::target::{Attachment, TargetKind};
-use crate::verdict::{Outcome, Verdict, judge};
+use crate::verdict::{Outcome, Verdict, compute_verdict};
 use crate::{output, seed};
 
 /// Exceeds the sum of a run's own timeouts for recovery, the final reads and graceful shutdown.
-const AFTERMATH_MAX: Duration = Duration::from_secs(12 * 60);
+const TEARDOWN_MAX: Duration = Duration::from_secs(12 * 60);
 
 /// The scenario as it will be run, for one target, under one seed.
 pub(crate) fn plan(
     scenario: &Scenario,
     seed: Option<u64>,
     schedule: Option<Vec<Injection>>,
-    place: &Place,
-) -> Result<Plan, CommandFault> {
+    options: &RunOptions,
+) -> Result<Plan, CommandError> {
     let seed = match seed.unwrap_or(scenario.seed) {
         0 => seed::fresh(),
         seed => seed,
@@ -41,38 +41,39 @@ pub(crate) fn plan(
             ..scenario.clone()
         },
         seed,
-        target: target(place)?,
+        target: target(options)?,
         schedule,
-        net: place.net,
-        mutant: place.mutant,
+        net: options.net,
+        mutant: options.mutant,
         black_box_commands: libraries
             .map(|library| library.install())
             .collect::<Result<_, _>>()?,
         holds: false,
-        keeps_going: false,
-        is_quiet: place.quiet,
+        keep_going: false,
+        is_quiet: options.quiet,
     })
 }
 
-/// Runs a plan in a new folder and checks its output.
-pub(crate) fn launch(plan: &Plan, out: &Path) -> Result<(Verdict, PathBuf), CommandFault> {
-    let run_dir = new_folder(out, &format!("{}-{}", plan.scenario.name, plan.seed))?;
+/// Runs a plan in a new directory and checks its output.
+pub(crate) fn launch(plan: &Plan, out: &Path) -> Result<(Verdict, PathBuf), CommandError> {
+    let run_dir = create_run_dir(out, &format!("{}-{}", plan.scenario.name, plan.seed))?;
     let scenario = run_dir.join("scenario.toml");
     fs::write(&scenario, plan.scenario.to_toml())
-        .map_err(CommandFault::file("write", &scenario))?;
+        .map_err(CommandError::file("write", &scenario))?;
     plan.write(&run_dir)?;
-    let janitor = Janitor::start(&run_dir).map_err(CommandFault::Processes)?;
+    let janitor = Janitor::start(&run_dir).map_err(CommandError::Processes)?;
     let stdin = match plan.holds {
         true => Stdio::inherit(),
         false => Stdio::null(),
     };
     let status = start_stage(&run_dir, stdin).and_then(|stage| await_exit(stage, plan));
-    let cleaned = janitor.finish().map_err(CommandFault::Processes)?;
-    let status = status.map_err(CommandFault::Processes)?;
+    let cleaned = janitor.finish().map_err(CommandError::Processes)?;
+    let status = status.map_err(CommandError::Processes)?;
     if !status.success() || !cleaned.success() {
-        return Err(CommandFault::NoResult(run_dir));
+        return Err(CommandError::NoResult(run_dir));
     }
-    let (verdict, timeline) = judge(&run_dir, plan.target.contract(), &plan.scenario.expect)?;
+    let (verdict, timeline) =
+        compute_verdict(&run_dir, plan.target.contract(), &plan.scenario.expect)?;
     report::write_all(&run_dir, plan, &verdict, &timeline)?;
     Ok((verdict, run_dir))
 }
@@ -82,10 +83,12 @@ fn await_exit(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
     if plan.holds {
         return stage.wait();
     }
-    let bound = plan.scenario.duration.0 + AFTERMATH_MAX;
-    let ended = wait::until("the end of the run", bound, || stage.try_wait().transpose());
+    let timeout = plan.scenario.duration.0 + TEARDOWN_MAX;
+    let ended = wait::until("the end of the run", timeout, || {
+        stage.try_wait().transpose()
+    });
     ended.unwrap_or_else(|late| {
-        output::complain(late.to_string());
+        output::stderr_line(late.to_string());
         stage.kill()?;
         stage.wait()
     })
@@ -94,8 +97,8 @@ fn await_exit(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
 /// Prints a one-line verdict and its evidence.
 pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
     output::line(format!(
-        "{:<13} {} on {}, seed {}: {} batches acknowledged, {} records read at the end, {} faults, longest gap {} ms, longest election {} ms, back after {} ms",
-        verdict.outcome.word().to_uppercase(),
+        "{:<13} {} on {}, seed {}: {} batches acknowledged, {} records read at the end, {} faults, longest gap {} ms, longest election {} ms, recovery {} ms",
+        verdict.outcome.name().to_uppercase(),
         verdict.scenario,
         verdict.target,
         verdict.seed,
@@ -110,27 +113,27 @@ pub(crate) fn show(verdict: &Verdict, run_dir: &Path) {
             .recovery_ms
             .map_or("?".to_owned(), |ms| ms.to_string()),
     ));
-    if verdict.left_out > 0 {
+    if verdict.skipped_faults > 0 {
         output::line(format!(
-            "  it ended early, because a promise was broken: {} faults were not brought any more",
-            verdict.left_out
+            "  stopped at the first violation; {} faults were skipped",
+            verdict.skipped_faults
         ));
     }
     for (anomaly, count) in &verdict.totals {
         output::line(format!("  {anomaly}: {count}"));
     }
-    for broken in verdict.broken.iter().take(5) {
-        let place = broken.place.as_deref().unwrap_or("-");
+    for violation in verdict.violations.iter().take(5) {
+        let partition = violation.partition.as_deref().unwrap_or("-");
         output::line(format!(
-            "    {} at {place}: {} (lines {:?})",
-            broken.anomaly, broken.detail, broken.lines
+            "    {} at {partition}: {} (lines {:?})",
+            violation.anomaly, violation.detail, violation.lines
         ));
     }
-    for missed in &verdict.missed_gates {
+    for missed in &verdict.liveness_failures {
         output::line(format!("  too slow: {missed}"));
     }
-    for doubt in &verdict.doubts {
-        output::line(format!("  doubt: {doubt}"));
+    for no_effect in &verdict.inconclusive_reasons {
+        output::line(format!("  inconclusive: {no_effect}"));
     }
     output::line(format!("  {}", run_dir.join("report.html").display()));
 }
@@ -144,21 +147,21 @@ pub(crate) fn worst(outcomes: impl IntoIterator<Item = Outcome>) -> u8 {
         .exit_code()
 }
 
-pub(super) fn target(place: &Place) -> Result<TargetKind, CommandFault> {
-    match &place.target {
+pub(super) fn target(options: &RunOptions) -> Result<TargetKind, CommandError> {
+    match &options.target {
         TargetName::Attach(text) => {
             let found = Attachment::find(text)
-                .map_err(|fault| CommandFault::Usage(output::chain(&fault)))?;
+                .map_err(|fault| CommandError::Usage(output::chain(&fault)))?;
             Ok(TargetKind::Attached(found))
         }
         TargetName::Kafka => Ok(TargetKind::Kafka {
             class_path: kafka::class_path()?,
         }),
         TargetName::Chronik => {
-            let server = place.server.clone().unwrap_or_else(beside_this_program);
+            let server = options.server.clone().unwrap_or_else(default_server);
             let server = fs::canonicalize(&server).map_err(|_| {
-                CommandFault::Usage(format!(
-                    "{} is not there; build it (`cargo build --release -p chronik-server`) or name it with --server",
+                CommandError::Usage(format!(
+                    "{} not found; build it (`cargo build --release -p chronik-server`) or pass --server",
                     server.display()
                 ))
             })?;
@@ -167,8 +170,8 @@ pub(super) fn target(place: &Place) -> Result<TargetKind, CommandFault> {
     }
 }
 
-/// `chronik-server` is installed and built into the same folder as this program.
-fn beside_this_program() -> PathBuf {
+/// `chronik-server` is installed and built into the same directory as this program.
+fn default_server() -> PathBuf {
     let here = std::env::current_exe().ok();
     let beside = here.and_then(|here| Some(here.parent()?.join("chronik-server")));
     beside
@@ -176,9 +179,9 @@ fn beside_this_program() -> PathBuf {
         .unwrap_or_else(|| target_dir().join("release/chronik-server"))
 }
 
-fn new_folder(out: &Path, name: &str) -> Result<PathBuf, CommandFault> {
-    fs::create_dir_all(out).map_err(CommandFault::file("make", out))?;
-    let out = fs::canonicalize(out).map_err(CommandFault::file("find", out))?;
+fn create_run_dir(out: &Path, name: &str) -> Result<PathBuf, CommandError> {
+    fs::create_dir_all(out).map_err(CommandError::file("create", out))?;
+    let out = fs::canonicalize(out).map_err(CommandError::file("find", out))?;
     for number in 1.. {
         let name = if number == 1 {
             name.to_owned()
@@ -189,7 +192,7 @@ fn new_folder(out: &Path, name: &str) -> Result<PathBuf, CommandFault> {
         match fs::create_dir(&path) {
             Ok(()) => return Ok(path),
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-            Err(source) => return Err(CommandFault::file("make", path)(source)),
+            Err(source) => return Err(CommandError::file("create", path)(source)),
         }
     }
     unreachable!("some number is free")

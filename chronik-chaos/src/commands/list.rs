@@ -1,11 +1,11 @@
 //! `list`: prints what is built in: scenarios, faults and mutants.
 
-use super::Done;
-use super::selftest::HUNTS;
+use super::CommandResult;
+use super::selftest::MUTANT_CASES;
 use crate::output;
 use crate::scenario::{BUILTIN, Fault, Scenario};
 
-pub(crate) fn list(tag: Option<&str>) -> Done {
+pub(crate) fn list(tag: Option<&str>) -> CommandResult {
     output::line("scenarios");
     for builtin in BUILTIN {
         let scenario = Scenario::find(builtin.name)?;
@@ -24,21 +24,21 @@ pub(crate) fn list(tag: Option<&str>) -> Done {
     if tag.is_none() {
         output::line("faults");
         for fault in Fault::ALL {
-            output::line(format!("  {:<22} {}", fault.name(), fault.says()));
+            output::line(format!("  {:<22} {}", fault.name(), fault.description()));
         }
     }
     Ok(0)
 }
 
 /// Lists the bugs that can be planted, and the scenarios expected to detect them.
-pub(crate) fn mutants() -> Done {
-    for hunt in HUNTS {
+pub(crate) fn mutants() -> CommandResult {
+    for case in MUTANT_CASES {
         output::line(format!(
             "{:<4} {:<26} {:<20} {}",
-            hunt.number,
-            hunt.mutant.to_string(),
-            hunt.scenarios.join(" "),
-            hunt.mutant.says()
+            case.number,
+            case.mutant.to_string(),
+            case.scenarios.join(" "),
+            case.mutant.description()
         ));
     }
     Ok(0)

@@ -23,15 +23,15 @@ use std::path::PathBuf;
 
 use chronik_local::LocalError;
 
-use crate::run::RunFault;
-use crate::scenario::ScenarioFault;
-use crate::verdict::JudgeFault;
+use crate::run::RunError;
+use crate::scenario::ScenarioError;
+use crate::verdict::VerdictError;
 
 /// The command could not do its work; misbehavior of the cluster is not a command error.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CommandFault {
+pub(crate) enum CommandError {
     #[error(transparent)]
-    Scenario(#[from] ScenarioFault),
+    Scenario(#[from] ScenarioError),
     #[error("{0}")]
     Usage(String),
     #[error("cannot {action} {path}")]
@@ -41,32 +41,34 @@ pub(crate) enum CommandFault {
         #[source]
         source: io::Error,
     },
-    #[error("the processes of a run could not be started")]
+    #[error("cannot start the run's processes")]
     Processes(#[source] io::Error),
-    #[error("the run ended without a result; its folder is {0}")]
+    #[error("the run ended without a result; its directory is {0}")]
     NoResult(PathBuf),
-    #[error("{0} runs in a row had no result; `chronik-chaos doctor` says what this machine lacks")]
+    #[error(
+        "{0} consecutive runs ended without a result; check this machine with `chronik-chaos doctor`"
+    )]
     NoResults(u32),
     #[error(transparent)]
-    Run(#[from] RunFault),
+    Run(#[from] RunError),
     #[error(transparent)]
-    Judge(#[from] JudgeFault),
+    Verdict(#[from] VerdictError),
     #[error(transparent)]
     Local(#[from] LocalError),
 }
 
-impl CommandFault {
+impl CommandError {
     /// 2 is the code for usage errors; all other errors here mean that nothing was run.
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
-            CommandFault::Scenario(_) | CommandFault::Usage(_) => 2,
+            CommandError::Scenario(_) | CommandError::Usage(_) => 2,
             _ => 3,
         }
     }
 
     fn file(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| CommandFault::File {
+        move |source| CommandError::File {
             action,
             path,
             source,
@@ -75,4 +77,4 @@ impl CommandFault {
 }
 
 /// An exit code, or the error that prevented a verdict.
-pub(crate) type Done = Result<u8, CommandFault>;
+pub(crate) type CommandResult = Result<u8, CommandError>;

@@ -5,33 +5,33 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::launch::{launch, plan, show, worst};
-use super::{CommandFault, Done};
-use crate::cli::{Place, TargetName};
+use super::{CommandError, CommandResult};
+use crate::cli::{RunOptions, TargetName};
 use crate::output;
 use crate::run::{NetChoice, Plan};
 use crate::schedule::Injection;
-use crate::verdict::{Facts, Verdict, judge};
+use crate::verdict::{Facts, Verdict, compute_verdict};
 
-pub(crate) fn replay(run_dir: &Path, times: u32, place: &Place) -> Done {
+pub(crate) fn replay(run_dir: &Path, times: u32, options: &RunOptions) -> CommandResult {
     let before = Plan::read(run_dir)?;
     let injections = Facts::read(run_dir)?.injections;
-    let (first, _) = judge(run_dir, before.target.contract(), &before.scenario.expect)?;
+    let (first, _) = compute_verdict(run_dir, before.target.contract(), &before.scenario.expect)?;
     let wanted = classes(&first);
     let mut outcomes = Vec::new();
     let mut hits = 0;
     for _ in 0..times {
-        let again = again(&before, injections.clone(), place)?;
-        let (verdict, run_dir) = launch(&again, &place.out)?;
+        let again = again(&before, injections.clone(), options)?;
+        let (verdict, run_dir) = launch(&again, &options.out)?;
         show(&verdict, &run_dir);
-        hits += u32::from(is_hit(&verdict, &first, &wanted));
+        hits += u32::from(reproduces(&verdict, &first, &wanted));
         outcomes.push(verdict.outcome);
     }
     if times == 0 {
-        return Err(CommandFault::Usage("a replay happens at least once".into()));
+        return Err(CommandError::Usage("--times must be at least 1".into()));
     }
     output::line(format!(
-        "{hits} of {times} runs ended as the first one did: {}",
-        first.outcome.word()
+        "{hits} of {times} runs reproduced the original outcome: {}",
+        first.outcome.name()
     ));
     Ok(worst(outcomes))
 }
@@ -40,22 +40,22 @@ pub(crate) fn replay(run_dir: &Path, times: u32, place: &Place) -> Done {
 pub(crate) fn again(
     before: &Plan,
     injections: Vec<Injection>,
-    place: &Place,
-) -> Result<Plan, CommandFault> {
-    let names_target = place.server.is_some() || place.target != TargetName::Chronik;
+    options: &RunOptions,
+) -> Result<Plan, CommandError> {
+    let names_target = options.server.is_some() || options.target != TargetName::Chronik;
     let same = match names_target {
-        true => plan(&before.scenario, Some(before.seed), None, place)?,
+        true => plan(&before.scenario, Some(before.seed), None, options)?,
         false => before.clone(),
     };
     Ok(Plan {
         schedule: Some(injections),
-        net: match place.net {
+        net: match options.net {
             NetChoice::Auto => before.net,
             named => named,
         },
-        mutant: place.mutant.or(before.mutant),
+        mutant: options.mutant.or(before.mutant),
         holds: false,
-        is_quiet: place.quiet,
+        is_quiet: options.quiet,
         ..same
     })
 }
@@ -63,16 +63,17 @@ pub(crate) fn again(
 /// The classes of errors that were found.
 pub(crate) fn classes(verdict: &Verdict) -> BTreeSet<String> {
     let errors = verdict
-        .broken
+        .violations
         .iter()
-        .filter(|broken| broken.severity == "error");
-    errors.map(|broken| broken.anomaly.clone()).collect()
+        .filter(|violation| violation.severity == "error");
+    errors.map(|violation| violation.anomaly.clone()).collect()
 }
 
 /// Whether a run shows one of the same anomaly classes, or the same outcome if no guarantee was violated.
-pub(crate) fn is_hit(verdict: &Verdict, first: &Verdict, wanted: &BTreeSet<String>) -> bool {
+pub(crate) fn reproduces(verdict: &Verdict, first: &Verdict, wanted: &BTreeSet<String>) -> bool {
     if wanted.is_empty() {
-        return verdict.outcome == first.outcome && verdict.has_unrest() == first.has_unrest();
+        return verdict.outcome == first.outcome
+            && verdict.has_leader_churn() == first.has_leader_churn();
     }
     !wanted.is_disjoint(&classes(verdict))
 }

@@ -2,14 +2,15 @@
 
 use std::path::Path;
 
-use super::Done;
+use super::CommandResult;
 use crate::run::Plan;
-use crate::verdict::judge;
+use crate::verdict::compute_verdict;
 use crate::{output, report};
 
-pub(crate) fn report(run_dir: &Path) -> Done {
+pub(crate) fn report(run_dir: &Path) -> CommandResult {
     let plan = Plan::read(run_dir)?;
-    let (verdict, timeline) = judge(run_dir, plan.target.contract(), &plan.scenario.expect)?;
+    let (verdict, timeline) =
+        compute_verdict(run_dir, plan.target.contract(), &plan.scenario.expect)?;
     report::write_all(run_dir, &plan, &verdict, &timeline)?;
     output::line(run_dir.join("report.html").display());
     Ok(0)

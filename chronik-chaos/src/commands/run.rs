@@ -2,16 +2,16 @@
 
 use super::campaign::Campaign;
 use super::launch::{plan, show, target, worst};
-use super::{CommandFault, Done};
+use super::{CommandError, CommandResult};
 use crate::cli::RunArguments;
 use crate::output;
 use crate::run::Plan;
 use crate::scenario::{BUILTIN, Fault, Scenario};
 
-pub(crate) fn run(arguments: &RunArguments) -> Done {
-    let place = &arguments.place;
+pub(crate) fn run(arguments: &RunArguments) -> CommandResult {
+    let options = &arguments.options;
     let scenarios = chosen(arguments)?;
-    let campaign = Campaign::open(&name_of(arguments), place)?;
+    let campaign = Campaign::open(&name_of(arguments), options)?;
     let mut all = Vec::new();
     for round in 1..=arguments.times {
         for (scenario, position) in scenarios.iter().zip(1..) {
@@ -19,18 +19,18 @@ pub(crate) fn run(arguments: &RunArguments) -> Done {
             let key = format!("{position}-{}-{round}", scenario.name);
             let ended = campaign.run(&key, || {
                 let plan = Plan {
-                    keeps_going: arguments.keep_going,
-                    ..plan(scenario, arguments.seed, None, place)?
+                    keep_going: arguments.keep_going,
+                    ..plan(scenario, arguments.seed, None, options)?
                 };
-                if !place.quiet {
+                if !options.quiet {
                     let (name, target) = (&scenario.name, plan.target.name());
-                    output::complain(format!("{name} on {target}, seed {}", plan.seed));
+                    output::stderr_line(format!("{name} on {target}, seed {}", plan.seed));
                 }
                 Ok(plan)
             })?;
             if arguments.json {
                 let verdict = serde_json::to_string(&ended.verdict);
-                output::line(verdict.expect("a verdict is made of plain values"));
+                output::line(verdict.expect("a verdict always serializes"));
             } else {
                 show(&ended.verdict, &ended.run_dir);
             }
@@ -38,7 +38,7 @@ pub(crate) fn run(arguments: &RunArguments) -> Done {
         }
     }
     if all.len() > 1 && !arguments.json {
-        campaign.conclude(&all);
+        campaign.print_summary(&all);
     }
     Ok(worst(all.iter().map(|ended| ended.verdict.outcome)))
 }
@@ -50,7 +50,7 @@ fn name_of(arguments: &RunArguments) -> String {
         (None, [one]) => file_stem(one),
         (None, many) => format!("{}-scenarios", many.len()),
     };
-    format!("run-{what}-on-{}", arguments.place.target)
+    format!("run-{what}-on-{}", arguments.options.target)
 }
 
 fn file_stem(scenario: &str) -> String {
@@ -62,7 +62,7 @@ fn file_stem(scenario: &str) -> String {
 }
 
 /// Returns the selected scenarios with the command-line overrides applied.
-fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandFault> {
+fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandError> {
     let names: Vec<String> = match &arguments.suite {
         Some(tag) => suite(tag)?,
         None => arguments.scenarios.clone(),
@@ -70,11 +70,13 @@ fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandFault> {
     let mut scenarios = Vec::new();
     for name in names {
         let mut scenario = Scenario::find(&name)?;
-        let moves_clocks = scenario.faults().any(|fault| fault == Fault::Clock);
-        if arguments.suite.is_some() && moves_clocks && !target(&arguments.place)?.can_move_clocks()
+        let has_clock_fault = scenario.faults().any(|fault| fault == Fault::Clock);
+        if arguments.suite.is_some()
+            && has_clock_fault
+            && !target(&arguments.options)?.supports_clock_faults()
         {
-            output::complain(format!(
-                "{name} is left out: only a server built with the feature `chaos` lets its clock be moved"
+            output::stderr_line(format!(
+                "skipping {name}: clock faults need a server built with the feature `chaos`"
             ));
             continue;
         }
@@ -92,7 +94,7 @@ fn chosen(arguments: &RunArguments) -> Result<Vec<Scenario>, CommandFault> {
 }
 
 /// The names of all built-in scenarios with a tag.
-pub(crate) fn suite(tag: &str) -> Result<Vec<String>, CommandFault> {
+pub(crate) fn suite(tag: &str) -> Result<Vec<String>, CommandError> {
     let mut names = Vec::new();
     for builtin in BUILTIN {
         if Scenario::find(builtin.name)?
@@ -104,7 +106,7 @@ pub(crate) fn suite(tag: &str) -> Result<Vec<String>, CommandFault> {
         }
     }
     if names.is_empty() {
-        return Err(CommandFault::Usage(format!(
+        return Err(CommandError::Usage(format!(
             "no built-in scenario has the tag `{tag}`"
         )));
     }

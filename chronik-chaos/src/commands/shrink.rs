@@ -4,47 +4,47 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use super::launch::{launch, show};
-use super::replay::{again, classes, is_hit};
-use super::{CommandFault, Done};
-use crate::cli::Place;
+use super::replay::{again, classes, reproduces};
+use super::{CommandError, CommandResult};
+use crate::cli::RunOptions;
 use crate::output;
 use crate::run::Plan;
 use crate::schedule::Injection;
 use crate::span::Span;
-use crate::verdict::{Facts, Outcome, judge};
+use crate::verdict::{Facts, Outcome, compute_verdict};
 
 /// Number of runs to estimate how often the full schedule reproduces the violation.
 const SURVEY_RUNS: u32 = 3;
 /// Time that a run continues after its last fault.
-const AFTERMATH_MS: u64 = 8_000;
+const TAIL_MS: u64 = 8_000;
 /// Length to which longer pauses between two faults are shortened.
 const PAUSE_MS: u64 = 5_000;
 /// Maximum number of tries for a removal that seems to prevent the violation.
 const TRIES_MAX: u32 = 8;
 
-pub(crate) fn shrink(run_dir: &Path, within: Span, place: &Place) -> Done {
+pub(crate) fn shrink(run_dir: &Path, within: Span, options: &RunOptions) -> CommandResult {
     let first_plan = Plan::read(run_dir)?;
-    let (first, _) = judge(
+    let (first, _) = compute_verdict(
         run_dir,
         first_plan.target.contract(),
         &first_plan.scenario.expect,
     )?;
     if first.outcome == Outcome::Pass {
-        return Err(CommandFault::Usage(
-            "this run broke nothing; there is nothing to shrink".into(),
+        return Err(CommandError::Usage(
+            "this run passed; there is nothing to shrink".into(),
         ));
     }
     let wanted = classes(&first);
     let deadline = Instant::now() + within.0;
-    let is_time = || Instant::now() < deadline;
+    let has_time_left = || Instant::now() < deadline;
     let mut best_dir = run_dir.to_owned();
     let mut runs = 0;
-    let mut try_once = |injections: &[Injection]| -> Result<Option<PathBuf>, CommandFault> {
-        let mut again = again(&first_plan, injections.to_vec(), place)?;
+    let mut try_once = |injections: &[Injection]| -> Result<Option<PathBuf>, CommandError> {
+        let mut again = again(&first_plan, injections.to_vec(), options)?;
         again.scenario.duration = needed(injections).min(again.scenario.duration);
-        let (verdict, dir) = launch(&again, &place.out)?;
+        let (verdict, dir) = launch(&again, &options.out)?;
         runs += 1;
-        Ok(is_hit(&verdict, &first, &wanted).then_some(dir))
+        Ok(reproduces(&verdict, &first, &wanted).then_some(dir))
     };
     let mut best = Facts::read(run_dir)?.injections;
     // Faults are recorded in the order in which they were healed.
@@ -55,19 +55,19 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, place: &Place) -> Done {
     }
     let tries = tries_for(hits);
     output::line(format!(
-        "{} faults, {hits} of {SURVEY_RUNS} runs hit; {tries} tries for each removal",
+        "{} faults, {hits} of {SURVEY_RUNS} runs reproduced the violation; {tries} tries for each removal",
         best.len()
     ));
     let mut chunk = best.len().div_ceil(2);
-    while chunk > 0 && is_time() {
+    while chunk > 0 && has_time_left() {
         let mut from = 0;
-        while from < best.len() && is_time() {
+        while from < best.len() && has_time_left() {
             let fewer = without(&best, from, chunk);
-            match try_often(&mut try_once, &fewer, tries, is_time)? {
+            match try_often(&mut try_once, &fewer, tries, has_time_left)? {
                 Some(dir) => {
                     best = fewer;
                     best_dir = dir;
-                    output::line(format!("{} faults are enough", best.len()));
+                    output::line(format!("still reproduces with {} faults", best.len()));
                 }
                 None => from += chunk,
             }
@@ -77,8 +77,8 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, place: &Place) -> Done {
     // The removed faults have left long gaps between the remaining ones.
     let closer = closer_together(&best);
     if closer != best
-        && is_time()
-        && let Some(dir) = try_often(&mut try_once, &closer, tries, is_time)?
+        && has_time_left()
+        && let Some(dir) = try_often(&mut try_once, &closer, tries, has_time_left)?
     {
         (best, best_dir) = (closer, dir);
     }
@@ -89,7 +89,7 @@ pub(crate) fn shrink(run_dir: &Path, within: Span, place: &Place) -> Done {
             injection.id, injection.fault, injection.nodes
         ));
     }
-    let (verdict, _) = judge(
+    let (verdict, _) = compute_verdict(
         &best_dir,
         first_plan.target.contract(),
         &first_plan.scenario.expect,
@@ -108,14 +108,14 @@ fn tries_for(hits: u32) -> u32 {
     (tries as u32).clamp(1, TRIES_MAX)
 }
 
-/// Returns the folder of a run that reproduced the violation, unless all tries miss or time runs out.
+/// Returns the directory of a run that reproduced the violation, unless all tries miss or time runs out.
 fn try_often(
-    try_once: &mut impl FnMut(&[Injection]) -> Result<Option<PathBuf>, CommandFault>,
+    try_once: &mut impl FnMut(&[Injection]) -> Result<Option<PathBuf>, CommandError>,
     injections: &[Injection],
     tries: u32,
-    is_time: impl Fn() -> bool,
-) -> Result<Option<PathBuf>, CommandFault> {
-    for _ in (0..tries).take_while(|_| is_time()) {
+    has_time_left: impl Fn() -> bool,
+) -> Result<Option<PathBuf>, CommandError> {
+    for _ in (0..tries).take_while(|_| has_time_left()) {
         if let Some(dir) = try_once(injections)? {
             return Ok(Some(dir));
         }
@@ -130,7 +130,7 @@ fn needed(injections: &[Injection]) -> Span {
         injection.at_ns + lasts_ns
     });
     let end_ms = ends.max().unwrap_or(0) / 1_000_000;
-    Span::from_ms(end_ms + AFTERMATH_MS)
+    Span::from_ms(end_ms + TAIL_MS)
 }
 
 /// The same faults with the pauses between them cut to what a cluster needs to recover.
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rare_hits_need_more_tries() {
+    fn rare_violations_need_more_tries() {
         assert_eq!(tries_for(SURVEY_RUNS), 1);
         assert_eq!(tries_for(2), 3);
         assert_eq!(tries_for(0), TRIES_MAX);
@@ -176,7 +176,7 @@ mod tests {
             lasts: Some(Span::from_ms(lasts_ms)),
             with: crate::scenario::Parameters::default(),
             proof: None,
-            doubt: None,
+            no_effect: None,
             may_miss: false,
             acked_before: 0,
             acked_at_heal: None,
@@ -185,6 +185,6 @@ mod tests {
             closer_together(&[fault(20_000, 4_000), fault(21_000, 1_000), fault(60_000, 0)]);
         let times: Vec<u64> = closer.iter().map(|fault| fault.at_ns / 1_000_000).collect();
         assert_eq!(times, [5_000, 6_000, 14_000]);
-        assert_eq!(needed(&closer), Span::from_ms(14_000 + AFTERMATH_MS));
+        assert_eq!(needed(&closer), Span::from_ms(14_000 + TAIL_MS));
     }
 }

@@ -6,32 +6,36 @@ use std::path::Path;
 
 use chronik_check::history::{Action, Content, Event, Name, Reader, Value};
 
-use super::{CommandFault, Done};
+use super::{CommandError, CommandResult};
 use crate::output;
 
-pub(crate) fn trace(run_dir: &Path, offset: &str) -> Done {
-    let refused = || CommandFault::Usage(format!("`{offset}` is not TOPIC/PARTITION:OFFSET"));
-    let (place, offset) = offset.rsplit_once(':').ok_or_else(refused)?;
-    let offset: u64 = offset.parse().map_err(|_| refused())?;
+pub(crate) fn trace(run_dir: &Path, offset: &str) -> CommandResult {
+    let invalid = || {
+        CommandError::Usage(format!(
+            "invalid offset `{offset}`; expected TOPIC/PARTITION:OFFSET"
+        ))
+    };
+    let (partition, offset) = offset.rsplit_once(':').ok_or_else(invalid)?;
+    let offset: u64 = offset.parse().map_err(|_| invalid())?;
     let path = run_dir.join("history.jsonl");
-    let open = || File::open(&path).map_err(CommandFault::file("open", &path));
-    let mut trail = Trail::new(Name::from(place), offset);
+    let open = || File::open(&path).map_err(CommandError::file("open", &path));
+    let mut trace = OffsetTrace::new(Name::from(partition), offset);
     for event in Reader::new(BufReader::new(open()?)) {
-        let (line, event) = event.map_err(crate::verdict::JudgeFault::from)?;
-        trail.learn(line, &event);
+        let (line, event) = event.map_err(crate::verdict::VerdictError::from)?;
+        trace.observe(line, &event);
     }
     // A batch that was never acknowledged can only be identified after its records were read, hence a second pass.
-    let mut lines = trail.lines.clone();
+    let mut lines = trace.lines.clone();
     for event in Reader::new(BufReader::new(open()?)) {
-        let (line, event) = event.map_err(crate::verdict::JudgeFault::from)?;
-        if trail.is_send_of_a_known_value(&event) {
+        let (line, event) = event.map_err(crate::verdict::VerdictError::from)?;
+        if trace.is_send_of_a_known_value(&event) {
             lines.push(line);
         }
     }
     lines.sort_unstable();
     lines.dedup();
     for (number, line) in (1u64..).zip(BufReader::new(open()?).lines()) {
-        let line = line.map_err(CommandFault::file("read", &path))?;
+        let line = line.map_err(CommandError::file("read", &path))?;
         if lines.binary_search(&number).is_ok() {
             output::line(format!("{number:>8}  {line}"));
         }
@@ -39,8 +43,8 @@ pub(crate) fn trace(run_dir: &Path, offset: &str) -> Done {
     Ok(0)
 }
 
-struct Trail {
-    place: Name,
+struct OffsetTrace {
+    partition: Name,
     offset: u64,
     /// Batches sent to the partition that have not completed yet.
     open: Vec<(u64, u64, u32)>,
@@ -49,10 +53,10 @@ struct Trail {
     lines: Vec<u64>,
 }
 
-impl Trail {
-    fn new(place: Name, offset: u64) -> Trail {
-        Trail {
-            place,
+impl OffsetTrace {
+    fn new(partition: Name, offset: u64) -> OffsetTrace {
+        OffsetTrace {
+            partition,
             offset,
             open: Vec::new(),
             values: Vec::new(),
@@ -61,26 +65,29 @@ impl Trail {
         }
     }
 
-    fn learn(&mut self, line: u64, event: &Event) {
+    fn observe(&mut self, line: u64, event: &Event) {
         match &event.action {
-            Action::SendInvoke(send) if send.partition == self.place => {
+            Action::SendInvoke(send) if send.partition == self.partition => {
                 self.open.push((send.op, line, send.count));
             }
             Action::SendEnd(end) => {
-                let Some(place) = self.open.iter().position(|(op, _, _)| *op == end.op) else {
+                let Some(index) = self.open.iter().position(|(op, _, _)| *op == end.op) else {
                     return;
                 };
-                let (_, invoked, count) = self.open.swap_remove(place);
-                let holds = end
+                let (_, invoked, count) = self.open.swap_remove(index);
+                let contains_offset = end
                     .offset
                     .is_some_and(|first| (first..first + u64::from(count)).contains(&self.offset));
-                if holds {
+                if contains_offset {
                     self.operations.push(end.op);
                     self.lines.extend([invoked, line]);
                 }
             }
             Action::Poll(poll) => {
-                let records = poll.records.iter().filter(|(name, _)| *name == self.place);
+                let records = poll
+                    .records
+                    .iter()
+                    .filter(|(name, _)| *name == self.partition);
                 for record in records.flat_map(|(_, records)| records) {
                     let end = record.offset + u64::from(record.count);
                     if (record.offset..end).contains(&self.offset) {
@@ -91,24 +98,24 @@ impl Trail {
                     }
                 }
             }
-            Action::Final(read) if read.partition == self.place => self.lines.push(line),
+            Action::Final(read) if read.partition == self.partition => self.lines.push(line),
             _ => {}
         }
     }
 
     fn is_send_of_a_known_value(&mut self, event: &Event) -> bool {
         match &event.action {
-            Action::SendInvoke(send) if send.partition == self.place => {
-                let holds = self.values.iter().any(|value| {
+            Action::SendInvoke(send) if send.partition == self.partition => {
+                let contains_offset = self.values.iter().any(|value| {
                     value.producer == send.value.producer
                         && value.incarnation == send.value.incarnation
                         && (send.value.seq..send.value.seq + u64::from(send.count))
                             .contains(&value.seq)
                 });
-                if holds {
+                if contains_offset {
                     self.operations.push(send.op);
                 }
-                holds
+                contains_offset
             }
             Action::SendEnd(end) => self.operations.contains(&end.op),
             _ => false,

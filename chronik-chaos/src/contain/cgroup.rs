@@ -8,7 +8,7 @@ use std::time::Duration;
 use chronik_local::wait;
 
 /// Maximum time to unthrottle, kill and tear down a throttled writer.
-const REMOVE_BOUND: Duration = Duration::from_secs(30);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Marks this program's cgroups, so that no others are ever touched.
 const PREFIX: &str = "chronik-chaos-";
 
@@ -22,13 +22,13 @@ pub(crate) enum Controller {
 
 /// One cgroup of one controller.
 #[derive(Clone, Debug)]
-pub(crate) struct Group {
+pub(crate) struct Cgroup {
     path: PathBuf,
-    is_second_kind: bool,
+    is_v2: bool,
 }
 
 impl Controller {
-    fn first_name(self) -> &'static str {
+    fn v1_name(self) -> &'static str {
         match self {
             Controller::Cpu => "cpu",
             Controller::Memory => "memory",
@@ -36,10 +36,10 @@ impl Controller {
         }
     }
 
-    fn second_name(self) -> &'static str {
+    fn v2_name(self) -> &'static str {
         match self {
             Controller::Disk => "io",
-            other => other.first_name(),
+            other => other.v1_name(),
         }
     }
 
@@ -56,9 +56,9 @@ impl Controller {
             );
             Some((PathBuf::from(point), kind, options))
         });
-        let mut second = None;
+        let mut v2 = None;
         for (point, kind, options) in rows {
-            if kind == "cgroup" && options.split(',').any(|option| option == self.first_name()) {
+            if kind == "cgroup" && options.split(',').any(|option| option == self.v1_name()) {
                 return is_writable(&point).then_some((point, false));
             }
             if kind == "cgroup2" {
@@ -66,23 +66,23 @@ impl Controller {
                     fs::read_to_string(point.join("cgroup.controllers")).unwrap_or_default();
                 let has_it = controllers
                     .split_whitespace()
-                    .any(|name| name == self.second_name());
+                    .any(|name| name == self.v2_name());
                 if has_it && is_writable(&point) {
-                    second = Some((point, true));
+                    v2 = Some((point, true));
                 }
             }
         }
-        second
+        v2
     }
 }
 
-impl Group {
+impl Cgroup {
     /// Returns the cgroup of this name without creating it, so that its removal can be registered first.
-    pub(crate) fn plan(controller: Controller, name: &str) -> Option<Group> {
-        let (root, is_second_kind) = controller.find()?;
-        Some(Group {
+    pub(crate) fn plan(controller: Controller, name: &str) -> Option<Cgroup> {
+        let (root, is_v2) = controller.find()?;
+        Some(Cgroup {
             path: root.join(format!("{PREFIX}{name}")),
-            is_second_kind,
+            is_v2,
         })
     }
 
@@ -90,7 +90,7 @@ impl Group {
         &self.path
     }
 
-    pub(crate) fn make(&self) -> io::Result<()> {
+    pub(crate) fn create(&self) -> io::Result<()> {
         match fs::create_dir(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             other => other,
@@ -103,7 +103,7 @@ impl Group {
 
     /// Puts only the calling thread under the limits, if the cgroup version allows it.
     pub(crate) fn add_this_thread(&self) -> io::Result<()> {
-        let name = if self.is_second_kind {
+        let name = if self.is_v2 {
             "cgroup.threads"
         } else {
             "tasks"
@@ -114,14 +114,14 @@ impl Group {
     pub(crate) fn limit_cpu(&self, percent: f64) -> io::Result<()> {
         const PERIOD_US: u64 = 100_000;
         let quota_us = (PERIOD_US as f64 * percent / 100.0).max(1_000.0) as u64;
-        if self.is_second_kind {
+        if self.is_v2 {
             return fs::write(self.path.join("cpu.max"), format!("{quota_us} {PERIOD_US}"));
         }
         fs::write(self.path.join("cpu.cfs_quota_us"), quota_us.to_string())
     }
 
     pub(crate) fn limit_memory(&self, bytes: u64) -> io::Result<()> {
-        let name = if self.is_second_kind {
+        let name = if self.is_v2 {
             "memory.max"
         } else {
             "memory.limit_in_bytes"
@@ -130,15 +130,15 @@ impl Group {
     }
 
     /// Number of times its processes hit the memory limit.
-    pub(crate) fn memory_refusals(&self) -> u64 {
-        let name = if self.is_second_kind {
+    pub(crate) fn memory_limit_hits(&self) -> u64 {
+        let name = if self.is_v2 {
             "memory.events"
         } else {
             "memory.failcnt"
         };
         let text = fs::read_to_string(self.path.join(name)).unwrap_or_default();
         let mut lines = text.lines();
-        let count = lines.find_map(|line| match self.is_second_kind {
+        let count = lines.find_map(|line| match self.is_v2 {
             true => line.strip_prefix("max "),
             false => Some(line),
         });
@@ -152,7 +152,7 @@ impl Group {
         (major, minor): (u32, u32),
         operations: u64,
     ) -> io::Result<()> {
-        if self.is_second_kind {
+        if self.is_v2 {
             return fs::write(
                 self.path.join("io.max"),
                 format!("{major}:{minor} wiops={operations}"),
@@ -163,9 +163,13 @@ impl Group {
     }
 
     /// Lifts all limits and moves the processes back to the parent cgroup.
-    pub(crate) fn dissolve(&self) -> io::Result<()> {
+    pub(crate) fn release(&self) -> io::Result<()> {
         lift(&self.path);
-        let parent = self.path.parent().expect("a group has a parent").to_owned();
+        let parent = self
+            .path
+            .parent()
+            .expect("a cgroup has a parent")
+            .to_owned();
         for pid in processes(&self.path) {
             // A process that has exited has left the cgroup too.
             let _ = fs::write(parent.join("cgroup.procs"), pid.to_string());
@@ -176,11 +180,13 @@ impl Group {
 
 /// Lifts the limits of one of this program's cgroups, kills its processes and removes it.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    let is_ours = path
+    let is_managed = path
         .file_name()
         .is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
-    if !is_ours {
-        return Err(io::Error::other("not a group of this program"));
+    if !is_managed {
+        return Err(io::Error::other(
+            "the cgroup was not created by chronik-chaos",
+        ));
     }
     // A throttled writer does not die before its limit is lifted.
     lift(path);
@@ -196,7 +202,7 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 fn remove_dir(path: &Path) -> io::Result<()> {
     let removed = wait::until(
         "an empty control group",
-        REMOVE_BOUND,
+        REMOVE_TIMEOUT,
         || match fs::remove_dir(path) {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => None,
             other => Some(other),

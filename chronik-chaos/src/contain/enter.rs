@@ -1,5 +1,5 @@
-//! The three processes of a run. The front (the command) starts a janitor and a stage; the stage makes namespaces
-//! and starts the worker as their first process. When the front dies, the kernel kills stage and worker, and with
+//! The three processes of a run. The parent (the command) starts a janitor and a stage; the stage makes namespaces
+//! and starts the worker as their first process. When the parent dies, the kernel kills stage and worker, and with
 //! the worker everything in its namespaces: nodes, mounts, devices. The janitor does the rest.
 
 use std::ffi::OsString;
@@ -23,7 +23,7 @@ pub(crate) const STAGE: &str = "inside-stage";
 pub(crate) const WORKER: &str = "inside-worker";
 pub(crate) const MUTANT: &str = "inside-mutant";
 
-/// The folder of a run's disk images.
+/// The directory of a run's disk images.
 pub(crate) const DISKS: &str = "disks";
 
 /// The janitor process of a run; cleanup starts when this handle is dropped or the owning process dies.
@@ -37,7 +37,7 @@ impl Janitor {
     pub(crate) fn start(run_dir: &Path) -> io::Result<Janitor> {
         use std::os::unix::process::CommandExt;
         let (watched, alive) = io::pipe()?;
-        let child = myself(JANITOR, run_dir)?
+        let child = reexec(JANITOR, run_dir)?
             .stdin(watched)
             // Ctrl-C must stop the run, not the janitor that cleans up after it.
             .process_group(0)
@@ -56,7 +56,7 @@ impl Janitor {
 }
 
 /// Locks the run directory for the duration of the cleanup; `None` if another process holds the lock.
-pub(crate) fn hold(run_dir: &Path) -> io::Result<Option<File>> {
+pub(crate) fn lock_run_dir(run_dir: &Path) -> io::Result<Option<File>> {
     let dir = File::open(run_dir)?;
     match flock(&dir, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(Some(dir)),
@@ -65,9 +65,9 @@ pub(crate) fn hold(run_dir: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Main function of the janitor: waits for the front process to exit, for any reason, then cleans up.
-pub(crate) fn be_janitor(run_dir: &Path) -> io::Result<()> {
-    let _held = hold(run_dir)?;
+/// Main function of the janitor: waits for the parent process to exit, for any reason, then cleans up.
+pub(crate) fn run_janitor(run_dir: &Path) -> io::Result<()> {
+    let _lock = lock_run_dir(run_dir)?;
     let mut nothing = Vec::new();
     io::stdin().lock().read_to_end(&mut nothing)?;
     UndoLog::of(run_dir).finish()?;
@@ -84,7 +84,7 @@ pub(crate) fn remove_disks(run_dir: &Path) -> io::Result<()> {
 
 /// Starts the stage, which ends with the worker's exit code.
 pub(crate) fn start_stage(run_dir: &Path, stdin: Stdio) -> io::Result<Child> {
-    myself(STAGE, run_dir)?
+    reexec(STAGE, run_dir)?
         .arg(std::process::id().to_string())
         .stdin(stdin)
         .spawn()
@@ -92,7 +92,7 @@ pub(crate) fn start_stage(run_dir: &Path, stdin: Stdio) -> io::Result<Child> {
 
 /// How much of this machine a run shares with others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shares {
+pub(crate) enum Sharing {
     Nothing,
     /// The network is shared, so external clients can reach the nodes.
     Network,
@@ -101,14 +101,18 @@ pub(crate) enum Shares {
 }
 
 /// Main function of the stage: creates the namespaces, runs the worker in them and returns its exit code.
-pub(crate) fn be_stage(run_dir: &Path, front: &str, shares: Shares) -> io::Result<ExitStatus> {
-    die_with(front.parse().ok())?;
+pub(crate) fn run_stage(
+    run_dir: &Path,
+    parent_process: &str,
+    sharing: Sharing,
+) -> io::Result<ExitStatus> {
+    die_with(parent_process.parse().ok())?;
     let (user, group) = (getuid(), getgid());
     let mut flags = UnshareFlags::NEWNS;
-    if shares != Shares::Processes {
+    if sharing != Sharing::Processes {
         flags |= UnshareFlags::NEWPID;
     }
-    if shares == Shares::Nothing {
+    if sharing == Sharing::Nothing {
         flags |= UnshareFlags::NEWNET;
     }
     if !user.is_root() || !may_mount() {
@@ -125,20 +129,20 @@ pub(crate) fn be_stage(run_dir: &Path, front: &str, shares: Shares) -> io::Resul
         "/",
         MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
     )?;
-    let mut worker = myself(WORKER, run_dir)?.spawn()?;
+    let mut worker = reexec(WORKER, run_dir)?.spawn()?;
     worker.wait()
 }
 
 /// Initializes the worker, which is PID 1 of its namespaces.
-pub(crate) fn settle_worker(shares: Shares) -> io::Result<()> {
+pub(crate) fn init_worker(sharing: Sharing) -> io::Result<()> {
     // The stage is outside this PID namespace, so its PID is not visible here.
     die_with(None)?;
-    if shares != Shares::Processes {
+    if sharing != Sharing::Processes {
         mount("proc", "/proc", "proc", MountFlags::empty(), None)?;
     }
-    match shares {
-        Shares::Nothing => sys::configure_interface("lo", None),
-        Shares::Network | Shares::Processes => Ok(()),
+    match sharing {
+        Sharing::Nothing => sys::configure_interface("lo", None),
+        Sharing::Network | Sharing::Processes => Ok(()),
     }
 }
 
@@ -154,7 +158,7 @@ fn die_with(parent: Option<u32>) -> io::Result<()> {
         Ok(())
     } else {
         Err(io::Error::other(
-            "the command that started this run is gone",
+            "the command that started this run has exited",
         ))
     }
 }
@@ -168,7 +172,7 @@ fn may_mount() -> bool {
     effective.is_some_and(|set| set & (1 << CAP_SYS_ADMIN) != 0)
 }
 
-fn myself(role: &str, run_dir: &Path) -> io::Result<Command> {
+fn reexec(role: &str, run_dir: &Path) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg(OsString::from(role)).arg(run_dir);
     Ok(command)

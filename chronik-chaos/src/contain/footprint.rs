@@ -15,7 +15,7 @@ const NAMESPACES: [&str; 3] = ["mnt", "net", "pid"];
 pub(crate) struct Footprint {
     run_dir: PathBuf,
     namespaces: BTreeSet<String>,
-    groups: Vec<PathBuf>,
+    cgroups: Vec<PathBuf>,
 }
 
 impl Footprint {
@@ -27,7 +27,7 @@ impl Footprint {
         Footprint {
             run_dir: run_dir.to_owned(),
             namespaces: namespaces.filter(|name| !own.contains(name)).collect(),
-            groups: UndoLog::of(run_dir).groups(),
+            cgroups: UndoLog::of(run_dir).cgroups(),
         }
     }
 
@@ -56,13 +56,13 @@ impl Footprint {
                 left.push(format!("loop device {}", device.display()));
             }
         }
-        let groups = self.groups.iter().filter(|group| group.exists());
-        left.extend(groups.map(|group| format!("control group {}", group.display())));
-        let promised = UndoLog::of(&self.run_dir).promised().unwrap_or_default();
+        let cgroups = self.cgroups.iter().filter(|cgroup| cgroup.exists());
+        left.extend(cgroups.map(|cgroup| format!("control group {}", cgroup.display())));
+        let pending = UndoLog::of(&self.run_dir).pending().unwrap_or_default();
         left.extend(
-            promised
+            pending
                 .iter()
-                .map(|promise| format!("a promise that is not kept: {promise:?}")),
+                .map(|action| format!("pending undo action: {action:?}")),
         );
         let disks = self.run_dir.join(DISKS);
         left.extend(

@@ -10,12 +10,11 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use super::cgroup;
 use crate::workload::{TOPIC, remove_topic};
 
 const FILE: &str = "undo.list";
 
-/// The journal of one run.
+/// The undo log of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct UndoLog {
     path: PathBuf,
@@ -24,9 +23,10 @@ pub(crate) struct UndoLog {
 /// An action that undoes a change that would outlive the run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Promise {
+pub(crate) enum UndoAction {
     /// Removes a control group.
-    RemoveGroup(PathBuf),
+    #[serde(rename = "remove_group")]
+    RemoveCgroup(PathBuf),
     /// Resumes an external process.
     Resume(u32),
     /// Starts an external node with the command that its operator supplied.
@@ -35,12 +35,13 @@ pub(crate) enum Promise {
     RemoveTopic(Vec<SocketAddr>),
 }
 
-/// A line of the list.
+/// One line of the undo log.
 #[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Line {
-    Promised(Promise),
-    Kept(Promise),
+enum UndoRecord {
+    #[serde(rename = "promised")]
+    Registered(UndoAction),
+    #[serde(rename = "kept")]
+    Done(UndoAction),
 }
 
 impl UndoLog {
@@ -51,21 +52,21 @@ impl UndoLog {
     }
 
     /// Returns once the undo action is durable.
-    pub(crate) fn promise(&self, promise: Promise) -> io::Result<()> {
-        self.append(&Line::Promised(promise))
+    pub(crate) fn register(&self, action: UndoAction) -> io::Result<()> {
+        self.append(&UndoRecord::Registered(action))
     }
 
     /// Marks the action as done, so that cleanup skips it.
-    pub(crate) fn keep(&self, promise: Promise) -> io::Result<()> {
-        self.append(&Line::Kept(promise))
+    pub(crate) fn mark_done(&self, action: UndoAction) -> io::Result<()> {
+        self.append(&UndoRecord::Done(action))
     }
 
-    fn append(&self, line: &Line) -> io::Result<()> {
+    fn append(&self, line: &UndoRecord) -> io::Result<()> {
         let mut file = OpenOptions::new()
             .create(true)
             .append(true)
             .open(&self.path)?;
-        let text = serde_json::to_string(line).expect("a promise is made of plain values");
+        let text = serde_json::to_string(line).expect("a promise always serializes");
         // The leading newline keeps an earlier torn write on a line of its own.
         file.write_all(format!("\n{text}\n").as_bytes())?;
         file.sync_data()?;
@@ -73,7 +74,7 @@ impl UndoLog {
     }
 
     /// Returns the pending actions in the order in which they were recorded.
-    pub(crate) fn promised(&self) -> io::Result<Vec<Promise>> {
+    pub(crate) fn pending(&self) -> io::Result<Vec<UndoAction>> {
         let text = match fs::read_to_string(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             other => other?,
@@ -82,10 +83,10 @@ impl UndoLog {
         // A line that was cut off was never relied on.
         for line in text.lines().flat_map(serde_json::from_str) {
             match line {
-                Line::Promised(promise) => open.push(promise),
-                Line::Kept(promise) => {
-                    if let Some(place) = open.iter().position(|known| *known == promise) {
-                        open.remove(place);
+                UndoRecord::Registered(action) => open.push(action),
+                UndoRecord::Done(action) => {
+                    if let Some(index) = open.iter().position(|known| *known == action) {
+                        open.remove(index);
                     }
                 }
             }
@@ -94,27 +95,27 @@ impl UndoLog {
     }
 
     /// Returns the control groups named by pending actions.
-    pub(crate) fn groups(&self) -> Vec<PathBuf> {
-        let promised = self.promised().unwrap_or_default().into_iter();
-        let group = |promise| match promise {
-            Promise::RemoveGroup(path) => Some(path),
+    pub(crate) fn cgroups(&self) -> Vec<PathBuf> {
+        let pending = self.pending().unwrap_or_default().into_iter();
+        let cgroup = |action| match action {
+            UndoAction::RemoveCgroup(path) => Some(path),
             _ => None,
         };
-        promised.filter_map(group).collect()
+        pending.filter_map(cgroup).collect()
     }
 
     /// Runs every pending action, latest first, deletes the log and returns what was undone. Idempotent.
     pub(crate) fn finish(&self) -> io::Result<Vec<String>> {
         let (mut undone, mut failed) = (Vec::new(), None);
-        for promise in self.promised()?.into_iter().rev() {
-            match promise.come_true() {
+        for action in self.pending()?.into_iter().rev() {
+            match action.execute() {
                 Ok(done) => undone.extend(done),
                 Err(error) => {
                     failed.get_or_insert(error);
                     continue;
                 }
             }
-            self.keep(promise)?;
+            self.mark_done(action)?;
         }
         if let Some(error) = failed {
             return Err(error);
@@ -126,34 +127,36 @@ impl UndoLog {
     }
 }
 
-impl Promise {
+impl UndoAction {
     /// Runs the action and returns a description, or `None` if there was nothing left to do.
-    fn come_true(&self) -> io::Result<Option<String>> {
+    fn execute(&self) -> io::Result<Option<String>> {
         match self {
-            Promise::RemoveGroup(group) => {
-                if !group.is_dir() {
+            UndoAction::RemoveCgroup(cgroup) => {
+                if !cgroup.is_dir() {
                     return Ok(None);
                 }
-                cgroup::remove(group)?;
-                Ok(Some(format!("removed {}", group.display())))
+                super::cgroup::remove(cgroup)?;
+                Ok(Some(format!("removed {}", cgroup.display())))
             }
-            Promise::Resume(pid) => {
+            UndoAction::Resume(pid) => {
                 let process = i32::try_from(*pid).ok().and_then(Pid::from_raw);
                 match process.map(|process| kill_process(process, Signal::CONT)) {
-                    Some(Ok(())) => Ok(Some(format!("process {pid} goes on"))),
+                    Some(Ok(())) => Ok(Some(format!("resumed process {pid}"))),
                     // The process has exited, or its PID has been reused.
                     Some(Err(Errno::SRCH | Errno::PERM)) | None => Ok(None),
                     Some(Err(error)) => Err(error.into()),
                 }
             }
-            Promise::Run(command) => {
+            UndoAction::Run(command) => {
                 let status = Command::new("sh").args(["-c", command]).status()?;
                 match status.success() {
                     true => Ok(Some(format!("ran `{command}`"))),
-                    false => Err(io::Error::other(format!("`{command}` ended with {status}"))),
+                    false => Err(io::Error::other(format!(
+                        "`{command}` exited with {status}"
+                    ))),
                 }
             }
-            Promise::RemoveTopic(addresses) => match remove_topic(addresses) {
+            UndoAction::RemoveTopic(addresses) => match remove_topic(addresses) {
                 true => Ok(Some(format!("removed the topic `{TOPIC}`"))),
                 false => Err(io::Error::other(format!(
                     "the topic `{TOPIC}` could not be removed"
@@ -168,19 +171,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn promises_are_kept_once() {
+    fn actions_run_once_latest_first() {
         let dir = tempfile::tempdir().unwrap();
         let log = UndoLog::of(dir.path());
         assert!(log.finish().unwrap().is_empty());
-        let group = PathBuf::from("/nowhere/chronik-chaos-x");
-        log.promise(Promise::RemoveGroup(group.clone())).unwrap();
-        assert_eq!(log.groups(), [group]);
+        let cgroup = PathBuf::from("/nowhere/chronik-chaos-x");
+        log.register(UndoAction::RemoveCgroup(cgroup.clone()))
+            .unwrap();
+        assert_eq!(log.cgroups(), [cgroup]);
         let trace = dir.path().join("trace");
-        let start = |word: &str| Promise::Run(format!("echo {word} >> {}", trace.display()));
+        let start = |word: &str| UndoAction::Run(format!("echo {word} >> {}", trace.display()));
         for word in ["first", "healed", "second"] {
-            log.promise(start(word)).unwrap();
+            log.register(start(word)).unwrap();
         }
-        log.keep(start("healed")).unwrap();
+        log.mark_done(start("healed")).unwrap();
         let mut file = OpenOptions::new().append(true).open(&log.path).unwrap();
         file.write_all(b"{\"promised\":{\"run\":\"echo cut")
             .unwrap();
@@ -191,13 +195,13 @@ mod tests {
     }
 
     #[test]
-    fn one_that_cannot_be_kept_is_no_excuse_for_the_others() {
+    fn a_failed_action_does_not_block_the_others() {
         let dir = tempfile::tempdir().unwrap();
         let log = UndoLog::of(dir.path());
         let trace = dir.path().join("trace");
         let good = format!("echo done >> {}", trace.display());
-        log.promise(Promise::Run(good)).unwrap();
-        log.promise(Promise::Run("exit 3".into())).unwrap();
+        log.register(UndoAction::Run(good)).unwrap();
+        log.register(UndoAction::Run("exit 3".into())).unwrap();
         for _ in 0..2 {
             assert!(log.finish().is_err());
             assert_eq!(fs::read_to_string(&trace).unwrap(), "done\n");

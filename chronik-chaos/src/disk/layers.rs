@@ -49,8 +49,8 @@ impl Layers {
         layers.mount_inner()?;
         // Created by the kernel; a node would treat it as foreign data.
         let _ = fs::remove_dir(mount_point.join("lost+found"));
-        layers.plant_canary()?;
-        layers.settle()?;
+        layers.write_canary()?;
+        layers.sync_layers()?;
         Ok(layers)
     }
 
@@ -64,7 +64,7 @@ impl Layers {
     }
 
     /// Flushes both layers, so that a power cut does not lose what was set up before the first start.
-    pub(crate) fn settle(&self) -> io::Result<()> {
+    pub(crate) fn sync_layers(&self) -> io::Result<()> {
         sync(&self.inner)?;
         sync(&self.outer)
     }
@@ -95,7 +95,7 @@ impl Layers {
 
     /// Writes and fsyncs one block. No node may be running on the disk: the flush would persist data that a power cut
     /// should lose.
-    pub(crate) fn plant_canary(&self) -> io::Result<()> {
+    pub(crate) fn write_canary(&self) -> io::Result<()> {
         let canary = File::create(self.canary())?;
         (&canary).write_all(&[FLUSHED; BLOCK_BYTES])?;
         canary.sync_all()?;
@@ -103,7 +103,7 @@ impl Layers {
     }
 
     /// Overwrites the block past all caches of the node's machine, without a flush.
-    pub(crate) fn stir_canary(&self) -> io::Result<()> {
+    pub(crate) fn overwrite_canary(&self) -> io::Result<()> {
         let direct = OpenOptions::new()
             .write(true)
             .custom_flags(libc::O_DIRECT)
@@ -114,15 +114,19 @@ impl Layers {
 
     /// Checks that the flushed block survived and the unflushed one did not, which distinguishes a power cut from a
     /// kill.
-    pub(crate) fn canary_verdict(&self) -> Result<String, String> {
+    pub(crate) fn verify_canary(&self) -> Result<String, String> {
         let found = fs::read(self.canary())
             .map_err(|error| format!("the flushed canary is unreadable: {error}"))?;
         match found.first() {
-            _ if found.len() != BLOCK_BYTES => Err("the flushed canary has lost its length".into()),
+            _ if found.len() != BLOCK_BYTES => {
+                Err("the flushed canary has the wrong length".into())
+            }
             Some(&FLUSHED) => {
                 Ok("a flushed block survived, an unflushed direct write over it is gone".into())
             }
-            Some(&UNFLUSHED) => Err("an unflushed write survived: this was no power cut".into()),
+            Some(&UNFLUSHED) => {
+                Err("an unflushed write survived: the power cut had no effect".into())
+            }
             _ => Err("the flushed canary is damaged".into()),
         }
     }
@@ -187,6 +191,6 @@ fn make_ext4(image: &Path) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(io::Error::other(format!("mkfs.ext4 refused: {said}")))
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(io::Error::other(format!("mkfs.ext4 failed: {stderr}")))
 }

@@ -6,16 +6,16 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use chronik_local::probe;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::{Active, Hold, NemesisFault, Proof, World};
+use super::{Active, FaultState, NemesisError, Proof, World};
 use crate::scenario::Parameters;
 use crate::target::CLOCK_OFFSET;
-use crate::workload::{rest, spawn};
+use crate::workload::spawn;
 
 /// An hour: more than any timeout.
 const OFFSET_MS: i64 = 3_600_000;
@@ -26,41 +26,41 @@ const TOLERANCE_MS: i64 = 1_500;
 
 /// A clock that is updated repeatedly, and the file that holds its offset.
 #[derive(Debug)]
-pub(super) struct Moving {
+pub(super) struct FaultyClock {
     file: PathBuf,
-    ends: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// What a clock does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Course {
+enum ClockFault {
     Jump(i64),
     Strobe(i64, Duration),
     /// Runs fast by this many parts per million.
     Drift(i64),
 }
 
-impl Course {
-    fn of(with: &Parameters) -> Course {
+impl ClockFault {
+    fn of(with: &Parameters) -> ClockFault {
         let offset_ms = with.offset_ms.unwrap_or(OFFSET_MS);
         match (with.drift_ppm, with.period) {
-            (Some(ppm), _) => Course::Drift(ppm),
-            (None, Some(period)) => Course::Strobe(offset_ms, period.0),
-            (None, None) => Course::Jump(offset_ms),
+            (Some(ppm), _) => ClockFault::Drift(ppm),
+            (None, Some(period)) => ClockFault::Strobe(offset_ms, period.0),
+            (None, None) => ClockFault::Jump(offset_ms),
         }
     }
 
     /// Returns the clock's offset after the elapsed time, and when it next changes.
     fn at(self, elapsed: Duration) -> (i64, Option<Duration>) {
         match self {
-            Course::Jump(offset_ms) => (offset_ms, None),
-            Course::Strobe(offset_ms, period) => {
+            ClockFault::Jump(offset_ms) => (offset_ms, None),
+            ClockFault::Strobe(offset_ms, period) => {
                 let turn = elapsed.as_nanos() / period.as_nanos().max(1);
                 let offset_ms = if turn.is_multiple_of(2) { offset_ms } else { 0 };
                 (offset_ms, Some(period))
             }
-            Course::Drift(ppm) => {
+            ClockFault::Drift(ppm) => {
                 let elapsed_us = i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX);
                 (
                     elapsed_us.saturating_mul(ppm) / 1_000_000_000,
@@ -71,22 +71,23 @@ impl Course {
     }
 }
 
-pub(super) fn set(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
-    let course = Course::of(&active.with);
-    let mut moving = Vec::new();
+pub(super) fn set(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
+    let fault = ClockFault::of(&active.with);
+    let mut clocks = Vec::new();
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
         let node = world.target.node(number);
         let (dir, admin) = (node.dir().unwrap_or(Path::new("")), node.admin);
         let file = dir.join(CLOCK_OFFSET);
-        let clock = Moving::start(file, course).map_err(Active::node_fault("the clock", number))?;
-        moving.push((number, clock));
+        let clock =
+            FaultyClock::start(file, fault).map_err(Active::node_error("set the clock", number))?;
+        clocks.push((number, clock));
         // A drifting clock has almost no offset yet: it is verified when the fault ends.
-        if let Course::Jump(offset_ms) | Course::Strobe(offset_ms, _) = course {
-            proofs.push(prove(world, number, admin, offset_ms));
+        if let ClockFault::Jump(offset_ms) | ClockFault::Strobe(offset_ms, _) = fault {
+            proofs.push(verify_offset(world, number, admin, offset_ms));
         }
     }
-    active.hold = Hold::Clocks(moving);
+    active.state = FaultState::Clocks(clocks);
     if !proofs.is_empty() {
         let proofs: Result<Vec<String>, String> = proofs.into_iter().collect();
         active.proof = Some(proofs.map(|proofs| proofs.join(", ")));
@@ -94,21 +95,21 @@ pub(super) fn set(world: &mut World, active: &mut Active) -> Result<(), NemesisF
     Ok(())
 }
 
-pub(super) fn set_right(world: &mut World, active: Active) -> Result<Option<Proof>, NemesisFault> {
+pub(super) fn reset(world: &mut World, active: Active) -> Result<Option<Proof>, NemesisError> {
     let is_proven = active.proof.is_some();
-    let Hold::Clocks(moving) = active.hold else {
+    let FaultState::Clocks(clocks) = active.state else {
         return Ok(None);
     };
     let mut proofs = Vec::new();
-    for (number, clock) in moving {
+    for (number, clock) in clocks {
         if !is_proven {
             let admin = world.target.node(number).admin;
-            let expected_ms = clock.reads();
-            proofs.push(prove(world, number, admin, expected_ms));
+            let expected_ms = clock.offset_ms();
+            proofs.push(verify_offset(world, number, admin, expected_ms));
         }
         clock
             .stop()
-            .map_err(Active::node_fault("the clock", number))?;
+            .map_err(Active::node_error("set the clock", number))?;
     }
     if proofs.is_empty() {
         return Ok(None);
@@ -117,38 +118,38 @@ pub(super) fn set_right(world: &mut World, active: Active) -> Result<Option<Proo
     Ok(Some(proofs.map(|proofs| proofs.join(", "))))
 }
 
-impl Moving {
-    fn start(file: PathBuf, course: Course) -> io::Result<Moving> {
+impl FaultyClock {
+    fn start(file: PathBuf, fault: ClockFault) -> io::Result<FaultyClock> {
         let begun = Instant::now();
-        let (offset_ms, changes) = course.at(Duration::ZERO);
+        let (offset_ms, changes) = fault.at(Duration::ZERO);
         write(&file, offset_ms)?;
-        let ends = Arc::new(AtomicBool::new(false));
-        let mut moving = Moving {
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let mut clock = FaultyClock {
             file: file.clone(),
-            ends: Arc::clone(&ends),
+            should_stop: Arc::clone(&should_stop),
             thread: None,
         };
         let Some(every) = changes else {
-            return Ok(moving);
+            return Ok(clock);
         };
-        let turn = move || {
-            while !ends.load(Ordering::Relaxed) {
-                rest(every);
+        let update = move || {
+            while !should_stop.load(Ordering::Relaxed) {
+                sleep(every);
                 // The next update makes up for a missed one.
-                let _ = write(&file, course.at(begun.elapsed()).0);
+                let _ = write(&file, fault.at(begun.elapsed()).0);
             }
         };
-        moving.thread = Some(spawn("clock", None, turn)?);
-        Ok(moving)
+        clock.thread = Some(spawn("clock", None, update)?);
+        Ok(clock)
     }
 
-    fn reads(&self) -> i64 {
+    fn offset_ms(&self) -> i64 {
         let text = fs::read_to_string(&self.file).unwrap_or_default();
         text.trim().parse().unwrap_or(0)
     }
 
     fn stop(self) -> io::Result<()> {
-        self.ends.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread
             && let Err(panic) = thread.join()
         {
@@ -166,18 +167,18 @@ fn write(file: &Path, offset_ms: i64) -> io::Result<()> {
 }
 
 /// Verifies the offset against the time that the node itself reports.
-fn prove(world: &World, number: u32, admin: SocketAddr, expected_ms: i64) -> Proof {
-    let Some(told_ms) = world.at_clients(|_| ask(admin)) else {
-        return Err(format!("n{number} does not tell its time"));
+fn verify_offset(world: &World, number: u32, admin: SocketAddr, expected_ms: i64) -> Proof {
+    let Some(reported_ms) = world.on_client_host(|_| query_time(admin)) else {
+        return Err(format!("n{number} did not report its time"));
     };
-    let wrong_ms = told_ms - now_ms();
-    if (wrong_ms - expected_ms).abs() > TOLERANCE_MS {
+    let actual_ms = reported_ms - now_ms();
+    if (actual_ms - expected_ms).abs() > TOLERANCE_MS {
         return Err(format!(
-            "n{number} is wrong by {wrong_ms} ms and should be by {expected_ms}; only a server with the feature `chaos` has a clock that can be set"
+            "n{number} has a clock offset of {actual_ms} ms instead of {expected_ms}; clock faults need a server built with the feature `chaos`"
         ));
     }
     Ok(format!(
-        "n{number} tells a time that is wrong by {wrong_ms} ms"
+        "n{number} reports a clock offset of {actual_ms} ms"
     ))
 }
 
@@ -187,7 +188,7 @@ fn now_ms() -> i64 {
 }
 
 /// Reads the time from the node's status. Integers of that size are strings in JSON.
-fn ask(admin: SocketAddr) -> Option<i64> {
+fn query_time(admin: SocketAddr) -> Option<i64> {
     let body = probe::http_ok(admin, "/v1/node/status")?;
     let status: serde_json::Value = serde_json::from_str(&body).ok()?;
     let now_ms = &status["now_ms"];
@@ -202,15 +203,18 @@ mod tests {
     #[test]
     fn clocks_jump_strobe_and_drift() {
         let ms = Duration::from_millis;
-        assert_eq!(Course::of(&Parameters::default()), Course::Jump(OFFSET_MS));
-        let strobe = Course::of(&Parameters {
+        assert_eq!(
+            ClockFault::of(&Parameters::default()),
+            ClockFault::Jump(OFFSET_MS)
+        );
+        let strobe = ClockFault::of(&Parameters {
             offset_ms: Some(-500),
             period: Some(Span::from_ms(100)),
             ..Parameters::default()
         });
         let offsets = [0, 99, 100, 200].map(|at| strobe.at(ms(at)).0);
         assert_eq!(offsets, [-500, -500, 0, -500]);
-        let drift = Course::Drift(100_000);
+        let drift = ClockFault::Drift(100_000);
         assert_eq!(drift.at(ms(0)).0, 0);
         assert_eq!(drift.at(ms(10_000)).0, 1_000);
     }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use chronik_local::wait;
 
-use super::operator::{BOUND, await_health, join_proofs, wipe_node};
-use super::{Active, Hold, NemesisFault, Proof, World};
+use super::operator::{TIMEOUT, await_health, join_proofs, wipe_node};
+use super::{Active, FaultState, NemesisError, Proof, World};
 use crate::kafka::{connect, error_code, metadata};
 use crate::scenario::{DataFile, Parameters};
 use crate::target::admin::read_metric;
@@ -19,42 +19,45 @@ use crate::workload::{HEALTHY_BUT_UNREADABLE, ReadOutcome, TOPIC, read_at};
 
 const BITS: u32 = 8;
 /// Maximum time for a node with a corrupted log to either refuse to start or begin serving.
-const START_BOUND: Duration = Duration::from_secs(60);
-const CALL_BOUND: Duration = Duration::from_secs(3);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Stops the node, flips bits and restarts it. If it refuses to start, the original bytes are restored.
-pub(super) fn damage(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn damage(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     let mut damaged = Vec::new();
     for number in active.victims.nodes.clone() {
         let dir = world.target.node(number).data_dir();
         let has_candidate = || list_candidates(&dir, active.with.file).ok()?.pop();
-        if let Err(late) = wait::until("a file to damage", BOUND, has_candidate) {
+        if let Err(late) = wait::until("a file to damage", TIMEOUT, has_candidate) {
             proofs.push(Err(format!("n{number}: {late}")));
             continue;
         }
         world.target.node(number).stop()?;
         let flipped = flip_bits(world, &dir, &active.with)
-            .map_err(Active::node_fault("the altered file", number))?;
+            .map_err(Active::node_error("modify a data file", number))?;
         let node = world.target.node(number);
         node.start(world.network.as_ref())?;
-        let served = node.await_serving(world.network.as_ref(), START_BOUND);
+        let served = node.await_serving(world.network.as_ref(), START_TIMEOUT);
         proofs.push(Ok(match served {
             Ok(()) => {
                 damaged.push(number);
-                format!("n{number}: {} and it serves", flipped.says)
+                format!("n{number}: {}, and the node started", flipped.description)
             }
             Err(_) => {
                 node.kill()?;
                 flipped
                     .restore()
-                    .map_err(Active::node_fault("the altered file", number))?;
+                    .map_err(Active::node_error("modify a data file", number))?;
                 node.start(world.network.as_ref())?;
-                format!("n{number}: {} and it refused", flipped.says)
+                format!(
+                    "n{number}: {}, and the node refused to start",
+                    flipped.description
+                )
             }
         }));
     }
-    active.hold = Hold::Damaged(damaged);
+    active.state = FaultState::Damaged(damaged);
     active.proof = Some(join_proofs(proofs));
     Ok(())
 }
@@ -63,8 +66,8 @@ pub(super) fn damage(world: &mut World, active: &mut Active) -> Result<(), Nemes
 pub(super) fn replace_disk(
     world: &mut World,
     active: &Active,
-) -> Result<Option<Proof>, NemesisFault> {
-    let Hold::Damaged(damaged) = &active.hold else {
+) -> Result<Option<Proof>, NemesisError> {
+    let FaultState::Damaged(damaged) = &active.state else {
         return Ok(None);
     };
     if damaged.is_empty() || !world.target.kind.is_chronik() {
@@ -73,10 +76,12 @@ pub(super) fn replace_disk(
     let mut proofs = Vec::new();
     for number in damaged {
         if !world.target.node(*number).is_running() {
-            proofs.push(Err(format!("n{number} is down and keeps its damage")));
+            proofs.push(Err(format!(
+                "n{number} is down, so its corruption was not checked"
+            )));
             continue;
         }
-        proofs.push(judge_reads(world, *number, active.with.file));
+        proofs.push(check_reads(world, *number, active.with.file));
         if world.target.nodes.len() > 1 {
             proofs.push(wipe_node(world, *number)?);
         }
@@ -84,28 +89,28 @@ pub(super) fn replace_disk(
     Ok(Some(join_proofs(proofs)))
 }
 
-fn judge_reads(world: &mut World, number: u32, file: Option<DataFile>) -> Proof {
+fn check_reads(world: &mut World, number: u32, file: Option<DataFile>) -> Proof {
     let node = world.target.node(number);
     let (address, admin) = (node.kafka, node.admin);
-    let found = world.at_clients(|_| find_damage(address, admin, number));
+    let found = world.on_client_host(|_| find_damage(address, admin, number));
     match found.map_err(|late| format!("n{number}: {late}"))? {
         // Bits flipped at arbitrary positions may hit padding.
-        None if file.is_none() => Ok("no record was hit".to_owned()),
+        None if file.is_none() => Ok("no record was corrupted".to_owned()),
         None => Err(format!("n{number} returns all records intact")),
-        Some((place, ReadOutcome::Wrong(what))) => {
-            let text = format!("it returns damaged data at {place}: {what}");
+        Some((position, ReadOutcome::Wrong(what))) => {
+            let text = format!("it returns damaged data at {position}: {what}");
             world.report_violation(number, "damage-served", text.clone());
             Ok(text)
         }
-        Some((place, _)) => {
-            let text = format!("it refuses to read {place}");
+        Some((position, _)) => {
+            let text = format!("it rejects reads of {position}");
             match await_health(world, |reasons| !reasons.is_empty()) {
-                Ok(reasons) => Ok(format!("{text}, health says {reasons}")),
+                Ok(reasons) => Ok(format!("{text}, health reports {reasons}")),
                 Err(reasons) if reasons.is_empty() => {
                     world.report_violation(number, HEALTHY_BUT_UNREADABLE, text.clone());
                     Ok(text)
                 }
-                Err(silence) => Err(format!("{text}, health gives {silence}")),
+                Err(error) => Err(format!("{text}, health check: {error}")),
             }
         }
     }
@@ -117,18 +122,18 @@ fn find_damage(
     admin: SocketAddr,
     node: u32,
 ) -> Result<Option<(String, ReadOutcome)>, wait::TimedOut> {
-    let open = || connect(address, CALL_BOUND).ok();
+    let open = || connect(address, CALL_TIMEOUT).ok();
     let knows_damage =
         || read_metric(admin, "chronik_wal_damaged_replicas").is_some_and(|count| count > 0);
-    let view = wait::until("the topic's metadata", BOUND, || {
-        let view = metadata(&mut open()?, TOPIC, CALL_BOUND).ok()?;
+    let view = wait::until("the topic's metadata", TIMEOUT, || {
+        let view = metadata(&mut open()?, TOPIC, CALL_TIMEOUT).ok()?;
         (!view.partitions(TOPIC).is_empty()).then_some(view)
     })?;
     let partitions = view.partitions(TOPIC).iter();
     for partition in partitions.filter(|partition| partition.replicas.contains(&node.cast_signed()))
     {
         let (index, mut offset) = (partition.index, 0);
-        let found = wait::until("the end of a partition", BOUND, || {
+        let found = wait::until("the end of a partition", TIMEOUT, || {
             let mut connection = open()?;
             loop {
                 match read_at(&mut connection, index, offset) {
@@ -138,13 +143,13 @@ fn find_damage(
                     } => return Some(None),
                     ReadOutcome::Records { next, .. } => offset = next,
                     found @ (ReadOutcome::Wrong(_)
-                    | ReadOutcome::Refused(error_code::KAFKA_STORAGE_ERROR)) => {
+                    | ReadOutcome::Rejected(error_code::KAFKA_STORAGE_ERROR)) => {
                         return Some(Some(found));
                     }
                     // A follower that has detected its corruption redirects clients to the leader.
-                    found @ ReadOutcome::Refused(_) if knows_damage() => return Some(Some(found)),
-                    // A replica that has just started serves nothing until it has heard from its leader.
-                    ReadOutcome::Empty | ReadOutcome::Refused(_) | ReadOutcome::NoAnswer => {
+                    found @ ReadOutcome::Rejected(_) if knows_damage() => return Some(Some(found)),
+                    // A replica that has just started serves nothing until its leader has contacted it.
+                    ReadOutcome::Empty | ReadOutcome::Rejected(_) | ReadOutcome::NoResponse => {
                         return None;
                     }
                 }
@@ -164,7 +169,7 @@ fn find_damage(
 struct Flipped {
     path: PathBuf,
     original: Vec<(u64, u8)>,
-    says: String,
+    description: String,
 }
 
 impl Flipped {
@@ -201,7 +206,7 @@ fn list_candidates(dir: &Path, kind: Option<DataFile>) -> io::Result<Vec<(u64, P
 fn flip_bits(world: &mut World, dir: &Path, with: &Parameters) -> io::Result<Flipped> {
     let files = list_candidates(dir, with.file)?;
     let (len, path) = world
-        .chance
+        .rng
         .pick(&files)
         .cloned()
         .ok_or(io::ErrorKind::NotFound)?;
@@ -213,11 +218,11 @@ fn flip_bits(world: &mut World, dir: &Path, with: &Parameters) -> io::Result<Fli
     let from = if with.file.is_some() { reach / 2 } else { 0 };
     let bits = with.count.unwrap_or(BITS);
     for _ in 0..bits {
-        let at = from + world.chance.below(reach - from);
+        let at = from + world.rng.below(reach - from);
         let mut byte = [0];
         file.read_exact_at(&mut byte, at)?;
         original.push((at, byte[0]));
-        file.write_all_at(&[byte[0] ^ (1 << world.chance.below(8))], at)?;
+        file.write_all_at(&[byte[0] ^ (1 << world.rng.below(8))], at)?;
     }
     file.sync_all()?;
     let name = path
@@ -226,7 +231,7 @@ fn flip_bits(world: &mut World, dir: &Path, with: &Parameters) -> io::Result<Fli
         .to_string_lossy()
         .into_owned();
     Ok(Flipped {
-        says: format!("{bits} bits of {name} flipped"),
+        description: format!("{bits} bits of {name} flipped"),
         path,
         original,
     })

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use super::{Active, Hold, NemesisFault, Proof, World, filler};
-use crate::contain::{Controller, Group, Promise};
+use super::{Active, FaultState, NemesisError, Proof, World, filler};
+use crate::contain::{Cgroup, Controller, UndoAction};
 use crate::disk::Layers;
 use crate::scenario::Filler;
 
@@ -19,11 +19,14 @@ const OPERATIONS_PER_SECOND: u64 = 20;
 /// What the ballast leaves for a topic to fill: a few segments.
 const TOPIC_BYTES: u64 = 40 << 20;
 
-pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     if active.with.filler == Some(Filler::Topic) {
         for number in &active.victims.nodes {
             let dir = disk_of(world, active, *number)?.mount_point();
-            fill_leaving(dir, TOPIC_BYTES).map_err(Active::node_fault("the ballast", *number))?;
+            fill_leaving(dir, TOPIC_BYTES).map_err(Active::node_error(
+                "write or remove the ballast file",
+                *number,
+            ))?;
         }
         active.proof = Some(filler::fill(world, &active.victims.nodes));
         return Ok(());
@@ -31,7 +34,10 @@ pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
         let dir = disk_of(world, active, *number)?.mount_point().to_owned();
-        let bytes = fill_up(&dir).map_err(Active::node_fault("the ballast", *number))?;
+        let bytes = fill_up(&dir).map_err(Active::node_error(
+            "write or remove the ballast file",
+            *number,
+        ))?;
         match write_probe(&dir) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 proofs.push(format!(
@@ -41,7 +47,7 @@ pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
             }
             other => {
                 active.proof = Some(Err(format!(
-                    "n{number}: a write on the full disk gave {other:?}"
+                    "n{number}: a write on the full disk returned {other:?}"
                 )));
                 return Ok(());
             }
@@ -51,28 +57,33 @@ pub(super) fn fill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
     Ok(())
 }
 
-pub(super) fn empty(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisFault> {
+pub(super) fn empty(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisError> {
     let has_topic = active.with.filler == Some(Filler::Topic);
     let proof = has_topic.then(|| filler::delete(world, &active.victims.nodes));
     for number in &active.victims.nodes {
         let dir = disk_of(world, active, *number)?.mount_point().to_owned();
-        fs::remove_file(dir.join(BALLAST)).map_err(Active::node_fault("the ballast", *number))?;
+        fs::remove_file(dir.join(BALLAST)).map_err(Active::node_error(
+            "write or remove the ballast file",
+            *number,
+        ))?;
         let _ = fs::remove_file(dir.join(PROBE));
         restart_if_gone(world, *number)?;
     }
     Ok(proof)
 }
 
-pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
         let disk = disk_of(world, active, *number)?;
         disk.fail_writes()
-            .map_err(Active::node_fault("the end of the disk", *number))?;
+            .map_err(Active::node_error("shut down the file system", *number))?;
         match write_probe(disk.mount_point()) {
             Err(error) => proofs.push(format!("n{number}: a write fails: {error}")),
             Ok(()) => {
-                active.proof = Some(Err(format!("n{number}: the dead disk still takes writes")));
+                active.proof = Some(Err(format!(
+                    "n{number}: the failed disk still accepts writes"
+                )));
                 return Ok(());
             }
         }
@@ -81,18 +92,18 @@ pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
     Ok(())
 }
 
-pub(super) fn revive(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisFault> {
+pub(super) fn revive(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisError> {
     let mut ends = Vec::new();
     for number in &active.victims.nodes {
         let node = world.target.node(*number);
-        let end = node.unexpected_end();
+        let end = node.unexpected_exit();
         ends.push(match end {
-            Some(status) => format!("n{number} ended with {status}"),
-            None => format!("n{number} stayed and {}", node.kill()?),
+            Some(status) => format!("n{number} exited with {status}"),
+            None => format!("n{number} kept running and was {}", node.kill()?),
         });
         if let Some(disk) = &mut node.disk {
             disk.remount()
-                .map_err(Active::node_fault("the new disk", *number))?;
+                .map_err(Active::node_error("remount the disk", *number))?;
             remove_ballast(disk);
         }
         if !node.is_held() {
@@ -102,38 +113,38 @@ pub(super) fn revive(world: &mut World, active: &Active) -> Result<Option<Proof>
     Ok(Some(Ok(ends.join(", "))))
 }
 
-pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let operations = active
         .with
         .operations_per_second
         .unwrap_or(OPERATIONS_PER_SECOND);
-    let mut groups = Vec::new();
+    let mut cgroups = Vec::new();
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
         let name = format!("{}-n{number}", world.run_name);
-        let group = Group::plan(Controller::Disk, &name).ok_or(NemesisFault::Needs {
+        let cgroup = Cgroup::plan(Controller::Disk, &name).ok_or(NemesisError::Needs {
             fault: active.fault,
-            what: "the control group of disks",
+            what: "the I/O cgroup controller",
         })?;
         let disk = disk_of(world, active, number)?;
         let (device, dir) = (disk.device(), disk.mount_point().to_owned());
-        let before = timed_sync(&dir, None).map_err(Active::node_fault("a timed write", number))?;
+        let before = timed_sync(&dir, None).map_err(Active::node_error("time a write", number))?;
         let limited = || -> io::Result<()> {
             world
                 .undo
-                .promise(Promise::RemoveGroup(group.path().to_owned()))?;
-            group.make()?;
-            group.limit_writes(device.ok_or(io::ErrorKind::NotFound)?, operations)
+                .register(UndoAction::RemoveCgroup(cgroup.path().to_owned()))?;
+            cgroup.create()?;
+            cgroup.limit_writes(device.ok_or(io::ErrorKind::NotFound)?, operations)
         };
-        limited().map_err(Active::node_fault("the limit of the disk", number))?;
+        limited().map_err(Active::node_error("limit disk writes", number))?;
         let after =
-            timed_sync(&dir, Some(&group)).map_err(Active::node_fault("a timed write", number))?;
+            timed_sync(&dir, Some(&cgroup)).map_err(Active::node_error("time a write", number))?;
         if let Some(pid) = world.target.node(number).pid() {
-            group
+            cgroup
                 .add_process(pid)
-                .map_err(Active::node_fault("the limit of the disk", number))?;
+                .map_err(Active::node_error("limit disk writes", number))?;
         }
-        groups.push((number, group));
+        cgroups.push((number, cgroup));
         if after < before * 2 {
             proofs.push(Err(format!(
                 "n{number}: a flushed write took {before:?}, now {after:?}"
@@ -144,7 +155,7 @@ pub(super) fn slow(world: &mut World, active: &mut Active) -> Result<(), Nemesis
             )));
         }
     }
-    active.hold = Hold::Groups(groups);
+    active.state = FaultState::Cgroups(cgroups);
     let proofs: Result<Vec<String>, String> = proofs.into_iter().collect();
     active.proof = Some(proofs.map(|proofs| proofs.join(", ")));
     Ok(())
@@ -154,15 +165,15 @@ fn disk_of<'a>(
     world: &'a mut World,
     active: &Active,
     number: u32,
-) -> Result<&'a Layers, NemesisFault> {
+) -> Result<&'a Layers, NemesisError> {
     world
         .target
         .node(number)
         .disk
         .as_ref()
-        .ok_or(NemesisFault::Needs {
+        .ok_or(NemesisError::Needs {
             fault: active.fault,
-            what: "a disk of its own under each node",
+            what: "a dedicated file system for each node",
         })
 }
 
@@ -174,9 +185,9 @@ pub(super) fn remove_ballast(disk: &Layers) {
 }
 
 /// A node is allowed to exit when its disk is full, but it must run again afterwards.
-fn restart_if_gone(world: &mut World, number: u32) -> Result<(), NemesisFault> {
+fn restart_if_gone(world: &mut World, number: u32) -> Result<(), NemesisError> {
     let node = world.target.node(number);
-    if !node.is_held() && (node.unexpected_end().is_some() || !node.is_running()) {
+    if !node.is_held() && (node.unexpected_exit().is_some() || !node.is_running()) {
         node.start(world.network.as_ref())?;
     }
     Ok(())
@@ -216,10 +227,10 @@ fn write_probe(dir: &Path) -> io::Result<()> {
 }
 
 /// Times a few small fsynced writes, made from a dedicated thread in the control group.
-fn timed_sync(dir: &Path, group: Option<&Group>) -> io::Result<Duration> {
+fn timed_sync(dir: &Path, cgroup: Option<&Cgroup>) -> io::Result<Duration> {
     let timed = || -> io::Result<Duration> {
-        if let Some(group) = group {
-            group.add_this_thread()?;
+        if let Some(cgroup) = cgroup {
+            cgroup.add_this_thread()?;
         }
         let start = Instant::now();
         for _ in 0..4 {

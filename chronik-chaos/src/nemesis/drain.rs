@@ -5,27 +5,27 @@ use std::net::SocketAddr;
 use chronik_local::probe;
 use serde_json::{Value, json};
 
-use super::{Active, NemesisFault, Proof, World};
+use super::{Active, NemesisError, Proof, World};
 use crate::workload::{cluster_view, replicas_on};
 
-pub(super) fn begin(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
-    let mut said = Vec::new();
+pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
+    let mut results = Vec::new();
     for number in active.victims.nodes.clone() {
-        said.push(world.at_clients(|world| order(world, number, Mark::Drained)));
+        results.push(world.on_client_host(|world| apply_plan(world, number, Mark::Drained)));
     }
     // Whether the replicas moved is checked when the fault ends.
-    if let Some(refused) = said.into_iter().find_map(Result::err) {
-        active.proof = Some(Err(refused));
+    if let Some(invalid) = results.into_iter().find_map(Result::err) {
+        active.proof = Some(Err(invalid));
     }
     Ok(())
 }
 
-pub(super) fn end(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisFault> {
+pub(super) fn end(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisError> {
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
-        proofs.push(world.at_clients(|world| {
+        proofs.push(world.on_client_host(|world| {
             let left = replicas_on(&world.target.bootstrap(), number);
-            order(world, number, Mark::Welcome)?;
+            apply_plan(world, number, Mark::Active)?;
             match left {
                 Some(0) => Ok(format!("no replica was left on n{number}")),
                 Some(left) => Err(format!("{left} replicas were still on n{number}")),
@@ -41,11 +41,11 @@ pub(super) fn end(world: &mut World, active: &Active) -> Result<Option<Proof>, N
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mark {
     Drained,
-    Welcome,
+    Active,
 }
 
 /// Requests a reassignment plan from the cluster and submits it for execution.
-fn order(world: &World, number: u32, mark: Mark) -> Result<String, String> {
+fn apply_plan(world: &World, number: u32, mark: Mark) -> Result<String, String> {
     let admin = |node: u32| world.target.nodes[node as usize - 1].admin;
     let view = cluster_view(&world.target.bootstrap(), 0, None);
     // Prefer the metadata leader: the node itself may be the faulty one.
@@ -70,8 +70,8 @@ fn order(world: &World, number: u32, mark: Mark) -> Result<String, String> {
 
 fn post(listener: SocketAddr, path: &str, body: &Value) -> Result<String, String> {
     match probe::http_post(listener, path, &body.to_string()) {
-        Ok((200, answer)) => Ok(answer),
-        Ok((status, answer)) => Err(format!("{path} was answered with {status}: {answer}")),
-        Err(error) => Err(format!("{path} was not answered: {error}")),
+        Ok((200, response)) => Ok(response),
+        Ok((status, response)) => Err(format!("{path} returned {status}: {response}")),
+        Err(error) => Err(format!("{path} failed: {error}")),
     }
 }

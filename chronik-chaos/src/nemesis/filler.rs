@@ -6,7 +6,7 @@ use std::time::Duration;
 use chronik_client::{Connection, create_topic};
 use chronik_local::wait;
 
-use super::operator::{BOUND, await_health};
+use super::operator::{TIMEOUT, await_health};
 use super::{Proof, World};
 use crate::kafka::{Sequence, connect, delete_topic, error_code, metadata, produce};
 use crate::target::admin::read_metric;
@@ -15,19 +15,19 @@ const TOPIC: &str = "chaos-filler";
 const RECORD_BYTES: usize = 512 << 10;
 /// Records that follow once the disks are full: more than the reserve of one segment would hold.
 const EXTRA_RECORDS: usize = 24;
-const CALL_BOUND: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Produces until these nodes say that their disks are full, and then some more.
+/// Produces until these nodes report that their disks are full, and then some more.
 pub(super) fn fill(world: &World, victims: &[u32]) -> Proof {
     let bootstrap = world.target.bootstrap();
     let replicas = i16::try_from(bootstrap.len()).expect("a cluster has few nodes");
-    world.at_clients(|world| {
+    world.on_client_host(|world| {
         call_any(&bootstrap, error_code::TOPIC_ALREADY_EXISTS, |connection| {
-            create_topic(connection, TOPIC, 1, replicas, &[], CALL_BOUND).ok()
+            create_topic(connection, TOPIC, 1, replicas, &[], CALL_TIMEOUT).ok()
         })
         .map_err(|late| format!("`{TOPIC}` was not created: {late}"))?;
         let mut records = 0;
-        wait::until("full disks", BOUND, || {
+        wait::until("full disks", TIMEOUT, || {
             records += usize::from(produce_record(&bootstrap).is_some());
             all_report(world, victims, 1).then_some(())
         })
@@ -43,13 +43,13 @@ pub(super) fn fill(world: &World, victims: &[u32]) -> Proof {
 /// Deletes the topic, and waits until the nodes have freed its space and caught up.
 pub(super) fn delete(world: &mut World, victims: &[u32]) -> Proof {
     let bootstrap = world.target.bootstrap();
-    let freed = world.at_clients(|world| {
+    let freed = world.on_client_host(|world| {
         call_any(
             &bootstrap,
             error_code::UNKNOWN_TOPIC_OR_PARTITION,
-            |connection| delete_topic(connection, TOPIC, CALL_BOUND).ok(),
+            |connection| delete_topic(connection, TOPIC, CALL_TIMEOUT).ok(),
         )?;
-        wait::until("free space", BOUND, || {
+        wait::until("free space", TIMEOUT, || {
             all_report(world, victims, 0).then_some(())
         })
     });
@@ -59,7 +59,10 @@ pub(super) fn delete(world: &mut World, victims: &[u32]) -> Proof {
         .map_err(|late| late.to_string())
         .and_then(|()| await_health(world, is_in_sync))
         .map(|_| "its deletion freed the space, and all replicas are in sync".to_owned())
-        .map_err(|why| world.miss_gate(&format!("no recovery after `{TOPIC}` was deleted: {why}")))
+        .map_err(|why| {
+            world
+                .report_liveness_failure(&format!("no recovery after `{TOPIC}` was deleted: {why}"))
+        })
 }
 
 fn all_report(world: &World, nodes: &[u32], disk_full: u64) -> bool {
@@ -76,25 +79,25 @@ fn call_any(
     call: impl Fn(&mut Connection) -> Option<i16>,
 ) -> Result<(), wait::TimedOut> {
     let mut addresses = bootstrap.iter().cycle();
-    wait::until("a node that takes the request", BOUND, || {
-        let code = call(&mut connect(*addresses.next()?, CALL_BOUND).ok()?)?;
+    wait::until("a node to accept the request", TIMEOUT, || {
+        let code = call(&mut connect(*addresses.next()?, CALL_TIMEOUT).ok()?)?;
         (code == error_code::NONE || code == done).then_some(())
     })
 }
 
 fn produce_record(bootstrap: &[SocketAddr]) -> Option<()> {
-    let open = |address: &SocketAddr| connect(*address, CALL_BOUND).ok();
-    let view = metadata(&mut bootstrap.iter().find_map(open)?, TOPIC, CALL_BOUND).ok()?;
+    let open = |address: &SocketAddr| connect(*address, CALL_TIMEOUT).ok();
+    let view = metadata(&mut bootstrap.iter().find_map(open)?, TOPIC, CALL_TIMEOUT).ok()?;
     let mut connection = open(&view.leader(TOPIC, 0)?.address()?)?;
-    let (values, bounds) = ([vec![0; RECORD_BYTES]], (CALL_BOUND, CALL_BOUND));
-    let answer = produce(
+    let (values, timeouts) = ([vec![0; RECORD_BYTES]], (CALL_TIMEOUT, CALL_TIMEOUT));
+    let response = produce(
         &mut connection,
         (TOPIC, 0),
         &values,
         Sequence::NONE,
         -1,
-        bounds,
+        timeouts,
         -1,
     );
-    (answer.ok()?.error == error_code::NONE).then_some(())
+    (response.ok()?.error == error_code::NONE).then_some(())
 }

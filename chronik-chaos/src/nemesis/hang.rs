@@ -8,100 +8,100 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::{Active, Hold, NemesisFault, Proof, World};
+use super::{Active, FaultState, NemesisError, Proof, World};
 use crate::sys;
 
-const LOG_THREAD: &str = "chronik-wal";
+const WAL_THREAD: &str = "chronik-wal";
 /// Poll interval: a thread that is killed while suspended exits only once it has been polled.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Keeps a thread suspended until dropped, or until this process exits.
 #[derive(Debug)]
-pub(super) struct HeldThread {
+pub(super) struct SuspendedThread {
     release: Option<SyncSender<()>>,
-    holder: Option<JoinHandle<()>>,
+    tracer: Option<JoinHandle<()>>,
 }
 
-impl HeldThread {
-    fn hold(thread: u32) -> io::Result<HeldThread> {
+impl SuspendedThread {
+    fn suspend(thread: u32) -> io::Result<SuspendedThread> {
         let (release, released) = sync_channel::<()>(1);
-        let (tell, told) = sync_channel(1);
+        let (report, reported) = sync_channel(1);
         // Only the thread that stopped it may poll it.
-        let hold = move || {
+        let trace = move || {
             let stopped = sys::stop_thread(thread);
-            let is_held = stopped.is_ok();
-            let _ = tell.send(stopped);
-            while is_held
+            let is_suspended = stopped.is_ok();
+            let _ = report.send(stopped);
+            while is_suspended
                 && sys::is_still_stopped(thread)
-                && released.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout)
-            {}
+                && released.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
+            {
+            }
         };
-        let holder = std::thread::Builder::new()
-            .name("holder".to_owned())
-            .spawn(hold)?;
-        told.recv().map_err(io::Error::other)??;
-        Ok(HeldThread {
+        let tracer = std::thread::Builder::new()
+            .name("tracer".to_owned())
+            .spawn(trace)?;
+        reported.recv().map_err(io::Error::other)??;
+        Ok(SuspendedThread {
             release: Some(release),
-            holder: Some(holder),
+            tracer: Some(tracer),
         })
     }
 }
 
-impl Drop for HeldThread {
+impl Drop for SuspendedThread {
     fn drop(&mut self) {
         self.release = None;
-        if let Some(holder) = self.holder.take() {
-            let _ = holder.join();
+        if let Some(tracer) = self.tracer.take() {
+            let _ = tracer.join();
         }
     }
 }
 
-pub(super) fn begin(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     if world.target.kind.name() != "chronik" {
-        return Err(NemesisFault::Needs {
+        return Err(NemesisError::Needs {
             fault: active.fault,
-            what: "a broker with one thread that writes",
+            what: "a broker with a single WAL thread",
         });
     }
     let mut threads = Vec::new();
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
         let pid = world.target.node(*number).pid();
-        let held = pid
+        let suspended = pid
             .ok_or_else(|| io::ErrorKind::NotFound.into())
-            .and_then(hold_log);
-        let (thread, held) = held.map_err(Active::node_fault("a hold on the log", *number))?;
+            .and_then(suspend_wal_thread);
+        let (thread, suspended) =
+            suspended.map_err(Active::node_error("suspend the WAL thread", *number))?;
         proofs.push(match state_of(&thread) {
-            Ok('t') => Ok(format!("n{number}: the thread of its log stands still")),
-            state => Err(format!(
-                "n{number}: the thread of its log is in state {state:?}"
-            )),
+            Ok('t') => Ok(format!("n{number}: its WAL thread is suspended")),
+            state => Err(format!("n{number}: its WAL thread is in state {state:?}")),
         });
-        threads.push(held);
+        threads.push(suspended);
     }
-    active.hold = Hold::Threads(threads);
+    active.state = FaultState::Threads(threads);
     let proofs: Result<Vec<String>, String> = proofs.into_iter().collect();
     active.proof = Some(proofs.map(|proofs| proofs.join(", ")));
     Ok(())
 }
 
 pub(super) fn end(active: Active) -> Option<Proof> {
-    if let Hold::Threads(threads) = active.hold {
+    if let FaultState::Threads(threads) = active.state {
         drop(threads);
     }
     None
 }
 
 /// Suspends the WAL thread; returns its procfs directory and the guard.
-fn hold_log(pid: u32) -> io::Result<(PathBuf, HeldThread)> {
+fn suspend_wal_thread(pid: u32) -> io::Result<(PathBuf, SuspendedThread)> {
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let dir = thread?.path();
         // Other threads come and go.
         let is_log =
-            fs::read_to_string(dir.join("comm")).is_ok_and(|name| name.trim_end() == LOG_THREAD);
+            fs::read_to_string(dir.join("comm")).is_ok_and(|name| name.trim_end() == WAL_THREAD);
         let id = dir.file_name().and_then(|name| name.to_str()?.parse().ok());
         if let Some(id) = id.filter(|_| is_log) {
-            return Ok((dir, HeldThread::hold(id)?));
+            return Ok((dir, SuspendedThread::suspend(id)?));
         }
     }
     Err(io::ErrorKind::NotFound.into())

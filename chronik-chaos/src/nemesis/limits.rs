@@ -5,60 +5,61 @@ use std::fs;
 use chronik_local::process_exists;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
-use super::{Active, Hold, NemesisFault, Proof, World};
-use crate::contain::{Controller, Group, Promise};
+use super::{Active, FaultState, NemesisError, Proof, World};
+use crate::contain::{Cgroup, Controller, UndoAction};
 use crate::scenario::Fault;
 
 const PERCENT: f64 = 10.0;
 /// Fraction of its current size by which a node may grow.
 const MEMORY_GROWTH: f64 = 0.1;
 
-pub(super) fn cpu(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn cpu(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let percent = active.with.percent.unwrap_or(PERCENT);
-    limit(world, active, Controller::Cpu, |group, _| {
-        group.limit_cpu(percent)?;
-        Ok(format!("{percent} % of a processor"))
+    limit(world, active, Controller::Cpu, |cgroup, _| {
+        cgroup.limit_cpu(percent)?;
+        Ok(format!("{percent} % of a CPU"))
     })
 }
 
-pub(super) fn memory(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
-    limit(world, active, Controller::Memory, |group, pid| {
+pub(super) fn memory(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
+    limit(world, active, Controller::Memory, |cgroup, pid| {
         // A control group is charged only for memory that its processes allocate while they are in it.
         let resident = resident_bytes(pid)?;
         let growth = (resident as f64 * MEMORY_GROWTH) as u64;
-        group.limit_memory(growth)?;
+        cgroup.limit_memory(growth)?;
         Ok(format!(
-            "{} MiB resident, and {} KiB more at most",
+            "{} MiB resident, limited to {} KiB more",
             resident >> 20,
             growth >> 10
         ))
     })
 }
 
-pub(super) fn lift(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisFault> {
-    let Hold::Groups(groups) = &active.hold else {
+pub(super) fn lift(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisError> {
+    let FaultState::Cgroups(cgroups) = &active.state else {
         return Ok(None);
     };
     let mut proofs = Vec::new();
-    for (number, group) in groups {
+    for (number, cgroup) in cgroups {
         match active.fault {
             Fault::Cpu => proofs.push(
-                throttled(group).map(|periods| format!("n{number} throttled in {periods} periods")),
+                throttled(cgroup)
+                    .map(|periods| format!("n{number} throttled in {periods} periods")),
             ),
             Fault::Memory => proofs.push(Ok(format!(
-                "n{number} met its limit {} times",
-                group.memory_refusals()
+                "n{number} hit its memory limit {} times",
+                cgroup.memory_limit_hits()
             ))),
             _ => {}
         }
-        group
-            .dissolve()
-            .map_err(Active::node_fault("the limit", *number))?;
+        cgroup
+            .release()
+            .map_err(Active::node_error("change the resource limit", *number))?;
         let node = world.target.node(*number);
         // The memory limit may have killed the node.
-        if active.fault == Fault::Memory && !node.is_held() && node.unexpected_end().is_some() {
+        if active.fault == Fault::Memory && !node.is_held() && node.unexpected_exit().is_some() {
             node.start(world.network.as_ref())?;
-            proofs.push(Ok(format!("n{number} was ended by the kernel")));
+            proofs.push(Ok(format!("n{number} was killed by the OOM killer")));
         }
     }
     if proofs.is_empty() {
@@ -68,7 +69,7 @@ pub(super) fn lift(world: &mut World, active: &Active) -> Result<Option<Proof>, 
     Ok(Some(proofs.map(|proofs| proofs.join(", "))))
 }
 
-pub(super) fn files(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn files(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut held = Vec::new();
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
@@ -82,20 +83,22 @@ pub(super) fn files(world: &mut World, active: &mut Active) -> Result<(), Nemesi
             maximum: getrlimit(Resource::Nofile).maximum,
         };
         let before = prlimit(target, Resource::Nofile, limit)
-            .map_err(|error| Active::node_fault("the limit of files", *number)(error.into()))?;
+            .map_err(|error| Active::node_error("limit open files", *number)(error.into()))?;
         let read_back = fs::read_to_string(format!("/proc/{pid}/limits")).unwrap_or_default();
         let line = read_back
             .lines()
             .find(|line| line.starts_with("Max open files"));
         if !line.is_some_and(|line| line.contains(&open.to_string())) {
-            active.proof = Some(Err(format!("n{number}: the limit does not read back")));
+            active.proof = Some(Err(format!(
+                "n{number}: the open file limit was not applied"
+            )));
         }
         proofs.push(format!(
-            "n{number} has {open} files open and gets no further one"
+            "n{number} has {open} files open and cannot open more"
         ));
         held.push((*number, before, pid));
     }
-    active.hold = Hold::Files(
+    active.state = FaultState::Files(
         held.iter()
             .map(|(_, before, pid)| (*pid, *before))
             .collect(),
@@ -104,8 +107,8 @@ pub(super) fn files(world: &mut World, active: &mut Active) -> Result<(), Nemesi
     Ok(())
 }
 
-pub(super) fn lift_files(active: &Active) -> Result<Option<Proof>, NemesisFault> {
-    let Hold::Files(held) = &active.hold else {
+pub(super) fn lift_files(active: &Active) -> Result<Option<Proof>, NemesisError> {
+    let FaultState::Files(held) = &active.state else {
         return Ok(None);
     };
     for (pid, before) in held.iter().filter(|(pid, _)| process_exists(*pid)) {
@@ -120,39 +123,40 @@ fn limit(
     world: &mut World,
     active: &mut Active,
     controller: Controller,
-    set: impl Fn(&Group, u32) -> std::io::Result<String>,
-) -> Result<(), NemesisFault> {
-    let mut groups = Vec::new();
+    set: impl Fn(&Cgroup, u32) -> std::io::Result<String>,
+) -> Result<(), NemesisError> {
+    let mut cgroups = Vec::new();
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
         let Some(pid) = world.target.node(number).pid() else {
             continue;
         };
         let name = format!("{}-n{number}", world.run_name);
-        let group = Group::plan(controller, &name).ok_or(NemesisFault::Needs {
+        let cgroup = Cgroup::plan(controller, &name).ok_or(NemesisError::Needs {
             fault: active.fault,
-            what: "control groups that this user may make",
+            what: "permission to create cgroups",
         })?;
         let limited = || -> std::io::Result<String> {
             world
                 .undo
-                .promise(Promise::RemoveGroup(group.path().to_owned()))?;
-            group.make()?;
-            let says = set(&group, pid)?;
-            group.add_process(pid)?;
-            Ok(says)
+                .register(UndoAction::RemoveCgroup(cgroup.path().to_owned()))?;
+            cgroup.create()?;
+            let description = set(&cgroup, pid)?;
+            cgroup.add_process(pid)?;
+            Ok(description)
         };
-        let says = limited().map_err(Active::node_fault("the limit", number))?;
-        proofs.push(format!("n{number}: {says}"));
-        groups.push((number, group));
+        let description =
+            limited().map_err(Active::node_error("change the resource limit", number))?;
+        proofs.push(format!("n{number}: {description}"));
+        cgroups.push((number, cgroup));
     }
-    active.hold = Hold::Groups(groups);
+    active.state = FaultState::Cgroups(cgroups);
     active.proof = Some(Ok(proofs.join(", ")));
     Ok(())
 }
 
-fn throttled(group: &Group) -> Proof {
-    let stat = fs::read_to_string(group.path().join("cpu.stat")).unwrap_or_default();
+fn throttled(cgroup: &Cgroup) -> Proof {
+    let stat = fs::read_to_string(cgroup.path().join("cpu.stat")).unwrap_or_default();
     let count = stat
         .lines()
         .find_map(|line| line.strip_prefix("nr_throttled "));

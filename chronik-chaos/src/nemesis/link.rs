@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::{Active, Hold, NemesisFault, Proof, World};
+use super::{Active, FaultState, NemesisError, Proof, World};
 use crate::net::{Counts, Link, Network};
 use crate::scenario::{Fault, Parameters};
 
 /// A packet that does not arrive within this time counts as dropped; a round trip takes well under a millisecond.
-const PROBE_BOUND: Duration = Duration::from_millis(300);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Probing every pair of a large cut would take longer than the fault.
 const PROBES_MAX: usize = 3;
 /// Minimum duration of a fault that is probed. Probing would prolong a shorter one, so only the counters verify it.
@@ -22,20 +22,20 @@ pub(super) fn change(
     world: &mut World,
     active: &mut Active,
     lasts: Option<Duration>,
-) -> Result<(), NemesisFault> {
+) -> Result<(), NemesisError> {
     let Some(network) = &world.network else {
-        return Err(NemesisFault::Needs {
+        return Err(NemesisError::Needs {
             fault: active.fault,
-            what: "hosts of their own in network namespaces",
+            what: "a network namespace for each node",
         });
     };
     let links = &active.victims.links;
     let before = links
         .iter()
         .map(|(from, to)| network.links.of(*from, *to).counts());
-    active.hold = Hold::Links(before.collect());
+    active.state = FaultState::Links(before.collect());
     for (from, to) in links {
-        turn(
+        set_link_fault(
             network.links.of(*from, *to),
             active.fault,
             &active.with,
@@ -46,8 +46,8 @@ pub(super) fn change(
         return Ok(());
     }
     active.proof = match active.fault {
-        Fault::Partition => prove_cut(network, links),
-        Fault::Delay => prove_delay(
+        Fault::Partition => verify_cut(network, links),
+        Fault::Delay => verify_delay(
             network,
             links,
             active.with.delay.map_or(DELAY, |delay| delay.0),
@@ -59,13 +59,13 @@ pub(super) fn change(
 
 pub(super) fn restore(world: &mut World, active: &Active) -> Option<Proof> {
     let network = world.network.as_ref()?;
-    let Hold::Links(before) = &active.hold else {
+    let FaultState::Links(before) = &active.state else {
         return None;
     };
     let mut sum = Counts::default();
     for ((from, to), before) in active.victims.links.iter().zip(before) {
         let link = network.links.of(*from, *to);
-        turn(link, active.fault, &active.with, false);
+        set_link_fault(link, active.fault, &active.with, false);
         let after = link.counts();
         sum.passed += after.passed - before.passed;
         sum.cut += after.cut - before.cut;
@@ -88,7 +88,7 @@ pub(super) fn restore(world: &mut World, active: &Active) -> Option<Proof> {
 }
 
 /// Switches one fault of one link on or off. Cuts add up; of the others the last one counts.
-fn turn(link: &Link, fault: Fault, with: &Parameters, is_on: bool) {
+fn set_link_fault(link: &Link, fault: Fault, with: &Parameters, is_on: bool) {
     let set =
         |value: &AtomicU64, on: u64| value.store(if is_on { on } else { 0 }, Ordering::Relaxed);
     let ppm = (with.percent.unwrap_or(PERCENT) * 1e4) as u64;
@@ -116,10 +116,10 @@ fn turn(link: &Link, fault: Fault, with: &Parameters, is_on: bool) {
     }
 }
 
-fn prove_cut(network: &Network, links: &[(u32, u32)]) -> Option<Proof> {
+fn verify_cut(network: &Network, links: &[(u32, u32)]) -> Option<Proof> {
     let mut failed = Vec::new();
     for (from, to) in links.iter().take(PROBES_MAX) {
-        if network.reaches(*from, *to, PROBE_BOUND) {
+        if network.reaches(*from, *to, PROBE_TIMEOUT) {
             return Some(Err(format!("host {from} still reaches host {to}")));
         }
         failed.push(format!("{from}-{to}"));
@@ -127,10 +127,10 @@ fn prove_cut(network: &Network, links: &[(u32, u32)]) -> Option<Proof> {
     Some(Ok(format!("no connection {}", failed.join(", "))))
 }
 
-fn prove_delay(network: &Network, links: &[(u32, u32)], delay: Duration) -> Option<Proof> {
+fn verify_delay(network: &Network, links: &[(u32, u32)], delay: Duration) -> Option<Proof> {
     let (from, to) = links.first()?;
-    let bound = delay * 4 + PROBE_BOUND;
-    Some(match network.round_trip(*from, *to, bound) {
+    let timeout = delay * 4 + PROBE_TIMEOUT;
+    Some(match network.round_trip(*from, *to, timeout) {
         Some(taken) if taken >= delay => Ok(format!(
             "a round trip {from}-{to} takes {} ms",
             taken.as_millis()

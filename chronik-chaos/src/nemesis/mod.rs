@@ -21,10 +21,10 @@ use std::time::Duration;
 use chronik_check::history::Invariant;
 use chronik_local::{LocalError, process_exists};
 
-use crate::contain::{Group, UndoLog};
+use crate::contain::{Cgroup, UndoLog};
 use crate::net::{Counts, Network};
 use crate::scenario::{Cut, Fault, Parameters};
-use crate::seed::Stream;
+use crate::seed::Rng;
 use crate::target::Target;
 
 /// Everything that faults can touch.
@@ -35,11 +35,11 @@ pub(crate) struct World {
     pub(crate) undo: UndoLog,
     /// Distinguishes this run's control groups from another run's.
     pub(crate) run_name: String,
-    pub(crate) chance: Stream,
+    pub(crate) rng: Rng,
     /// Violations that faults observed directly, held until they are written to the history.
     pub(crate) violations: Vec<Invariant>,
     /// Conditions that faults timed out waiting for.
-    pub(crate) missed_gates: Vec<String>,
+    pub(crate) liveness_failures: Vec<String>,
 }
 
 /// The resolved targets of a fault.
@@ -55,22 +55,22 @@ pub(crate) struct Active {
     pub(crate) fault: Fault,
     pub(crate) victims: Victims,
     with: Parameters,
-    hold: Hold,
+    state: FaultState,
     /// Set at injection, unless the effect can be verified only when healing.
     pub(crate) proof: Option<Proof>,
 }
 
 /// State needed to heal a fault.
 #[derive(Debug)]
-enum Hold {
+enum FaultState {
     Nothing,
     Links(Vec<Counts>),
-    Groups(Vec<(u32, Group)>),
+    Cgroups(Vec<(u32, Cgroup)>),
     Files(Vec<(u32, rustix::process::Rlimit)>),
     Storm(storm::Storm),
-    Clocks(Vec<(u32, clock::Moving)>),
+    Clocks(Vec<(u32, clock::FaultyClock)>),
     Churn(churn::Churn),
-    Threads(Vec<hang::HeldThread>),
+    Threads(Vec<hang::SuspendedThread>),
     /// Nodes that run with damaged files.
     Damaged(Vec<u32>),
 }
@@ -80,10 +80,10 @@ pub(crate) type Proof = Result<String, String>;
 
 /// A fault could not be injected or healed, which makes the run inconclusive.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NemesisFault {
-    #[error("{fault} needs {what}; `chronik-chaos doctor` says what is missing")]
+pub(crate) enum NemesisError {
+    #[error("{fault} needs {what}; `chronik-chaos doctor` shows what is missing")]
     Needs { fault: Fault, what: &'static str },
-    #[error("{what} of node {node}")]
+    #[error("node {node}: cannot {what}")]
     Node {
         what: &'static str,
         node: u32,
@@ -102,26 +102,27 @@ impl World {
         victims: Victims,
         with: &Parameters,
         lasts: Option<Duration>,
-    ) -> Result<Active, NemesisFault> {
+    ) -> Result<Active, NemesisError> {
         if fault.needs_chronik(with) && !self.target.kind.is_chronik() {
             let what = "Chronik nodes that this tool started";
-            return Err(NemesisFault::Needs { fault, what });
+            return Err(NemesisError::Needs { fault, what });
         }
-        let victims = self.within_reach(fault, victims);
+        let victims = self.retain_running(fault, victims);
         let mut nodes = victims.nodes.iter();
-        if let Some(what) = nodes.find_map(|node| self.target.node(*node).lacks(fault)) {
-            return Err(NemesisFault::Needs { fault, what });
+        if let Some(what) = nodes.find_map(|node| self.target.node(*node).missing_capability(fault))
+        {
+            return Err(NemesisError::Needs { fault, what });
         }
         let mut active = Active {
             fault,
             victims,
             with: with.clone(),
-            hold: Hold::Nothing,
+            state: FaultState::Nothing,
             proof: None,
         };
         if active.victims.nodes.is_empty() && active.victims.links.is_empty() {
             active.proof = Some(Err(
-                "no target: no such node now, or it is down already".into()
+                "no target: no node matches, or it is already down".into()
             ));
             return Ok(active);
         }
@@ -136,12 +137,12 @@ impl World {
             | Fault::Duplicate
             | Fault::Reorder
             | Fault::Bandwidth => link::change(self, &mut active, lasts)?,
-            Fault::Storm => storm::begin(self, &mut active)?,
+            Fault::Storm => storm::start(self, &mut active)?,
             Fault::PowerLoss => power::cut(self, &mut active)?,
             Fault::DiskFull => disk::fill(self, &mut active)?,
             Fault::SlowDisk => disk::slow(self, &mut active)?,
             Fault::DeadDisk => disk::kill(self, &mut active)?,
-            Fault::HungDisk => hang::begin(self, &mut active)?,
+            Fault::HungDisk => hang::start(self, &mut active)?,
             Fault::CorruptAtRest => corrupt::damage(self, &mut active)?,
             Fault::Wipe => operator::wipe(self, &mut active)?,
             Fault::Rollback => operator::take_copy(self, &mut active)?,
@@ -149,15 +150,15 @@ impl World {
             Fault::Cpu => limits::cpu(self, &mut active)?,
             Fault::Memory => limits::memory(self, &mut active)?,
             Fault::Files => limits::files(self, &mut active)?,
-            Fault::Drain => drain::begin(self, &mut active)?,
-            Fault::Churn => churn::begin(self, &mut active)?,
+            Fault::Drain => drain::start(self, &mut active)?,
+            Fault::Churn => churn::start(self, &mut active)?,
             Fault::Clock => clock::set(self, &mut active)?,
         }
         Ok(active)
     }
 
     /// Heals a fault and returns whether it had an effect.
-    pub(crate) fn heal(&mut self, active: Active) -> Result<Proof, NemesisFault> {
+    pub(crate) fn heal(&mut self, active: Active) -> Result<Proof, NemesisError> {
         let early = active.proof.clone();
         let late = match active.fault {
             Fault::Kill | Fault::Stop => process::start_again(self, &active)?,
@@ -180,11 +181,11 @@ impl World {
             Fault::Files => limits::lift_files(&active)?,
             Fault::Drain => drain::end(self, &active)?,
             Fault::Churn => churn::end(active)?,
-            Fault::Clock => clock::set_right(self, active)?,
+            Fault::Clock => clock::reset(self, active)?,
         };
         Ok(match (early, late) {
             (Some(Ok(first)), Some(Ok(second))) => Ok(format!("{first}; {second}")),
-            (Some(Err(doubt)), _) | (_, Some(Err(doubt))) => Err(doubt),
+            (Some(Err(no_effect)), _) | (_, Some(Err(no_effect))) => Err(no_effect),
             (Some(Ok(proof)), None) | (None, Some(Ok(proof))) => Ok(proof),
             (None, None) => Err("nothing was observed".into()),
         })
@@ -194,13 +195,13 @@ impl World {
     pub(crate) fn cut_links(
         cut: &Cut,
         cluster: &crate::scenario::Cluster,
-        chance: &mut Stream,
+        rng: &mut Rng,
     ) -> BTreeSet<(u32, u32)> {
-        cut.resolve(cluster, chance)
+        cut.resolve(cluster, rng)
     }
 
-    /// Runs something on the clients' host.
-    pub(crate) fn at_clients<T: Send>(&self, work: impl FnOnce(&World) -> T + Send) -> T {
+    /// Runs a closure on the clients' host.
+    pub(crate) fn on_client_host<T: Send>(&self, work: impl FnOnce(&World) -> T + Send) -> T {
         match &self.network {
             Some(network) => network.hosts[0].enter(|| work(self)),
             None => work(self),
@@ -216,15 +217,15 @@ impl World {
     }
 
     /// Notes that the cluster did not recover. Returns the text, which is also why the fault has no proof.
-    fn miss_gate(&mut self, text: &str) -> String {
+    fn report_liveness_failure(&mut self, text: &str) -> String {
         // The error for a dead process continues with the tail of its log.
         let text = text.lines().next().unwrap_or_default().to_owned();
-        self.missed_gates.push(text.clone());
+        self.liveness_failures.push(text.clone());
         text
     }
 
     /// Excludes nodes that are down: they cannot be killed again, and their disks may be unavailable.
-    fn within_reach(&mut self, fault: Fault, victims: Victims) -> Victims {
+    fn retain_running(&mut self, fault: Fault, victims: Victims) -> Victims {
         if fault.is_between_hosts() {
             return victims;
         }
@@ -243,7 +244,7 @@ impl World {
 }
 
 impl Active {
-    fn node_fault(what: &'static str, node: u32) -> impl FnOnce(io::Error) -> NemesisFault {
-        move |source| NemesisFault::Node { what, node, source }
+    fn node_error(what: &'static str, node: u32) -> impl FnOnce(io::Error) -> NemesisError {
+        move |source| NemesisError::Node { what, node, source }
     }
 }

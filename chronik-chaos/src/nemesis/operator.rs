@@ -8,18 +8,18 @@ use std::time::{Duration, Instant};
 
 use chronik_local::wait;
 
-use super::{Active, NemesisFault, Proof, World};
+use super::{Active, NemesisError, Proof, World};
 use crate::target::admin::{health_reasons, is_ready, read_metric};
 
 /// A node catches up, or is refused, within this time.
-pub(super) const BOUND: Duration = Duration::from_secs(90);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 /// Where a node keeps the data of the incarnation that was rolled back.
 const ROLLED_BACK_PREFIX: &str = "rolled-back-";
 /// Part of the error with which a second process is refused.
 const ID_IN_USE: &str = "in use";
 
 /// Replaces the disks one after the other, at the pace of an orchestrator: it waits for `/readyz` and nothing else.
-pub(super) fn wipe(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn wipe(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
         let proof = wipe_node(world, number)?;
@@ -34,11 +34,11 @@ pub(super) fn wipe(world: &mut World, active: &mut Active) -> Result<(), Nemesis
 }
 
 /// Kills a node, empties its data directory, starts it and waits until it is ready.
-pub(super) fn wipe_node(world: &mut World, number: u32) -> Result<Proof, NemesisFault> {
+pub(super) fn wipe_node(world: &mut World, number: u32) -> Result<Proof, NemesisError> {
     let node = world.target.node(number);
     node.kill()?;
-    let removed =
-        empty_directory(&node.data_dir()).map_err(Active::node_fault("the wipe", number))?;
+    let removed = empty_directory(&node.data_dir())
+        .map_err(Active::node_error("wipe the data directory", number))?;
     if removed == 0 {
         return Ok(Err(format!("n{number} had no data")));
     }
@@ -50,21 +50,22 @@ pub(super) fn wipe_node(world: &mut World, number: u32) -> Result<Proof, Nemesis
 }
 
 /// Stops each node, copies its data directory and starts it again.
-pub(super) fn take_copy(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn take_copy(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     for number in active.victims.nodes.clone() {
         let node = world.target.node(number);
         node.stop()?;
         let data = node.data_dir();
-        copy_directory(&data, &copy_of(&data)).map_err(Active::node_fault("the copy", number))?;
-        if let Err(doubt) = start_and_await_ready(world, number)? {
-            active.proof = Some(Err(doubt));
+        copy_directory(&data, &copy_of(&data))
+            .map_err(Active::node_error("copy the data directory", number))?;
+        if let Err(no_effect) = start_and_await_ready(world, number)? {
+            active.proof = Some(Err(no_effect));
         }
     }
     Ok(())
 }
 
 /// Puts the copies back, each while all other nodes are in sync.
-pub(super) fn roll_back(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisFault> {
+pub(super) fn roll_back(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisError> {
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
         proofs.push(roll_back_node(world, *number)?);
@@ -72,14 +73,14 @@ pub(super) fn roll_back(world: &mut World, active: &Active) -> Result<Option<Pro
     Ok(Some(join_proofs(proofs)))
 }
 
-fn roll_back_node(world: &mut World, number: u32) -> Result<Proof, NemesisFault> {
+fn roll_back_node(world: &mut World, number: u32) -> Result<Proof, NemesisError> {
     if let Err(reasons) = await_health(world, <[String]>::is_empty) {
         return Ok(Err(format!(
             "n{number} was not rolled back: the cluster has {reasons}"
         )));
     }
     let admin = world.target.node(number).admin;
-    let written = world.at_clients(|_| read_metric(admin, "chronik_wal_records_total"));
+    let written = world.on_client_host(|_| read_metric(admin, "chronik_wal_records_total"));
     let Some(written) = written.filter(|written| *written > 0) else {
         return Ok(Err(format!("n{number} wrote nothing after the copy")));
     };
@@ -91,21 +92,23 @@ fn roll_back_node(world: &mut World, number: u32) -> Result<Proof, NemesisFault>
     empty_directory(&data)
         .and_then(|_| copy_directory(&copy, &data))
         .and_then(|()| fs::remove_dir_all(&copy))
-        .map_err(Active::node_fault("the rollback", number))?;
+        .map_err(Active::node_error("roll back the data directory", number))?;
     node.start(world.network.as_ref())?;
     let has_rejoined = || count_rolled_back(&data) > kept_before && is_ready(admin);
-    let condition = "a ready node that has set its old data aside";
-    let rejoined = node.await_condition(world.network.as_ref(), condition, BOUND, has_rejoined);
+    let condition = "the node to move its old data aside and become ready";
+    let rejoined = node.await_condition(world.network.as_ref(), condition, TIMEOUT, has_rejoined);
     Ok(match rejoined {
         Ok(()) => Ok(format!(
-            "n{number} forgot {written} log records, kept its old data and rejoined"
+            "n{number} lost {written} log records, kept its old data and rejoined"
         )),
-        Err(error) => Err(world.miss_gate(&format!("n{number} after its rollback: {error}"))),
+        Err(error) => {
+            Err(world.report_liveness_failure(&format!("n{number} after its rollback: {error}")))
+        }
     })
 }
 
 /// Starts a second process with each node's id, an empty directory and ports of its own. It must be refused.
-pub(super) fn duplicate_id(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn duplicate_id(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
         proofs.push(start_duplicate(world, number)?);
@@ -114,13 +117,14 @@ pub(super) fn duplicate_id(world: &mut World, active: &mut Active) -> Result<(),
     Ok(())
 }
 
-fn start_duplicate(world: &mut World, number: u32) -> Result<Proof, NemesisFault> {
+fn start_duplicate(world: &mut World, number: u32) -> Result<Proof, NemesisError> {
     let mut second = world.target.node(number).duplicate()?;
     second.start(world.network.as_ref())?;
     let admin = second.admin;
-    let ready =
-        second.await_condition(world.network.as_ref(), "/readyz", BOUND, || is_ready(admin));
-    let end = second.unexpected_end();
+    let ready = second.await_condition(world.network.as_ref(), "/readyz", TIMEOUT, || {
+        is_ready(admin)
+    });
+    let end = second.unexpected_exit();
     second.kill()?;
     let log = second.log().and_then(|log| fs::read_to_string(log).ok());
     let names_cause = log.is_some_and(|log| log.contains(ID_IN_USE));
@@ -133,14 +137,16 @@ fn start_duplicate(world: &mut World, number: u32) -> Result<Proof, NemesisFault
     let Some(status) = end.filter(|status| !status.success() && names_cause) else {
         let missed =
             format!("{second} did not fail with an error that says that the id is {ID_IN_USE}");
-        return Ok(Err(world.miss_gate(&missed)));
+        return Ok(Err(world.report_liveness_failure(&missed)));
     };
     // A node that was replaced by a new incarnation stays out of sync.
     Ok(match await_health(world, <[String]>::is_empty) {
         Ok(_) => Ok(format!(
-            "{second} ended with {status}, and the cluster is healthy"
+            "{second} exited with {status}, and the cluster is healthy"
         )),
-        Err(reasons) => Err(world.miss_gate(&format!("after {second} the cluster has {reasons}"))),
+        Err(reasons) => {
+            Err(world.report_liveness_failure(&format!("after {second} the cluster has {reasons}")))
+        }
     })
 }
 
@@ -150,9 +156,9 @@ pub(super) fn await_health(
     is_wanted: impl Fn(&[String]) -> bool + Send,
 ) -> Result<String, String> {
     let admins = world.target.admin_addresses();
-    world.at_clients(move |_| {
-        let mut last = "no answer".to_owned();
-        let found = wait::until("the cluster's health", BOUND, || {
+    world.on_client_host(move |_| {
+        let mut last = "no response".to_owned();
+        let found = wait::until("the cluster's health", TIMEOUT, || {
             let reasons = admins.iter().copied().find_map(health_reasons)?;
             last = reasons.join(", ");
             is_wanted(&reasons).then_some(())
@@ -169,12 +175,14 @@ pub(super) fn join_proofs(proofs: Vec<Proof>) -> Proof {
 fn start_and_await_ready(
     world: &mut World,
     number: u32,
-) -> Result<Result<(), String>, NemesisFault> {
+) -> Result<Result<(), String>, NemesisError> {
     let node = world.target.node(number);
     node.start(world.network.as_ref())?;
     let admin = node.admin;
-    let ready = node.await_condition(world.network.as_ref(), "/readyz", BOUND, || is_ready(admin));
-    Ok(ready.map_err(|error| world.miss_gate(&format!("n{number}: {error}"))))
+    let ready = node.await_condition(world.network.as_ref(), "/readyz", TIMEOUT, || {
+        is_ready(admin)
+    });
+    Ok(ready.map_err(|error| world.report_liveness_failure(&format!("n{number}: {error}"))))
 }
 
 fn copy_of(data: &Path) -> PathBuf {

@@ -3,17 +3,17 @@
 use std::io;
 use std::time::Duration;
 
-use super::{Active, NemesisFault, Proof, World};
+use super::{Active, NemesisError, Proof, World};
 use crate::scenario::Fault;
 
 /// Timeout for a restarted node to serve again. It must do so before the next one is stopped, or the rolling restart
 /// would lose the quorum.
-const ROLL_BOUND: Duration = Duration::from_secs(120);
+const ROLL_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
-        promise_way_back(world, active.fault, *number)?;
+        register_undo(world, active.fault, *number)?;
         let node = world.target.node(*number);
         node.hold();
         proofs.push(format!("n{number} {}", node.kill()?));
@@ -22,10 +22,10 @@ pub(super) fn kill(world: &mut World, active: &mut Active) -> Result<(), Nemesis
     Ok(())
 }
 
-pub(super) fn stop(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn stop(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
-        promise_way_back(world, active.fault, *number)?;
+        register_undo(world, active.fault, *number)?;
         let node = world.target.node(*number);
         node.hold();
         proofs.push(format!("n{number} {}", node.stop()?));
@@ -37,36 +37,36 @@ pub(super) fn stop(world: &mut World, active: &mut Active) -> Result<(), Nemesis
 pub(super) fn start_again(
     world: &mut World,
     active: &Active,
-) -> Result<Option<Proof>, NemesisFault> {
+) -> Result<Option<Proof>, NemesisError> {
     for number in &active.victims.nodes {
         let node = world.target.node(*number);
         if node.release() {
             node.start(world.network.as_ref())?;
         }
-        was_taken_back(world, active.fault, *number)?;
+        mark_undone(world, active.fault, *number)?;
     }
     Ok(None)
 }
 
-pub(super) fn restart(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn restart(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
-        promise_way_back(world, active.fault, *number)?;
+        register_undo(world, active.fault, *number)?;
         let node = world.target.node(*number);
         proofs.push(format!("n{number} {}", node.stop()?));
         node.start(world.network.as_ref())?;
-        was_taken_back(world, active.fault, *number)?;
+        mark_undone(world, active.fault, *number)?;
         let node = world.target.node(*number);
-        node.await_serving(world.network.as_ref(), ROLL_BOUND)?;
+        node.await_serving(world.network.as_ref(), ROLL_TIMEOUT)?;
     }
     active.proof = Some(Ok(proofs.join(", ")));
     Ok(())
 }
 
-pub(super) fn pause(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn pause(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     for number in &active.victims.nodes {
-        promise_way_back(world, active.fault, *number)?;
+        register_undo(world, active.fault, *number)?;
         let node = world.target.node(*number);
         proofs.push(format!("n{number} {}", node.pause()?));
     }
@@ -74,27 +74,27 @@ pub(super) fn pause(world: &mut World, active: &mut Active) -> Result<(), Nemesi
     Ok(())
 }
 
-pub(super) fn resume(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisFault> {
+pub(super) fn resume(world: &mut World, active: &Active) -> Result<Option<Proof>, NemesisError> {
     for number in &active.victims.nodes {
         world.target.node(*number).resume()?;
-        was_taken_back(world, active.fault, *number)?;
+        mark_undone(world, active.fault, *number)?;
     }
     Ok(None)
 }
 
 /// Records the undo action for the janitor; without it, a fault on an external node would outlive this run.
-fn promise_way_back(world: &mut World, fault: Fault, number: u32) -> Result<(), NemesisFault> {
-    let way_back = world.target.node(number).way_back(fault);
-    let promised = way_back.map_or(Ok(()), |way_back| world.undo.promise(way_back));
-    promised.map_err(not_noted(number))
+fn register_undo(world: &mut World, fault: Fault, number: u32) -> Result<(), NemesisError> {
+    let undo_action = world.target.node(number).undo_action(fault);
+    let registered = undo_action.map_or(Ok(()), |undo_action| world.undo.register(undo_action));
+    registered.map_err(undo_log_error(number))
 }
 
-fn was_taken_back(world: &mut World, fault: Fault, number: u32) -> Result<(), NemesisFault> {
-    let way_back = world.target.node(number).way_back(fault);
-    let kept = way_back.map_or(Ok(()), |way_back| world.undo.keep(way_back));
-    kept.map_err(not_noted(number))
+fn mark_undone(world: &mut World, fault: Fault, number: u32) -> Result<(), NemesisError> {
+    let undo_action = world.target.node(number).undo_action(fault);
+    let marked = undo_action.map_or(Ok(()), |undo_action| world.undo.mark_done(undo_action));
+    marked.map_err(undo_log_error(number))
 }
 
-fn not_noted(number: u32) -> impl FnOnce(io::Error) -> NemesisFault {
-    Active::node_fault("the note of how to take it back", number)
+fn undo_log_error(number: u32) -> impl FnOnce(io::Error) -> NemesisError {
+    Active::node_error("write the undo log", number)
 }

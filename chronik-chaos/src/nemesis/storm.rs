@@ -3,76 +3,76 @@
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
-use super::{Active, Hold, NemesisFault, Proof, World};
-use crate::workload::{rest, spawn};
+use super::{Active, FaultState, NemesisError, Proof, World};
+use crate::workload::spawn;
 
 const CONNECTIONS: u32 = 200;
-const CONNECT_BOUND: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The threads that make a storm.
 #[derive(Debug)]
 pub(super) struct Storm {
-    ends: Arc<AtomicBool>,
-    made: Arc<AtomicU64>,
+    should_stop: Arc<AtomicBool>,
+    opened: Arc<AtomicU64>,
     threads: Vec<JoinHandle<()>>,
 }
 
-pub(super) fn begin(world: &mut World, active: &mut Active) -> Result<(), NemesisFault> {
+pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut storm = Storm {
-        ends: Arc::default(),
-        made: Arc::default(),
+        should_stop: Arc::default(),
+        opened: Arc::default(),
         threads: Vec::new(),
     };
     let count = active.with.count.unwrap_or(CONNECTIONS) as usize;
     for number in &active.victims.nodes {
         let address = world.target.node(*number).kafka;
-        let (ends, made) = (Arc::clone(&storm.ends), Arc::clone(&storm.made));
-        let work = move || blow(address, count, &ends, &made);
+        let (should_stop, opened) = (Arc::clone(&storm.should_stop), Arc::clone(&storm.opened));
+        let work = move || open_and_reset(address, count, &should_stop, &opened);
         let thread = spawn("storm", world.network.as_ref(), work);
         storm
             .threads
-            .push(thread.map_err(Active::node_fault("the storm", *number))?);
+            .push(thread.map_err(Active::node_error("start the connection storm", *number))?);
     }
-    active.hold = Hold::Storm(storm);
+    active.state = FaultState::Storm(storm);
     Ok(())
 }
 
-pub(super) fn end(active: Active) -> Result<Option<Proof>, NemesisFault> {
-    let Hold::Storm(storm) = active.hold else {
+pub(super) fn end(active: Active) -> Result<Option<Proof>, NemesisError> {
+    let FaultState::Storm(storm) = active.state else {
         return Ok(None);
     };
-    storm.ends.store(true, Ordering::Relaxed);
+    storm.should_stop.store(true, Ordering::Relaxed);
     for thread in storm.threads {
         if let Err(panic) = thread.join() {
             std::panic::resume_unwind(panic);
         }
     }
-    let made = storm.made.load(Ordering::Relaxed);
-    Ok(Some(match made {
-        0 => Err("no connection was made".into()),
-        made => Ok(format!("{made} connections made and reset")),
+    let opened = storm.opened.load(Ordering::Relaxed);
+    Ok(Some(match opened {
+        0 => Err("no connection was opened".into()),
+        opened => Ok(format!("{opened} connections opened and reset")),
     }))
 }
 
-fn blow(address: SocketAddr, count: usize, ends: &AtomicBool, made: &AtomicU64) {
-    while !ends.load(Ordering::Relaxed) {
-        let mut gust = Vec::with_capacity(count);
-        while gust.len() < count && !ends.load(Ordering::Relaxed) {
-            let Ok(stream) = TcpStream::connect_timeout(&address, CONNECT_BOUND) else {
+fn open_and_reset(address: SocketAddr, count: usize, should_stop: &AtomicBool, opened: &AtomicU64) {
+    while !should_stop.load(Ordering::Relaxed) {
+        let mut connections = Vec::with_capacity(count);
+        while connections.len() < count && !should_stop.load(Ordering::Relaxed) {
+            let Ok(stream) = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) else {
                 break;
             };
-            made.fetch_add(1, Ordering::Relaxed);
-            gust.push(stream);
+            opened.fetch_add(1, Ordering::Relaxed);
+            connections.push(stream);
         }
-        for stream in &gust {
+        for stream in &connections {
             // With a zero linger time, the kernel sends a reset on close.
             let _ = rustix::net::sockopt::set_socket_linger(stream, Some(Duration::ZERO));
         }
-        drop(gust);
-        rest(PAUSE);
+        drop(connections);
+        sleep(PAUSE);
     }
 }

@@ -13,7 +13,7 @@ use crate::sys;
 const DEVICE: &str = "chaos0";
 const MASK: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 0);
 
-/// The address of a host inside of a run; no packet with it leaves the namespaces.
+/// The address of a host inside a run; no packet with it leaves the namespaces.
 pub(crate) fn address_of(host: u32) -> Ipv4Addr {
     let last = u8::try_from(host).expect("a run has few hosts");
     Ipv4Addr::new(10, 77, 0, if host == 0 { 200 } else { last })
@@ -40,12 +40,11 @@ impl Host {
         made.join().expect("building a host does not panic")
     }
 
-    /// Runs something on a thread inside of this host; processes that it starts stay there.
+    /// Runs a closure on a thread inside this host; processes that it starts stay there.
     pub(crate) fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         thread::scope(|scope| {
             let inside = scope.spawn(|| {
-                self.join()
-                    .expect("a thread may enter a namespace that this program made");
+                self.join().expect("this program created the namespace");
                 work()
             });
             inside

@@ -68,7 +68,7 @@ impl Link {
 
     pub(crate) fn join(&self) {
         let before = self.cuts.fetch_sub(1, Ordering::Relaxed);
-        assert!(before > 0, "a link is joined as often as it was cut");
+        assert!(before > 0, "only a cut link can be restored");
     }
 
     pub(super) fn is_cut(&self) -> bool {

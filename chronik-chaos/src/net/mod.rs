@@ -36,10 +36,10 @@ impl Network {
     }
 
     /// Whether one host can reach another now, tested by connecting to a port that needs no listener.
-    pub(crate) fn reaches(&self, from: u32, to: u32, bound: Duration) -> bool {
+    pub(crate) fn reaches(&self, from: u32, to: u32, timeout: Duration) -> bool {
         let target = (address_of(to), PROBE_PORT).into();
         self.hosts[from as usize].enter(|| {
-            match std::net::TcpStream::connect_timeout(&target, bound) {
+            match std::net::TcpStream::connect_timeout(&target, timeout) {
                 Ok(_) => true,
                 // A refused connection has completed a round trip.
                 Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
@@ -48,12 +48,12 @@ impl Network {
     }
 
     /// Measures the round-trip time between two hosts.
-    pub(crate) fn round_trip(&self, from: u32, to: u32, bound: Duration) -> Option<Duration> {
+    pub(crate) fn round_trip(&self, from: u32, to: u32, timeout: Duration) -> Option<Duration> {
         let target = (address_of(to), PROBE_PORT).into();
         self.hosts[from as usize].enter(|| {
             let start = std::time::Instant::now();
-            let refused = std::net::TcpStream::connect_timeout(&target, bound).err()?;
-            (refused.kind() == io::ErrorKind::ConnectionRefused).then(|| start.elapsed())
+            let invalid = std::net::TcpStream::connect_timeout(&target, timeout).err()?;
+            (invalid.kind() == io::ErrorKind::ConnectionRefused).then(|| start.elapsed())
         })
     }
 }

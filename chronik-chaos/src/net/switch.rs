@@ -15,7 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::host::{Host, address_of};
 use super::link::{Link, Links, Tally};
-use crate::seed::Stream;
+use crate::seed::Rng;
 
 /// Larger than any packet of a device with the usual limit of 1,500 bytes.
 const PACKET_BYTES_MAX: usize = 65_536;
@@ -61,7 +61,7 @@ impl Drop for Switch {
 struct State {
     devices: Vec<File>,
     links: Arc<Links>,
-    chances: Vec<Stream>,
+    rngs: Vec<Rng>,
     /// For each link with a bandwidth limit, when it finishes sending its queued packets.
     free_at: Vec<Instant>,
     in_flight: BinaryHeap<Reverse<Packet>>,
@@ -80,9 +80,9 @@ struct Packet {
 impl State {
     fn new(devices: Vec<File>, links: Arc<Links>, seed: u64) -> State {
         let count = devices.len();
-        let chances = (0..count * count).map(|link| Stream::new(seed, &format!("link {link}")));
+        let rngs = (0..count * count).map(|link| Rng::new(seed, &format!("link {link}")));
         State {
-            chances: chances.collect(),
+            rngs: rngs.collect(),
             free_at: vec![Instant::now(); count * count],
             devices,
             links,
@@ -156,7 +156,7 @@ impl State {
 
     fn accept(&mut self, from: usize, to: usize, bytes: &[u8]) {
         let links = Arc::clone(&self.links);
-        let place = from * self.devices.len() + to;
+        let index = from * self.devices.len() + to;
         let link = links.of(
             u32::try_from(from).expect("a run has few hosts"),
             u32::try_from(to).expect("a run has few hosts"),
@@ -164,15 +164,15 @@ impl State {
         if link.is_cut() {
             return link.tally(Tally::Cut);
         }
-        let chance = &mut self.chances[place];
+        let rng = &mut self.rngs[index];
         // Always draw four random numbers per packet, so that enabling one fault does not shift another's random
         // sequence.
-        let [lost, doubled, late, jitter] = [(); 4].map(|()| chance.fraction());
+        let [lost, doubled, late, jitter] = [(); 4].map(|()| rng.fraction());
         if happens(lost, &link.loss_ppm) || self.in_flight.len() >= IN_FLIGHT_MAX {
             return link.tally(Tally::Lost);
         }
         let now = Instant::now();
-        let mut due = self.after_bandwidth(place, link, now, bytes.len()) + link.delay(jitter);
+        let mut due = self.after_bandwidth(index, link, now, bytes.len()) + link.delay(jitter);
         if happens(late, &link.reorder_ppm) {
             due += REORDER_HOLD;
             link.tally(Tally::Reordered);
@@ -190,7 +190,7 @@ impl State {
 
     fn after_bandwidth(
         &mut self,
-        place: usize,
+        index: usize,
         link: &Link,
         now: Instant,
         bytes: usize,
@@ -200,8 +200,8 @@ impl State {
             return now;
         }
         let takes = Duration::from_secs_f64(bytes as f64 / rate as f64);
-        let free_at = self.free_at[place].max(now) + takes;
-        self.free_at[place] = free_at;
+        let free_at = self.free_at[index].max(now) + takes;
+        self.free_at[index] = free_at;
         free_at
     }
 

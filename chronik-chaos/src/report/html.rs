@@ -25,9 +25,9 @@ const BUCKETS: usize = 500;
 /// The raw history lines that findings point to.
 pub(super) fn evidence(run_dir: &Path, verdict: &Verdict) -> io::Result<BTreeMap<u64, String>> {
     let mut wanted: Vec<u64> = verdict
-        .broken
+        .violations
         .iter()
-        .flat_map(|broken| broken.lines.iter().copied())
+        .flat_map(|violation| violation.lines.iter().copied())
         .collect();
     wanted.sort_unstable();
     wanted.dedup();
@@ -75,7 +75,7 @@ pub(super) fn page(
          end, {events} events in the history.</p>",
         scenario = escape(&verdict.scenario),
         target = escape(&verdict.target),
-        outcome = verdict.outcome.word(),
+        outcome = verdict.outcome.name(),
         seed = verdict.seed,
         acked = verdict.acked_batches,
         records = verdict.acked_records,
@@ -83,12 +83,16 @@ pub(super) fn page(
         events = verdict.events,
     );
     if let Some(mutant) = plan.mutant {
-        let says = escape(mutant.says());
-        let _ = write!(page, "<p>A mistake was planted, {mutant}: {says}.</p>");
+        let description = escape(mutant.description());
+        let _ = write!(page, "<p>Planted bug {mutant}: {description}.</p>");
     }
     clocks(&mut page, verdict);
-    list(&mut page, "Too slow", &verdict.missed_gates);
-    list(&mut page, "Doubts", &verdict.doubts);
+    list(&mut page, "Too slow", &verdict.liveness_failures);
+    list(
+        &mut page,
+        "Why the run is inconclusive",
+        &verdict.inconclusive_reasons,
+    );
     picture(&mut page, verdict, timeline);
     faults(&mut page, verdict);
     anomalies(&mut page, verdict, evidence);
@@ -104,7 +108,7 @@ fn clocks(page: &mut String, verdict: &Verdict) {
         .map_or("never".to_owned(), |ms| format!("{ms} ms"));
     let _ = write!(
         page,
-        "<table><tr><th>longest gap<th>longest election<th>leader changes<th>back after the heal<th>p50<th>p99</tr>\
+        "<table><tr><th>longest gap<th>longest election<th>leader changes<th>recovery after the heal<th>p50<th>p99</tr>\
          <tr><td>{} ms<td>{election}<td>{}<td>{recovery}<td>{:.1} ms<td>{:.1} ms</tr></table>",
         verdict.gap_ms, verdict.leader_changes, verdict.latency_p50_ms, verdict.latency_p99_ms
     );
@@ -145,7 +149,7 @@ fn picture(page: &mut String, verdict: &Verdict, timeline: &Timeline) {
                 injection
                     .proof
                     .as_deref()
-                    .or(injection.doubt.as_deref())
+                    .or(injection.no_effect.as_deref())
                     .unwrap_or_default()
             ),
         );
@@ -162,18 +166,18 @@ fn picture(page: &mut String, verdict: &Verdict, timeline: &Timeline) {
     let name = format!("slowest, to {:.0} ms", highest(&slowest));
     curve(page, &name, &slowest, top, SLOWEST);
     top += SLOWEST + 6.0;
-    for (place, acked) in &timeline.acked {
+    for (partition, acked) in &timeline.acked {
         let acks = acked.iter().map(|(_, acked)| (*acked, 1.0));
         let acks = buckets(acks, end_ns, |sum, one| sum + one);
-        curve(page, place, &acks, top, LANE - 4.0);
-        for reign in timeline.leaders.get(place).into_iter().flatten() {
+        curve(page, partition, &acks, top, LANE - 4.0);
+        for leader_term in timeline.leaders.get(partition).into_iter().flatten() {
             let _ = write!(
                 page,
                 "<text class=leader x={:.1} y={:.1}>n{}<title>epoch {}</title></text>",
-                x(reign.since_ns),
+                x(leader_term.since_ns),
                 top + 13.0,
-                reign.leader,
-                reign.term
+                leader_term.leader,
+                leader_term.term
             );
         }
         top += LANE;
@@ -215,15 +219,15 @@ fn curve(page: &mut String, name: &str, buckets: &[f64], top: f64, height: f64) 
         top + height
     );
     let step = (WIDTH - LEFT) / BUCKETS as f64;
-    for (place, value) in buckets.iter().enumerate() {
+    for (index, value) in buckets.iter().enumerate() {
         let y = top + height - value / most * height;
-        let _ = write!(page, "L{:.1} {y:.1}h{step:.1}", LEFT + place as f64 * step);
+        let _ = write!(page, "L{:.1} {y:.1}h{step:.1}", LEFT + index as f64 * step);
     }
     let _ = write!(page, "L{WIDTH} {:.1}z'/>", top + height);
 }
 
 fn faults(page: &mut String, verdict: &Verdict) {
-    page.push_str("<h2>Faults</h2><table><tr><th>id<th>fault<th>target<th>hit<th>at<th>for<th>proof of effect</tr>");
+    page.push_str("<h2>Faults</h2><table><tr><th>id<th>fault<th>target<th>affected<th>at<th>for<th>proof of effect</tr>");
     for injection in &verdict.injections {
         let nodes = injection
             .nodes
@@ -242,9 +246,11 @@ fn faults(page: &mut String, verdict: &Verdict) {
             .map_or("to the end".to_owned(), |healed| {
                 format!("{:.1} s", (healed - injection.at_ns) as f64 / 1e9)
             });
-        let proof = match (&injection.proof, &injection.doubt) {
+        let proof = match (&injection.proof, &injection.no_effect) {
             (Some(proof), _) => escape(proof),
-            (None, Some(doubt)) => format!("<span class=bad>none: {}</span>", escape(doubt)),
+            (None, Some(no_effect)) => {
+                format!("<span class=bad>none: {}</span>", escape(no_effect))
+            }
             (None, None) => "<span class=bad>none</span>".to_owned(),
         };
         let _ = write!(
@@ -261,27 +267,27 @@ fn faults(page: &mut String, verdict: &Verdict) {
 }
 
 fn anomalies(page: &mut String, verdict: &Verdict, evidence: &BTreeMap<u64, String>) {
-    if verdict.broken.is_empty() {
+    if verdict.violations.is_empty() {
         page.push_str("<h2>Anomalies</h2><p>None.</p>");
         return;
     }
     page.push_str("<h2>Anomalies</h2>");
     for (anomaly, count) in &verdict.totals {
         let _ = write!(page, "<h3>{} <small>{count}</small></h3>", escape(anomaly));
-        for broken in verdict
-            .broken
+        for violation in verdict
+            .violations
             .iter()
-            .filter(|broken| broken.anomaly == *anomaly)
+            .filter(|violation| violation.anomaly == *anomaly)
             .take(20)
         {
             let _ = write!(
                 page,
                 "<details><summary>{} {}: {}</summary><pre>",
-                broken.severity,
-                escape(broken.place.as_deref().unwrap_or("")),
-                escape(&broken.detail)
+                violation.severity,
+                escape(violation.partition.as_deref().unwrap_or("")),
+                escape(&violation.detail)
             );
-            for line in &broken.lines {
+            for line in &violation.lines {
                 let text = evidence.get(line).map_or("", String::as_str);
                 let _ = writeln!(page, "{line:>8}  {}", escape(text));
             }

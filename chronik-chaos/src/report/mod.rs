@@ -5,7 +5,7 @@ mod html;
 use std::fs;
 use std::path::Path;
 
-use crate::commands::CommandFault;
+use crate::commands::CommandError;
 use crate::run::Plan;
 use crate::verdict::{Outcome, Timeline, Verdict};
 
@@ -15,12 +15,12 @@ pub(crate) fn write_all(
     plan: &Plan,
     verdict: &Verdict,
     timeline: &Timeline,
-) -> Result<(), CommandFault> {
-    let json = serde_json::to_string_pretty(verdict).expect("a verdict is made of plain values");
+) -> Result<(), CommandError> {
+    let json = serde_json::to_string_pretty(verdict).expect("a verdict always serializes");
     write(run_dir, "result.json", &json)?;
     write(run_dir, "junit.xml", &junit(verdict))?;
     write(run_dir, "repro.sh", &repro(run_dir, plan))?;
-    let evidence = html::evidence(run_dir, verdict).map_err(|source| CommandFault::File {
+    let evidence = html::evidence(run_dir, verdict).map_err(|source| CommandError::File {
         action: "read",
         path: run_dir.join("history.jsonl"),
         source,
@@ -32,9 +32,9 @@ pub(crate) fn write_all(
     )
 }
 
-fn write(run_dir: &Path, name: &str, text: &str) -> Result<(), CommandFault> {
+fn write(run_dir: &Path, name: &str, text: &str) -> Result<(), CommandError> {
     let path = run_dir.join(name);
-    fs::write(&path, text).map_err(|source| CommandFault::File {
+    fs::write(&path, text).map_err(|source| CommandError::File {
         action: "write",
         path,
         source,
@@ -50,12 +50,12 @@ fn junit(verdict: &Verdict) -> String {
             .iter()
             .map(|(anomaly, count)| format!("{anomaly}: {count}"));
         let all = totals
-            .chain(verdict.missed_gates.iter().cloned())
-            .chain(verdict.doubts.iter().cloned());
+            .chain(verdict.liveness_failures.iter().cloned())
+            .chain(verdict.inconclusive_reasons.iter().cloned());
         let text = all.collect::<Vec<_>>().join("\n");
         format!(
             "<failure message=\"{}\">{}</failure>",
-            verdict.outcome.word(),
+            verdict.outcome.name(),
             escape(&text)
         )
     };
@@ -71,7 +71,7 @@ fn junit(verdict: &Verdict) -> String {
 /// One command that repeats the run's faults.
 fn repro(run_dir: &Path, plan: &Plan) -> String {
     format!(
-        "#!/bin/sh\n# Repeats the faults of this run, at the same times and places.\nexec chronik-chaos replay '{}' --target {}\n",
+        "#!/bin/sh\n# Repeats the faults of this run, with the same times and targets.\nexec chronik-chaos replay '{}' --target {}\n",
         run_dir.display(),
         plan.target.name()
     )

@@ -2,20 +2,21 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_check::history::Action;
 
 use super::until::Until;
-use super::{RunFault, Stage, TICK, file};
+use super::{RunError, Stage, TICK, file};
 use crate::history::Journal;
 use crate::nemesis::{Active, Victims, World};
 use crate::output::{self, Progress as Screen};
 use crate::scenario::{Cluster, Cut, Fault, NodeSet};
-use crate::schedule::{Edge, Injection, Planned, When, Whom};
-use crate::seed::Stream;
-use crate::target::TargetFault;
-use crate::workload::{Progress, rest};
+use crate::schedule::{Edge, FaultTarget, Injection, Planned, When};
+use crate::seed::Rng;
+use crate::target::TargetError;
+use crate::workload::Progress;
 
 /// State of the fault thread: planned, active and finished faults.
 pub(super) struct Driver<'a> {
@@ -28,51 +29,51 @@ pub(super) struct Driver<'a> {
     pub(super) active: Vec<(Injection, Active, Option<u64>)>,
     pub(super) done: Vec<Injection>,
     pub(super) seed: u64,
-    pub(super) keeps_going: bool,
+    pub(super) keep_going: bool,
 }
 
 /// Grace period after healing a fault that may terminate a node, during which an exit is still attributed to the fault.
-const END_WITHIN_NS: u64 = 5_000_000_000;
+const EXIT_GRACE_NS: u64 = 5_000_000_000;
 
 impl Driver<'_> {
     /// Runs until the time is up, standard input ends the faults, or a violation is found.
-    pub(super) fn drive(&mut self, until: &Until) -> Result<(), RunFault> {
-        let mut is_told = false;
+    pub(super) fn drive(&mut self, until: &Until) -> Result<(), RunError> {
+        let mut is_announced = false;
         while !until.is_over(self.journal.clock.elapsed()) && !self.is_decided() {
             self.heal_due()?;
             self.inject_due()?;
-            if until.is_held() && !is_told && !self.active.is_empty() {
+            if until.is_held() && !is_announced && !self.active.is_empty() {
                 output::line("ready");
-                is_told = true;
+                is_announced = true;
             }
-            self.notice_ends()?;
+            self.check_exits()?;
             self.screen.tick(
                 self.journal.clock.elapsed(),
                 self.progress.acked(),
                 self.active.len(),
             );
-            rest(TICK);
+            sleep(TICK);
         }
         Ok(())
     }
 
     /// Whether a violation was found and the run should stop because of it.
     pub(super) fn is_decided(&self) -> bool {
-        self.journal.is_broken() && !self.keeps_going
+        self.journal.has_violation() && !self.keep_going
     }
 
-    fn inject_due(&mut self) -> Result<(), RunFault> {
+    fn inject_due(&mut self) -> Result<(), RunError> {
         let now = self.journal.clock.elapsed();
         let due = |planned: &Planned| self.time_of(&planned.when).is_some_and(|time| time <= now);
-        let Some(place) = self.planned.iter().position(due) else {
+        let Some(index) = self.planned.iter().position(due) else {
             return Ok(());
         };
-        let planned = self.planned.remove(place);
+        let planned = self.planned.remove(index);
         let mut victims = self.resolve(&planned);
         if !planned.fault.is_between_hosts() {
             victims
                 .nodes
-                .retain(|node| !self.stands_in_the_way(planned.fault, *node));
+                .retain(|node| !self.conflicts_with_active(planned.fault, *node));
         }
         let acked_at_start = self.progress.acked();
         let at_ns = self.journal.clock.now_ns();
@@ -87,9 +88,9 @@ impl Driver<'_> {
         let injection = Injection {
             id: planned.id,
             fault: planned.fault,
-            target: match planned.whom {
-                Whom::Expression(text) => text,
-                Whom::Resolved { .. } => "as before".into(),
+            target: match planned.target {
+                FaultTarget::Expression(text) => text,
+                FaultTarget::Resolved { .. } => "as in the original run".into(),
             },
             nodes: active.victims.nodes.clone(),
             links: active.victims.links.clone(),
@@ -98,7 +99,7 @@ impl Driver<'_> {
             lasts: planned.lasts,
             with: planned.with,
             proof: None,
-            doubt: None,
+            no_effect: None,
             may_miss: planned.may_miss,
             acked_before,
             acked_at_heal: None,
@@ -107,10 +108,10 @@ impl Driver<'_> {
             "{} {} {}",
             injection.id,
             injection.fault,
-            says_whom(&injection)
+            describe_target(&injection)
         );
         self.journal.note("fault_start", &text);
-        self.screen.say(&text);
+        self.screen.log(&text);
         let ends_ns = injection
             .lasts
             .map(|lasts| self.journal.clock.now_ns() + lasts.ns());
@@ -135,13 +136,13 @@ impl Driver<'_> {
     }
 
     /// Whether an active fault prevents another from being injected or healed on the same node.
-    fn stands_in_the_way(&self, fault: Fault, node: u32) -> bool {
+    fn conflicts_with_active(&self, fault: Fault, node: u32) -> bool {
         use Fault::{
             CorruptAtRest, Cpu, DeadDisk, DiskFull, Files, HungDisk, Memory, Pause, PowerLoss,
             Restart, Rollback, SlowDisk, Stop, Wipe,
         };
         self.active.iter().any(|(lasting, _, _)| {
-            let is_in_the_way = match lasting.fault {
+            let conflicts = match lasting.fault {
                 // A frozen node cannot shut down gracefully.
                 Pause | HungDisk => {
                     matches!(
@@ -165,7 +166,7 @@ impl Driver<'_> {
                 Files | Memory | Cpu | SlowDisk | Rollback => fault == lasting.fault,
                 _ => false,
             };
-            is_in_the_way && lasting.nodes.contains(&node)
+            conflicts && lasting.nodes.contains(&node)
         })
     }
 
@@ -188,14 +189,14 @@ impl Driver<'_> {
     }
 
     fn resolve(&mut self, planned: &Planned) -> Victims {
-        let text = match &planned.whom {
-            Whom::Resolved { nodes, links } => {
+        let text = match &planned.target {
+            FaultTarget::Resolved { nodes, links } => {
                 return Victims {
                     nodes: nodes.clone(),
                     links: links.clone(),
                 };
             }
-            Whom::Expression(text) => text,
+            FaultTarget::Expression(text) => text,
         };
         // Querying unresponsive nodes is slow, so query only if the target depends on cluster state.
         let cluster_for = |is_fixed: bool| match is_fixed {
@@ -203,15 +204,15 @@ impl Driver<'_> {
                 nodes: self.stage.nodes(),
                 ..Cluster::default()
             },
-            false => self.stage.at_clients(Stage::view),
+            false => self.stage.on_client_host(Stage::view),
         };
-        let mut chance = Stream::new(self.seed, &format!("target {}", planned.id));
+        let mut rng = Rng::new(self.seed, &format!("target {}", planned.id));
         if planned.fault.is_between_hosts() {
             let cut: Cut = text
                 .parse()
                 .expect("targets were checked when the scenario was read");
             let cluster = cluster_for(cut.is_fixed());
-            let links = World::cut_links(&cut, &cluster, &mut chance);
+            let links = World::cut_links(&cut, &cluster, &mut rng);
             let nodes = links.iter().map(|(from, _)| *from).filter(|host| *host > 0);
             let mut nodes: Vec<u32> = nodes.collect();
             nodes.dedup();
@@ -225,47 +226,47 @@ impl Driver<'_> {
             .expect("targets were checked when the scenario was read");
         let cluster = cluster_for(set.is_fixed());
         Victims {
-            nodes: set.resolve(&cluster, &mut chance).into_iter().collect(),
+            nodes: set.resolve(&cluster, &mut rng).into_iter().collect(),
             links: Vec::new(),
         }
     }
 
-    fn heal_due(&mut self) -> Result<(), RunFault> {
+    fn heal_due(&mut self) -> Result<(), RunError> {
         let now_ns = self.journal.clock.now_ns();
         let is_due = |ends_ns: &Option<u64>| ends_ns.is_some_and(|end| end <= now_ns);
-        while let Some(place) = self
+        while let Some(index) = self
             .active
             .iter()
             .position(|(_, _, ends_ns)| is_due(ends_ns))
         {
-            self.heal(place)?;
+            self.heal(index)?;
         }
         Ok(())
     }
 
-    fn heal(&mut self, place: usize) -> Result<(), RunFault> {
-        let (mut injection, active, _) = self.active.remove(place);
+    fn heal(&mut self, index: usize) -> Result<(), RunError> {
+        let (mut injection, active, _) = self.active.remove(index);
         let acked = self.progress.acked();
         match self.change_world(|world| world.heal(active))? {
             Ok(proof) => injection.proof = Some(proof),
-            Err(doubt) => injection.doubt = Some(doubt),
+            Err(no_effect) => injection.no_effect = Some(no_effect),
         }
         injection.acked_at_heal = Some(acked);
         injection.healed_ns = Some(self.journal.clock.now_ns());
         let shown = injection
             .proof
             .as_deref()
-            .or(injection.doubt.as_deref())
+            .or(injection.no_effect.as_deref())
             .unwrap_or_default();
         let text = format!("{} is healed: {shown}", injection.id);
         self.journal.note("fault_stop", &text);
-        self.screen.say(&text);
+        self.screen.log(&text);
         self.done.push(injection);
         self.write(&[])
     }
 
     /// Heals all active faults, latest first, and returns the time of the run's last heal.
-    pub(super) fn heal_all(&mut self) -> Result<u64, RunFault> {
+    pub(super) fn heal_all(&mut self) -> Result<u64, RunError> {
         while !self.active.is_empty() {
             self.heal(self.active.len() - 1)?;
         }
@@ -277,17 +278,17 @@ impl Driver<'_> {
     pub(super) fn await_recovery(
         &mut self,
         healed_ns: u64,
-        bound: Duration,
-    ) -> Result<Option<u64>, RunFault> {
-        let deadline = Instant::now() + bound;
+        timeout: Duration,
+    ) -> Result<Option<u64>, RunError> {
+        let deadline = Instant::now() + timeout;
         let mut recovered = None;
         while Instant::now() < deadline {
-            self.notice_ends()?;
+            self.check_exits()?;
             if self.progress.all_acked_after(healed_ns) {
                 recovered = Some(self.journal.clock.now_ns());
                 break;
             }
-            rest(TICK);
+            sleep(TICK);
         }
         Ok(recovered)
     }
@@ -296,54 +297,58 @@ impl Driver<'_> {
     pub(super) fn await_group(
         &mut self,
         healed_ns: u64,
-        bound: Duration,
-    ) -> Result<bool, RunFault> {
-        let deadline = Instant::now() + bound;
+        timeout: Duration,
+    ) -> Result<bool, RunError> {
+        let deadline = Instant::now() + timeout;
         let is_back = |driver: &Self| {
             !driver.stage.uses_group || driver.progress.has_committed_after(healed_ns)
         };
         while !is_back(self) && Instant::now() < deadline && !self.is_decided() {
-            self.notice_ends()?;
-            rest(TICK);
+            self.check_exits()?;
+            sleep(TICK);
         }
         Ok(is_back(self) || self.is_decided())
     }
 
     /// Lets the load continue; a node that exits meanwhile is recorded and restarted.
-    pub(super) fn look_on(&mut self, is_over: impl Fn(Duration) -> bool) -> Result<(), RunFault> {
+    pub(super) fn monitor_until(
+        &mut self,
+        is_over: impl Fn(Duration) -> bool,
+    ) -> Result<(), RunError> {
         let begun = Instant::now();
         while !is_over(begun.elapsed()) {
-            self.notice_ends()?;
-            rest(TICK);
+            self.check_exits()?;
+            sleep(TICK);
         }
         Ok(())
     }
 
     /// A node may exit during a disk or memory fault; an exit at any other time is a finding.
-    fn notice_ends(&mut self) -> Result<(), RunFault> {
+    fn check_exits(&mut self) -> Result<(), RunError> {
         for node in &mut self.stage.world.target.nodes {
             let number = node.number;
-            let may_end_it = |injection: &Injection| {
+            let may_cause_exit = |injection: &Injection| {
                 use Fault::{DeadDisk, DiskFull, Memory};
                 matches!(injection.fault, DeadDisk | DiskFull | Memory)
                     && injection.nodes.contains(&number)
             };
             let mut lasting = self.active.iter().map(|(injection, _, _)| injection);
-            if lasting.any(may_end_it) || node.is_held() {
+            if lasting.any(may_cause_exit) || node.is_held() {
                 continue;
             }
-            let Some(status) = node.unexpected_end() else {
+            let Some(status) = node.unexpected_exit() else {
                 continue;
             };
             // A node that exits because of a fault may take a moment to do so.
-            let since_ns = self.journal.clock.now_ns().saturating_sub(END_WITHIN_NS);
-            let has_excuse = self.done.iter().any(|injection| {
-                may_end_it(injection) && injection.healed_ns.is_some_and(|healed| healed > since_ns)
+            let since_ns = self.journal.clock.now_ns().saturating_sub(EXIT_GRACE_NS);
+            let is_expected = self.done.iter().any(|injection| {
+                may_cause_exit(injection)
+                    && injection.healed_ns.is_some_and(|healed| healed > since_ns)
             });
-            if !has_excuse {
-                let text = format!("node {number} ended by itself with {status}");
+            if !is_expected {
+                let text = format!("node {number} exited unexpectedly with {status}");
                 self.journal.note("node_end", &text);
-                self.screen.say(&text);
+                self.screen.log(&text);
                 self.journal.record(
                     0,
                     Action::ProcExit {
@@ -353,24 +358,24 @@ impl Driver<'_> {
                 );
             }
             node.start(self.stage.world.network.as_ref())
-                .map_err(TargetFault::from)?;
+                .map_err(TargetError::from)?;
         }
         Ok(())
     }
 
     /// Writes all injections so far; they are few, and a killed run must leave them behind.
-    pub(super) fn write(&self, all: &[Injection]) -> Result<(), RunFault> {
+    pub(super) fn write(&self, all: &[Injection]) -> Result<(), RunError> {
         let lasting = self.active.iter().map(|(injection, _, _)| injection);
         let mut known: Vec<&Injection> = self.done.iter().chain(lasting).chain(all).collect();
         known.sort_by_key(|injection| injection.at_ns);
         let lines = known.into_iter().map(|injection| {
-            serde_json::to_string(injection).expect("an injection is made of plain values") + "\n"
+            serde_json::to_string(injection).expect("an injection always serializes") + "\n"
         });
         fs::write(&self.path, lines.collect::<String>()).map_err(file("write", &self.path))
     }
 }
 
-fn says_whom(injection: &Injection) -> String {
+fn describe_target(injection: &Injection) -> String {
     if injection.links.is_empty() {
         let nodes = injection.nodes.iter().map(|node| format!("n{node}"));
         return nodes.collect::<Vec<_>>().join(" ");

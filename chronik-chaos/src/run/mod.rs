@@ -9,6 +9,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread::sleep;
 use std::time::Duration;
 
 use chronik_check::history::{Action, FinalRead, Invariant};
@@ -16,20 +17,20 @@ use chronik_local::log_check;
 use serde::{Deserialize, Serialize};
 
 use self::driver::Driver;
-use self::stall_monitor::Pulse;
+use self::stall_monitor::StallMonitor;
 use self::until::Until;
-use crate::contain::enter::Shares;
+use crate::contain::enter::Sharing;
 use crate::history::{Journal, Recorder};
-use crate::nemesis::{NemesisFault, World};
+use crate::nemesis::{NemesisError, World};
 use crate::net::Network;
 use crate::output::{self, Progress as Screen};
 use crate::scenario::{Cluster, Fault, Scenario};
 use crate::schedule::{self, Injection};
-use crate::seed::Stream;
-use crate::target::{Mutant, Outfit, Target, TargetFault, TargetKind, Whereabouts};
+use crate::seed::Rng;
+use crate::target::{Mutant, NodeFeatures, NodePlacement, Target, TargetError, TargetKind};
 use crate::verdict::Facts;
 use crate::workload::{
-    Clients, GROUP, Load, Progress, TOPIC, cluster_view, read_finally, read_replicas, rest,
+    Clients, GROUP, Load, Progress, TOPIC, cluster_view, read_final, read_replicas,
 };
 
 /// The worker's instructions, stored as `plan.json` in the run directory.
@@ -52,7 +53,7 @@ pub(crate) struct Plan {
     pub(crate) holds: bool,
     /// The run continues to its end even after a violation.
     #[serde(default)]
-    pub(crate) keeps_going: bool,
+    pub(crate) keep_going: bool,
     pub(crate) is_quiet: bool,
 }
 
@@ -72,7 +73,7 @@ pub(crate) enum NetChoice {
 
 /// Why a run could not be carried out; it says nothing about the cluster.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RunFault {
+pub(crate) enum RunError {
     #[error("cannot {action} {path}")]
     File {
         action: &'static str,
@@ -80,24 +81,24 @@ pub(crate) enum RunFault {
         #[source]
         source: io::Error,
     },
-    #[error("no hosts can be made here; `chronik-chaos doctor` says why")]
+    #[error("cannot create network namespaces; see `chronik-chaos doctor`")]
     Network(#[source] io::Error),
     #[error(transparent)]
-    Target(#[from] TargetFault),
+    Target(#[from] TargetError),
     #[error(transparent)]
-    Nemesis(#[from] NemesisFault),
+    Nemesis(#[from] NemesisError),
     #[error(transparent)]
     Schedule(#[from] schedule::NoSuchStep),
-    #[error("what must be undone could not be written down")]
+    #[error("cannot write the undo log")]
     Undo(#[source] io::Error),
-    #[error("a thread could not be started")]
+    #[error("cannot start a thread")]
     Thread(#[source] io::Error),
     #[error("the topic was not created within {0:?}: {1}")]
     Topic(Duration, String),
     #[error(
-        "the cluster has a topic `{TOPIC}` already; this tool only reads and deletes what it made itself"
+        "topic `{TOPIC}` already exists; chronik-chaos only uses a topic that it created, so delete it first"
     )]
-    Occupied,
+    TopicExists,
     #[error("`{0}` cannot be read")]
     Plan(PathBuf, #[source] serde_json::Error),
 }
@@ -106,37 +107,37 @@ const TICK: Duration = Duration::from_millis(10);
 /// How long the load continues after all faults are healed and writes are acknowledged again.
 const COOL_DOWN: Duration = Duration::from_secs(2);
 /// Maximum time after the heal for every replica to catch up.
-const REPLICAS_BOUND: Duration = Duration::from_secs(60);
+const REPLICAS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Producers stopped in the middle of a batch finish within their own timeout; consumers then read the rest.
 const DRAIN: Duration = Duration::from_millis(500);
 
 impl Plan {
-    pub(crate) fn shares(&self) -> Shares {
+    pub(crate) fn sharing(&self) -> Sharing {
         match (&self.target, self.net) {
-            (TargetKind::Attached(_), _) => Shares::Processes,
-            (_, NetChoice::Outside) => Shares::Network,
-            _ => Shares::Nothing,
+            (TargetKind::Attached(_), _) => Sharing::Processes,
+            (_, NetChoice::Outside) => Sharing::Network,
+            _ => Sharing::Nothing,
         }
     }
 
-    pub(crate) fn write(&self, run_dir: &Path) -> Result<(), RunFault> {
+    pub(crate) fn write(&self, run_dir: &Path) -> Result<(), RunError> {
         let path = run_dir.join("plan.json");
-        let text = serde_json::to_vec_pretty(self).expect("a plan is made of plain values");
+        let text = serde_json::to_vec_pretty(self).expect("a plan always serializes");
         fs::write(&path, text).map_err(file("write", &path))
     }
 
-    pub(crate) fn read(run_dir: &Path) -> Result<Plan, RunFault> {
+    pub(crate) fn read(run_dir: &Path) -> Result<Plan, RunError> {
         let path = run_dir.join("plan.json");
         let text = fs::read(&path).map_err(file("read", &path))?;
-        serde_json::from_slice(&text).map_err(|source| RunFault::Plan(path, source))
+        serde_json::from_slice(&text).map_err(|source| RunError::Plan(path, source))
     }
 }
 
 /// Runs a plan to completion and writes history, schedule and facts to the run directory.
-pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), RunFault> {
+pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), RunError> {
     let mut stage = Stage::build(plan, run_dir)?;
-    screen.say(&format!(
-        "{} nodes of {} start",
+    screen.log(&format!(
+        "starting {} {} nodes",
         plan.scenario.cluster.nodes,
         plan.target.name()
     ));
@@ -146,7 +147,7 @@ pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), Ru
     let (recorder, journal) =
         Recorder::start(&history, run_number(plan.seed), plan.target.contract())
             .map_err(file("write", &history))?;
-    let facts = stage.break_and_heal(plan, run_dir, journal, screen);
+    let facts = stage.inject_and_heal(plan, run_dir, journal, screen);
     recorder.finish().map_err(file("write", &history))?;
     let facts = facts?;
     facts
@@ -156,7 +157,7 @@ pub(crate) fn run(plan: &Plan, run_dir: &Path, screen: &Screen) -> Result<(), Ru
 
 /// Payloads carry their run's number, so that an old record is never mistaken for a new one.
 fn run_number(seed: u64) -> u64 {
-    Stream::new(seed, "run").next()
+    Rng::new(seed, "run").next()
 }
 
 struct Stage {
@@ -167,28 +168,28 @@ struct Stage {
 }
 
 impl Stage {
-    fn build(plan: &Plan, run_dir: &Path) -> Result<Stage, RunFault> {
+    fn build(plan: &Plan, run_dir: &Path) -> Result<Stage, RunError> {
         let scenario = &plan.scenario;
         let network = match plan.net {
-            _ if plan.shares() == Shares::Processes => None,
+            _ if plan.sharing() == Sharing::Processes => None,
             NetChoice::None | NetChoice::Outside => None,
             NetChoice::Tap => {
-                Some(Network::build(scenario.cluster.nodes, plan.seed).map_err(RunFault::Network)?)
+                Some(Network::build(scenario.cluster.nodes, plan.seed).map_err(RunError::Network)?)
             }
             NetChoice::Auto => match Network::build(scenario.cluster.nodes, plan.seed) {
                 Ok(network) => Some(network),
                 Err(error) if scenario.faults().any(Fault::is_between_hosts) => {
-                    return Err(RunFault::Network(error));
+                    return Err(RunError::Network(error));
                 }
                 Err(_) => None,
             },
         };
-        let place = match (&network, plan.net) {
-            (Some(_), _) => Whereabouts::Hosts,
-            (None, NetChoice::Outside) => Whereabouts::Outside,
-            (None, _) => Whereabouts::OneHost,
+        let placement = match (&network, plan.net) {
+            (Some(_), _) => NodePlacement::Hosts,
+            (None, NetChoice::Outside) => NodePlacement::Outside,
+            (None, _) => NodePlacement::OneHost,
         };
-        let outfit = Outfit {
+        let features = NodeFeatures {
             has_disks: scenario.faults().any(Fault::needs_layers),
             has_clocks: scenario.faults().any(|fault| fault == Fault::Clock),
             mutant: plan.mutant,
@@ -197,8 +198,8 @@ impl Stage {
             plan.target.clone(),
             &scenario.cluster,
             run_dir,
-            place,
-            outfit,
+            placement,
+            features,
         )?;
         let run_name = format!(
             "{:x}",
@@ -213,22 +214,22 @@ impl Stage {
                 network,
                 undo: crate::contain::UndoLog::of(run_dir),
                 run_name,
-                chance: Stream::new(plan.seed, "nemesis"),
+                rng: Rng::new(plan.seed, "nemesis"),
                 violations: Vec::new(),
-                missed_gates: Vec::new(),
+                liveness_failures: Vec::new(),
             },
         })
     }
 
-    fn start_nodes(&mut self) -> Result<(), RunFault> {
+    fn start_nodes(&mut self) -> Result<(), RunError> {
         let network = self.world.network.as_ref();
-        let bound = self.world.target.kind.serve_bound();
+        let timeout = self.world.target.kind.startup_timeout();
         for node in &mut self.world.target.nodes {
-            node.start(network).map_err(TargetFault::from)?;
+            node.start(network).map_err(TargetError::from)?;
         }
         for node in &mut self.world.target.nodes {
-            node.await_serving(network, bound)
-                .map_err(TargetFault::from)?;
+            node.await_serving(network, timeout)
+                .map_err(TargetError::from)?;
         }
         Ok(self.world.target.check_mutant()?)
     }
@@ -242,18 +243,18 @@ impl Stage {
         cluster_view(&self.bootstrap, self.partitions, group)
     }
 
-    /// Runs something on the clients' host.
-    fn at_clients<T: Send>(&self, work: impl FnOnce(&Stage) -> T + Send) -> T {
-        self.world.at_clients(|_| work(self))
+    /// Runs a closure on the clients' host.
+    fn on_client_host<T: Send>(&self, work: impl FnOnce(&Stage) -> T + Send) -> T {
+        self.world.on_client_host(|_| work(self))
     }
 
-    fn break_and_heal(
+    fn inject_and_heal(
         &mut self,
         plan: &Plan,
         run_dir: &Path,
         journal: Journal,
         screen: &Screen,
-    ) -> Result<Facts, RunFault> {
+    ) -> Result<Facts, RunError> {
         let scenario = &plan.scenario;
         let progress = Arc::new(Progress::new(self.partitions));
         let clients = Clients {
@@ -269,19 +270,19 @@ impl Stage {
             progress: Arc::clone(&progress),
         };
         let load =
-            Load::start(clients.clone(), self.world.network.as_ref()).map_err(RunFault::Thread)?;
+            Load::start(clients.clone(), self.world.network.as_ref()).map_err(RunError::Thread)?;
         let planned = match &plan.schedule {
             Some(injections) => schedule::repeat(injections),
             None => schedule::plan(scenario, plan.seed)?,
         };
         let until = match plan.holds {
             true => {
-                self.introduce();
-                Until::told().map_err(RunFault::Thread)?
+                self.print_addresses();
+                Until::from_stdin().map_err(RunError::Thread)?
             }
             false => Until::time(scenario.duration.0),
         };
-        let pulse = Pulse::start().map_err(RunFault::Thread)?;
+        let stall_monitor = StallMonitor::start().map_err(RunError::Thread)?;
         let mut driver = Driver {
             stage: self,
             journal: &journal,
@@ -292,66 +293,66 @@ impl Stage {
             active: Vec::new(),
             done: Vec::new(),
             seed: plan.seed,
-            keeps_going: plan.keeps_going,
+            keep_going: plan.keep_going,
         };
         if let Err(fault) = driver.drive(&until) {
             // The nodes may be external, so heal whatever can be healed.
             if let Err(left) = driver.heal_all() {
-                screen.say(&format!("NOT HEALED: {left}"));
+                screen.log(&format!("NOT HEALED: {left}"));
             }
-            self.leave(screen);
+            self.tear_down(screen);
             return Err(fault);
         }
         let healed_ns = driver.heal_all()?;
         let recovered = driver.await_recovery(healed_ns, scenario.expect.recover_max.0)?;
         let group_is_back = driver.await_group(healed_ns, scenario.expect.recover_max.0)?;
-        driver.look_on(|lasted| lasted >= COOL_DOWN)?;
+        driver.monitor_until(|lasted| lasted >= COOL_DOWN)?;
         if until.is_held() {
             output::line("healed");
-            driver.look_on(|_| until.is_ended())?;
+            driver.monitor_until(|_| until.is_ended())?;
         }
-        let left_out = match driver.is_decided() {
+        let skipped_faults = match driver.is_decided() {
             true => driver.planned.len(),
             false => 0,
         };
         let injections = std::mem::take(&mut driver.done);
         driver.write(&injections)?;
-        let late = pulse.stop();
-        screen.say("the load ends; everything is read once more");
+        let late = stall_monitor.stop();
+        screen.log("stopping the load; reading all partitions back");
         load.stop();
-        rest(DRAIN);
+        sleep(DRAIN);
         let load_end_ns = journal.clock.now_ns();
         let network = self.world.network.as_ref();
-        let finals = read_finally(&clients, network, scenario.expect.final_max.0)
-            .map_err(RunFault::Thread)?;
+        let finals =
+            read_final(&clients, network, scenario.expect.final_max.0).map_err(RunError::Thread)?;
         let behind = match plan.target.followers_serve() && finals.unreached.is_empty() {
-            true => read_replicas(&clients, network, &finals.reads, REPLICAS_BOUND)
-                .map_err(RunFault::Thread)?,
+            true => read_replicas(&clients, network, &finals.reads, REPLICAS_TIMEOUT)
+                .map_err(RunError::Thread)?,
             false => Vec::new(),
         };
-        look_at_starts(&journal, &finals.reads);
-        self.look_at_nodes(&journal, &injections);
-        self.leave(screen);
+        check_log_starts(&journal, &finals.reads);
+        self.check_nodes(&journal, &injections);
+        self.tear_down(screen);
         Ok(Facts {
             scenario: scenario.name.clone(),
             target: plan.target.name().to_owned(),
             seed: plan.seed,
             injections,
-            left_out,
+            skipped_faults,
             healed_ns,
             recovered_ns: recovered,
-            silent_group: !group_is_back,
+            group_stalled: !group_is_back,
             load_end_ns,
             unreached: finals.unreached,
             behind,
-            missed_by_faults: std::mem::take(&mut self.world.missed_gates),
-            late_ms: u64::try_from(late.as_millis()).unwrap_or(u64::MAX),
+            recovery_timeouts: std::mem::take(&mut self.world.liveness_failures),
+            stall_ms: u64::try_from(late.as_millis()).unwrap_or(u64::MAX),
             final_records: finals.read_records,
         })
     }
 
     /// Prints the node addresses, for an operator or program that inspects them during a fault.
-    fn introduce(&self) {
+    fn print_addresses(&self) {
         for node in &self.world.target.nodes {
             output::line(format!(
                 "node {} kafka {} admin {} log {}",
@@ -364,11 +365,11 @@ impl Stage {
     }
 
     /// Records exits that no fault caused, and errors in the nodes' logs.
-    fn look_at_nodes(&mut self, journal: &Journal, injections: &[Injection]) {
+    fn check_nodes(&mut self, journal: &Journal, injections: &[Injection]) {
         for node in &mut self.world.target.nodes {
             let number = node.number;
-            if let Some(status) = node.unexpected_end() {
-                journal.note("node_end", &format!("node {number} ended with {status}"));
+            if let Some(status) = node.unexpected_exit() {
+                journal.note("node_end", &format!("node {number} exited with {status}"));
                 journal.record(
                     0,
                     Action::ProcExit {
@@ -390,7 +391,7 @@ impl Stage {
                 is_of_disk && injection.nodes.contains(&number)
             });
             let log = node.log().unwrap_or(Path::new(""));
-            let lines = log_check::unannounced(log, &[]).unwrap_or_default();
+            let lines = log_check::unexpected(log, &[]).unwrap_or_default();
             let is_panic = |text: &str| text.contains("panicked") || text.contains("panic: ");
             // A failing disk justifies an error, but never a panic.
             let findings = lines
@@ -411,7 +412,7 @@ impl Stage {
     }
 
     /// Stops the nodes that this tool started; an external cluster keeps running and only has the run's topic removed.
-    fn leave(&mut self, screen: &Screen) {
+    fn tear_down(&mut self, screen: &Screen) {
         if let TargetKind::Attached(_) = self.world.target.kind {
             return self.remove_topic(screen);
         }
@@ -423,7 +424,7 @@ impl Stage {
 }
 
 /// Nothing is ever deleted from a run's topic, so a log start offset above zero means that records were lost.
-fn look_at_starts(journal: &Journal, reads: &[FinalRead]) {
+fn check_log_starts(journal: &Journal, reads: &[FinalRead]) {
     for read in reads.iter().filter(|read| read.start > 0) {
         let text = format!("{} begins at offset {}", read.partition, read.start);
         let kind = "lost-start".into();
@@ -436,9 +437,9 @@ fn look_at_starts(journal: &Journal, reads: &[FinalRead]) {
     }
 }
 
-fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RunFault {
+fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RunError {
     let path = path.to_owned();
-    move |source| RunFault::File {
+    move |source| RunError::File {
         action,
         path,
         source,

@@ -3,41 +3,44 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
+use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use crate::workload::rest;
-
-const BEAT: Duration = Duration::from_millis(20);
+const INTERVAL: Duration = Duration::from_millis(20);
 
 /// A thread that wakes up periodically and measures how late it is.
 #[derive(Debug)]
-pub(super) struct Pulse {
-    ends: Arc<AtomicBool>,
+pub(super) struct StallMonitor {
+    should_stop: Arc<AtomicBool>,
     thread: JoinHandle<Duration>,
 }
 
-impl Pulse {
-    pub(super) fn start() -> io::Result<Pulse> {
-        let ends = Arc::new(AtomicBool::new(false));
-        let stops = Arc::clone(&ends);
-        let beat = move || {
-            let mut latest = Duration::ZERO;
-            while !stops.load(Ordering::Relaxed) {
-                let due = Instant::now() + BEAT;
-                rest(BEAT);
-                latest = latest.max(due.elapsed());
+impl StallMonitor {
+    pub(super) fn start() -> io::Result<StallMonitor> {
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let stop_flag = Arc::clone(&should_stop);
+        let measure = move || {
+            let mut longest = Duration::ZERO;
+            while !stop_flag.load(Ordering::Relaxed) {
+                let due = Instant::now() + INTERVAL;
+                sleep(INTERVAL);
+                longest = longest.max(due.elapsed());
             }
-            latest
+            longest
         };
-        let thread = thread::Builder::new().name("pulse".into()).spawn(beat)?;
-        Ok(Pulse { ends, thread })
+        let thread = thread::Builder::new()
+            .name("stall monitor".into())
+            .spawn(measure)?;
+        Ok(StallMonitor {
+            should_stop,
+            thread,
+        })
     }
 
     /// The longest delay since the start.
     pub(super) fn stop(self) -> Duration {
-        self.ends.store(true, Ordering::Relaxed);
-        let latest = self.thread.join();
-        latest.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        self.should_stop.store(true, Ordering::Relaxed);
+        let longest = self.thread.join();
+        longest.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }

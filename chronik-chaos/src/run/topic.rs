@@ -1,50 +1,51 @@
 //! The topic of a run: created before the load, and deleted afterwards if the cluster is external.
 
 use std::net::SocketAddr;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_client::{ClientError, create_topic};
 
-use super::{Plan, RunFault, Stage, TICK};
-use crate::contain::Promise;
+use super::{Plan, RunError, Stage, TICK};
+use crate::contain::UndoAction;
 use crate::kafka::{connect, error_code};
 use crate::output::Progress as Screen;
 use crate::target::TargetKind;
-use crate::workload::{TOPIC, remove_topic, rest};
+use crate::workload::{TOPIC, remove_topic};
 
-const CREATED_BOUND: Duration = Duration::from_secs(60);
-const CALL_BOUND: Duration = Duration::from_secs(10);
+const CREATED_TIMEOUT: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Stage {
     /// Creates the topic and waits until every partition has a leader.
-    pub(super) fn create_topic(&mut self, plan: &Plan) -> Result<(), RunFault> {
-        let deadline = Instant::now() + CREATED_BOUND;
-        let is_ours = !matches!(plan.target, TargetKind::Attached(_));
-        self.at_clients(|stage| {
-            let (mut is_made, mut said) = (is_ours, String::new());
+    pub(super) fn create_topic(&mut self, plan: &Plan) -> Result<(), RunError> {
+        let deadline = Instant::now() + CREATED_TIMEOUT;
+        let is_managed = !matches!(plan.target, TargetKind::Attached(_));
+        self.on_client_host(|stage| {
+            let (mut is_created, mut last_error) = (is_managed, String::new());
             while Instant::now() < deadline {
                 for address in stage.bootstrap.iter() {
                     match stage.create_at(*address, plan) {
-                        Ok(error_code::TOPIC_ALREADY_EXISTS) if !is_made => {
-                            return Err(RunFault::Occupied);
+                        Ok(error_code::TOPIC_ALREADY_EXISTS) if !is_created => {
+                            return Err(RunError::TopicExists);
                         }
                         Ok(error_code::NONE | error_code::TOPIC_ALREADY_EXISTS) => {
-                            if !is_made {
-                                stage.promise_to_remove_topic()?;
+                            if !is_created {
+                                stage.register_topic_removal()?;
                             }
-                            is_made = true;
+                            is_created = true;
                             if stage.view().leaders.iter().all(Option::is_some) {
                                 return Ok(());
                             }
-                            said = "not every partition has a leader".into();
+                            last_error = "not every partition has a leader".into();
                         }
-                        Ok(code) => said = format!("error {code}"),
-                        Err(failed) => said = failed.to_string(),
+                        Ok(code) => last_error = format!("error {code}"),
+                        Err(failed) => last_error = failed.to_string(),
                     }
                 }
-                rest(TICK * 10);
+                sleep(TICK * 10);
             }
-            Err(RunFault::Topic(CREATED_BOUND, said))
+            Err(RunError::Topic(CREATED_TIMEOUT, last_error))
         })
     }
 
@@ -52,18 +53,18 @@ impl Stage {
     pub(super) fn remove_topic(&self, screen: &Screen) {
         let is_removed = remove_topic(&self.bootstrap);
         // If the deletion is not permitted now, it will not be permitted later either.
-        let promise = Promise::RemoveTopic(self.bootstrap.to_vec());
-        if self.world.undo.keep(promise).is_err() || !is_removed {
-            screen.say(&format!(
+        let action = UndoAction::RemoveTopic(self.bootstrap.to_vec());
+        if self.world.undo.mark_done(action).is_err() || !is_removed {
+            screen.log(&format!(
                 "the topic `{TOPIC}` could not be removed and is left behind"
             ));
         }
     }
 
     /// Records the undo action, since the run may be killed before it deletes the topic.
-    fn promise_to_remove_topic(&self) -> Result<(), RunFault> {
-        let promise = Promise::RemoveTopic(self.bootstrap.to_vec());
-        self.world.undo.promise(promise).map_err(RunFault::Undo)
+    fn register_topic_removal(&self) -> Result<(), RunError> {
+        let action = UndoAction::RemoveTopic(self.bootstrap.to_vec());
+        self.world.undo.register(action).map_err(RunError::Undo)
     }
 
     fn create_at(&self, address: SocketAddr, plan: &Plan) -> Result<i16, ClientError> {
@@ -82,14 +83,14 @@ impl Stage {
         } else {
             &configs[..1]
         };
-        let mut connection = connect(address, CALL_BOUND)?;
+        let mut connection = connect(address, CALL_TIMEOUT)?;
         create_topic(
             &mut connection,
             TOPIC,
             partitions,
             i16::try_from(replicas).expect("a cluster has few nodes"),
             configs,
-            CALL_BOUND,
+            CALL_TIMEOUT,
         )
     }
 }

@@ -15,7 +15,7 @@ const END: u8 = 2;
 pub(super) enum Until {
     Time(Duration),
     /// The state reached by the commands read from standard input so far.
-    Told(Arc<AtomicU8>),
+    Stdin(Arc<AtomicU8>),
 }
 
 impl Until {
@@ -24,9 +24,9 @@ impl Until {
     }
 
     /// Listens to standard input: `heal` ends the faults, the end of the input ends the run.
-    pub(super) fn told() -> io::Result<Until> {
-        let told = Arc::new(AtomicU8::new(HOLD));
-        let listener = Arc::clone(&told);
+    pub(super) fn from_stdin() -> io::Result<Until> {
+        let phase = Arc::new(AtomicU8::new(HOLD));
+        let listener = Arc::clone(&phase);
         thread::Builder::new()
             .name("listener".into())
             .spawn(move || {
@@ -42,17 +42,17 @@ impl Until {
                 }
                 listener.store(END, Ordering::Relaxed);
             })?;
-        Ok(Until::Told(told))
+        Ok(Until::Stdin(phase))
     }
 
     pub(super) fn is_held(&self) -> bool {
-        matches!(self, Until::Told(_))
+        matches!(self, Until::Stdin(_))
     }
 
     pub(super) fn is_over(&self, elapsed: Duration) -> bool {
         match self {
             Until::Time(duration) => elapsed >= *duration,
-            Until::Told(told) => told.load(Ordering::Relaxed) != HOLD,
+            Until::Stdin(phase) => phase.load(Ordering::Relaxed) != HOLD,
         }
     }
 
@@ -60,7 +60,7 @@ impl Until {
     pub(super) fn is_ended(&self) -> bool {
         match self {
             Until::Time(_) => true,
-            Until::Told(told) => told.load(Ordering::Relaxed) == END,
+            Until::Stdin(phase) => phase.load(Ordering::Relaxed) == END,
         }
     }
 }

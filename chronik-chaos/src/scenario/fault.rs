@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::selector::{Cut, NodeSet, SelectorFault};
+use super::selector::{Cut, NodeSet, SelectorError};
 use crate::span::Span;
 
 macro_rules! faults {
-    ($($variant:ident $name:literal $says:literal),+ $(,)?) => {
+    ($($variant:ident $name:literal $description:literal),+ $(,)?) => {
         /// A kind of fault.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
@@ -27,9 +27,9 @@ macro_rules! faults {
             }
 
             /// What it does, in half a line.
-            pub(crate) fn says(self) -> &'static str {
+            pub(crate) fn description(self) -> &'static str {
                 match self {
-                    $(Fault::$variant => $says),+
+                    $(Fault::$variant => $description),+
                 }
             }
         }
@@ -37,32 +37,32 @@ macro_rules! faults {
 }
 
 faults! {
-    Kill "kill" "SIGKILL, and a start when it heals",
-    Stop "stop" "SIGTERM, and a start when it heals",
-    Restart "restart" "SIGTERM and a start at once, node by node",
-    Pause "pause" "SIGSTOP, SIGCONT when it heals",
+    Kill "kill" "SIGKILL; restarts the node when healed",
+    Stop "stop" "SIGTERM; restarts the node when healed",
+    Restart "restart" "rolling restart with SIGTERM",
+    Pause "pause" "SIGSTOP; SIGCONT when healed",
     Partition "partition" "drops packets between hosts, by direction",
     Delay "delay" "delays packets, with jitter",
-    Loss "loss" "loses packets by chance",
-    Duplicate "duplicate" "delivers packets twice by chance",
-    Reorder "reorder" "holds packets back by chance, so that later ones overtake",
-    Bandwidth "bandwidth" "passes so many bytes a second",
-    Storm "storm" "many connections to a node that come, say nothing and go with a reset",
-    PowerLoss "power_loss" "what the drive had not confirmed is gone, then a start",
-    DiskFull "disk_full" "the node's file system fills, with a file or with a topic",
-    SlowDisk "slow_disk" "so many writes a second",
+    Loss "loss" "drops random packets",
+    Duplicate "duplicate" "duplicates random packets",
+    Reorder "reorder" "reorders random packets",
+    Bandwidth "bandwidth" "limits bandwidth",
+    Storm "storm" "opens many idle connections and resets them",
+    PowerLoss "power_loss" "loses all writes that were not fsynced; restarts the node when healed",
+    DiskFull "disk_full" "fills the node's file system with a file or a topic",
+    SlowDisk "slow_disk" "limits write IOPS",
     DeadDisk "dead_disk" "every write fails with an I/O error",
-    HungDisk "hung_disk" "no write comes back, and none fails",
-    CorruptAtRest "corrupt_at_rest" "stops, flips bits in a data file, starts; a wipe when it heals",
-    Wipe "wipe" "SIGKILL and a start without data, node by node as soon as /readyz is 200",
-    Rollback "rollback" "copies the data directory, and puts the old copy back when it heals",
+    HungDisk "hung_disk" "writes neither complete nor fail",
+    CorruptAtRest "corrupt_at_rest" "flips bits in a data file of a stopped node; wipes the node when healed",
+    Wipe "wipe" "SIGKILL and restart without data, node by node as soon as /readyz is 200",
+    Rollback "rollback" "copies the data directory, and restores the old copy when healed",
     DuplicateId "duplicate_id" "a second process with the node's id and an empty directory",
-    Cpu "cpu" "a part of one processor",
-    Memory "memory" "a limit a little above what the node uses",
-    Files "files" "no further file or connection can be opened",
-    Drain "drain" "every replica moves away from a node, and back when it heals",
-    Churn "churn" "topics come and go, many of them",
-    Clock "clock" "the wall clock jumps, to and fro or once, or goes too fast",
+    Cpu "cpu" "limits CPU time",
+    Memory "memory" "limits memory to slightly above current use",
+    Files "files" "exhausts the node's file descriptors",
+    Drain "drain" "reassigns all replicas away from a node, and back when healed",
+    Churn "churn" "creates and deletes many topics",
+    Clock "clock" "the wall clock jumps once, strobes, or runs fast",
 }
 
 /// Parameters of a fault; each fault reads those that apply to it and uses defaults for unset ones.
@@ -155,7 +155,7 @@ impl Fault {
             || with.filler == Some(Filler::Topic)
     }
 
-    pub(crate) fn check_target(self, target: &str) -> Result<(), SelectorFault> {
+    pub(crate) fn check_target(self, target: &str) -> Result<(), SelectorError> {
         if self.is_between_hosts() {
             target.parse::<Cut>().map(drop)
         } else {

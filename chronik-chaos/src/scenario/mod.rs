@@ -93,7 +93,7 @@ pub(crate) struct Workload {
     pub(crate) black_box_rate: u32,
     /// Whether every node is continuously asked for the end offsets of all partitions, including those it does not
     /// lead.
-    pub(crate) ask_everybody: bool,
+    pub(crate) probe_end_offsets: bool,
 }
 
 impl Default for Workload {
@@ -112,7 +112,7 @@ impl Default for Workload {
             attempts: 0,
             black_box: Vec::new(),
             black_box_rate: 100,
-            ask_everybody: false,
+            probe_end_offsets: false,
         }
     }
 }
@@ -210,7 +210,7 @@ impl Default for Expect {
 
 /// Why a scenario could not be loaded.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ScenarioFault {
+pub(crate) enum ScenarioError {
     #[error(
         "`{0}` is neither a built-in scenario nor a file; `chronik-chaos list` shows the built-in ones"
     )]
@@ -221,7 +221,7 @@ pub(crate) enum ScenarioFault {
         #[source]
         source: std::io::Error,
     },
-    #[error("{name} is not a scenario")]
+    #[error("{name} is not a valid scenario")]
     Toml {
         name: String,
         #[source]
@@ -233,27 +233,27 @@ pub(crate) enum ScenarioFault {
 
 impl Scenario {
     /// A built-in scenario by its name, or a file.
-    pub(crate) fn find(name: &str) -> Result<Scenario, ScenarioFault> {
+    pub(crate) fn find(name: &str) -> Result<Scenario, ScenarioError> {
         if let Some(builtin) = BUILTIN.iter().find(|builtin| builtin.name == name) {
             return Scenario::parse(name, builtin.text);
         }
         let path = Path::new(name);
         if !path.is_file() {
-            return Err(ScenarioFault::Unknown(name.to_owned()));
+            return Err(ScenarioError::Unknown(name.to_owned()));
         }
-        let text = std::fs::read_to_string(path).map_err(|source| ScenarioFault::Read {
+        let text = std::fs::read_to_string(path).map_err(|source| ScenarioError::Read {
             path: path.to_owned(),
             source,
         })?;
         Scenario::parse(name, &text)
     }
 
-    pub(crate) fn parse(name: &str, text: &str) -> Result<Scenario, ScenarioFault> {
-        let scenario: Scenario = toml::from_str(text).map_err(|source| ScenarioFault::Toml {
+    pub(crate) fn parse(name: &str, text: &str) -> Result<Scenario, ScenarioError> {
+        let scenario: Scenario = toml::from_str(text).map_err(|source| ScenarioError::Toml {
             name: name.to_owned(),
             source: Box::new(source),
         })?;
-        scenario.validate().map_err(|what| ScenarioFault::Wrong {
+        scenario.validate().map_err(|what| ScenarioError::Wrong {
             name: name.to_owned(),
             what,
         })?;
@@ -261,25 +261,25 @@ impl Scenario {
     }
 
     pub(crate) fn to_toml(&self) -> String {
-        toml::to_string(self).expect("a scenario is made of what TOML can say")
+        toml::to_string(self).expect("a scenario always serializes")
     }
 
     /// Checks the constraints that the types alone do not enforce.
     fn validate(&self) -> Result<(), String> {
         let cluster = &self.cluster;
         if cluster.nodes == 0 || cluster.nodes > 9 {
-            return Err("a cluster here has 1 to 9 nodes".into());
+            return Err("the cluster must have 1 to 9 nodes".into());
         }
         if cluster.partitions == 0 || cluster.partitions > 64 {
-            return Err("the topic has 1 to 64 partitions".into());
+            return Err("the topic must have 1 to 64 partitions".into());
         }
         if cluster.rf == 0 || cluster.rf > cluster.nodes {
-            return Err("rf is at least 1 and at most the number of nodes".into());
+            return Err("rf must be between 1 and the number of nodes".into());
         }
         let workload = &self.workload;
         let numbers = [workload.producers, workload.rate, workload.batch];
         if numbers.contains(&0) || workload.black_box_rate == 0 {
-            return Err("a run without load shows nothing".into());
+            return Err("producers, rate, batch and black_box_rate must not be 0".into());
         }
         for step in &self.step {
             let id = step.id.as_deref().unwrap_or("a step");
@@ -316,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn built_in_scenarios_are_valid_and_survive_being_written() {
+    fn built_in_scenarios_are_valid_and_round_trip() {
         for builtin in BUILTIN {
             let scenario = Scenario::find(builtin.name).unwrap_or_else(|fault| panic!("{fault:?}"));
             assert_eq!(scenario.name, builtin.name);
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_the_documents_is_valid() {
+    fn the_documented_example_is_valid() {
         let page = include_str!("../../../docs/chaos.md");
         let (_, example) = page.split_once("```toml\n").expect("an example");
         let (example, _) = example.split_once("```").expect("its end");
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn errors_name_their_cause() {
         let minimal = "name = \"x\"\nduration = \"5s\"\n";
         assert!(Scenario::parse("x", minimal).is_ok());
         let rows = [
@@ -357,8 +357,8 @@ mod tests {
             ),
         ];
         for (addition, expected) in rows {
-            let refused = Scenario::parse("x", &format!("{minimal}{addition}")).unwrap_err();
-            assert!(refused.to_string().contains(expected), "{refused}");
+            let invalid = Scenario::parse("x", &format!("{minimal}{addition}")).unwrap_err();
+            assert!(invalid.to_string().contains(expected), "{invalid}");
         }
     }
 }

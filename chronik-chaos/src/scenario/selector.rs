@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use crate::seed::Stream;
+use crate::seed::Rng;
 
 /// Host 0 runs the clients; the nodes are numbered from 1.
 pub(crate) const CLIENTS: u32 = 0;
@@ -69,8 +69,8 @@ pub(crate) struct Cluster {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` names no nodes or cuts")]
-pub(crate) struct SelectorFault(String);
+#[error("invalid fault target `{0}`; see docs/chaos.md")]
+pub(crate) struct SelectorError(String);
 
 impl NodeSet {
     /// Whether it is independent of the cluster's current state.
@@ -93,56 +93,54 @@ impl NodeSet {
     }
 
     /// Returns the nodes that it selects now; empty if no node has the role.
-    pub(crate) fn resolve(&self, cluster: &Cluster, chance: &mut Stream) -> BTreeSet<u32> {
+    pub(crate) fn resolve(&self, cluster: &Cluster, rng: &mut Rng) -> BTreeSet<u32> {
         let all = || (1..=cluster.nodes).collect::<BTreeSet<u32>>();
-        let some = |count: u32, chance: &mut Stream| {
+        let some = |count: u32, rng: &mut Rng| {
             let mut nodes: Vec<u32> = (1..=cluster.nodes).collect();
-            chance.shuffle(&mut nodes);
+            rng.shuffle(&mut nodes);
             nodes.into_iter().take(count as usize).collect()
         };
         match self {
-            NodeSet::One => some(1, chance),
+            NodeSet::One => some(1, rng),
             NodeSet::All => all(),
-            NodeSet::Majority => some(cluster.nodes / 2 + 1, chance),
-            NodeSet::Minority => some((cluster.nodes - 1) / 2, chance),
+            NodeSet::Majority => some(cluster.nodes / 2 + 1, rng),
+            NodeSet::Minority => some((cluster.nodes - 1) / 2, rng),
             NodeSet::Node(node) => all().into_iter().filter(|known| known == node).collect(),
-            NodeSet::Leader(partition) => leader(*partition, cluster, chance).into_iter().collect(),
+            NodeSet::Leader(partition) => leader(*partition, cluster, rng).into_iter().collect(),
             NodeSet::Follower(partition) => {
-                let leader = leader(*partition, cluster, chance);
+                let leader = leader(*partition, cluster, rng);
                 let rest: Vec<u32> = all()
                     .into_iter()
                     .filter(|node| Some(*node) != leader)
                     .collect();
-                chance.pick(&rest).copied().into_iter().collect()
+                rng.pick(&rest).copied().into_iter().collect()
             }
             NodeSet::MetadataLeader => cluster.metadata_leader.into_iter().collect(),
             NodeSet::Coordinator => cluster.coordinator.into_iter().collect(),
             NodeSet::Not(inner) => {
-                let without = inner.resolve(cluster, chance);
+                let without = inner.resolve(cluster, rng);
                 all().difference(&without).copied().collect()
             }
             NodeSet::And(left, right) => {
-                let left = left.resolve(cluster, chance);
-                left.intersection(&right.resolve(cluster, chance))
+                let left = left.resolve(cluster, rng);
+                left.intersection(&right.resolve(cluster, rng))
                     .copied()
                     .collect()
             }
             NodeSet::Or(left, right) => {
-                let left = left.resolve(cluster, chance);
-                left.union(&right.resolve(cluster, chance))
-                    .copied()
-                    .collect()
+                let left = left.resolve(cluster, rng);
+                left.union(&right.resolve(cluster, rng)).copied().collect()
             }
         }
     }
 }
 
-fn leader(partition: Partition, cluster: &Cluster, chance: &mut Stream) -> Option<u32> {
+fn leader(partition: Partition, cluster: &Cluster, rng: &mut Rng) -> Option<u32> {
     match partition {
         Partition::Number(number) => cluster.leaders.get(number as usize).copied().flatten(),
         Partition::Any => {
             let leaders: Vec<u32> = cluster.leaders.iter().flatten().copied().collect();
-            chance.pick(&leaders).copied()
+            rng.pick(&leaders).copied()
         }
     }
 }
@@ -160,38 +158,38 @@ impl Cut {
     }
 
     /// Returns the directed links that it selects now.
-    pub(crate) fn resolve(&self, cluster: &Cluster, chance: &mut Stream) -> BTreeSet<(u32, u32)> {
+    pub(crate) fn resolve(&self, cluster: &Cluster, rng: &mut Rng) -> BTreeSet<(u32, u32)> {
         let nodes = 1..=cluster.nodes;
         let (inside, outside): (BTreeSet<u32>, BTreeSet<u32>) = match self {
             Cut::Everywhere => return links(CLIENTS..=cluster.nodes, CLIENTS..=cluster.nodes),
             Cut::OneWay(from, to) => {
-                let from = from.resolve(cluster, chance);
-                return links(from, to.resolve(cluster, chance));
+                let from = from.resolve(cluster, rng);
+                return links(from, to.resolve(cluster, rng));
             }
             Cut::Bridge(bridge) => {
-                return bridge_cut(&bridge.resolve(cluster, chance), cluster, chance);
+                return bridge_cut(&bridge.resolve(cluster, rng), cluster, rng);
             }
-            Cut::Ring => return ring_cut(cluster, chance),
+            Cut::Ring => return ring_cut(cluster, rng),
             Cut::Halves => {
-                let half = NodeSet::Minority.resolve(cluster, chance);
+                let half = NodeSet::Minority.resolve(cluster, rng);
                 (
                     half.clone(),
                     nodes.filter(|node| !half.contains(node)).collect(),
                 )
             }
             Cut::Isolate(set) => {
-                let set = set.resolve(cluster, chance);
+                let set = set.resolve(cluster, rng);
                 (
                     set.clone(),
                     nodes.filter(|node| !set.contains(node)).collect(),
                 )
             }
             Cut::IsolateAll(set) => {
-                let set = set.resolve(cluster, chance);
+                let set = set.resolve(cluster, rng);
                 let rest = (CLIENTS..=cluster.nodes).filter(|host| !set.contains(host));
                 (set.clone(), rest.collect())
             }
-            Cut::Clients(set) => (set.resolve(cluster, chance), BTreeSet::from([CLIENTS])),
+            Cut::Clients(set) => (set.resolve(cluster, rng), BTreeSet::from([CLIENTS])),
         };
         let mut both = links(inside.iter().copied(), outside.iter().copied());
         both.extend(links(outside, inside));
@@ -210,32 +208,28 @@ fn links(
     pairs.filter(|(from, to)| from != to).collect()
 }
 
-fn bridge_cut(
-    bridge: &BTreeSet<u32>,
-    cluster: &Cluster,
-    chance: &mut Stream,
-) -> BTreeSet<(u32, u32)> {
+fn bridge_cut(bridge: &BTreeSet<u32>, cluster: &Cluster, rng: &mut Rng) -> BTreeSet<(u32, u32)> {
     let mut rest: Vec<u32> = (1..=cluster.nodes)
         .filter(|node| !bridge.contains(node))
         .collect();
-    chance.shuffle(&mut rest);
+    rng.shuffle(&mut rest);
     let (left, right) = rest.split_at(rest.len() / 2);
     let mut cut = links(left.iter().copied(), right.iter().copied());
     cut.extend(links(right.iter().copied(), left.iter().copied()));
     cut
 }
 
-fn ring_cut(cluster: &Cluster, chance: &mut Stream) -> BTreeSet<(u32, u32)> {
+fn ring_cut(cluster: &Cluster, rng: &mut Rng) -> BTreeSet<(u32, u32)> {
     let mut ring: Vec<u32> = (1..=cluster.nodes).collect();
-    chance.shuffle(&mut ring);
+    rng.shuffle(&mut ring);
     let count = ring.len();
     let mut cut = BTreeSet::new();
-    for (place, node) in ring.iter().enumerate() {
-        for (other_place, other) in ring.iter().enumerate() {
-            let distance = place.abs_diff(other_place);
+    for (index, node) in ring.iter().enumerate() {
+        for (other_index, other) in ring.iter().enumerate() {
+            let distance = index.abs_diff(other_index);
             let distance = distance.min(count - distance);
             // With three nodes, all are neighbours, so the ring is opened at one link instead.
-            let is_open = count == 3 && place + other_place == 1;
+            let is_open = count == 3 && index + other_index == 1;
             if distance > 1 || is_open {
                 cut.insert((*node, *other));
             }
@@ -253,18 +247,18 @@ impl End {
         }
     }
 
-    fn resolve(&self, cluster: &Cluster, chance: &mut Stream) -> BTreeSet<u32> {
+    fn resolve(&self, cluster: &Cluster, rng: &mut Rng) -> BTreeSet<u32> {
         match self {
             End::Clients => BTreeSet::from([CLIENTS]),
-            End::Nodes(nodes) => nodes.resolve(cluster, chance),
+            End::Nodes(nodes) => nodes.resolve(cluster, rng),
         }
     }
 }
 
 impl FromStr for End {
-    type Err = SelectorFault;
+    type Err = SelectorError;
 
-    fn from_str(text: &str) -> Result<Self, SelectorFault> {
+    fn from_str(text: &str) -> Result<Self, SelectorError> {
         match text.trim() {
             "clients" => Ok(End::Clients),
             nodes => nodes.parse().map(End::Nodes),
@@ -273,28 +267,28 @@ impl FromStr for End {
 }
 
 impl FromStr for NodeSet {
-    type Err = SelectorFault;
+    type Err = SelectorError;
 
-    fn from_str(text: &str) -> Result<Self, SelectorFault> {
-        let refused = || SelectorFault(text.to_owned());
+    fn from_str(text: &str) -> Result<Self, SelectorError> {
+        let invalid = || SelectorError(text.to_owned());
         let mut parser = Parser {
             rest: text,
             depth: 0,
         };
-        let set = parser.any_of().ok_or_else(refused)?;
+        let set = parser.any_of().ok_or_else(invalid)?;
         if parser.rest.trim().is_empty() {
             Ok(set)
         } else {
-            Err(refused())
+            Err(invalid())
         }
     }
 }
 
 impl FromStr for Cut {
-    type Err = SelectorFault;
+    type Err = SelectorError;
 
-    fn from_str(text: &str) -> Result<Self, SelectorFault> {
-        let refused = || SelectorFault(text.to_owned());
+    fn from_str(text: &str) -> Result<Self, SelectorError> {
+        let invalid = || SelectorError(text.to_owned());
         let text = text.trim();
         match text {
             "everywhere" => return Ok(Cut::Everywhere),
@@ -302,18 +296,18 @@ impl FromStr for Cut {
             "ring" => return Ok(Cut::Ring),
             _ => {}
         }
-        let (verb, inner) = text.split_once('(').ok_or_else(refused)?;
-        let inner = inner.strip_suffix(')').ok_or_else(refused)?;
+        let (verb, inner) = text.split_once('(').ok_or_else(invalid)?;
+        let inner = inner.strip_suffix(')').ok_or_else(invalid)?;
         Ok(match verb {
             "isolate" => Cut::Isolate(inner.parse()?),
             "isolate_all" => Cut::IsolateAll(inner.parse()?),
             "clients" => Cut::Clients(inner.parse()?),
             "bridge" => Cut::Bridge(inner.parse()?),
             "one_way" => {
-                let (from, to) = inner.split_once(',').ok_or_else(refused)?;
+                let (from, to) = inner.split_once(',').ok_or_else(invalid)?;
                 Cut::OneWay(from.parse()?, to.parse()?)
             }
-            _ => return Err(refused()),
+            _ => return Err(invalid()),
         })
     }
 }
@@ -329,7 +323,7 @@ struct Parser<'a> {
 impl Parser<'_> {
     fn any_of(&mut self) -> Option<NodeSet> {
         let mut set = self.all_of()?;
-        while self.takes('|') {
+        while self.consume('|') {
             set = NodeSet::Or(Box::new(set), Box::new(self.all_of()?));
         }
         Some(set)
@@ -337,7 +331,7 @@ impl Parser<'_> {
 
     fn all_of(&mut self) -> Option<NodeSet> {
         let mut set = self.single()?;
-        while self.takes('&') {
+        while self.consume('&') {
             set = NodeSet::And(Box::new(set), Box::new(self.single()?));
         }
         Some(set)
@@ -348,15 +342,15 @@ impl Parser<'_> {
         if self.depth > MAX_DEPTH {
             return None;
         }
-        if self.takes('!') {
+        if self.consume('!') {
             return Some(NodeSet::Not(Box::new(self.single()?)));
         }
-        if self.takes('(') {
+        if self.consume('(') {
             let inner = self.any_of()?;
-            return self.takes(')').then_some(inner);
+            return self.consume(')').then_some(inner);
         }
-        let word = self.word();
-        match word {
+        let token = self.token();
+        match token {
             "one" => Some(NodeSet::One),
             "all" => Some(NodeSet::All),
             "majority" => Some(NodeSet::Majority),
@@ -365,22 +359,22 @@ impl Parser<'_> {
             "coordinator" => Some(NodeSet::Coordinator),
             "leader" => self.partition().map(NodeSet::Leader),
             "follower" => self.partition().map(NodeSet::Follower),
-            _ => word.strip_prefix('n')?.parse().ok().map(NodeSet::Node),
+            _ => token.strip_prefix('n')?.parse().ok().map(NodeSet::Node),
         }
     }
 
     fn partition(&mut self) -> Option<Partition> {
-        if !self.takes('(') {
+        if !self.consume('(') {
             return None;
         }
-        let partition = match self.word() {
+        let partition = match self.token() {
             "any" => Partition::Any,
             number => Partition::Number(number.parse().ok()?),
         };
-        self.takes(')').then_some(partition)
+        self.consume(')').then_some(partition)
     }
 
-    fn takes(&mut self, wanted: char) -> bool {
+    fn consume(&mut self, wanted: char) -> bool {
         let trimmed = self.rest.trim_start();
         match trimmed.strip_prefix(wanted) {
             Some(rest) => {
@@ -391,12 +385,12 @@ impl Parser<'_> {
         }
     }
 
-    fn word(&mut self) -> &str {
+    fn token(&mut self) -> &str {
         let trimmed = self.rest.trim_start();
         let end = trimmed.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-        let (word, rest) = trimmed.split_at(end.unwrap_or(trimmed.len()));
+        let (token, rest) = trimmed.split_at(end.unwrap_or(trimmed.len()));
         self.rest = rest;
-        word
+        token
     }
 }
 
@@ -416,13 +410,13 @@ mod tests {
 
     fn nodes(text: &str) -> Vec<u32> {
         let set: NodeSet = text.parse().unwrap();
-        let found = set.resolve(&cluster(), &mut Stream::new(1, "test"));
+        let found = set.resolve(&cluster(), &mut Rng::new(1, "test"));
         found.into_iter().collect()
     }
 
     fn cut(text: &str) -> BTreeSet<(u32, u32)> {
         let cut: Cut = text.parse().unwrap();
-        cut.resolve(&cluster(), &mut Stream::new(1, "test"))
+        cut.resolve(&cluster(), &mut Rng::new(1, "test"))
     }
 
     #[test]
@@ -439,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn cuts_have_the_links_that_their_names_say() {
+    fn cuts_select_the_expected_links() {
         assert_eq!(cut("one_way(n1, n2)"), BTreeSet::from([(1, 2)]));
         assert_eq!(cut("one_way(n1, clients)"), BTreeSet::from([(1, 0)]));
         assert_eq!(cut("clients(n1)"), BTreeSet::from([(0, 1), (1, 0)]));
@@ -455,10 +449,7 @@ mod tests {
             nodes: 3,
             ..cluster()
         };
-        assert_eq!(
-            Cut::Ring.resolve(&three, &mut Stream::new(1, "test")).len(),
-            2
-        );
+        assert_eq!(Cut::Ring.resolve(&three, &mut Rng::new(1, "test")).len(), 2);
     }
 
     proptest! {

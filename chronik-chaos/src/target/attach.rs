@@ -12,12 +12,12 @@ use chronik_local::{LocalError, foreign};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
-use crate::contain::Promise;
+use crate::contain::UndoAction;
 use crate::kafka::{connect, metadata};
 use crate::scenario::Fault;
 use crate::workload::TOPIC;
 
-const ASK_BOUND: Duration = Duration::from_secs(5);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The address of a cluster, and how to control its nodes, keyed by node id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,30 +42,30 @@ pub(crate) struct Access {
 
 /// Why attaching to a cluster failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AttachFault {
+pub(crate) enum AttachError {
     #[error("cannot read {path}")]
     Read {
         path: PathBuf,
         #[source]
         source: std::io::Error,
     },
-    #[error("{path} does not say where a cluster is")]
+    #[error("{path} is not a valid target file")]
     Toml {
         path: PathBuf,
         #[source]
         source: Box<toml::de::Error>,
     },
-    #[error("no node answers at {0}")]
-    Silent(String),
-    #[error("the nodes have the numbers {0:?}; this tool needs them counted from 1")]
-    Numbers(Vec<i32>),
+    #[error("no node responds at {0}")]
+    Unreachable(String),
+    #[error("the node ids are {0:?}; chronik-chaos needs consecutive ids from 1")]
+    NodeIds(Vec<i32>),
     #[error("the file names node {0}, which the cluster does not have")]
     NoSuchNode(String),
 }
 
 impl Attachment {
     /// A file, or just an address.
-    pub(crate) fn find(text: &str) -> Result<Attachment, AttachFault> {
+    pub(crate) fn find(text: &str) -> Result<Attachment, AttachError> {
         let path = Path::new(text);
         if !path.is_file() {
             return Ok(Attachment {
@@ -73,41 +73,41 @@ impl Attachment {
                 ..Attachment::default()
             });
         }
-        let content = fs::read_to_string(path).map_err(|source| AttachFault::Read {
+        let content = fs::read_to_string(path).map_err(|source| AttachError::Read {
             path: path.to_owned(),
             source,
         })?;
-        toml::from_str(&content).map_err(|source| AttachFault::Toml {
+        toml::from_str(&content).map_err(|source| AttachError::Toml {
             path: path.to_owned(),
             source: Box::new(source),
         })
     }
 
     /// Returns the addresses of all nodes, ordered by node id.
-    pub(super) fn nodes(&self) -> Result<Vec<(SocketAddr, Foreign)>, AttachFault> {
+    pub(super) fn nodes(&self) -> Result<Vec<(SocketAddr, ExternalNode)>, AttachError> {
         let addresses = self.bootstrap.to_socket_addrs();
         let mut addresses = addresses.into_iter().flatten();
         let view = addresses.find_map(|address| {
-            let mut connection = connect(address, ASK_BOUND).ok()?;
-            metadata(&mut connection, TOPIC, ASK_BOUND).ok()
+            let mut connection = connect(address, METADATA_TIMEOUT).ok()?;
+            metadata(&mut connection, TOPIC, METADATA_TIMEOUT).ok()
         });
         let mut brokers = view
-            .ok_or_else(|| AttachFault::Silent(self.bootstrap.clone()))?
+            .ok_or_else(|| AttachError::Unreachable(self.bootstrap.clone()))?
             .brokers;
         brokers.sort_by_key(|broker| broker.id);
         let numbers: Vec<i32> = brokers.iter().map(|broker| broker.id).collect();
         if !numbers.iter().copied().eq((1..).take(numbers.len())) {
-            return Err(AttachFault::Numbers(numbers));
+            return Err(AttachError::NodeIds(numbers));
         }
         let known = |name: &&String| numbers.iter().any(|number| number.to_string() == **name);
-        if let Some(stranger) = self.node.keys().find(|name| !known(name)) {
-            return Err(AttachFault::NoSuchNode(stranger.clone()));
+        if let Some(unknown) = self.node.keys().find(|name| !known(name)) {
+            return Err(AttachError::NoSuchNode(unknown.clone()));
         }
         let nodes = brokers.into_iter().map(|broker| {
             let access = self.node.get(&broker.id.to_string()).cloned();
-            let silent = || AttachFault::Silent(format!("node {}", broker.id));
-            let address = broker.address().ok_or_else(silent)?;
-            Ok((address, Foreign::new(access.unwrap_or_default())))
+            let unreachable = || AttachError::Unreachable(format!("node {}", broker.id));
+            let address = broker.address().ok_or_else(unreachable)?;
+            Ok((address, ExternalNode::new(access.unwrap_or_default())))
         });
         nodes.collect()
     }
@@ -115,21 +115,21 @@ impl Attachment {
 
 /// An external node, not started by this tool.
 #[derive(Debug)]
-pub(super) struct Foreign {
+pub(super) struct ExternalNode {
     access: Access,
     is_down: bool,
 }
 
-impl Foreign {
-    fn new(access: Access) -> Foreign {
-        Foreign {
+impl ExternalNode {
+    fn new(access: Access) -> ExternalNode {
+        ExternalNode {
             access,
             is_down: false,
         }
     }
 
     /// Returns what is missing to inject a fault.
-    pub(super) fn lacks(&self, fault: Fault) -> Option<&'static str> {
+    pub(super) fn missing_capability(&self, fault: Fault) -> Option<&'static str> {
         let Access {
             pid,
             kill_cmd,
@@ -152,11 +152,11 @@ impl Foreign {
     }
 
     /// Returns the undo action that heals this fault if the run itself does not.
-    pub(super) fn way_back(&self, fault: Fault) -> Option<Promise> {
+    pub(super) fn undo_action(&self, fault: Fault) -> Option<UndoAction> {
         match fault {
-            Fault::Pause => self.pid().map(Promise::Resume),
+            Fault::Pause => self.pid().map(UndoAction::Resume),
             Fault::Kill | Fault::Stop | Fault::Restart => {
-                self.access.start_cmd.clone().map(Promise::Run)
+                self.access.start_cmd.clone().map(UndoAction::Run)
             }
             _ => None,
         }
@@ -174,8 +174,8 @@ impl Foreign {
         let Some(command) = self.access.start_cmd.as_ref().filter(|_| self.is_down) else {
             return Ok(());
         };
-        let said = shell(command)?;
-        let last = said.lines().last().unwrap_or_default();
+        let output = shell(command)?;
+        let last = output.lines().last().unwrap_or_default();
         // The previous process's pid may have been reused.
         self.access.pid = last.trim().parse().ok();
         self.is_down = false;
@@ -197,13 +197,13 @@ impl Foreign {
         let Some(pid) = self.access.pid else {
             return self.kill();
         };
-        chronik_local::terminate(pid, STOP_BOUND)?;
+        chronik_local::terminate(pid, STOP_TIMEOUT)?;
         self.is_down = true;
-        Ok(format!("{pid} ended in order"))
+        Ok(format!("{pid} shut down gracefully"))
     }
 }
 
-const STOP_BOUND: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn shell(command: &str) -> Result<String, LocalError> {
     foreign::run(command, Command::new("sh").args(["-c", command]))
@@ -225,20 +225,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_says_how_to_get_at_nodes_and_an_address_says_nothing_of_it() {
+    fn only_a_target_file_enables_process_faults() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("target.toml");
         let text = "bootstrap = \"localhost:1\"\nnode.1 = { pid = 7, start_cmd = \"true\" }\n";
         fs::write(&path, text).unwrap();
         let attachment = Attachment::find(&path.display().to_string()).unwrap();
-        let foreign = Foreign::new(attachment.node["1"].clone());
-        assert_eq!(foreign.lacks(Fault::Kill), None);
-        assert_eq!(foreign.lacks(Fault::Pause), None);
-        assert!(foreign.lacks(Fault::PowerLoss).is_some());
+        let external = ExternalNode::new(attachment.node["1"].clone());
+        assert_eq!(external.missing_capability(Fault::Kill), None);
+        assert_eq!(external.missing_capability(Fault::Pause), None);
+        assert!(external.missing_capability(Fault::PowerLoss).is_some());
         let bare = Attachment::find("localhost:1").unwrap();
         assert_eq!(bare.bootstrap, "localhost:1");
-        let foreign = Foreign::new(Access::default());
-        assert_eq!(foreign.lacks(Fault::Storm), None);
-        assert!(foreign.lacks(Fault::Kill).is_some());
+        let external = ExternalNode::new(Access::default());
+        assert_eq!(external.missing_capability(Fault::Storm), None);
+        assert!(external.missing_capability(Fault::Kill).is_some());
     }
 }

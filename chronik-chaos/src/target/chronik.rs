@@ -26,7 +26,7 @@ pub(super) fn launch(
         let peers = addresses
             .iter()
             .zip(1..)
-            .map(|(place, id)| format!("{id}@{}", place.peer));
+            .map(|(node, id)| format!("{id}@{}", node.peer));
         options = options
             .with("cluster.peers", &peers.collect::<Vec<_>>().join(","))
             .with(

@@ -65,7 +65,7 @@ fn text(number: u32, addresses: &[Addresses], cluster: &ClusterSpec, data_dir: &
     let voters = addresses
         .iter()
         .zip(1..)
-        .map(|(place, id)| format!("{id}@{}", place.peer));
+        .map(|(node, id)| format!("{id}@{}", node.peer));
     let mut text = format!(
         "process.roles=broker,controller\n\
          node.id={number}\n\

@@ -17,8 +17,8 @@ use chronik_check::Contract;
 use chronik_local::{LocalError, free_port};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use attach::{AttachFault, Attachment};
-pub(crate) use mutant::{Mutant, become_mutant};
+pub(crate) use attach::{AttachError, Attachment};
+pub(crate) use mutant::{Mutant, exec_mutant};
 pub(crate) use node::Node;
 
 use crate::contain::enter::DISKS;
@@ -29,7 +29,7 @@ use crate::scenario::ClusterSpec;
 /// The file next to a node's data directory that holds its clock offset.
 pub(crate) const CLOCK_OFFSET: &str = "clock-offset";
 /// Part of the startup message of a server built with fault injection.
-const BREAKABLE: &str = "this build has fault injection enabled";
+const CHAOS_BUILD_MARKER: &str = "this build has fault injection enabled";
 /// Environment variable that gives such a server the path of the clock offset file.
 const CLOCK_OFFSET_VARIABLE: &str = "CHRONIK_CLOCK_OFFSET_FILE";
 
@@ -62,13 +62,13 @@ impl TargetKind {
     }
 
     /// Whether nodes can have their own clock offsets: the binary of a fault-injection build contains a marker string.
-    pub(crate) fn can_move_clocks(&self) -> bool {
+    pub(crate) fn supports_clock_faults(&self) -> bool {
         let TargetKind::Chronik { server } = self else {
             return false;
         };
         let program = fs::read(server).unwrap_or_default();
-        let words = BREAKABLE.as_bytes();
-        program.windows(words.len()).any(|part| part == words)
+        let marker = CHAOS_BUILD_MARKER.as_bytes();
+        program.windows(marker.len()).any(|part| part == marker)
     }
 
     pub(crate) fn contract(&self) -> Contract {
@@ -85,7 +85,7 @@ impl TargetKind {
     }
 
     /// Maximum time from process start to its first response.
-    pub(crate) fn serve_bound(&self) -> Duration {
+    pub(crate) fn startup_timeout(&self) -> Duration {
         match self {
             TargetKind::Chronik { .. } => Duration::from_secs(60),
             // A JVM on a busy machine.
@@ -105,7 +105,7 @@ pub(crate) struct Addresses {
 
 /// Where nodes listen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Whereabouts {
+pub(crate) enum NodePlacement {
     /// Each on a host of its own.
     Hosts,
     /// All on one private host.
@@ -116,7 +116,7 @@ pub(crate) enum Whereabouts {
 
 /// What nodes get besides a directory and addresses.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Outfit {
+pub(crate) struct NodeFeatures {
     /// File systems of their own.
     pub(crate) has_disks: bool,
     /// Their own clock offsets, which only a fault-injection build of the server honours.
@@ -134,14 +134,16 @@ pub(crate) struct Target {
 
 /// Why the cluster under test could not be set up.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TargetFault {
-    #[error("cannot make {path}")]
+pub(crate) enum TargetError {
+    #[error("cannot create {path}")]
     Dir {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    #[error("node {node} gets no disk of its own; `chronik-chaos doctor` says what is missing")]
+    #[error(
+        "cannot create a file system for node {node}; `chronik-chaos doctor` shows what is missing"
+    )]
     Disk {
         node: u32,
         #[source]
@@ -150,24 +152,24 @@ pub(crate) enum TargetFault {
     #[error("the bug cannot be planted")]
     Mutant(#[source] io::Error),
     #[error(
-        "node {node} does not say that it has the bug `{mutant}`; build the server with `cargo build --profile chaos -p chronik-server --features chaos` and name it with --server"
+        "node {node} did not enable the mutant `{mutant}`; build the server with `cargo build --profile chaos -p chronik-server --features chaos` and pass it with --server"
     )]
     NoMutant { node: u32, mutant: Mutant },
     #[error(transparent)]
-    Attach(#[from] AttachFault),
+    Attach(#[from] AttachError),
     #[error(transparent)]
     Local(#[from] LocalError),
 }
 
 impl Target {
     /// Discovers the nodes of an already running cluster.
-    pub(crate) fn attach(attachment: &Attachment) -> Result<Target, TargetFault> {
+    pub(crate) fn attach(attachment: &Attachment) -> Result<Target, TargetError> {
         let found = attachment.nodes()?.into_iter();
         let nodes = (1..).zip(found);
         Ok(Target {
             kind: TargetKind::Attached(attachment.clone()),
             nodes: nodes
-                .map(|(number, (kafka, foreign))| Node::theirs(number, kafka, foreign))
+                .map(|(number, (kafka, external))| Node::external(number, kafka, external))
                 .collect(),
             mutant: None,
         })
@@ -178,20 +180,20 @@ impl Target {
         kind: TargetKind,
         cluster: &ClusterSpec,
         run_dir: &Path,
-        place: Whereabouts,
-        outfit: Outfit,
-    ) -> Result<Target, TargetFault> {
+        placement: NodePlacement,
+        features: NodeFeatures,
+    ) -> Result<Target, TargetError> {
         let addresses = (1..=cluster.nodes)
-            .map(|node| place.addresses(node))
+            .map(|node| placement.addresses(node))
             .collect::<Result<Vec<Addresses>, LocalError>>()?;
         let mut nodes = Vec::new();
         for number in 1..=cluster.nodes {
             let dir = run_dir.join("nodes").join(number.to_string());
-            fs::create_dir_all(&dir).map_err(|source| TargetFault::Dir {
+            fs::create_dir_all(&dir).map_err(|source| TargetError::Dir {
                 path: dir.clone(),
                 source,
             })?;
-            let disk = if outfit.has_disks {
+            let disk = if features.has_disks {
                 Some(disk_of(number, run_dir, &dir)?)
             } else {
                 None
@@ -206,27 +208,27 @@ impl Target {
                 }
             };
             if let Some(disk) = &disk {
-                disk.settle().map_err(|source| TargetFault::Disk {
+                disk.sync_layers().map_err(|source| TargetError::Disk {
                     node: number,
                     source,
                 })?;
             }
-            let mut launch = match outfit.mutant {
-                Some(mutant) => mutant.plant(launch).map_err(TargetFault::Mutant)?,
+            let mut launch = match features.mutant {
+                Some(mutant) => mutant.plant(launch).map_err(TargetError::Mutant)?,
                 None => launch,
             };
-            if outfit.has_clocks {
+            if features.has_clocks {
                 let file = dir.join(CLOCK_OFFSET).display().to_string();
                 let variable = (CLOCK_OFFSET_VARIABLE.to_owned(), file);
                 launch.environment.push(variable);
             }
-            let place = addresses[number as usize - 1];
-            nodes.push(Node::ours(number, launch, place, disk));
+            let own = addresses[number as usize - 1];
+            nodes.push(Node::managed(number, launch, own, disk));
         }
         Ok(Target {
             kind,
             nodes,
-            mutant: outfit.mutant,
+            mutant: features.mutant,
         })
     }
 
@@ -235,18 +237,18 @@ impl Target {
     }
 
     /// Checks that every running node has the intended planted bug.
-    pub(crate) fn check_mutant(&self) -> Result<(), TargetFault> {
+    pub(crate) fn check_mutant(&self) -> Result<(), TargetError> {
         let Some(mutant) = self.mutant else {
             return Ok(());
         };
         for node in &self.nodes {
-            let is_admitted = node.log().map(|log| mutant.is_admitted(log));
-            if !is_admitted
+            let is_confirmed = node.log().map(|log| mutant.is_confirmed(log));
+            if !is_confirmed
                 .unwrap_or(Ok(false))
-                .map_err(TargetFault::Mutant)?
+                .map_err(TargetError::Mutant)?
             {
                 let node = node.number;
-                return Err(TargetFault::NoMutant { node, mutant });
+                return Err(TargetError::NoMutant { node, mutant });
             }
         }
         Ok(())
@@ -263,38 +265,38 @@ impl Target {
     }
 }
 
-impl Whereabouts {
+impl NodePlacement {
     fn addresses(self, node: u32) -> Result<Addresses, LocalError> {
         let ip = match self {
-            Whereabouts::Hosts => address_of(node),
-            Whereabouts::OneHost | Whereabouts::Outside => Ipv4Addr::LOCALHOST,
+            NodePlacement::Hosts => address_of(node),
+            NodePlacement::OneHost | NodePlacement::Outside => Ipv4Addr::LOCALHOST,
         };
-        let place = |port: u16| -> Result<SocketAddr, LocalError> {
+        let address = |port: u16| -> Result<SocketAddr, LocalError> {
             let port = match self {
-                Whereabouts::Hosts => port,
+                NodePlacement::Hosts => port,
                 // On one host ports tell the nodes apart.
-                Whereabouts::OneHost => {
+                NodePlacement::OneHost => {
                     port + u16::try_from(node).expect("a cluster has few nodes")
                 }
-                Whereabouts::Outside => free_port()?,
+                NodePlacement::Outside => free_port()?,
             };
             Ok(SocketAddr::from((ip, port)))
         };
         Ok(Addresses {
-            kafka: place(9_092)?,
-            peer: place(9_192)?,
-            admin: place(9_292)?,
+            kafka: address(9_092)?,
+            peer: address(9_192)?,
+            admin: address(9_292)?,
         })
     }
 }
 
-fn disk_of(number: u32, run_dir: &Path, node_dir: &Path) -> Result<Layers, TargetFault> {
+fn disk_of(number: u32, run_dir: &Path, node_dir: &Path) -> Result<Layers, TargetError> {
     let dir = run_dir.join(DISKS).join(number.to_string());
-    fs::create_dir_all(&dir).map_err(|source| TargetFault::Dir {
+    fs::create_dir_all(&dir).map_err(|source| TargetError::Dir {
         path: dir.clone(),
         source,
     })?;
-    Layers::build(&dir, &node_dir.join("data"), DISK_BYTES).map_err(|source| TargetFault::Disk {
+    Layers::build(&dir, &node_dir.join("data"), DISK_BYTES).map_err(|source| TargetError::Disk {
         node: number,
         source,
     })

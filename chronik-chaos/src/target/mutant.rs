@@ -54,16 +54,16 @@ impl Mutant {
     }
 
     /// Describes how a server with this bug behaves.
-    pub(crate) fn says(self) -> &'static str {
+    pub(crate) fn description(self) -> &'static str {
         match self {
-            Mutant::FlushLies => "flushes succeed without happening, by a filter of system calls",
-            Mutant::Inside(fault) => fault.says(),
+            Mutant::FlushLies => "a seccomp filter makes fsync succeed without flushing",
+            Mutant::Inside(fault) => fault.description(),
         }
     }
 
     /// Whether the server's log confirms the bug. A build without fault injection ignores the setting, and a scenario
     /// that such a server passes would prove nothing.
-    pub(super) fn is_admitted(self, log: &Path) -> io::Result<bool> {
+    pub(super) fn is_confirmed(self, log: &Path) -> io::Result<bool> {
         match self {
             Mutant::FlushLies => Ok(true),
             Mutant::Inside(fault) => {
@@ -109,11 +109,11 @@ impl fmt::Display for Mutant {
 }
 
 /// Plants the bug in this process and execs the server; returns only on failure.
-pub(crate) fn become_mutant(command: &[OsString]) -> io::Error {
+pub(crate) fn exec_mutant(command: &[OsString]) -> io::Error {
     let Some((program, args)) = command.split_first() else {
         return io::ErrorKind::InvalidInput.into();
     };
-    if let Err(error) = sys::lie_about_flushes() {
+    if let Err(error) = sys::skip_fsync() {
         return error;
     }
     Command::new(program).args(args).exec()

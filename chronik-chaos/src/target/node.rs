@@ -11,14 +11,14 @@ use chronik_local::{Launch, LocalError, Process, free_port, probe, wait};
 use rustix::process::Signal;
 
 use super::Addresses;
-use super::attach::{Foreign, signal};
-use crate::contain::Promise;
+use super::attach::{ExternalNode, signal};
+use crate::contain::UndoAction;
 use crate::disk::Layers;
 use crate::net::Network;
 use crate::scenario::Fault;
 
 /// Timeout for a node's graceful shutdown.
-const STOP_BOUND: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Node {
@@ -36,16 +36,16 @@ pub(crate) struct Node {
 #[derive(Debug)]
 enum Control {
     /// A process of this run.
-    Ours {
+    Managed {
         launch: Box<Launch>,
         process: Option<Process>,
     },
     /// An external process, controlled as far as the target file describes.
-    Theirs(Foreign),
+    External(ExternalNode),
 }
 
 impl Node {
-    pub(super) fn ours(
+    pub(super) fn managed(
         number: u32,
         launch: Launch,
         addresses: Addresses,
@@ -57,7 +57,7 @@ impl Node {
             peer: addresses.peer,
             admin: addresses.admin,
             disk,
-            control: Control::Ours {
+            control: Control::Managed {
                 launch: Box::new(launch),
                 process: None,
             },
@@ -65,59 +65,59 @@ impl Node {
         }
     }
 
-    pub(super) fn theirs(number: u32, kafka: SocketAddr, foreign: Foreign) -> Node {
+    pub(super) fn external(number: u32, kafka: SocketAddr, external: ExternalNode) -> Node {
         Node {
             number,
             kafka,
             peer: kafka,
             admin: kafka,
             disk: None,
-            control: Control::Theirs(foreign),
+            control: Control::External(external),
             holds: 0,
         }
     }
 
     /// Returns what is missing to inject this fault on this node.
-    pub(crate) fn lacks(&self, fault: Fault) -> Option<&'static str> {
+    pub(crate) fn missing_capability(&self, fault: Fault) -> Option<&'static str> {
         match &self.control {
-            Control::Ours { .. } => None,
-            Control::Theirs(foreign) => foreign.lacks(fault),
+            Control::Managed { .. } => None,
+            Control::External(external) => external.missing_capability(fault),
         }
     }
 
     /// Returns the undo action for this fault in case the run dies; the run's own processes need none, as they die with
     /// it.
-    pub(crate) fn way_back(&self, fault: Fault) -> Option<Promise> {
+    pub(crate) fn undo_action(&self, fault: Fault) -> Option<UndoAction> {
         match &self.control {
-            Control::Ours { .. } => None,
-            Control::Theirs(foreign) => foreign.way_back(fault),
+            Control::Managed { .. } => None,
+            Control::External(external) => external.undo_action(fault),
         }
     }
 
     pub(crate) fn log(&self) -> Option<&Path> {
         match &self.control {
-            Control::Ours { launch, .. } => Some(&launch.log),
-            Control::Theirs(_) => None,
+            Control::Managed { launch, .. } => Some(&launch.log),
+            Control::External(_) => None,
         }
     }
 
     /// The node's working directory; `None` for an external node, whose files are never touched.
     pub(crate) fn dir(&self) -> Option<&Path> {
         match &self.control {
-            Control::Ours { launch, .. } => Some(&launch.working_dir),
-            Control::Theirs(_) => None,
+            Control::Managed { launch, .. } => Some(&launch.working_dir),
+            Control::External(_) => None,
         }
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.dir()
-            .expect("faults of files need a node that this tool started")
+            .expect("file faults need a node that this tool started")
             .join("data")
     }
 
     /// A node with the same id and settings on the same host, with an empty directory and ports of its own.
     pub(crate) fn duplicate(&self) -> Result<Node, LocalError> {
-        let Control::Ours { launch, .. } = &self.control else {
+        let Control::Managed { launch, .. } = &self.control else {
             unreachable!("only a node that this tool started is duplicated");
         };
         let free =
@@ -154,21 +154,21 @@ impl Node {
         // An earlier duplicate may have left them.
         let _ = fs::remove_dir_all(&data_dir);
         let _ = fs::remove_file(&second.log);
-        Ok(Node::ours(self.number, second, addresses, None))
+        Ok(Node::managed(self.number, second, addresses, None))
     }
 
     pub(crate) fn pid(&self) -> Option<u32> {
         match &self.control {
-            Control::Ours { process, .. } => process.as_ref().map(Process::pid),
-            Control::Theirs(foreign) => foreign.pid(),
+            Control::Managed { process, .. } => process.as_ref().map(Process::pid),
+            Control::External(external) => external.pid(),
         }
     }
 
     /// Starts the process on its host; it may take a while until it serves.
     pub(crate) fn start(&mut self, network: Option<&Network>) -> Result<(), LocalError> {
         let (launch, process) = match &mut self.control {
-            Control::Ours { launch, process } => (launch, process),
-            Control::Theirs(foreign) => return foreign.start(),
+            Control::Managed { launch, process } => (launch, process),
+            Control::External(external) => return external.start(),
         };
         if process.is_some() {
             return Ok(());
@@ -184,11 +184,11 @@ impl Node {
     pub(crate) fn await_serving(
         &mut self,
         network: Option<&Network>,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<(), LocalError> {
         let address = self.kafka;
         let serves = move || probe::serves_kafka(address);
-        self.await_condition(network, "the first answered request", bound, serves)
+        self.await_condition(network, "the first Kafka response", timeout, serves)
     }
 
     /// Waits on the node's host until `is_met`; fails if the process ends before.
@@ -196,16 +196,16 @@ impl Node {
         &mut self,
         network: Option<&Network>,
         condition: &'static str,
-        bound: Duration,
+        timeout: Duration,
         is_met: impl Fn() -> bool + Sync,
     ) -> Result<(), LocalError> {
         let number = self.number as usize;
         let mut status_of = || match &mut self.control {
-            Control::Ours { process, .. } => process.as_mut().map(Process::exit_status),
-            Control::Theirs(_) => Some(None),
+            Control::Managed { process, .. } => process.as_mut().map(Process::exit_status),
+            Control::External(_) => Some(None),
         };
-        let mut look = || {
-            wait::until(condition, bound, || {
+        let mut poll = || {
+            wait::until(condition, timeout, || {
                 match status_of() {
                     // It was stopped meanwhile.
                     None => Some(None),
@@ -215,11 +215,11 @@ impl Node {
             })
         };
         let outcome = match network {
-            Some(network) => network.hosts[number].enter(look),
-            None => look(),
+            Some(network) => network.hosts[number].enter(poll),
+            None => poll(),
         };
         match (outcome?, &self.control) {
-            (Some(status), Control::Ours { launch, .. }) => Err(LocalError::Died {
+            (Some(status), Control::Managed { launch, .. }) => Err(LocalError::Died {
                 name: launch.name.clone(),
                 condition,
                 status,
@@ -233,34 +233,34 @@ impl Node {
     /// Sends SIGKILL; returns a description of the exit status as proof.
     pub(crate) fn kill(&mut self) -> Result<String, LocalError> {
         let process = match &mut self.control {
-            Control::Ours { process, .. } => process.take(),
-            Control::Theirs(foreign) => return foreign.kill(),
+            Control::Managed { process, .. } => process.take(),
+            Control::External(external) => return external.kill(),
         };
         let Some(mut process) = process else {
-            return Ok("it did not run".into());
+            return Ok("not running".into());
         };
         let status = process.kill()?;
         Ok(match status.signal() {
-            Some(signal) => format!("ended by signal {signal}"),
-            None => format!("had ended by itself with {status}"),
+            Some(signal) => format!("killed by signal {signal}"),
+            None => format!("already exited with {status}"),
         })
     }
 
     pub(crate) fn stop(&mut self) -> Result<String, LocalError> {
         let process = match &mut self.control {
-            Control::Ours { process, .. } => process.take(),
-            Control::Theirs(foreign) => return foreign.stop(),
+            Control::Managed { process, .. } => process.take(),
+            Control::External(external) => return external.stop(),
         };
         let Some(mut process) = process else {
-            return Ok("it did not run".into());
+            return Ok("not running".into());
         };
-        let status = process.stop(STOP_BOUND)?;
-        Ok(format!("ended in order with {status}"))
+        let status = process.stop(STOP_TIMEOUT)?;
+        Ok(format!("shut down gracefully with {status}"))
     }
 
     pub(crate) fn pause(&self) -> Result<String, LocalError> {
         let Some(pid) = self.pid() else {
-            return Ok("it did not run".into());
+            return Ok("not running".into());
         };
         chronik_local::pause(pid)?;
         Ok("state T".into())
@@ -274,8 +274,8 @@ impl Node {
     }
 
     /// Returns the exit status if the process exited without a fault having stopped it.
-    pub(crate) fn unexpected_end(&mut self) -> Option<ExitStatus> {
-        let Control::Ours { process, .. } = &mut self.control else {
+    pub(crate) fn unexpected_exit(&mut self) -> Option<ExitStatus> {
+        let Control::Managed { process, .. } = &mut self.control else {
             return None;
         };
         let status = process.as_mut()?.exit_status()?;
@@ -299,8 +299,8 @@ impl Node {
 
     pub(crate) fn is_running(&self) -> bool {
         match &self.control {
-            Control::Ours { process, .. } => process.is_some(),
-            Control::Theirs(foreign) => !foreign.is_down(),
+            Control::Managed { process, .. } => process.is_some(),
+            Control::External(external) => !external.is_down(),
         }
     }
 }

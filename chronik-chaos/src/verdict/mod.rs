@@ -1,4 +1,4 @@
-//! The verdict of a run: safety violations, missed liveness gates, or an inconclusive result.
+//! The verdict of a run: safety violations, liveness failures, or an inconclusive result.
 
 mod timeline;
 
@@ -25,12 +25,12 @@ pub(crate) struct Facts {
     pub(crate) injections: Vec<Injection>,
     /// Number of planned faults that were skipped because a violation was found first.
     #[serde(default)]
-    pub(crate) left_out: usize,
+    pub(crate) skipped_faults: usize,
     pub(crate) healed_ns: u64,
     pub(crate) recovered_ns: Option<u64>,
     /// The consumer group committed nothing after the heal.
     #[serde(default)]
-    pub(crate) silent_group: bool,
+    pub(crate) group_stalled: bool,
     pub(crate) load_end_ns: u64,
     pub(crate) unreached: Vec<i32>,
     /// Replicas that had not caught up by the end.
@@ -38,26 +38,26 @@ pub(crate) struct Facts {
     pub(crate) behind: Vec<String>,
     /// Recoveries that a fault timed out waiting for.
     #[serde(default)]
-    pub(crate) missed_by_faults: Vec<String>,
+    pub(crate) recovery_timeouts: Vec<String>,
     /// Worst scheduling delay of the tool itself.
     #[serde(default)]
-    pub(crate) late_ms: u64,
+    pub(crate) stall_ms: u64,
     pub(crate) final_records: u64,
 }
 
 impl Facts {
     pub(crate) fn write(&self, run_dir: &Path) -> io::Result<()> {
-        let text = serde_json::to_vec_pretty(self).expect("facts are plain values");
+        let text = serde_json::to_vec_pretty(self).expect("facts always serialize");
         fs::write(run_dir.join("facts.json"), text)
     }
 
-    pub(crate) fn read(run_dir: &Path) -> Result<Facts, JudgeFault> {
+    pub(crate) fn read(run_dir: &Path) -> Result<Facts, VerdictError> {
         let path = run_dir.join("facts.json");
-        let text = fs::read(&path).map_err(|source| JudgeFault::Open {
+        let text = fs::read(&path).map_err(|source| VerdictError::Open {
             path: path.clone(),
             source,
         })?;
-        serde_json::from_slice(&text).map_err(|source| JudgeFault::Facts { path, source })
+        serde_json::from_slice(&text).map_err(|source| VerdictError::Facts { path, source })
     }
 }
 
@@ -88,7 +88,7 @@ impl Outcome {
         matches!(self, Outcome::Liveness | Outcome::Safety)
     }
 
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Outcome::Pass => "pass",
             Outcome::Inconclusive => "inconclusive",
@@ -100,10 +100,10 @@ impl Outcome {
 
 /// A violation, as it is displayed and stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Broken {
+pub(crate) struct Violation {
     pub(crate) anomaly: String,
     pub(crate) severity: String,
-    pub(crate) place: Option<String>,
+    pub(crate) partition: Option<String>,
     pub(crate) offset: Option<u64>,
     pub(crate) lines: Vec<u64>,
     pub(crate) detail: String,
@@ -116,11 +116,11 @@ pub(crate) struct Verdict {
     pub(crate) scenario: String,
     pub(crate) target: String,
     pub(crate) seed: u64,
-    pub(crate) broken: Vec<Broken>,
+    pub(crate) violations: Vec<Violation>,
     pub(crate) totals: BTreeMap<String, u64>,
     pub(crate) counted: BTreeMap<String, u64>,
-    pub(crate) missed_gates: Vec<String>,
-    pub(crate) doubts: Vec<String>,
+    pub(crate) liveness_failures: Vec<String>,
+    pub(crate) inconclusive_reasons: Vec<String>,
     pub(crate) events: u64,
     pub(crate) acked_batches: u64,
     pub(crate) acked_records: u64,
@@ -140,30 +140,30 @@ pub(crate) struct Verdict {
     pub(crate) latency_p99_ms: f64,
     pub(crate) injections: Vec<Injection>,
     #[serde(default)]
-    pub(crate) left_out: usize,
+    pub(crate) skipped_faults: usize,
 }
 
-const UNREST: &str = "leaders changed";
+const LEADER_CHURN: &str = "leaders changed";
 
 impl Verdict {
     /// Whether leaders changed more often than was justified.
-    pub(crate) fn has_unrest(&self) -> bool {
-        self.missed_gates
+    pub(crate) fn has_leader_churn(&self) -> bool {
+        self.liveness_failures
             .iter()
-            .any(|gate| gate.starts_with(UNREST))
+            .any(|gate| gate.starts_with(LEADER_CHURN))
     }
 }
 
 /// The run's files cannot be checked.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum JudgeFault {
+pub(crate) enum VerdictError {
     #[error("cannot open {path}")]
     Open {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    #[error("{path} does not hold a run's facts")]
+    #[error("cannot parse {path}")]
     Facts {
         path: PathBuf,
         #[source]
@@ -171,16 +171,16 @@ pub(crate) enum JudgeFault {
     },
     #[error("the history cannot be read")]
     Read(#[from] ReadError),
-    #[error("the history makes no sense: a fault of this tool")]
+    #[error("the history is inconsistent; this is a bug in chronik-chaos")]
     History(#[from] HistoryError),
 }
 
 /// Checks a run directory against the current rules.
-pub(crate) fn judge(
+pub(crate) fn compute_verdict(
     run_dir: &Path,
     contract: Contract,
     expect: &Expect,
-) -> Result<(Verdict, Timeline), JudgeFault> {
+) -> Result<(Verdict, Timeline), VerdictError> {
     let facts = Facts::read(run_dir)?;
     let (report, timeline) = check_history(&run_dir.join("history.jsonl"), contract)?;
     let mut verdict = Verdict {
@@ -188,11 +188,11 @@ pub(crate) fn judge(
         scenario: facts.scenario.clone(),
         target: facts.target.clone(),
         seed: facts.seed,
-        broken: report.findings.iter().map(broken).collect(),
+        violations: report.findings.iter().map(violation).collect(),
         totals: named(&report.totals),
         counted: named(&report.counted),
-        missed_gates: missed_gates(&facts, expect, &timeline),
-        doubts: doubts(&facts, expect, &timeline, &report),
+        liveness_failures: liveness_failures(&facts, expect, &timeline),
+        inconclusive_reasons: inconclusive_reasons(&facts, expect, &timeline, &report),
         events: report.events,
         acked_batches: timeline.acked_batches(),
         acked_records: timeline.acked_records,
@@ -211,26 +211,28 @@ pub(crate) fn judge(
         latency_p50_ms: timeline.latency_ms(0.5),
         latency_p99_ms: timeline.latency_ms(0.99),
         injections: facts.injections.clone(),
-        left_out: facts.left_out,
+        skipped_faults: facts.skipped_faults,
     };
     let has_error = report
         .findings
         .iter()
         .any(|finding| finding.severity == Severity::Error);
     // If the tool itself was stalled, it cannot blame the cluster for being late.
-    let late = missed_times(&facts, expect, &timeline);
-    match facts.late_ms > LATE_MAX_MS {
-        true => verdict.doubts.extend(late.into_iter().map(|missed| {
-            let late_ms = facts.late_ms;
-            format!("{missed}; but this machine kept the tool waiting for {late_ms} ms itself")
-        })),
-        false => verdict.missed_gates.extend(late),
+    let late = exceeded_time_limits(&facts, expect, &timeline);
+    match facts.stall_ms > STALL_MAX_MS {
+        true => verdict
+            .inconclusive_reasons
+            .extend(late.into_iter().map(|missed| {
+                let stall_ms = facts.stall_ms;
+                format!("{missed}; but chronik-chaos itself was stalled for {stall_ms} ms")
+            })),
+        false => verdict.liveness_failures.extend(late),
     }
     verdict.outcome = if has_error {
         Outcome::Safety
-    } else if !verdict.missed_gates.is_empty() {
+    } else if !verdict.liveness_failures.is_empty() {
         Outcome::Liveness
-    } else if !verdict.doubts.is_empty() {
+    } else if !verdict.inconclusive_reasons.is_empty() {
         Outcome::Inconclusive
     } else {
         Outcome::Pass
@@ -242,9 +244,9 @@ pub(crate) fn judge(
 pub(crate) fn check_history(
     path: &Path,
     contract: Contract,
-) -> Result<(Report, Timeline), JudgeFault> {
+) -> Result<(Report, Timeline), VerdictError> {
     const BUFFER_BYTES: usize = 1 << 20;
-    let file = File::open(path).map_err(|source| JudgeFault::Open {
+    let file = File::open(path).map_err(|source| VerdictError::Open {
         path: path.to_owned(),
         source,
     })?;
@@ -253,13 +255,13 @@ pub(crate) fn check_history(
     for event in Reader::new(BufReader::with_capacity(BUFFER_BYTES, file)) {
         let (line, event) = event?;
         checker.feed(line, &event)?;
-        timeline.take(&event);
+        timeline.observe(&event);
     }
     Ok((checker.finish(), timeline))
 }
 
-fn broken(finding: &Finding) -> Broken {
-    Broken {
+fn violation(finding: &Finding) -> Violation {
+    Violation {
         anomaly: finding.anomaly.name().to_owned(),
         severity: if finding.severity == Severity::Error {
             "error"
@@ -267,7 +269,7 @@ fn broken(finding: &Finding) -> Broken {
             "warning"
         }
         .to_owned(),
-        place: finding.place.as_ref().map(ToString::to_string),
+        partition: finding.place.as_ref().map(ToString::to_string),
         offset: finding.offset,
         lines: finding.lines.clone(),
         detail: finding.detail.clone(),
@@ -282,35 +284,35 @@ fn named(counts: &BTreeMap<chronik_check::Anomaly, u64>) -> BTreeMap<String, u64
 }
 
 /// If the tool was stalled for longer than this, its timings are unreliable.
-const LATE_MAX_MS: u64 = 250;
+const STALL_MAX_MS: u64 = 250;
 
 /// Returns the time limits that were exceeded.
-fn missed_times(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<String> {
+fn exceeded_time_limits(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<String> {
     let mut missed = Vec::new();
-    if let Some(bound) = expect.gap_max {
+    if let Some(limit) = expect.gap_max {
         let (gap_ns, partition) = timeline.longest_gap_ns(facts.load_end_ns);
-        if gap_ns > bound.ns() {
+        if gap_ns > limit.ns() {
             missed.push(format!(
-                "{partition} acknowledged nothing for {} ms, at most {bound} are allowed",
+                "{partition} acknowledged nothing for {} ms, at most {limit} are allowed",
                 gap_ns / 1_000_000
             ));
         }
     }
-    let bound = expect.recover_max;
+    let limit = expect.recover_max;
     if let Some(recovery) = timeline.recovery_ns(facts.healed_ns)
-        && recovery > bound.ns()
+        && recovery > limit.ns()
     {
         missed.push(format!(
-            "{} ms after the heal every partition took writes again, at most {bound} are allowed",
+            "every partition accepted writes again {} ms after the heal, at most {limit} are allowed",
             recovery / 1_000_000
         ));
     }
-    if let Some(bound) = expect.elect_max
+    if let Some(limit) = expect.elect_max
         && let Some(longest) = longest_election_ns(facts, timeline)
-        && longest > bound.ns()
+        && longest > limit.ns()
     {
         missed.push(format!(
-            "a new leader took {} ms, at most {bound} are allowed",
+            "electing a new leader took {} ms, at most {limit} are allowed",
             longest / 1_000_000
         ));
     }
@@ -318,7 +320,7 @@ fn missed_times(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<Stri
         && timeline.leader_changes() > at_most
     {
         missed.push(format!(
-            "{UNREST} {} times, at most {at_most} changes have a reason",
+            "{LEADER_CHURN} {} times, at most {at_most} are expected",
             timeline.leader_changes()
         ));
     }
@@ -326,7 +328,7 @@ fn missed_times(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<Stri
         for (id, acked) in acked_during(facts, id) {
             if acked < *at_least {
                 missed.push(format!(
-                    "{acked} batches were acknowledged during {id}, at least {at_least} should be"
+                    "{acked} batches were acknowledged during {id}, at least {at_least} are expected"
                 ));
             }
         }
@@ -334,19 +336,19 @@ fn missed_times(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<Stri
     missed
 }
 
-/// Returns the missed gates that do not depend on timing accuracy.
-fn missed_gates(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<String> {
-    let mut missed = [facts.behind.as_slice(), &facts.missed_by_faults].concat();
+/// Returns the liveness failures that do not depend on timing accuracy.
+fn liveness_failures(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<String> {
+    let mut missed = [facts.behind.as_slice(), &facts.recovery_timeouts].concat();
     if facts.recovered_ns.is_none() {
-        let bound = expect.recover_max;
+        let limit = expect.recover_max;
         missed.push(format!(
-            "not every partition took a write within {bound} after the heal"
+            "not every partition accepted a write within {limit} after the heal"
         ));
     }
-    if facts.silent_group {
-        let bound = expect.recover_max;
+    if facts.group_stalled {
+        let limit = expect.recover_max;
         missed.push(format!(
-            "the consumer group committed nothing within {bound} after the heal"
+            "the consumer group committed nothing within {limit} after the heal"
         ));
     }
     for partition in &facts.unreached {
@@ -365,7 +367,7 @@ fn missed_gates(facts: &Facts, expect: &Expect, timeline: &Timeline) -> Vec<Stri
         for (id, acked) in acked_during(facts, id) {
             if acked > *at_most {
                 missed.push(format!(
-                    "{acked} batches were acknowledged during {id}, at most {at_most} could be"
+                    "{acked} batches were acknowledged during {id}, at most {at_most} are allowed"
                 ));
             }
         }
@@ -384,13 +386,13 @@ fn longest_election_ns(facts: &Facts, timeline: &Timeline) -> Option<u64> {
             Fault::Kill | Fault::Stop | Fault::PowerLoss => facts.load_end_ns,
             _ => injection.healed_ns.unwrap_or(facts.load_end_ns),
         };
-        timeline.elections_ns(injection.at_ns..until_ns, &nodes_away(injection))
+        timeline.elections_ns(injection.at_ns..until_ns, &unavailable_nodes(injection))
     });
     waits.max()
 }
 
 /// The nodes that a fault takes away from the rest.
-fn nodes_away(injection: &Injection) -> Vec<u32> {
+fn unavailable_nodes(injection: &Injection) -> Vec<u32> {
     use Fault::{Kill, Partition, Pause, PowerLoss, Stop};
     match injection.fault {
         Kill | Stop | Pause | PowerLoss => injection.nodes.clone(),
@@ -410,8 +412,8 @@ fn nodes_away(injection: &Injection) -> Vec<u32> {
             let ends = injection.links.iter().flat_map(|(from, to)| [*from, *to]);
             let nodes: BTreeSet<u32> = ends.filter(|host| *host > 0).collect();
             let most = nodes.iter().map(|node| peers_of(*node)).max().unwrap_or(0);
-            let is_away = |node: &u32| most > 1 && peers_of(*node) == most;
-            nodes.into_iter().filter(is_away).collect()
+            let is_isolated = |node: &u32| most > 1 && peers_of(*node) == most;
+            nodes.into_iter().filter(is_isolated).collect()
         }
         _ => Vec::new(),
     }
@@ -433,26 +435,35 @@ fn acked_during<'a>(facts: &'a Facts, id: &'a str) -> impl Iterator<Item = (&'a 
 }
 
 /// Returns the reasons why a run without violations may still be inconclusive.
-fn doubts(facts: &Facts, expect: &Expect, timeline: &Timeline, report: &Report) -> Vec<String> {
-    let mut doubts: Vec<String> = report.incomplete.iter().map(ToString::to_string).collect();
+fn inconclusive_reasons(
+    facts: &Facts,
+    expect: &Expect,
+    timeline: &Timeline,
+    report: &Report,
+) -> Vec<String> {
+    let mut inconclusive_reasons: Vec<String> =
+        report.incomplete.iter().map(ToString::to_string).collect();
     let unproven = facts
         .injections
         .iter()
         .filter(|injection| injection.proof.is_none() && !injection.may_miss);
-    doubts.extend(unproven.map(|injection| {
-        let why = injection.doubt.as_deref().unwrap_or("it was never healed");
+    inconclusive_reasons.extend(unproven.map(|injection| {
+        let why = injection
+            .no_effect
+            .as_deref()
+            .unwrap_or("it was never healed");
         format!("{} had no proven effect: {why}", injection.id)
     }));
     let awaited = expect.progress_during.keys();
     let awaited = awaited.chain(expect.acked_max_during.keys());
-    let never_came = awaited.filter(|id| acked_during(facts, id).next().is_none());
-    doubts.extend(never_came.map(|id| format!("{id} never came")));
+    let never_injected = awaited.filter(|id| acked_during(facts, id).next().is_none());
+    inconclusive_reasons.extend(never_injected.map(|id| format!("{id} was never injected")));
     if timeline.acked_batches() < expect.acked_min {
-        doubts.push(format!(
-            "only {} batches were acknowledged, {} are needed to say something",
+        inconclusive_reasons.push(format!(
+            "only {} batches were acknowledged, {} are needed for a verdict",
             timeline.acked_batches(),
             expect.acked_min
         ));
     }
-    doubts
+    inconclusive_reasons
 }

@@ -19,43 +19,44 @@ pub(crate) struct Timeline {
     pub(crate) acked: BTreeMap<String, Vec<(u64, u64)>>,
     pub(crate) acked_records: u64,
     /// For each partition, when each epoch and its leader were first reported by any node.
-    pub(crate) leaders: BTreeMap<String, Vec<Reign>>,
+    pub(crate) leaders: BTreeMap<String, Vec<LeaderTerm>>,
     pub(crate) end_ns: u64,
     first_send_ns: Option<u64>,
 }
 
 /// The start of a leader's term, as observed from outside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Reign {
+pub(crate) struct LeaderTerm {
     pub(crate) since_ns: u64,
     pub(crate) term: u64,
     pub(crate) leader: u32,
 }
 
 impl Timeline {
-    pub(crate) fn take(&mut self, event: &Event) {
+    pub(crate) fn observe(&mut self, event: &Event) {
         self.end_ns = event.time_ns;
         match &event.action {
             Action::SendInvoke(send) => {
                 self.first_send_ns.get_or_insert(event.time_ns);
-                let place = send.partition.to_string();
+                let partition = send.partition.to_string();
                 let producer = send.value.producer;
                 // Sends extend a gap too, so that one that never ends is counted.
-                self.extend_black_box_gap(producer, &place, event.time_ns, false);
+                self.extend_black_box_gap(producer, &partition, event.time_ns, false);
                 self.open
-                    .insert(send.op, (event.time_ns, place, send.count, producer));
+                    .insert(send.op, (event.time_ns, partition, send.count, producer));
             }
             Action::SendEnd(end) => {
-                let Some((invoked_ns, place, count, producer)) = self.open.remove(&end.op) else {
+                let Some((invoked_ns, partition, count, producer)) = self.open.remove(&end.op)
+                else {
                     return;
                 };
                 self.extend_black_box_gap(
                     producer,
-                    &place,
+                    &partition,
                     event.time_ns,
                     end.outcome == Outcome::Ok,
                 );
-                let acked = self.acked.entry(place).or_default();
+                let acked = self.acked.entry(partition).or_default();
                 if end.outcome == Outcome::Ok {
                     self.acked_records += u64::from(count);
                     acked.push((invoked_ns, event.time_ns));
@@ -63,10 +64,10 @@ impl Timeline {
             }
             Action::RaftStatus(status) => {
                 for (name, view) in &status.groups {
-                    let reigns = self.leaders.entry(name.to_string()).or_default();
+                    let terms = self.leaders.entry(name.to_string()).or_default();
                     // Nodes learn of a leader at different times; the first report counts.
-                    if view.leader != 0 && reigns.last().is_none_or(|last| last.term < view.term) {
-                        reigns.push(Reign {
+                    if view.leader != 0 && terms.last().is_none_or(|last| last.term < view.term) {
+                        terms.push(LeaderTerm {
                             since_ns: event.time_ns,
                             term: view.term,
                             leader: view.leader,
@@ -105,14 +106,16 @@ impl Timeline {
 
     /// How long each partition led by one of these nodes waited for a new leader while a fault made them unavailable.
     /// If none was elected before the heal, the time until the heal is a lower bound.
-    pub(crate) fn elections_ns(&self, during_ns: Range<u64>, away: &[u32]) -> Vec<u64> {
+    pub(crate) fn elections_ns(&self, during_ns: Range<u64>, unavailable: &[u32]) -> Vec<u64> {
         let mut waits = Vec::new();
-        for reigns in self.leaders.values() {
-            let before = reigns
+        for terms in self.leaders.values() {
+            let before = terms
                 .iter()
-                .rfind(|reign| reign.since_ns <= during_ns.start);
-            let after = reigns.iter().find(|reign| reign.since_ns > during_ns.start);
-            if before.is_some_and(|before| away.contains(&before.leader)) {
+                .rfind(|leader_term| leader_term.since_ns <= during_ns.start);
+            let after = terms
+                .iter()
+                .find(|leader_term| leader_term.since_ns > during_ns.start);
+            if before.is_some_and(|before| unavailable.contains(&before.leader)) {
                 let until_ns = after.map_or(during_ns.end, |after| after.since_ns);
                 waits.push(until_ns.min(during_ns.end) - during_ns.start);
             }
@@ -125,7 +128,7 @@ impl Timeline {
         let changes = self
             .leaders
             .values()
-            .map(|reigns| reigns.len().saturating_sub(1));
+            .map(|terms| terms.len().saturating_sub(1));
         changes.sum::<usize>() as u64
     }
 
@@ -136,7 +139,7 @@ impl Timeline {
     /// The longest time in which a partition acknowledged nothing until the load ended, and which one it was.
     pub(crate) fn longest_gap_ns(&self, load_end_ns: u64) -> (u64, &str) {
         let start = self.first_send_ns.unwrap_or(0);
-        let gaps = self.acked.iter().map(|(place, acked)| {
+        let gaps = self.acked.iter().map(|(partition, acked)| {
             let mut last = start;
             let mut longest = 0;
             // The end of the load waits for the last batches, so the time after the last one is no gap of its own
@@ -148,7 +151,7 @@ impl Timeline {
             if acked.is_empty() {
                 longest = load_end_ns.saturating_sub(start);
             }
-            (longest, place.as_str())
+            (longest, partition.as_str())
         });
         gaps.max().unwrap_or((0, ""))
     }
@@ -160,9 +163,9 @@ impl Timeline {
             .map(|(sent, acked)| acked.saturating_sub(*sent))
             .collect();
         latencies.sort_unstable();
-        let place =
+        let index =
             ((latencies.len() as f64 * quantile) as usize).min(latencies.len().saturating_sub(1));
-        latencies.get(place).map_or(0.0, |ns| *ns as f64 / 1e6)
+        latencies.get(index).map_or(0.0, |ns| *ns as f64 / 1e6)
     }
 }
 
@@ -170,8 +173,8 @@ impl Timeline {
 mod tests {
     use super::*;
 
-    fn reign(since_ns: u64, term: u64, leader: u32) -> Reign {
-        Reign {
+    fn leader_term(since_ns: u64, term: u64, leader: u32) -> LeaderTerm {
+        LeaderTerm {
             since_ns,
             term,
             leader,
@@ -181,9 +184,15 @@ mod tests {
     #[test]
     fn an_election_is_timed_from_the_fault_to_the_next_leader() {
         let mut timeline = Timeline::default();
-        let reigns = vec![reign(1, 1, 1), reign(150, 2, 3), reign(900, 3, 1)];
-        timeline.leaders.insert("t/0".into(), reigns);
-        timeline.leaders.insert("t/1".into(), vec![reign(1, 1, 2)]);
+        let terms = vec![
+            leader_term(1, 1, 1),
+            leader_term(150, 2, 3),
+            leader_term(900, 3, 1),
+        ];
+        timeline.leaders.insert("t/0".into(), terms);
+        timeline
+            .leaders
+            .insert("t/1".into(), vec![leader_term(1, 1, 2)]);
         assert_eq!(timeline.elections_ns(100..500, &[1]), [50]);
         assert_eq!(timeline.elections_ns(100..500, &[2]), [400]);
         assert_eq!(timeline.elections_ns(100..120, &[1]), [20]);

@@ -1,6 +1,7 @@
 //! Consumers that record everything they read: one tails a partition, another repeatedly rereads it from the start.
 
 use std::sync::atomic::Ordering;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_check::history::{
@@ -8,16 +9,16 @@ use chronik_check::history::{
 };
 
 use super::router::Router;
-use super::{Clients, TOPIC, rest};
+use super::{Clients, TOPIC};
 use crate::kafka::{Fetched, LATEST, error_code, fetch, list_offsets};
-use crate::seed::Stream;
+use crate::seed::Rng;
 
-pub(super) const FETCH_BOUND: Duration = Duration::from_secs(3);
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const FETCH_WAIT: Duration = Duration::from_millis(200);
 pub(super) const FETCH_BYTES: i32 = 1 << 20;
 const BACKOFF: Duration = Duration::from_millis(60);
 /// How often the end offset is queried while reading.
-const ASK_END_EVERY: Duration = Duration::from_millis(500);
+const END_OFFSET_INTERVAL: Duration = Duration::from_millis(500);
 /// A pause before reading everything again, so that a long log does not become the load itself.
 const REREAD_PAUSE: Duration = Duration::from_secs(2);
 
@@ -30,15 +31,15 @@ pub(super) struct Auditor {
     name: Name,
     router: Router,
     position: u64,
-    begins_anew: bool,
-    asks_for_end: bool,
-    next_ask: Instant,
+    rereads: bool,
+    queries_end_offset: bool,
+    next_query: Instant,
 }
 
 impl Auditor {
     /// Tails the partition.
-    pub(super) fn tail(clients: Clients, partition: i32, asks_for_end: bool) -> Auditor {
-        Auditor::new(clients, partition, false, asks_for_end)
+    pub(super) fn tail(clients: Clients, partition: i32, queries_end_offset: bool) -> Auditor {
+        Auditor::new(clients, partition, false, queries_end_offset)
     }
 
     /// Reads from the start to the end, again and again: a restart must not change what was read before.
@@ -46,18 +47,18 @@ impl Auditor {
         Auditor::new(clients, partition, true, false)
     }
 
-    fn new(clients: Clients, partition: i32, begins_anew: bool, asks_for_end: bool) -> Auditor {
+    fn new(clients: Clients, partition: i32, rereads: bool, queries_end_offset: bool) -> Auditor {
         let proc = clients.journal.next_proc();
-        let chance = Stream::new(clients.seed, &format!("auditor {proc}"));
+        let rng = Rng::new(clients.seed, &format!("auditor {proc}"));
         Auditor {
             proc,
             partition,
             name: clients.name_of(partition),
-            router: Router::new(clients.bootstrap.clone(), partition, chance),
+            router: Router::new(clients.bootstrap.clone(), partition, rng),
             position: 0,
-            begins_anew,
-            asks_for_end,
-            next_ask: Instant::now(),
+            rereads,
+            queries_end_offset,
+            next_query: Instant::now(),
             clients,
         }
     }
@@ -66,11 +67,11 @@ impl Auditor {
         self.record(Action::Assign(vec![(self.name.clone(), Some(0))]));
         while !self.clients.progress.readers_stop() {
             if !self.read_once() {
-                self.router.forget();
-                rest(BACKOFF);
-            } else if self.asks_for_end && Instant::now() >= self.next_ask {
-                self.next_ask = Instant::now() + ASK_END_EVERY;
-                self.ask_end();
+                self.router.reset();
+                sleep(BACKOFF);
+            } else if self.queries_end_offset && Instant::now() >= self.next_query {
+                self.next_query = Instant::now() + END_OFFSET_INTERVAL;
+                self.query_end_offset();
             }
         }
         self.record(Action::ProcExit {
@@ -95,10 +96,10 @@ impl Auditor {
             position,
             FETCH_BYTES,
             FETCH_WAIT,
-            FETCH_BOUND,
+            FETCH_TIMEOUT,
         );
         match fetched {
-            Ok(fetched) if fetched.error == error_code::NONE => self.take(op, &fetched),
+            Ok(fetched) if fetched.error == error_code::NONE => self.record_fetch(op, &fetched),
             Ok(fetched) if fetched.error == error_code::OFFSET_OUT_OF_RANGE => {
                 self.record(Action::PollFailed { op });
                 // The log is shorter than what was read. The final read decides whether that is a loss.
@@ -112,7 +113,7 @@ impl Auditor {
         }
     }
 
-    fn take(&mut self, op: u64, fetched: &Fetched) -> bool {
+    fn record_fetch(&mut self, op: u64, fetched: &Fetched) -> bool {
         let hash = self.clients.hash_of(self.partition);
         let Some((records, next)) = runs_of(fetched, self.position, self.clients.run, hash) else {
             self.record(Action::PollFailed { op });
@@ -138,8 +139,8 @@ impl Auditor {
                 .collect(),
         }));
         self.position = next;
-        if self.begins_anew && high_watermark.is_some_and(|end| next >= end) && next > 0 {
-            rest(REREAD_PAUSE);
+        if self.rereads && high_watermark.is_some_and(|end| next >= end) && next > 0 {
+            sleep(REREAD_PAUSE);
             self.seek(0);
         }
         true
@@ -150,7 +151,7 @@ impl Auditor {
         self.record(Action::Seek(vec![(self.name.clone(), Some(to))]));
     }
 
-    fn ask_end(&mut self) {
+    fn query_end_offset(&mut self) {
         let partition = self.partition;
         let Some(Ok((_, connection))) = self.router.connect() else {
             return;
@@ -159,14 +160,14 @@ impl Auditor {
         self.clients
             .journal
             .record(self.proc, Action::ListOffsetsInvoke { op });
-        let answer = list_offsets(connection, (TOPIC, partition), LATEST, FETCH_BOUND);
-        let latest = match &answer {
+        let response = list_offsets(connection, (TOPIC, partition), LATEST, FETCH_TIMEOUT);
+        let latest = match &response {
             Ok(Ok(end)) => vec![(self.name.clone(), *end)],
             _ => Vec::new(),
         };
         self.record(Action::ListOffsetsEnd(ListOffsetsEnd { op, latest }));
-        if !matches!(answer, Ok(Ok(_))) {
-            self.router.forget();
+        if !matches!(response, Ok(Ok(_))) {
+            self.router.reset();
         }
     }
 

@@ -1,4 +1,4 @@
-"""Sends what standard input says and tells what became of it.
+"""Produces the records from standard input and prints the outcome of each.
 
 black_box.py LIBRARY BOOTSTRAP TOPIC
 
@@ -35,7 +35,7 @@ def librdkafka(bootstrap, topic, defaults=False):
         producer.produce(topic, payload, partition=partition, on_delivery=answered)
         producer.poll(0)
 
-    # Answers are told while nothing is sent, too.
+    # Delivery reports are also printed while nothing is being sent.
     stop = threading.Event()
 
     def poll():

@@ -14,15 +14,15 @@ use chronik_local::{LocalError, foreign, kafka, target_dir};
 use serde::{Deserialize, Serialize};
 
 use super::producer::payload;
-use super::{Clients, Progress, TOPIC, rest_until};
-use crate::seed::Stream;
+use super::{Clients, Progress, TOPIC, sleep_until};
+use crate::seed::Rng;
 
 const PYTHON_PROGRAM: &str = include_str!("black_box.py");
 const JAVA_PROGRAM: &str = include_str!("BlackBox.java");
 /// The versions that the tests of this repository use, too.
 const PACKAGES: &str = "confluent-kafka==2.16.1\nkafka-python==3.0.12\n";
 /// Maximum number of records in flight.
-const OPEN_MAX: usize = 1 << 14;
+const IN_FLIGHT_MAX: usize = 1 << 14;
 /// Far above the numbers of our own producers.
 pub(crate) const FIRST_BLACK_BOX_PRODUCER: u32 = 10_000;
 
@@ -81,7 +81,7 @@ pub(super) struct BlackBox {
 }
 
 /// A record that awaits its response.
-struct Open {
+struct InFlight {
     op: u64,
     partition: i32,
     invoked_ns: u64,
@@ -104,7 +104,7 @@ impl BlackBox {
             .stderr(Stdio::null())
             .spawn()?;
         let taken = child.stdin.take().zip(child.stdout.take());
-        let (input, output) = taken.expect("both pipes were asked for");
+        let (input, output) = taken.expect("both pipes were requested");
         Ok(BlackBox {
             proc: clients.journal.next_proc(),
             producer: FIRST_BLACK_BOX_PRODUCER + number,
@@ -127,15 +127,15 @@ impl BlackBox {
             input,
             output,
         } = self;
-        let (open, opened) = sync_channel(OPEN_MAX);
-        let listener = Listener {
+        let (open, opened) = sync_channel(IN_FLIGHT_MAX);
+        let reader = OutcomeReader {
             clients: clients.clone(),
             proc,
             opened,
             open: HashMap::new(),
         };
         std::thread::scope(|scope| {
-            scope.spawn(|| listener.listen(output));
+            scope.spawn(|| reader.read_outcomes(output));
             // A process that has exited accepts no more input; its in-flight records stay open, which the checker
             // allows.
             let _ = send_all(&clients, (proc, producer), input, &open);
@@ -163,28 +163,28 @@ fn send_all(
     clients: &Clients,
     (proc, producer): (u32, u32),
     mut input: ChildStdin,
-    open: &SyncSender<Open>,
+    open: &SyncSender<InFlight>,
 ) -> io::Result<()> {
     let every = Duration::from_secs_f64(1.0 / f64::from(clients.workload.black_box_rate));
     let partitions = i32::try_from(clients.partitions).expect("a topic has few partitions");
-    let mut chance = Stream::new(clients.seed, &format!("black box {producer}"));
+    let mut rng = Rng::new(clients.seed, &format!("black box {producer}"));
     let mut due = Instant::now();
-    for turn in 0u64.. {
-        rest_until(due, || clients.progress.producers_stop());
+    for index in 0u64.. {
+        sleep_until(due, || clients.progress.producers_stop());
         if clients.progress.producers_stop() {
             break;
         }
         due = (due + every).max(Instant::now());
-        let partition = i32::try_from(turn % partitions.cast_unsigned() as u64)
+        let partition = i32::try_from(index % partitions.cast_unsigned() as u64)
             .expect("a topic has few partitions");
         let value = Value {
             producer,
             incarnation: partition.cast_unsigned(),
-            seq: turn / partitions.cast_unsigned() as u64,
+            seq: index / partitions.cast_unsigned() as u64,
         };
         let op = clients.journal.next_operation();
         let invoked_ns = clients.journal.clock.now_ns();
-        let bytes = payload(clients, partition, value, invoked_ns, &mut chance);
+        let bytes = payload(clients, partition, value, invoked_ns, &mut rng);
         let invoke = SendInvoke {
             op,
             partition: clients.name_of(partition),
@@ -195,7 +195,7 @@ fn send_all(
             transaction: None,
         };
         clients.journal.record(proc, Action::SendInvoke(invoke));
-        let waiting = Open {
+        let waiting = InFlight {
             op,
             partition,
             invoked_ns,
@@ -215,22 +215,22 @@ fn send_all(
 }
 
 /// Reads the outcome of each record from the process.
-struct Listener {
+struct OutcomeReader {
     clients: Clients,
     proc: u32,
-    opened: Receiver<Open>,
-    open: HashMap<u64, Open>,
+    opened: Receiver<InFlight>,
+    open: HashMap<u64, InFlight>,
 }
 
-impl Listener {
-    fn listen(mut self, output: ChildStdout) {
+impl OutcomeReader {
+    fn read_outcomes(mut self, output: ChildStdout) {
         for line in BufReader::new(output).lines().map_while(Result::ok) {
-            let mut words = line.split(' ');
-            let op = words.next().and_then(|word| word.parse::<u64>().ok());
-            let (Some(op), Some(outcome)) = (op, words.next()) else {
+            let mut fields = line.split(' ');
+            let op = fields.next().and_then(|field| field.parse::<u64>().ok());
+            let (Some(op), Some(outcome)) = (op, fields.next()) else {
                 continue;
             };
-            let offset = words.next().and_then(|word| word.parse::<u64>().ok());
+            let offset = fields.next().and_then(|field| field.parse::<u64>().ok());
             let opened = self.opened.try_iter().map(|open| (open.op, open));
             self.open.extend(opened);
             if let Some(open) = self.open.remove(&op) {
@@ -240,7 +240,7 @@ impl Listener {
     }
 
     /// A failed record may still be in the log: the library does not say whether it was ever sent.
-    fn end(&self, open: &Open, offset: Option<u64>) {
+    fn end(&self, open: &InFlight, offset: Option<u64>) {
         let outcome = match offset {
             Some(_) => Outcome::Ok,
             None => Outcome::Info,

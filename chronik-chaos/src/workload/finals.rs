@@ -1,21 +1,22 @@
 //! The final read of all partitions after the heal: any record that it does not find is lost.
 
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_check::history::{Action, FinalRead, Isolation, Poll, PollMode};
 use chronik_client::Connection;
 
-use super::auditor::{FETCH_BOUND, FETCH_BYTES, FETCH_WAIT, runs_of};
+use super::auditor::{FETCH_BYTES, FETCH_TIMEOUT, FETCH_WAIT, runs_of};
 use super::router::Router;
-use super::{Clients, TOPIC, rest, spawn};
+use super::{Clients, TOPIC, spawn};
 use crate::kafka::{EARLIEST, LATEST, error_code, fetch, list_offsets};
 use crate::net::Network;
-use crate::seed::Stream;
+use crate::seed::Rng;
 use std::sync::atomic::Ordering;
 
-const ANEW_EVERY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A log that ends before the acknowledged offset may still be loading; after this timeout the records count as lost.
-const SHORT_BOUND: Duration = Duration::from_secs(15);
+const SHORT_LOG_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How the final reads ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,13 +28,13 @@ pub(crate) struct FinalOutcome {
     pub(crate) unreached: Vec<i32>,
 }
 
-/// Reads all partitions in parallel, restarting from the beginning after any error, until `bound` expires.
-pub(crate) fn read_finally(
+/// Reads all partitions in parallel, restarting from the beginning after any error, until `timeout` expires.
+pub(crate) fn read_final(
     clients: &Clients,
     network: Option<&Network>,
-    bound: Duration,
+    timeout: Duration,
 ) -> std::io::Result<FinalOutcome> {
-    let deadline = Instant::now() + bound;
+    let deadline = Instant::now() + timeout;
     let partitions = i32::try_from(clients.partitions).expect("a topic has few partitions");
     let mut readers = Vec::new();
     for partition in 0..partitions {
@@ -58,8 +59,8 @@ pub(crate) fn read_finally(
 }
 
 fn read_partition(clients: &Clients, partition: i32, deadline: Instant) -> Option<FinalRead> {
-    let chance = Stream::new(clients.seed, &format!("final {partition}"));
-    let mut router = Router::new(clients.bootstrap.clone(), partition, chance);
+    let rng = Rng::new(clients.seed, &format!("final {partition}"));
+    let mut router = Router::new(clients.bootstrap.clone(), partition, rng);
     let mut farthest: Option<FinalRead> = None;
     let mut deadline = deadline;
     while Instant::now() < deadline {
@@ -73,7 +74,7 @@ fn read_partition(clients: &Clients, partition: i32, deadline: Instant) -> Optio
                 .load(Ordering::Relaxed);
             let is_short = read.end < acked_end;
             if is_short && farthest.is_none() {
-                deadline = deadline.min(Instant::now() + SHORT_BOUND);
+                deadline = deadline.min(Instant::now() + SHORT_LOG_TIMEOUT);
             }
             farthest = Some(read.clone());
             if !is_short {
@@ -81,9 +82,9 @@ fn read_partition(clients: &Clients, partition: i32, deadline: Instant) -> Optio
                 return Some(read);
             }
         }
-        if farthest.is_none() && router.says_no_such_partition() {
+        if farthest.is_none() && router.is_partition_unknown() {
             // A node responds but does not know this partition: treat it as an empty log.
-            deadline = deadline.min(Instant::now() + SHORT_BOUND);
+            deadline = deadline.min(Instant::now() + SHORT_LOG_TIMEOUT);
             farthest = Some(FinalRead {
                 partition: clients.name_of(partition),
                 start: 0,
@@ -91,8 +92,8 @@ fn read_partition(clients: &Clients, partition: i32, deadline: Instant) -> Optio
                 reached: 0,
             });
         }
-        router.forget();
-        rest(ANEW_EVERY);
+        router.reset();
+        sleep(RETRY_INTERVAL);
     }
     // The log never reached the acknowledged offset again: record that, and the checker draws the conclusion.
     if let Some(read) = &farthest {
@@ -108,11 +109,11 @@ fn read_all(
     partition: i32,
     deadline: Instant,
 ) -> Option<FinalRead> {
-    let place = (TOPIC, partition);
-    let start = list_offsets(connection, place, EARLIEST, FETCH_BOUND)
+    let topic_partition = (TOPIC, partition);
+    let start = list_offsets(connection, topic_partition, EARLIEST, FETCH_TIMEOUT)
         .ok()?
         .ok()?;
-    let end = list_offsets(connection, place, LATEST, FETCH_BOUND)
+    let end = list_offsets(connection, topic_partition, LATEST, FETCH_TIMEOUT)
         .ok()?
         .ok()?;
     let proc = clients.journal.next_proc();
@@ -124,11 +125,11 @@ fn read_all(
     while position < end && Instant::now() < deadline {
         let fetched = fetch(
             connection,
-            place,
+            topic_partition,
             position,
             FETCH_BYTES,
             FETCH_WAIT,
-            FETCH_BOUND,
+            FETCH_TIMEOUT,
         )
         .ok()?;
         if fetched.error != error_code::NONE {

@@ -2,27 +2,28 @@
 //!
 //! The check repeatedly reads every partition from its leader, from offset 0 to the last acknowledged record. A failed
 //! read and a health report are never simultaneous, so one pair proves nothing: the record must stay unreadable, and
-//! the cluster healthy, in every sample for [`LASTS`], while no fault begins or ends.
+//! the cluster healthy, in every sample for [`DURATION_MIN`], while no fault begins or ends.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
+use std::thread::sleep;
 use std::time::Duration;
 
 use chronik_check::history::{Action, Invariant};
 use chronik_client::Connection;
 
-use super::auditor::{FETCH_BOUND, FETCH_WAIT};
+use super::auditor::{FETCH_TIMEOUT, FETCH_WAIT};
 use super::router::Router;
-use super::{Clients, TOPIC, rest};
+use super::{Clients, TOPIC};
 use crate::kafka::{error_code, fetch};
-use crate::seed::Stream;
+use crate::seed::Rng;
 use crate::target::admin::health_reasons;
 
 /// The name of the invariant in histories and reports.
 pub(crate) const HEALTHY_BUT_UNREADABLE: &str = "healthy-but-unreadable";
 /// Longer than a leader change takes.
-const LASTS: Duration = Duration::from_secs(3);
-const LOOKS_MIN: u32 = 3;
+const DURATION_MIN: Duration = Duration::from_secs(3);
+const SAMPLES_MIN: u32 = 3;
 /// Together they keep the check from becoming the load.
 const PAUSE: Duration = Duration::from_millis(100);
 const FETCH_BYTES: i32 = 256 << 10;
@@ -35,27 +36,27 @@ pub(crate) enum ReadOutcome {
     /// No error and no record.
     Empty,
     /// A Kafka error code.
-    Refused(i16),
+    Rejected(i16),
     /// Bytes that were never written there.
     Wrong(String),
     /// It says nothing about the record: the client may be cut off, or the machine slow.
-    NoAnswer,
+    NoResponse,
 }
 
 pub(crate) fn read_at(connection: &mut Connection, partition: i32, offset: u64) -> ReadOutcome {
-    let place = (TOPIC, partition);
+    let topic_partition = (TOPIC, partition);
     let Ok(fetched) = fetch(
         connection,
-        place,
+        topic_partition,
         offset,
         FETCH_BYTES,
         FETCH_WAIT,
-        FETCH_BOUND,
+        FETCH_TIMEOUT,
     ) else {
-        return ReadOutcome::NoAnswer;
+        return ReadOutcome::NoResponse;
     };
     if fetched.error != error_code::NONE {
-        return ReadOutcome::Refused(fetched.error);
+        return ReadOutcome::Rejected(fetched.error);
     }
     let records = match fetched.records() {
         Ok(records) => records,
@@ -95,10 +96,10 @@ struct Sweep {
 impl HealthCheck {
     pub(super) fn new(clients: Clients) -> HealthCheck {
         let sweep = |partition: i32| {
-            let chance = Stream::new(clients.seed, &format!("health {partition}"));
+            let rng = Rng::new(clients.seed, &format!("health {partition}"));
             Sweep {
                 partition,
-                router: Router::new(clients.bootstrap.clone(), partition, chance),
+                router: Router::new(clients.bootstrap.clone(), partition, rng),
                 offset: 0,
             }
         };
@@ -131,7 +132,7 @@ fn check_partition(clients: &Clients, sweep: &mut Sweep) -> Option<String> {
     let progress = &clients.progress;
     let mut streak = Streak::default();
     while !progress.readers_stop() {
-        rest(PAUSE);
+        sleep(PAUSE);
         let fault_changes = progress.fault_changes();
         let acked_end = &progress.of(sweep.partition).acked_end;
         let failure = sweep.read_next(acked_end.load(Ordering::Relaxed))?;
@@ -141,7 +142,7 @@ fn check_partition(clients: &Clients, sweep: &mut Sweep) -> Option<String> {
         if streak.extend(clients.journal.clock.elapsed(), fault_changes) {
             let (name, offset) = (clients.name_of(sweep.partition), sweep.offset);
             return Some(format!(
-                "for {LASTS:?} the cluster was healthy and acknowledged offset {offset} of {name} could not be read: {failure}"
+                "for {DURATION_MIN:?} the cluster was healthy and acknowledged offset {offset} of {name} could not be read: {failure}"
             ));
         }
     }
@@ -164,7 +165,7 @@ impl Sweep {
             self.offset = 0;
         }
         let Some(connected) = self.router.connect() else {
-            let is_gone = self.router.says_no_such_partition();
+            let is_gone = self.router.is_partition_unknown();
             return is_gone.then(|| "no node knows the partition".to_owned());
         };
         let (node, connection) = connected.ok()?;
@@ -173,12 +174,12 @@ impl Sweep {
                 self.offset = next;
                 return None;
             }
-            ReadOutcome::NoAnswer => None,
+            ReadOutcome::NoResponse => None,
             ReadOutcome::Empty => Some(format!("n{node} returns no record")),
-            ReadOutcome::Refused(code) => Some(format!("n{node} returns error {code}")),
+            ReadOutcome::Rejected(code) => Some(format!("n{node} returns error {code}")),
             ReadOutcome::Wrong(what) => Some(format!("n{node} returns damaged data: {what}")),
         };
-        self.router.forget();
+        self.router.reset();
         failure
     }
 }
@@ -188,21 +189,21 @@ impl Sweep {
 struct Streak {
     since: Duration,
     fault_changes: u64,
-    looks: u32,
+    samples: u32,
 }
 
 impl Streak {
     /// Counts a sample, and returns whether the streak is now a violation.
     fn extend(&mut self, now: Duration, fault_changes: u64) -> bool {
-        if self.looks == 0 || self.fault_changes != fault_changes {
+        if self.samples == 0 || self.fault_changes != fault_changes {
             *self = Streak {
                 since: now,
                 fault_changes,
-                looks: 0,
+                samples: 0,
             };
         }
-        self.looks += 1;
-        self.looks >= LOOKS_MIN && now - self.since >= LASTS
+        self.samples += 1;
+        self.samples >= SAMPLES_MIN && now - self.since >= DURATION_MIN
     }
 }
 
@@ -211,11 +212,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_violation_needs_time_several_looks_and_no_fault_in_between() {
-        let is_violation = |looks: &[(u64, u64)]| {
+    fn a_violation_needs_time_several_samples_and_no_fault_in_between() {
+        let is_violation = |samples: &[(u64, u64)]| {
             let mut streak = Streak::default();
-            let mut looks = looks.iter();
-            looks.any(|(second, faults)| streak.extend(Duration::from_secs(*second), *faults))
+            let mut samples = samples.iter();
+            samples.any(|(second, faults)| streak.extend(Duration::from_secs(*second), *faults))
         };
         assert!(is_violation(&[(7, 2), (8, 2), (10, 2)]));
         assert!(!is_violation(&[(7, 2), (7, 2), (8, 2), (9, 2)]));

@@ -1,6 +1,7 @@
 //! One member of the consumer group: joins, reads its assigned partitions, commits, and records each step.
 
 use std::sync::atomic::Ordering;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,42 +10,42 @@ use chronik_check::history::{
 };
 use chronik_client::{ClientError, Connection};
 
-use super::auditor::{FETCH_BOUND, FETCH_BYTES, runs_of};
+use super::auditor::{FETCH_BYTES, FETCH_TIMEOUT, runs_of};
 use super::router::Router;
-use super::{Clients, GROUP, TOPIC, rest, rest_until};
+use super::{Clients, GROUP, TOPIC, sleep_until};
 use crate::kafka::{
     Joined, commit_offsets, committed_offsets, connect, decode_assignment, encode_assignment,
     error_code, fetch, find_coordinator, heartbeat, join_group, leave_group, sync_group,
 };
-use crate::seed::Stream;
+use crate::seed::Rng;
 
 const SESSION: Duration = Duration::from_secs(6);
 /// A join waits for the other members, for up to a session timeout.
-const JOIN_BOUND: Duration = Duration::from_secs(12);
-const CALL_BOUND: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKOFF: Duration = Duration::from_millis(100);
 const COMMIT_EVERY: Duration = Duration::from_millis(500);
 const READ_WAIT: Duration = Duration::from_millis(50);
 /// How long a zombie participates before it stalls.
-const AWAKE: Duration = Duration::from_secs(2);
+const ACTIVE_TIME: Duration = Duration::from_secs(2);
 /// Longer than the session timeout, so the other members have taken over by then.
-const SILENCE: Duration = Duration::from_secs(9);
+const STALL_TIME: Duration = Duration::from_secs(9);
 
 /// A member that rejoins whenever it is evicted.
 #[derive(Debug)]
 pub(super) struct Member {
     clients: Clients,
     proc: u32,
-    manner: Manner,
-    chance: Stream,
+    behavior: Behavior,
+    rng: Rng,
     member_id: String,
 }
 
 /// How a member behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Manner {
+pub(super) enum Behavior {
     /// It heartbeats regularly.
-    Orderly,
+    Normal,
     /// It stalls for longer than the session timeout, and then commits as if nothing had happened.
     Zombie,
 }
@@ -65,29 +66,33 @@ struct Owned {
 }
 
 impl Member {
-    pub(super) fn new(clients: Clients, manner: Manner) -> Member {
+    pub(super) fn new(clients: Clients, behavior: Behavior) -> Member {
         let proc = clients.journal.next_proc();
         Member {
             proc,
-            manner,
-            chance: Stream::new(clients.seed, &format!("member {proc}")),
+            behavior,
+            rng: Rng::new(clients.seed, &format!("member {proc}")),
             member_id: String::new(),
             clients,
         }
     }
 
     pub(super) fn run(mut self) {
-        while !self.stops() {
+        while !self.should_stop() {
             if let Some(mut session) = self.join() {
                 self.consume(&mut session);
-                self.give_up(&session);
-                if self.stops() {
+                self.record_revocation(&session);
+                if self.should_stop() {
                     // Best effort: the broker also detects a departed member on its own.
-                    let _ =
-                        leave_group(&mut session.coordinator, GROUP, &self.member_id, CALL_BOUND);
+                    let _ = leave_group(
+                        &mut session.coordinator,
+                        GROUP,
+                        &self.member_id,
+                        CALL_TIMEOUT,
+                    );
                 }
             }
-            rest(BACKOFF);
+            sleep(BACKOFF);
         }
         self.record(Action::ProcExit {
             node: None,
@@ -97,22 +102,28 @@ impl Member {
 
     fn join(&mut self) -> Option<Session> {
         let mut order = self.clients.bootstrap.to_vec();
-        self.chance.shuffle(&mut order);
+        self.rng.shuffle(&mut order);
         let found = order.into_iter().find_map(|address| {
-            let mut connection = connect(address, CALL_BOUND).ok()?;
-            find_coordinator(&mut connection, GROUP, CALL_BOUND).ok()?
+            let mut connection = connect(address, CALL_TIMEOUT).ok()?;
+            find_coordinator(&mut connection, GROUP, CALL_TIMEOUT).ok()?
         })?;
-        let mut coordinator = connect(found.address, CALL_BOUND).ok()?;
-        let joined = self.join_until_known(&mut coordinator)?;
+        let mut coordinator = connect(found.address, CALL_TIMEOUT).ok()?;
+        let joined = self.join_with_member_id(&mut coordinator)?;
         let assignments = self.assign(&joined);
-        let place = (joined.generation, joined.member.as_str());
-        let mine = sync_group(&mut coordinator, GROUP, place, &assignments, JOIN_BOUND)
-            .ok()?
-            .ok()?;
+        let membership = (joined.generation, joined.member.as_str());
+        let mine = sync_group(
+            &mut coordinator,
+            GROUP,
+            membership,
+            &assignments,
+            JOIN_TIMEOUT,
+        )
+        .ok()?
+        .ok()?;
         let partitions = decode_assignment(&mine).ok()?;
         let committed = self.committed(&mut coordinator, &partitions)?;
         let owned = committed.into_iter().map(|(partition, position)| {
-            let route = Stream::new(self.chance.next(), "member route");
+            let route = Rng::new(self.rng.next(), "member route");
             Owned {
                 partition,
                 name: self.clients.name_of(partition),
@@ -138,7 +149,7 @@ impl Member {
     }
 
     /// The broker first assigns a new member its id, and admits it when it joins again with that id.
-    fn join_until_known(&mut self, coordinator: &mut Connection) -> Option<Joined> {
+    fn join_with_member_id(&mut self, coordinator: &mut Connection) -> Option<Joined> {
         const TRIES: u32 = 3;
         for _ in 0..TRIES {
             let joined = join_group(
@@ -147,7 +158,7 @@ impl Member {
                 &self.member_id,
                 TOPIC,
                 SESSION,
-                JOIN_BOUND,
+                JOIN_TIMEOUT,
             )
             .ok()?;
             match joined.error {
@@ -169,8 +180,8 @@ impl Member {
         members.sort();
         let count = members.len();
         let partitions = self.clients.partitions as usize;
-        let ranges = members.into_iter().enumerate().map(|(place, member)| {
-            let range = place * partitions / count..(place + 1) * partitions / count;
+        let ranges = members.into_iter().enumerate().map(|(index, member)| {
+            let range = index * partitions / count..(index + 1) * partitions / count;
             let range = range.map(|partition| i32::try_from(partition).expect("few partitions"));
             (member, encode_assignment(TOPIC, &range.collect::<Vec<_>>()))
         });
@@ -187,7 +198,7 @@ impl Member {
             op,
             group: Name::from(GROUP),
         });
-        let found = committed_offsets(coordinator, GROUP, TOPIC, partitions, CALL_BOUND);
+        let found = committed_offsets(coordinator, GROUP, TOPIC, partitions, CALL_TIMEOUT);
         let found = found.ok().and_then(Result::ok);
         let offsets = found.iter().flatten();
         let offsets =
@@ -201,25 +212,25 @@ impl Member {
 
     fn consume(&mut self, session: &mut Session) {
         let mut next_commit = Instant::now() + COMMIT_EVERY;
-        let falls_silent = Instant::now() + AWAKE;
-        while !self.stops() {
+        let stalls_at = Instant::now() + ACTIVE_TIME;
+        while !self.should_stop() {
             for owned in &mut session.owned {
                 self.read(session.generation, owned);
             }
-            if self.manner == Manner::Zombie && Instant::now() >= falls_silent {
-                rest_until(Instant::now() + SILENCE, || self.stops());
+            if self.behavior == Behavior::Zombie && Instant::now() >= stalls_at {
+                sleep_until(Instant::now() + STALL_TIME, || self.should_stop());
                 self.commit(session);
                 return;
             }
             if session.owned.is_empty() {
-                rest(BACKOFF);
+                sleep(BACKOFF);
             }
             if Instant::now() < next_commit {
                 continue;
             }
             next_commit = Instant::now() + COMMIT_EVERY;
-            let place = (session.generation, self.member_id.as_str());
-            let beat = heartbeat(&mut session.coordinator, GROUP, place, CALL_BOUND);
+            let membership = (session.generation, self.member_id.as_str());
+            let beat = heartbeat(&mut session.coordinator, GROUP, membership, CALL_TIMEOUT);
             let is_member = matches!(beat, Ok(error_code::NONE));
             // During a rebalance, the old generation may still commit its offsets.
             let may_commit = is_member || matches!(beat, Ok(error_code::REBALANCE_IN_PROGRESS));
@@ -236,14 +247,14 @@ impl Member {
         };
         let op = self.clients.journal.next_operation();
         self.record(Action::PollInvoke { op });
-        let place = (TOPIC, owned.partition);
+        let topic_partition = (TOPIC, owned.partition);
         let fetched = fetch(
             connection,
-            place,
+            topic_partition,
             owned.position,
             FETCH_BYTES,
             READ_WAIT,
-            FETCH_BOUND,
+            FETCH_TIMEOUT,
         );
         let hash = self.clients.hash_of(owned.partition);
         let runs = match &fetched {
@@ -254,12 +265,12 @@ impl Member {
         };
         let Some((records, next)) = runs else {
             self.record(Action::PollFailed { op });
-            owned.router.forget();
+            owned.router.reset();
             return;
         };
         self.record(Action::Poll(Poll {
             op,
-            mode: PollMode::Group,
+            mode: PollMode::Cgroup,
             group: Some(Name::from(GROUP)),
             generation: Some(generation),
             isolation: Isolation::Uncommitted,
@@ -272,11 +283,11 @@ impl Member {
 
     /// Commits what was read; returns `false` once the broker rejects this member's commits.
     fn commit(&self, session: &mut Session) -> bool {
-        let moved = session
+        let advanced = session
             .owned
             .iter()
             .filter(|owned| owned.position > owned.committed);
-        let offsets: Vec<(i32, u64)> = moved
+        let offsets: Vec<(i32, u64)> = advanced
             .map(|owned| (owned.partition, owned.position))
             .collect();
         if offsets.is_empty() {
@@ -293,16 +304,16 @@ impl Member {
             generation: session.generation,
             offsets: named.collect(),
         }));
-        let place = (session.generation, self.member_id.as_str());
-        let answer = commit_offsets(
+        let membership = (session.generation, self.member_id.as_str());
+        let response = commit_offsets(
             &mut session.coordinator,
             GROUP,
-            place,
+            membership,
             TOPIC,
             &offsets,
-            CALL_BOUND,
+            CALL_TIMEOUT,
         );
-        let outcome = match &answer {
+        let outcome = match &response {
             Ok(error_code::NONE) => Outcome::Ok,
             Ok(error_code::ILLEGAL_GENERATION | error_code::UNKNOWN_MEMBER_ID) => Outcome::Fail,
             Err(ClientError::NotSent(_)) => Outcome::Fail,
@@ -319,7 +330,7 @@ impl Member {
         outcome == Outcome::Ok
     }
 
-    fn give_up(&self, session: &Session) {
+    fn record_revocation(&self, session: &Session) {
         self.record(Action::Revoked {
             group: Name::from(GROUP),
             generation: session.generation,
@@ -331,7 +342,7 @@ impl Member {
         });
     }
 
-    fn stops(&self) -> bool {
+    fn should_stop(&self) -> bool {
         self.clients.progress.readers_stop()
     }
 

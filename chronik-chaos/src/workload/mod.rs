@@ -15,7 +15,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::{self, JoinHandle};
+use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use chronik_check::Contract;
@@ -23,13 +23,13 @@ use chronik_check::header::partition_hash;
 use chronik_check::history::Name;
 
 pub(crate) use black_box::{FIRST_BLACK_BOX_PRODUCER, Library};
-pub(crate) use finals::read_finally;
+pub(crate) use finals::read_final;
 pub(crate) use health::{HEALTHY_BUT_UNREADABLE, ReadOutcome, read_at};
 pub(crate) use replicas::read_replicas;
 pub(crate) use router::{cluster_view, replicas_on};
 
 use self::black_box::BlackBox;
-use self::member::{Manner, Member};
+use self::member::{Behavior, Member};
 use crate::history::Journal;
 use crate::kafka::{connect, delete_topic, error_code};
 use crate::net::Network;
@@ -38,15 +38,15 @@ use crate::scenario::Workload;
 /// The one topic of a run.
 pub(crate) const TOPIC: &str = "chaos";
 /// Timeout for requests that change topics.
-const CALL_BOUND: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The one consumer group of a run.
 pub(crate) const GROUP: &str = "chaos-group";
 
 /// Deletes the topic through the first of these addresses that succeeds; a missing topic counts as deleted.
 pub(crate) fn remove_topic(addresses: &[SocketAddr]) -> bool {
     addresses.iter().any(|address| {
-        let removed = connect(*address, CALL_BOUND)
-            .and_then(|mut connection| delete_topic(&mut connection, TOPIC, CALL_BOUND));
+        let removed = connect(*address, CALL_TIMEOUT)
+            .and_then(|mut connection| delete_topic(&mut connection, TOPIC, CALL_TIMEOUT));
         matches!(
             removed,
             Ok(error_code::NONE | error_code::UNKNOWN_TOPIC_OR_PARTITION)
@@ -59,7 +59,7 @@ pub(crate) fn remove_topic(addresses: &[SocketAddr]) -> bool {
 pub(crate) struct Clients {
     pub(crate) journal: Journal,
     pub(crate) bootstrap: Arc<Vec<SocketAddr>>,
-    /// Where to ask for the cluster's health; empty unless the nodes are Chronik's.
+    /// Admin addresses for health checks; empty unless the nodes are Chronik's.
     pub(crate) admin: Vec<SocketAddr>,
     pub(crate) contract: Contract,
     pub(crate) run: u64,
@@ -197,10 +197,10 @@ impl Load {
             let work = watcher::Watcher::new(load.clients.clone(), node, *address);
             load.readers
                 .push(spawn("watcher", network, move || work.run())?);
-            if workload.ask_everybody {
-                let work = offset_prober::Asker::new(load.clients.clone(), *address);
+            if workload.probe_end_offsets {
+                let work = offset_prober::OffsetProber::new(load.clients.clone(), *address);
                 load.readers
-                    .push(spawn("asker", network, move || work.run())?);
+                    .push(spawn("offset prober", network, move || work.run())?);
             }
         }
         if !load.clients.admin.is_empty() {
@@ -208,9 +208,9 @@ impl Load {
             load.readers
                 .push(spawn("health", network, move || work.run())?);
         }
-        let orderly = (0..workload.group).map(|_| Manner::Orderly);
-        for manner in orderly.chain((0..workload.zombies).map(|_| Manner::Zombie)) {
-            let work = Member::new(load.clients.clone(), manner);
+        let normal = (0..workload.group).map(|_| Behavior::Normal);
+        for behavior in normal.chain((0..workload.zombies).map(|_| Behavior::Zombie)) {
+            let work = Member::new(load.clients.clone(), behavior);
             load.readers
                 .push(spawn("member", network, move || work.run())?);
         }
@@ -289,19 +289,14 @@ impl Clients {
     }
 }
 
-/// Sleeps briefly; every caller checks a stop flag between sleeps.
-pub(crate) fn rest(duration: Duration) {
-    thread::sleep(duration);
-}
-
 /// Sleeps until a time, in steps short enough to notice the end of the load.
-fn rest_until(time: Instant, stops: impl Fn() -> bool) {
+fn sleep_until(time: Instant, stops: impl Fn() -> bool) {
     const STEP: Duration = Duration::from_millis(50);
     loop {
         let left = time.saturating_duration_since(Instant::now());
         if left.is_zero() || stops() {
             return;
         }
-        rest(left.min(STEP));
+        sleep(left.min(STEP));
     }
 }

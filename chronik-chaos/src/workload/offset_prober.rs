@@ -1,30 +1,31 @@
-//! Asks one node for the end offsets of all partitions, whether or not it leads them: a deposed leader that does not
+//! Queries one node for the end offsets of all partitions, whether or not it leads them: a deposed leader that does not
 //! yet know about its successor must not return a stale end offset.
 
 use std::net::SocketAddr;
+use std::thread::sleep;
 use std::time::Duration;
 
 use chronik_check::history::{Action, ListOffsetsEnd};
 use chronik_client::Connection;
 
-use super::auditor::FETCH_BOUND;
-use super::{Clients, TOPIC, rest};
+use super::auditor::FETCH_TIMEOUT;
+use super::{Clients, TOPIC};
 use crate::kafka::{LATEST, connect, list_offsets};
 
-const CONNECT_BOUND: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const EVERY: Duration = Duration::from_millis(10);
 
 /// Sends ListOffsets requests to one node.
 #[derive(Debug)]
-pub(super) struct Asker {
+pub(super) struct OffsetProber {
     clients: Clients,
     proc: u32,
     address: SocketAddr,
 }
 
-impl Asker {
-    pub(super) fn new(clients: Clients, address: SocketAddr) -> Asker {
-        Asker {
+impl OffsetProber {
+    pub(super) fn new(clients: Clients, address: SocketAddr) -> OffsetProber {
+        OffsetProber {
             proc: clients.journal.next_proc(),
             clients,
             address,
@@ -39,27 +40,27 @@ impl Asker {
             if self.clients.progress.readers_stop() {
                 return;
             }
-            rest(EVERY);
+            sleep(EVERY);
             let connection = kept
                 .take()
-                .map_or_else(|| connect(self.address, CONNECT_BOUND), Ok);
+                .map_or_else(|| connect(self.address, CONNECT_TIMEOUT), Ok);
             kept = connection
                 .ok()
-                .and_then(|connection| self.ask(connection, partition));
+                .and_then(|connection| self.query_end_offset(connection, partition));
         }
     }
 
-    /// Gives the connection back if it can be used again.
-    fn ask(&self, mut connection: Connection, partition: i32) -> Option<Connection> {
+    /// Returns the connection if it can be used again.
+    fn query_end_offset(&self, mut connection: Connection, partition: i32) -> Option<Connection> {
         let op = self.clients.journal.next_operation();
         let record = |action| self.clients.journal.record(self.proc, action);
         record(Action::ListOffsetsInvoke { op });
-        let answer = list_offsets(&mut connection, (TOPIC, partition), LATEST, FETCH_BOUND);
-        let latest = match &answer {
+        let response = list_offsets(&mut connection, (TOPIC, partition), LATEST, FETCH_TIMEOUT);
+        let latest = match &response {
             Ok(Ok(end)) => vec![(self.clients.name_of(partition), *end)],
             _ => Vec::new(),
         };
         record(Action::ListOffsetsEnd(ListOffsetsEnd { op, latest }));
-        answer.is_ok().then_some(connection)
+        response.is_ok().then_some(connection)
     }
 }

@@ -1,5 +1,6 @@
 //! One producer for one partition: one batch at a time, every attempt recorded, no hidden retries.
 
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_check::classify::{classify, classify_result};
@@ -10,16 +11,16 @@ use chronik_check::history::{
 use chronik_client::ClientError;
 
 use super::router::Router;
-use super::{Clients, TOPIC, rest, rest_until};
+use super::{Clients, TOPIC, sleep_until};
 use crate::kafka::{Produced, Sequence, error_code, init_producer_id, produce};
-use crate::seed::Stream;
+use crate::seed::Rng;
 
 /// A batch that is not acknowledged within this time stays indeterminate; the producer continues under a new identity.
-const DELIVERY_BOUND: Duration = Duration::from_secs(20);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for an unreachable node, short enough that the measured gap is the cluster's and not the client's.
-const REQUEST_BOUND: Duration = Duration::from_millis(1_500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The timeout sent to the broker: shorter than the client's own, so that the broker's response arrives first.
-const BROKER_BOUND: Duration = Duration::from_millis(1_200);
+const BROKER_TIMEOUT: Duration = Duration::from_millis(1_200);
 const BACKOFF: Duration = Duration::from_millis(40);
 
 /// A producer and its current sequence number.
@@ -30,7 +31,7 @@ pub(super) struct Producer {
     producer: u32,
     partition: i32,
     name: Name,
-    chance: Stream,
+    rng: Rng,
     router: Router,
     incarnation: u32,
     next_seq: u64,
@@ -47,13 +48,13 @@ struct Batch {
 
 impl Producer {
     pub(super) fn new(clients: Clients, producer: u32, partition: i32) -> Producer {
-        let stream = |name: &str| Stream::new(clients.seed, &format!("{name} {producer}"));
+        let stream = |name: &str| Rng::new(clients.seed, &format!("{name} {producer}"));
         Producer {
             proc: clients.journal.next_proc(),
             producer,
             partition,
             name: clients.name_of(partition),
-            chance: stream("producer"),
+            rng: stream("producer"),
             router: Router::new(
                 clients.bootstrap.clone(),
                 partition,
@@ -71,13 +72,13 @@ impl Producer {
         let lanes = workload.producers * self.clients.partitions;
         let every = Duration::from_secs_f64(f64::from(lanes) / f64::from(workload.rate));
         // Stagger the producers so that they do not send in lockstep.
-        let mut due = Instant::now() + every.mul_f64(self.chance.fraction());
+        let mut due = Instant::now() + every.mul_f64(self.rng.fraction());
         while !self.clients.progress.producers_stop() {
-            rest_until(due, || self.clients.progress.producers_stop());
-            if self.identified() {
+            sleep_until(due, || self.clients.progress.producers_stop());
+            if self.ensure_producer_id() {
                 self.send_one(due);
             } else {
-                rest(BACKOFF);
+                sleep(BACKOFF);
             }
             // After a stall, resume at the normal rate without catching up on missed sends.
             due = (due + every).max(Instant::now());
@@ -85,19 +86,19 @@ impl Producer {
     }
 
     /// An idempotent producer needs a producer id from the broker before its first batch.
-    fn identified(&mut self) -> bool {
+    fn ensure_producer_id(&mut self) -> bool {
         if !self.clients.workload.idempotent || self.identity.is_some() {
             return true;
         }
-        let asked = match self.router.connect() {
-            Some(Ok((_, connection))) => init_producer_id(connection, REQUEST_BOUND),
+        let response = match self.router.connect() {
+            Some(Ok((_, connection))) => init_producer_id(connection, REQUEST_TIMEOUT),
             _ => return false,
         };
-        if let Ok(Ok(identity)) = asked {
+        if let Ok(Ok(identity)) = response {
             self.identity = Some(identity);
             return true;
         }
-        self.router.forget();
+        self.router.reset();
         false
     }
 
@@ -133,7 +134,7 @@ impl Producer {
 
     fn next_batch(&mut self, due: Instant) -> Batch {
         let workload = &self.clients.workload;
-        let count = 1 + self.chance.below(u64::from(workload.batch));
+        let count = 1 + self.rng.below(u64::from(workload.batch));
         let first = Value {
             producer: self.producer,
             incarnation: self.incarnation,
@@ -144,8 +145,8 @@ impl Producer {
         let intended_ns = self.clients.journal.clock.now_ns().saturating_sub(late_ns);
         let values = (0..count).map(|step| {
             let value = first.plus(step);
-            let chance = &mut self.chance;
-            payload(&self.clients, self.partition, value, intended_ns, chance)
+            let rng = &mut self.rng;
+            payload(&self.clients, self.partition, value, intended_ns, rng)
         });
         let values = values.collect();
         let sequence = self
@@ -166,7 +167,7 @@ impl Producer {
 
     /// Retries until the batch is acknowledged, permanently rejected, or times out.
     fn deliver(&mut self, batch: &Batch) -> SendEnd {
-        let deadline = Instant::now() + DELIVERY_BOUND;
+        let deadline = Instant::now() + DELIVERY_TIMEOUT;
         let mut end = SendEnd {
             op: batch.op,
             outcome: Outcome::Info,
@@ -177,15 +178,15 @@ impl Producer {
             attempts: Vec::new(),
         };
         while Instant::now() < deadline {
-            let Some((node, answer)) = self.attempt(batch) else {
+            let Some((node, response)) = self.attempt(batch) else {
                 // No leader is known, so this does not count as an attempt.
                 if self.clients.progress.producers_stop() {
                     break;
                 }
-                rest(BACKOFF);
+                sleep(BACKOFF);
                 continue;
             };
-            let (result, offset) = verdict_of(&answer);
+            let (result, offset) = attempt_result(&response);
             end.node = u32::try_from(node).ok();
             end.attempts.push(Attempt {
                 node: end.node,
@@ -201,8 +202,8 @@ impl Producer {
             if is_final(result) || gives_up || self.clients.progress.producers_stop() {
                 break;
             }
-            self.router.forget();
-            rest(BACKOFF);
+            self.router.reset();
+            sleep(BACKOFF);
         }
         if end.attempts.is_empty() {
             end.attempts.push(Attempt {
@@ -211,7 +212,7 @@ impl Producer {
                 wire: None,
             });
         }
-        self.router.forget();
+        self.router.reset();
         end
     }
 
@@ -222,16 +223,16 @@ impl Producer {
             Ok(found) => found,
             Err((node, failed)) => return Some((node, Err(failed))),
         };
-        let answer = produce(
+        let response = produce(
             connection,
             (TOPIC, partition),
             &batch.values,
             batch.sequence,
             acks,
-            (BROKER_BOUND, REQUEST_BOUND),
+            (BROKER_TIMEOUT, REQUEST_TIMEOUT),
             TIMESTAMP_MS,
         );
-        Some((node, answer))
+        Some((node, response))
     }
 
     fn count(&self, end: &SendEnd, invoked_ns: u64, records: u64) {
@@ -251,9 +252,9 @@ pub(super) fn payload(
     partition: i32,
     value: Value,
     intended_ns: u64,
-    chance: &mut Stream,
+    rng: &mut Rng,
 ) -> Vec<u8> {
-    let body = vec![chance.next() as u8; clients.workload.body_bytes as usize];
+    let body = vec![rng.next() as u8; clients.workload.body_bytes as usize];
     let header = Header {
         run: clients.run,
         partition_hash: clients.hash_of(partition),
@@ -268,8 +269,8 @@ pub(super) fn payload(
 /// Records carry a fixed timestamp: nothing here uses time-based retention, and runs are more reproducible this way.
 const TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
-fn verdict_of(answer: &Result<Produced, ClientError>) -> (AttemptResult, Option<u64>) {
-    match answer {
+fn attempt_result(response: &Result<Produced, ClientError>) -> (AttemptResult, Option<u64>) {
+    match response {
         Ok(Produced {
             error: error_code::NONE,
             base_offset,

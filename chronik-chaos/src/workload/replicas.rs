@@ -3,13 +3,14 @@
 use std::hash::{DefaultHasher, Hasher};
 use std::io;
 use std::net::SocketAddr;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chronik_check::history::{Action, FinalRead, LogDigest};
 use chronik_client::Connection;
 
-use super::auditor::{FETCH_BOUND, FETCH_BYTES, FETCH_WAIT};
-use super::{Clients, TOPIC, rest, spawn};
+use super::auditor::{FETCH_BYTES, FETCH_TIMEOUT, FETCH_WAIT};
+use super::{Clients, TOPIC, spawn};
 use crate::kafka::{connect, error_code, fetch, metadata};
 use crate::net::Network;
 
@@ -22,9 +23,9 @@ pub(crate) fn read_replicas(
     clients: &Clients,
     network: Option<&Network>,
     reads: &[FinalRead],
-    bound: Duration,
+    timeout: Duration,
 ) -> io::Result<Vec<String>> {
-    let deadline = Instant::now() + bound;
+    let deadline = Instant::now() + timeout;
     let mut readers = Vec::new();
     for (node, address) in (1..).zip(clients.bootstrap.iter().copied()) {
         let (clients, reads) = (clients.clone(), reads.to_vec());
@@ -49,30 +50,32 @@ fn read_node(
 ) -> Vec<String> {
     let mut behind = Vec::new();
     for (partition, read) in (0..).zip(reads) {
-        let mut trail = Trail::new(read.start);
-        while trail.next < read.end {
-            let went_on = connect(address, FETCH_BOUND)
+        let mut replica = ReplicaDigest::new(read.start);
+        while replica.next < read.end {
+            let outcome = connect(address, FETCH_TIMEOUT)
                 .ok()
-                .and_then(|connection| trail.follow(connection, (node, partition), read));
-            match went_on {
-                Some(Held::Elsewhere) => break,
-                _ if trail.next >= read.end => {}
+                .and_then(|connection| replica.read_to_end(connection, (node, partition), read));
+            match outcome {
+                Some(Assignment::Elsewhere) => break,
+                _ if replica.next >= read.end => {}
                 _ if Instant::now() >= deadline => {
-                    let (name, next, end) = (&read.partition, trail.next, read.end);
-                    behind.push(format!("n{node} holds {name} up to {next} of {end}"));
+                    let (name, next, end) = (&read.partition, replica.next, read.end);
+                    behind.push(format!(
+                        "n{node} replicated {name} only up to offset {next} of {end}"
+                    ));
                     break;
                 }
-                _ => rest(PAUSE),
+                _ => sleep(PAUSE),
             }
         }
-        if !trail.digests.is_empty() {
-            let told = LogDigest {
+        if !replica.digests.is_empty() {
+            let digest = LogDigest {
                 node,
                 partition: read.partition.clone(),
                 commit: read.end,
-                digests: trail.digests,
+                digests: replica.digests,
             };
-            clients.journal.record(0, Action::LogDigest(told));
+            clients.journal.record(0, Action::LogDigest(digest));
         }
     }
     behind
@@ -80,21 +83,21 @@ fn read_node(
 
 /// Whether a node should have a replica at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Held {
+enum Assignment {
     Here,
     Elsewhere,
 }
 
 /// How far a replica was read, and the digest of all its batches up to there.
-struct Trail {
+struct ReplicaDigest {
     next: u64,
     digest: u64,
     digests: Vec<(u64, u64)>,
 }
 
-impl Trail {
-    fn new(start: u64) -> Trail {
-        Trail {
+impl ReplicaDigest {
+    fn new(start: u64) -> ReplicaDigest {
+        ReplicaDigest {
             next: start,
             digest: 0,
             digests: Vec::new(),
@@ -102,26 +105,26 @@ impl Trail {
     }
 
     /// Continues reading over one connection, until the end or the first error.
-    fn follow(
+    fn read_to_end(
         &mut self,
         mut connection: Connection,
         (node, partition): (u32, i32),
         read: &FinalRead,
-    ) -> Option<Held> {
-        let view = metadata(&mut connection, TOPIC, FETCH_BOUND).ok()?;
+    ) -> Option<Assignment> {
+        let view = metadata(&mut connection, TOPIC, FETCH_TIMEOUT).ok()?;
         let known = view.partition(TOPIC, partition)?;
         if !known.replicas.contains(&i32::try_from(node).ok()?) {
-            return Some(Held::Elsewhere);
+            return Some(Assignment::Elsewhere);
         }
         while self.next < read.end {
-            let place = (TOPIC, partition);
+            let topic_partition = (TOPIC, partition);
             let fetched = fetch(
                 &mut connection,
-                place,
+                topic_partition,
                 self.next,
                 FETCH_BYTES,
                 FETCH_WAIT,
-                FETCH_BOUND,
+                FETCH_TIMEOUT,
             );
             let fetched = fetched.ok()?;
             if fetched.error != error_code::NONE {
@@ -129,16 +132,16 @@ impl Trail {
             }
             let before = self.next;
             for (next_offset, bytes) in fetched.batches() {
-                self.pass(next_offset, bytes, read.end);
+                self.add_batch(next_offset, bytes, read.end);
             }
             if self.next == before {
                 return None;
             }
         }
-        Some(Held::Here)
+        Some(Assignment::Here)
     }
 
-    fn pass(&mut self, next_offset: u64, bytes: &[u8], end: u64) {
+    fn add_batch(&mut self, next_offset: u64, bytes: &[u8], end: u64) {
         // A broker sends whole batches, from the one that holds the position.
         if next_offset <= self.next {
             return;

@@ -9,44 +9,44 @@ use chronik_client::{ClientError, Connection, Metadata, Partition};
 use super::TOPIC;
 use crate::kafka::{connect, find_coordinator, metadata};
 use crate::scenario::Cluster;
-use crate::seed::Stream;
+use crate::seed::Rng;
 
 /// Connect timeout; a node that exceeds it is retried later.
-const CONNECT_BOUND: Duration = Duration::from_millis(500);
-const METADATA_BOUND: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A leader's node id and a connection to it.
-pub(crate) type Led<'a> = (i32, &'a mut Connection);
+pub(crate) type LeaderConnection<'a> = (i32, &'a mut Connection);
 
 /// One client's view of its partition's leader.
 #[derive(Debug)]
 pub(crate) struct Router {
     bootstrap: Arc<Vec<SocketAddr>>,
     partition: i32,
-    chance: Stream,
+    rng: Rng,
     leader: Option<(i32, SocketAddr)>,
     connection: Option<Connection>,
 }
 
 impl Router {
-    pub(crate) fn new(bootstrap: Arc<Vec<SocketAddr>>, partition: i32, chance: Stream) -> Router {
+    pub(crate) fn new(bootstrap: Arc<Vec<SocketAddr>>, partition: i32, rng: Rng) -> Router {
         Router {
             bootstrap,
             partition,
-            chance,
+            rng,
             leader: None,
             connection: None,
         }
     }
 
     /// Returns the leader's node id and a connection to it, or `None` if no leader is currently known.
-    pub(crate) fn connect(&mut self) -> Option<Result<Led<'_>, (i32, ClientError)>> {
+    pub(crate) fn connect(&mut self) -> Option<Result<LeaderConnection<'_>, (i32, ClientError)>> {
         if self.leader.is_none() {
             self.leader = self.find_leader();
         }
         let (node, address) = self.leader?;
         if self.connection.is_none() {
-            match connect(address, CONNECT_BOUND) {
+            match connect(address, CONNECT_TIMEOUT) {
                 Ok(connection) => self.connection = Some(connection),
                 Err(failed) => {
                     self.leader = None;
@@ -60,17 +60,17 @@ impl Router {
     }
 
     /// Call after an error: the next use looks up the leader again and reconnects.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.leader = None;
         self.connection = None;
     }
 
-    /// Whether nodes answer and none of them knows the partition.
-    pub(crate) fn says_no_such_partition(&self) -> bool {
+    /// Whether nodes respond and none of them knows the partition.
+    pub(crate) fn is_partition_unknown(&self) -> bool {
         let views: Vec<Metadata> = self
             .bootstrap
             .iter()
-            .filter_map(|address| ask(*address))
+            .filter_map(|address| fetch_metadata(*address))
             .collect();
         let knows = |view: &Metadata| view.partition(TOPIC, self.partition).is_some();
         !views.is_empty() && !views.iter().any(knows)
@@ -78,26 +78,29 @@ impl Router {
 
     fn find_leader(&mut self) -> Option<(i32, SocketAddr)> {
         let mut order: Vec<SocketAddr> = self.bootstrap.to_vec();
-        self.chance.shuffle(&mut order);
+        self.rng.shuffle(&mut order);
         order.into_iter().find_map(|address| {
-            let view = ask(address)?;
+            let view = fetch_metadata(address)?;
             let broker = view.leader(TOPIC, self.partition)?;
             Some((broker.id, broker.address()?))
         })
     }
 }
 
-fn ask(address: SocketAddr) -> Option<Metadata> {
-    ask_over(&mut None, address)
+fn fetch_metadata(address: SocketAddr) -> Option<Metadata> {
+    fetch_metadata_reusing(&mut None, address)
 }
 
 /// Requests metadata over a connection that is reused as long as it works.
-pub(super) fn ask_over(kept: &mut Option<Connection>, address: SocketAddr) -> Option<Metadata> {
+pub(super) fn fetch_metadata_reusing(
+    kept: &mut Option<Connection>,
+    address: SocketAddr,
+) -> Option<Metadata> {
     let mut connection = match kept.take() {
         Some(connection) => connection,
-        None => connect(address, CONNECT_BOUND).ok()?,
+        None => connect(address, CONNECT_TIMEOUT).ok()?,
     };
-    let view = metadata(&mut connection, TOPIC, METADATA_BOUND).ok()?;
+    let view = metadata(&mut connection, TOPIC, METADATA_TIMEOUT).ok()?;
     *kept = Some(connection);
     Some(view)
 }
@@ -105,7 +108,9 @@ pub(super) fn ask_over(kept: &mut Option<Connection>, address: SocketAddr) -> Op
 /// Number of the topic's replicas assigned to a node, according to the first node that responds.
 pub(crate) fn replicas_on(bootstrap: &[SocketAddr], node: u32) -> Option<usize> {
     let node = i32::try_from(node).ok()?;
-    let view = bootstrap.iter().find_map(|address| ask(*address))?;
+    let view = bootstrap
+        .iter()
+        .find_map(|address| fetch_metadata(*address))?;
     let on_it = |partition: &&Partition| partition.replicas.contains(&node);
     Some(view.partitions(TOPIC).iter().filter(on_it).count())
 }
@@ -122,17 +127,17 @@ pub(crate) fn cluster_view(
         ..Cluster::default()
     };
     for address in bootstrap {
-        let Some(view) = ask(*address) else {
+        let Some(view) = fetch_metadata(*address) else {
             continue;
         };
         cluster.metadata_leader = node_number(view.controller);
         for partition in view.partitions(TOPIC) {
             let leader = node_number(partition.leader);
-            let place = usize::try_from(partition.index)
+            let slot = usize::try_from(partition.index)
                 .ok()
                 .and_then(|index| cluster.leaders.get_mut(index));
-            if let (Some(place), Some(leader)) = (place, leader) {
-                *place = Some(leader);
+            if let (Some(slot), Some(leader)) = (slot, leader) {
+                *slot = Some(leader);
             }
         }
         if cluster.leaders.iter().all(Option::is_some) {
@@ -141,8 +146,8 @@ pub(crate) fn cluster_view(
     }
     if let Some(group) = group {
         cluster.coordinator = bootstrap.iter().find_map(|address| {
-            let mut connection = connect(*address, CONNECT_BOUND).ok()?;
-            let found = find_coordinator(&mut connection, group, METADATA_BOUND).ok()??;
+            let mut connection = connect(*address, CONNECT_TIMEOUT).ok()?;
+            let found = find_coordinator(&mut connection, group, METADATA_TIMEOUT).ok()??;
             u32::try_from(found.node).ok()
         });
     }

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::thread::sleep;
 use std::time::Duration;
 
 use chronik_check::history::{Action, LeaderView, RaftStatus};
 use chronik_client::Connection;
 
-use super::router::ask_over;
-use super::{Clients, TOPIC, rest};
+use super::router::fetch_metadata_reusing;
+use super::{Clients, TOPIC};
 
 const EVERY: Duration = Duration::from_millis(50);
 
@@ -36,8 +37,8 @@ impl Watcher {
         let mut connection: Option<Connection> = None;
         let mut known: BTreeMap<i32, (Option<i32>, i32)> = BTreeMap::new();
         while !self.clients.progress.readers_stop() {
-            rest(EVERY);
-            let Some(view) = ask_over(&mut connection, self.address) else {
+            sleep(EVERY);
+            let Some(view) = fetch_metadata_reusing(&mut connection, self.address) else {
                 continue;
             };
             let mut changed = Vec::new();

@@ -12,7 +12,7 @@ use crate::ports::free_port;
 use crate::process::Launch;
 
 /// The slowest startup to allow for is recovery of a full disk on a busy machine.
-const READY_BOUND: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node's listener addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Listeners {
     pub admin: SocketAddr,
 }
 
-/// How to start a node: a binary, a folder of its own, and settings by their configuration keys.
+/// How to start a node: a binary, a directory of its own, and settings by their configuration keys.
 #[derive(Clone, Debug)]
 pub struct ChronikOptions {
     program: PathBuf,
@@ -79,12 +79,12 @@ impl ChronikOptions {
         let launch = self.launch(listeners)?;
         let data_dir = self.dir.join("data");
         let (kafka, admin) = (listeners.kafka, Some(listeners.admin));
-        let mut node = Node::new(launch, kafka, admin, data_dir, READY_BOUND);
+        let mut node = Node::new(launch, kafka, admin, data_dir, READY_TIMEOUT);
         node.start()?;
         Ok(node)
     }
 
-    /// Creates this many nodes on free loopback ports, with folders `node-1`, `node-2` and so on. None of them is
+    /// Creates this many nodes on free loopback ports, with directories `node-1`, `node-2` and so on. None of them is
     /// started.
     pub fn cluster(&self, nodes: usize) -> Result<Cluster, LocalError> {
         let listeners: Result<Vec<Listeners>, LocalError> =
@@ -92,29 +92,37 @@ impl ChronikOptions {
         self.cluster_at(&listeners?)
     }
 
-    /// Creates a node for each set of listeners, with folders `node-1`, `node-2` and so on. None of them is started.
+    /// Creates a node for each set of listeners, with directories `node-1`, `node-2` and so on. None of them is started.
     pub fn cluster_at(&self, listeners: &[Listeners]) -> Result<Cluster, LocalError> {
         self.cluster_of(listeners, listeners.len())
     }
 
-    fn cluster_of(&self, listeners: &[Listeners], founders: usize) -> Result<Cluster, LocalError> {
-        Ok(cluster(self.launches_of(listeners, founders)?, listeners))
+    fn cluster_of(
+        &self,
+        listeners: &[Listeners],
+        initial_nodes: usize,
+    ) -> Result<Cluster, LocalError> {
+        Ok(cluster(
+            self.launches_of(listeners, initial_nodes)?,
+            listeners,
+        ))
     }
 
-    /// Creates a cluster bootstrapped by `founders` nodes, plus nodes that may join later and are not in the initial
+    /// Creates a cluster bootstrapped by `initial_nodes` nodes, plus nodes that may join later and are not in the initial
     /// nodes' peer list.
     pub fn cluster_with_joiners(
         &self,
-        founders: usize,
-        later: usize,
+        initial_nodes: usize,
+        joiners: usize,
     ) -> Result<Cluster, LocalError> {
-        let listeners: Result<Vec<Listeners>, LocalError> =
-            (0..founders + later).map(|_| Listeners::free()).collect();
-        self.cluster_of(&listeners?, founders)
+        let listeners: Result<Vec<Listeners>, LocalError> = (0..initial_nodes + joiners)
+            .map(|_| Listeners::free())
+            .collect();
+        self.cluster_of(&listeners?, initial_nodes)
     }
 
     /// Returns the command lines of a cluster, for nodes that outlive the program that starts them. Creates their
-    /// folders.
+    /// directories.
     pub fn launches(&self, listeners: &[Listeners]) -> Result<Vec<Launch>, LocalError> {
         self.launches_of(listeners, listeners.len())
     }
@@ -122,12 +130,12 @@ impl ChronikOptions {
     fn launches_of(
         &self,
         listeners: &[Listeners],
-        founders: usize,
+        initial_nodes: usize,
     ) -> Result<Vec<Launch>, LocalError> {
         let named = |id: usize| format!("{id}@{}", listeners[id - 1].peer);
         let peers_of = |id: usize| {
-            let later = (id > founders).then_some(id);
-            let ids = (1..=founders).chain(later);
+            let joiners = (id > initial_nodes).then_some(id);
+            let ids = (1..=initial_nodes).chain(joiners);
             ids.map(named).collect::<Vec<_>>().join(",")
         };
         let launch = |(listeners, id): (&Listeners, usize)| {
@@ -189,7 +197,7 @@ fn cluster(launches: Vec<Launch>, listeners: &[Listeners]) -> Cluster {
                 listeners.kafka,
                 Some(listeners.admin),
                 data_dir,
-                READY_BOUND,
+                READY_TIMEOUT,
             )
         });
     Cluster::new(nodes.collect())
@@ -213,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_travel_under_their_documented_names() {
+    fn settings_map_to_their_documented_variables() {
         assert_eq!(
             environment_name("group.initial_rebalance_delay"),
             "CHRONIK_GROUP_INITIAL_REBALANCE_DELAY"
@@ -223,8 +231,8 @@ mod tests {
     #[test]
     fn a_missing_binary_names_the_command_that_builds_it() {
         let dir = tempfile::tempdir().unwrap();
-        let refused = ChronikOptions::new("/nowhere/chronik-server", dir.path()).start();
-        let message = refused.unwrap_err().to_string();
+        let failed = ChronikOptions::new("/nowhere/chronik-server", dir.path()).start();
+        let message = failed.unwrap_err().to_string();
         assert!(message.contains("cargo build -p chronik-server"));
     }
 }

@@ -8,7 +8,7 @@ use crate::probe::{self, Metadata};
 use crate::wait;
 
 /// Allows for a cold start of JVMs on a busy two-core machine; Chronik needs seconds.
-const READY_BOUND: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A Chronik or Kafka cluster. Its nodes are numbered from 1; dropping it kills them all and keeps their data.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Cluster {
         ids.iter().try_for_each(|id| self.node_mut(*id).spawn())
     }
 
-    /// Waits until every one of these nodes answers Kafka requests, ready or not.
+    /// Waits until every one of these nodes responds to Kafka requests, ready or not.
     pub fn await_listening(&mut self, ids: &[usize]) -> Result<(), LocalError> {
         ids.iter()
             .try_for_each(|id| self.node_mut(*id).await_listening())
@@ -84,7 +84,7 @@ impl Cluster {
         condition: &'static str,
         is_met: impl Fn(&Metadata) -> bool,
     ) -> Result<Metadata, LocalError> {
-        let found = wait::until(condition, READY_BOUND, || {
+        let found = wait::until(condition, READY_TIMEOUT, || {
             self.metadata(id, None).filter(&is_met)
         });
         Ok(found?)
@@ -93,7 +93,7 @@ impl Cluster {
     /// Waits until a node reports one of `candidates` as the leader of a partition.
     pub fn await_leader(
         &self,
-        asked: usize,
+        observer: usize,
         topic: &str,
         partition: usize,
         candidates: &[usize],
@@ -103,15 +103,19 @@ impl Cluster {
             let leader = usize::try_from(leader).ok()?;
             candidates.contains(&leader).then_some(leader)
         };
-        let found = wait::until("a leader of the partition", READY_BOUND, || {
-            leader(&self.metadata(asked, Some(&[topic]))?)
+        let found = wait::until("a leader of the partition", READY_TIMEOUT, || {
+            leader(&self.metadata(observer, Some(&[topic]))?)
         });
         Ok(found?)
     }
 
     /// Waits until the nodes report the preferred leader for every partition, so that no leadership transfer follows
     /// later.
-    pub fn await_preferred_leaders(&self, asked: &[usize], topic: &str) -> Result<(), LocalError> {
+    pub fn await_preferred_leaders(
+        &self,
+        observer: &[usize],
+        topic: &str,
+    ) -> Result<(), LocalError> {
         let is_settled = |metadata: Metadata| {
             let partitions = metadata.partitions(topic);
             let mut known = partitions.iter();
@@ -119,8 +123,8 @@ impl Cluster {
                 && known
                     .all(|one| one.leader.is_some() && one.leader == one.replicas.first().copied())
         };
-        wait::until("the first replicas to lead", READY_BOUND, || {
-            let mut views = asked.iter().map(|id| self.metadata(*id, Some(&[topic])));
+        wait::until("preferred leaders", READY_TIMEOUT, || {
+            let mut views = observer.iter().map(|id| self.metadata(*id, Some(&[topic])));
             views.all(|view| view.is_some_and(is_settled)).then_some(())
         })?;
         Ok(())
@@ -134,17 +138,17 @@ impl Cluster {
             .try_for_each(|node| node.await_stopped().map(drop))
     }
 
-    /// Returns the error and panic lines of all nodes that do not match `announced`.
-    pub fn unexpected_errors(&self, announced: &[&str]) -> Result<Vec<String>, LocalError> {
-        let mut offences = Vec::new();
+    /// Returns the error and panic lines of all nodes that do not match `expected`.
+    pub fn unexpected_errors(&self, expected: &[&str]) -> Result<Vec<String>, LocalError> {
+        let mut errors = Vec::new();
         for (position, node) in self.nodes.iter().enumerate() {
             if !node.log().exists() {
                 // It never ran.
                 continue;
             }
-            let lines = node.unexpected_errors(announced)?.into_iter();
-            offences.extend(lines.map(|line| format!("node {}: {line}", position + 1)));
+            let lines = node.unexpected_errors(expected)?.into_iter();
+            errors.extend(lines.map(|line| format!("node {}: {line}", position + 1)));
         }
-        Ok(offences)
+        Ok(errors)
     }
 }

@@ -21,7 +21,7 @@ pub enum LocalError {
         #[source]
         source: io::Error,
     },
-    #[error("{program} is not there; build it first: {next_step}")]
+    #[error("{program} not found; build it first: {next_step}")]
     NotBuilt {
         program: PathBuf,
         next_step: &'static str,
@@ -37,16 +37,18 @@ pub enum LocalError {
         status: ExitStatus,
         output: String,
     },
-    #[error("waited {bound:?} for {condition} (/readyz says {said:?}); end of {log}:\n{tail}")]
+    #[error(
+        "waited {timeout:?} for {condition} (/readyz returned {readiness:?}); end of {log}:\n{tail}"
+    )]
     NotReady {
         condition: &'static str,
-        bound: Duration,
+        timeout: Duration,
         /// The node's own reason for not being ready; empty if it does not respond.
-        said: String,
+        readiness: String,
         log: PathBuf,
         tail: String,
     },
-    #[error("{name} ended with {status} while {condition} was awaited; end of {log}:\n{tail}")]
+    #[error("{name} exited with {status} before {condition}; end of {log}:\n{tail}")]
     Died {
         name: String,
         condition: &'static str,
@@ -58,19 +60,19 @@ pub enum LocalError {
     TimedOut(#[from] crate::wait::TimedOut),
     #[error("no free port between {first} and {last}")]
     NoFreePort { first: u16, last: u16 },
-    #[error("{path} holds no result of this version; remove it, or do without --resume")]
+    #[error("cannot parse the stored result {path}; remove it, or run without --resume")]
     Unreadable {
         path: PathBuf,
         #[source]
         source: serde_json::Error,
     },
-    #[error("process {pid} cannot be inspected")]
+    #[error("cannot inspect process {pid}")]
     Inspect {
         pid: u32,
         #[source]
         source: io::Error,
     },
-    #[error("signal to process {pid} failed")]
+    #[error("cannot signal process {pid}")]
     Signal {
         pid: u32,
         #[source]

@@ -18,7 +18,7 @@ use crate::process::Launch;
 pub const VERSION: &str = "4.3.0";
 
 /// Allows for JVM startup on a busy two-core machine.
-const READY_BOUND: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// `KAFKA_HEAP_OPTS` of the shipped `kafka-server-start.sh`.
 const SERVER_HEAP: [&str; 2] = ["-Xmx1G", "-Xms1G"];
 /// `KAFKA_HEAP_OPTS` of the shipped performance tools.
@@ -50,7 +50,7 @@ impl Listeners {
     }
 }
 
-/// How to start a node: a folder of its own and settings by their names in `server.properties`.
+/// How to start a node: a directory of its own and settings by their names in `server.properties`.
 #[derive(Clone, Debug)]
 pub struct KafkaOptions {
     dir: PathBuf,
@@ -80,7 +80,7 @@ impl KafkaOptions {
         Ok(node)
     }
 
-    /// Creates this many formatted nodes, each broker and controller, on free loopback ports, with folders `node-1` and
+    /// Creates this many formatted nodes, each broker and controller, on free loopback ports, with directories `node-1` and
     /// so on. Internal topics have as many replicas as there are nodes, up to three. None of them is started.
     pub fn cluster(&self, nodes: usize) -> Result<Cluster, LocalError> {
         let listeners = (0..nodes).map(|_| Listeners::free());
@@ -119,10 +119,10 @@ impl KafkaOptions {
             log: self.dir.join("kafka.log"),
         };
         let kafka = listeners[id - 1].kafka;
-        Ok(Node::new(launch, kafka, None, data_dir, READY_BOUND))
+        Ok(Node::new(launch, kafka, None, data_dir, READY_TIMEOUT))
     }
 
-    /// The values of the shipped `config/server.properties`, with ports and folder of our own.
+    /// The values of the shipped `config/server.properties`, with ports and directory of our own.
     fn properties(&self, id: usize, listeners: &[Listeners], data_dir: &Path) -> String {
         let Listeners { kafka, controller } = listeners[id - 1];
         let quorum = quorum(listeners);

@@ -5,21 +5,21 @@ use std::path::Path;
 
 use crate::error::LocalError;
 
-/// Returns the error and panic lines that contain none of the `announced` substrings.
-pub fn unannounced(log: &Path, announced: &[&str]) -> Result<Vec<String>, LocalError> {
+/// Returns the error and panic lines that contain none of the `expected` substrings.
+pub fn unexpected(log: &Path, expected: &[&str]) -> Result<Vec<String>, LocalError> {
     let bytes = fs::read(log).map_err(LocalError::file("read", log))?;
-    Ok(offences(&String::from_utf8_lossy(&bytes), announced))
+    Ok(errors(&String::from_utf8_lossy(&bytes), expected))
 }
 
-fn offences(text: &str, announced: &[&str]) -> Vec<String> {
+fn errors(text: &str, expected: &[&str]) -> Vec<String> {
     text.lines()
-        .filter(|line| is_offence(line))
-        .filter(|line| !announced.iter().any(|words| line.contains(words)))
+        .filter(|line| is_error(line))
+        .filter(|line| !expected.iter().any(|fragment| line.contains(fragment)))
         .map(str::to_owned)
         .collect()
 }
 
-fn is_offence(line: &str) -> bool {
+fn is_error(line: &str) -> bool {
     const MARKS: [&str; 5] = [
         "\"level\":\"ERROR\"",
         " ERROR ",
@@ -43,13 +43,13 @@ thread 'main' panicked at src/main.rs:1:1:
 
     #[test]
     fn errors_and_panics_are_found() {
-        assert_eq!(offences(LOG, &[]).len(), 3);
+        assert_eq!(errors(LOG, &[]).len(), 3);
     }
 
     #[test]
-    fn announced_errors_are_not_offences() {
+    fn expected_errors_are_ignored() {
         assert_eq!(
-            offences(LOG, &["disk full"]),
+            errors(LOG, &["disk full"]),
             ["thread 'main' panicked at src/main.rs:1:1:"]
         );
     }

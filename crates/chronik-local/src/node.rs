@@ -13,7 +13,7 @@ use crate::process::{Launch, Process, Sample};
 use crate::wait;
 
 /// Allows for draining, a final fsync and, for Kafka, a graceful shutdown of all its threads.
-const STOP_BOUND: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A Chronik or Kafka node; dropping it kills the process but keeps its data.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub struct Node {
     kafka: SocketAddr,
     admin: Option<SocketAddr>,
     data_dir: PathBuf,
-    ready_bound: Duration,
+    ready_timeout: Duration,
     process: Option<Process>,
     time_to_serve: Duration,
 }
@@ -34,14 +34,14 @@ impl Node {
         kafka: SocketAddr,
         admin: Option<SocketAddr>,
         data_dir: PathBuf,
-        ready_bound: Duration,
+        ready_timeout: Duration,
     ) -> Self {
         Self {
             launch,
             kafka,
             admin,
             data_dir,
-            ready_bound,
+            ready_timeout,
             process: None,
             time_to_serve: Duration::ZERO,
         }
@@ -73,7 +73,7 @@ impl Node {
         self.process.as_ref().map(Process::pid)
     }
 
-    /// Time from `exec` to the first answered Kafka request, for the latest start.
+    /// Time from `exec` to the first Kafka response, for the latest start.
     pub fn time_to_serve(&self) -> Duration {
         self.time_to_serve
     }
@@ -85,7 +85,7 @@ impl Node {
         is_met: impl Fn() -> bool,
     ) -> Result<(), LocalError> {
         let process = self.process.as_mut().expect("the node was started");
-        let outcome = wait::until(condition, self.ready_bound, || {
+        let outcome = wait::until(condition, self.ready_timeout, || {
             if is_met() {
                 return Some(None);
             }
@@ -103,8 +103,11 @@ impl Node {
             }),
             Err(timed_out) => Err(LocalError::NotReady {
                 condition,
-                bound: timed_out.bound,
-                said: self.readiness().map(|(_, said)| said).unwrap_or_default(),
+                timeout: timed_out.timeout,
+                readiness: self
+                    .readiness()
+                    .map(|(_, readiness)| readiness)
+                    .unwrap_or_default(),
                 log: launch.log.clone(),
                 tail: launch.log_tail(),
             }),
@@ -141,7 +144,7 @@ impl Node {
             return Ok(Duration::ZERO);
         };
         let begin = Instant::now();
-        let status = process.await_exit(STOP_BOUND)?;
+        let status = process.await_exit(STOP_TIMEOUT)?;
         // The Java launcher exits with 143 after a graceful shutdown on SIGTERM.
         if status.success() || status.code() == Some(143) {
             return Ok(begin.elapsed());
@@ -171,7 +174,11 @@ impl Node {
 
     /// Removes the data of a node that does not run.
     pub fn wipe(&mut self) -> Result<(), LocalError> {
-        assert!(self.process.is_none(), "{} still runs", self.launch.name);
+        assert!(
+            self.process.is_none(),
+            "{} is still running",
+            self.launch.name
+        );
         match fs::remove_dir_all(&self.data_dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other.map_err(LocalError::file("remove", &self.data_dir)),
@@ -186,15 +193,19 @@ impl Node {
 
     /// Starts a stopped node without waiting for it.
     pub fn spawn(&mut self) -> Result<(), LocalError> {
-        assert!(self.process.is_none(), "{} runs already", self.launch.name);
+        assert!(
+            self.process.is_none(),
+            "{} is already running",
+            self.launch.name
+        );
         self.process = Some(self.launch.spawn()?);
         Ok(())
     }
 
-    /// Waits until the node answers Kafka requests, ready or not.
+    /// Waits until the node responds to Kafka requests, ready or not.
     pub fn await_listening(&mut self) -> Result<(), LocalError> {
         let kafka = self.kafka;
-        self.await_condition("the first answered request", move || {
+        self.await_condition("the first Kafka response", move || {
             probe::serves_kafka(kafka)
         })
     }
@@ -202,12 +213,12 @@ impl Node {
     /// Waits until the node serves Kafka requests and its admin port, if it has one, reports ready.
     pub fn await_ready(&mut self) -> Result<(), LocalError> {
         let kafka = self.kafka;
-        self.await_condition("the first answered request", move || {
+        self.await_condition("the first Kafka response", move || {
             probe::serves_kafka(kafka)
         })?;
         self.time_to_serve = self.running().started().elapsed();
         if let Some(admin) = self.admin {
-            self.await_condition("ready on the admin port", move || {
+            self.await_condition("readiness", move || {
                 probe::http_ok(admin, "/readyz").is_some()
             })?;
         }
@@ -221,9 +232,9 @@ impl Node {
         Some((status == 200, body))
     }
 
-    /// Returns this node's error and panic lines that do not match `announced`.
-    pub fn unexpected_errors(&self, announced: &[&str]) -> Result<Vec<String>, LocalError> {
-        log_check::unannounced(&self.launch.log, announced)
+    /// Returns this node's error and panic lines that do not match `expected`.
+    pub fn unexpected_errors(&self, expected: &[&str]) -> Result<Vec<String>, LocalError> {
+        log_check::unexpected(&self.launch.log, expected)
     }
 
     fn running(&self) -> &Process {

@@ -24,7 +24,7 @@ pub fn free_port() -> Result<u16, LocalError> {
         let step = ISSUED.fetch_add(1, Ordering::Relaxed);
         let offset = START.wrapping_add(step) % RANGE_LEN;
         let port = FIRST + u16::try_from(offset).expect("the range fits a port number");
-        if !does_listen(port) {
+        if !has_listener(port) {
             return Ok(port);
         }
     }
@@ -36,11 +36,11 @@ pub fn free_port() -> Result<u16, LocalError> {
 
 /// Whether the kernel's socket table shows a listener on the port. A trial bind would keep the port busy: a child
 /// forked at that moment also holds the socket until it execs.
-fn does_listen(port: u16) -> bool {
+fn has_listener(port: u16) -> bool {
     const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"];
     const LISTENING: &str = "0A";
     let end = format!(":{port:04X}");
-    let is_there = |row: &str| {
+    let is_present = |row: &str| {
         let mut fields = row.split_whitespace().skip(1);
         let (local, state) = (fields.next(), fields.nth(1));
         state == Some(LISTENING) && local.is_some_and(|local| local.ends_with(&end))
@@ -48,7 +48,9 @@ fn does_listen(port: u16) -> bool {
     let tables = TABLES
         .iter()
         .filter_map(|path| fs::read_to_string(path).ok());
-    tables.into_iter().any(|table| table.lines().any(is_there))
+    tables
+        .into_iter()
+        .any(|table| table.lines().any(is_present))
 }
 
 #[cfg(test)]
@@ -58,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_different_and_can_be_bound() {
+    fn ports_are_different_and_can_be_timeout() {
         let one = free_port().unwrap();
         let two = free_port().unwrap();
         assert_ne!(one, two);
@@ -66,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_never_handed_out() {
+    fn a_port_in_use_is_never_returned() {
         let taken: Vec<TcpListener> = (0..20)
             .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, free_port().unwrap())).unwrap())
             .collect();
@@ -76,8 +78,8 @@ mod tests {
                 .iter()
                 .any(|listener| listener.local_addr().unwrap().port() == port)
         };
-        assert!(!is_taken(next) && !does_listen(next));
+        assert!(!is_taken(next) && !has_listener(next));
         let mut listeners = taken.iter();
-        assert!(listeners.all(|listener| does_listen(listener.local_addr().unwrap().port())));
+        assert!(listeners.all(|listener| has_listener(listener.local_addr().unwrap().port())));
     }
 }

@@ -14,9 +14,9 @@ use crate::error::LocalError;
 use crate::wait;
 
 /// After SIGKILL the kernel still has to tear down a gigabyte of pages.
-const KILL_BOUND: Duration = Duration::from_secs(20);
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A thread may be waiting for a slow disk before it stops.
-const PAUSE_BOUND: Duration = Duration::from_secs(20);
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A command line that can be started again and again.
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ impl Launch {
 
     fn command(&self) -> Result<Command, LocalError> {
         let log = open_log(&self.log)?;
-        let log_twin = log
+        let log_clone = log
             .try_clone()
             .map_err(LocalError::file("duplicate the handle of", &self.log))?;
         let mut command = Command::new(&self.program);
@@ -88,7 +88,7 @@ impl Launch {
             .current_dir(&self.working_dir)
             .stdin(Stdio::null())
             .stdout(log)
-            .stderr(log_twin);
+            .stderr(log_clone);
         Ok(command)
     }
 
@@ -121,14 +121,16 @@ impl Process {
     }
 
     /// Sends SIGTERM, then waits for the exit with a timeout.
-    pub fn stop(&mut self, bound: Duration) -> Result<ExitStatus, LocalError> {
+    pub fn stop(&mut self, timeout: Duration) -> Result<ExitStatus, LocalError> {
         self.request_stop()?;
-        self.await_exit(bound)
+        self.await_exit(timeout)
     }
 
     /// Waits for the exit after [`Self::request_stop`].
-    pub fn await_exit(&mut self, bound: Duration) -> Result<ExitStatus, LocalError> {
-        let ended = wait::until("the end after SIGTERM", bound, || self.exit_status());
+    pub fn await_exit(&mut self, timeout: Duration) -> Result<ExitStatus, LocalError> {
+        let ended = wait::until("the process to exit after SIGTERM", timeout, || {
+            self.exit_status()
+        });
         Ok(ended?)
     }
 
@@ -138,11 +140,13 @@ impl Process {
             return Ok(status);
         }
         self.signal(Signal::KILL)?;
-        let ended = wait::until("the end after SIGKILL", KILL_BOUND, || self.exit_status());
+        let ended = wait::until("the process to exit after SIGKILL", KILL_TIMEOUT, || {
+            self.exit_status()
+        });
         Ok(ended?)
     }
 
-    /// SIGSTOP: the process keeps its sockets but answers nothing.
+    /// SIGSTOP: the process keeps its sockets but does not respond.
     pub fn pause(&self) -> Result<(), LocalError> {
         pause(self.pid())
     }
@@ -197,9 +201,9 @@ pub fn process_exists(pid: u32) -> bool {
 }
 
 /// Sends SIGTERM to a process that is not our child (`xtask down`), then waits for its exit with a timeout.
-pub fn terminate(pid: u32, bound: Duration) -> Result<(), LocalError> {
+pub fn terminate(pid: u32, timeout: Duration) -> Result<(), LocalError> {
     send(pid, Signal::TERM)?;
-    wait::until("the end after SIGTERM", bound, || {
+    wait::until("the process to exit after SIGTERM", timeout, || {
         (!process_exists(pid)).then_some(())
     })?;
     Ok(())
@@ -209,18 +213,18 @@ pub fn terminate(pid: u32, bound: Duration) -> Result<(), LocalError> {
 /// milliseconds, and a thread in a system call completes it first.
 pub fn pause(pid: u32) -> Result<(), LocalError> {
     send(pid, Signal::STOP)?;
-    wait::until("the end of all that it does", PAUSE_BOUND, || {
+    wait::until("all threads to stop after SIGSTOP", PAUSE_TIMEOUT, || {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
         let mut threads = threads.flatten();
         threads
-            .all(|thread| stands_still(&thread.path()))
+            .all(|thread| is_stopped(&thread.path()))
             .then_some(())
     })?;
     Ok(())
 }
 
 /// The state letter follows the name; T means stopped, and a thread that has exited also counts as stopped.
-fn stands_still(thread: &Path) -> bool {
+fn is_stopped(thread: &Path) -> bool {
     let Ok(stat) = fs::read_to_string(thread.join("stat")) else {
         return true;
     };

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::LocalError;
 
-/// A folder `<name>-<commit>`: results of one command at one commit.
+/// A directory `<name>-<commit>`: results of one command at one commit.
 #[derive(Debug)]
 pub struct Store {
     dir: PathBuf,
@@ -17,7 +17,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Empties the folder, unless an earlier run is being resumed.
+    /// Empties the directory, unless an earlier run is being resumed.
     pub fn open(
         parent: &Path,
         name: &str,
@@ -94,7 +94,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open_at(dir.path().into(), "abc".to_owned(), true).unwrap();
         fs::write(dir.path().join("one.json"), "[1,").unwrap();
-        let refused = store.read::<Vec<u32>>("one").unwrap_err().to_string();
-        assert!(refused.contains("one.json"));
+        let failed = store.read::<Vec<u32>>("one").unwrap_err().to_string();
+        assert!(failed.contains("one.json"));
     }
 }

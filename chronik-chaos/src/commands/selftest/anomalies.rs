@@ -15,21 +15,21 @@ use chronik_check::history::{
 };
 use chronik_check::{Anomaly, Checker, Contract};
 
-use crate::commands::CommandFault;
+use crate::commands::CommandError;
 use crate::output;
-use crate::verdict::JudgeFault;
+use crate::verdict::VerdictError;
 
 /// Whether every planted class was found, and nothing where nothing was planted.
-pub(super) fn are_found(run: Option<&Path>) -> Result<bool, CommandFault> {
+pub(super) fn are_found(run: Option<&Path>) -> Result<bool, CommandError> {
     let clean = match run {
         Some(run) => read(run)?,
-        None => made(),
+        None => generate_history(),
     };
     let mut is_good = report("clean", &found(&clean)?, &BTreeSet::new());
     for (anomaly, plant) in PLANTS {
         let mut events = clean.clone();
         if plant(&mut events).is_none() {
-            output::line(format!("no place for {anomaly} in this history"));
+            output::line(format!("cannot plant {anomaly} in this history"));
             is_good = false;
             continue;
         }
@@ -56,35 +56,37 @@ fn report(name: &str, found: &BTreeSet<Anomaly>, expected: &BTreeSet<Anomaly>) -
     found == expected
 }
 
-fn found(events: &[Event]) -> Result<BTreeSet<Anomaly>, CommandFault> {
+fn found(events: &[Event]) -> Result<BTreeSet<Anomaly>, CommandError> {
     let mut checker = Checker::offline(Contract::Chronik);
     for (line, event) in (1..).zip(events) {
-        checker.feed(line, event).map_err(JudgeFault::from)?;
+        checker.feed(line, event).map_err(VerdictError::from)?;
     }
     Ok(checker.finish().totals.into_keys().collect())
 }
 
-fn read(run_dir: &Path) -> Result<Vec<Event>, CommandFault> {
+fn read(run_dir: &Path) -> Result<Vec<Event>, CommandError> {
     let path = run_dir.join("history.jsonl");
-    let file = File::open(&path).map_err(CommandFault::file("open", &path))?;
+    let file = File::open(&path).map_err(CommandError::file("open", &path))?;
     let events = Reader::new(BufReader::new(file)).map(|event| event.map(|(_, event)| event));
     Ok(events
         .collect::<Result<Vec<Event>, _>>()
-        .map_err(JudgeFault::from)?)
+        .map_err(VerdictError::from)?)
 }
 
 type Plant = fn(&mut Vec<Event>) -> Option<()>;
 
 const PLANTS: &[(Anomaly, Plant)] = &[
-    (Anomaly::FinalLost, lose),
-    (Anomaly::AbortedRead, refuse),
-    (Anomaly::Corrupt, |events| alter(events, Content::Corrupt)),
-    (Anomaly::Misrouted, |events| {
-        alter(events, Content::Misrouted)
+    (Anomaly::FinalLost, lose_records),
+    (Anomaly::AbortedRead, reject),
+    (Anomaly::Corrupt, |events| {
+        alter_record(events, Content::Corrupt)
     }),
-    (Anomaly::Phantom, invent),
-    (Anomaly::PollSkip, skip),
-    (Anomaly::NonmonotonicPoll, go_back),
+    (Anomaly::Misrouted, |events| {
+        alter_record(events, Content::Misrouted)
+    }),
+    (Anomaly::Phantom, add_phantom),
+    (Anomaly::PollSkip, skip_poll),
+    (Anomaly::NonmonotonicPoll, repeat_poll),
     (Anomaly::InvariantLog, panic_line),
 ];
 
@@ -92,25 +94,25 @@ fn polls(events: &mut [Event], mode: PollMode) -> impl Iterator<Item = (usize, &
     events
         .iter_mut()
         .enumerate()
-        .filter_map(move |(place, event)| match &mut event.action {
+        .filter_map(move |(index, event)| match &mut event.action {
             Action::Poll(poll)
                 if poll.mode == mode
                     && poll.records.iter().any(|(_, records)| !records.is_empty()) =>
             {
-                Some((place, poll))
+                Some((index, poll))
             }
             _ => None,
         })
 }
 
 /// The final read omits its last range of records, which was acknowledged and read before.
-fn lose(events: &mut Vec<Event>) -> Option<()> {
+fn lose_records(events: &mut Vec<Event>) -> Option<()> {
     let (_, poll) = polls(events, PollMode::Final).last()?;
     poll.records.first_mut()?.1.pop().map(drop)
 }
 
 /// A batch that is in the log was rejected with a definite error.
-fn refuse(events: &mut Vec<Event>) -> Option<()> {
+fn reject(events: &mut Vec<Event>) -> Option<()> {
     let end = events
         .iter_mut()
         .find_map(|event| match &mut event.action {
@@ -128,7 +130,7 @@ fn refuse(events: &mut Vec<Event>) -> Option<()> {
 }
 
 /// One more record than was written.
-fn invent(events: &mut Vec<Event>) -> Option<()> {
+fn add_phantom(events: &mut Vec<Event>) -> Option<()> {
     let (_, poll) = polls(events, PollMode::Assign).last()?;
     let records = &mut poll.records.first_mut()?.1;
     let last = *records.last()?;
@@ -145,7 +147,7 @@ fn invent(events: &mut Vec<Event>) -> Option<()> {
     Some(())
 }
 
-fn alter(events: &mut Vec<Event>, content: Content) -> Option<()> {
+fn alter_record(events: &mut Vec<Event>, content: Content) -> Option<()> {
     let (_, poll) = polls(events, PollMode::Assign).next()?;
     let records = &mut poll.records.first_mut()?.1;
     let first = records.first_mut()?;
@@ -171,17 +173,17 @@ fn alter(events: &mut Vec<Event>, content: Content) -> Option<()> {
 }
 
 /// Drops one of a consumer's polls.
-fn skip(events: &mut Vec<Event>) -> Option<()> {
-    let (place, _) = polls(events, PollMode::Assign).nth(1)?;
-    events.remove(place);
+fn skip_poll(events: &mut Vec<Event>) -> Option<()> {
+    let (index, _) = polls(events, PollMode::Assign).nth(1)?;
+    events.remove(index);
     Some(())
 }
 
 /// Duplicates one of a consumer's polls.
-fn go_back(events: &mut Vec<Event>) -> Option<()> {
-    let (place, _) = polls(events, PollMode::Assign).next()?;
-    let again = events[place].clone();
-    events.insert(place + 1, again);
+fn repeat_poll(events: &mut Vec<Event>) -> Option<()> {
+    let (index, _) = polls(events, PollMode::Assign).next()?;
+    let again = events[index].clone();
+    events.insert(index + 1, again);
     Some(())
 }
 
@@ -200,10 +202,10 @@ fn panic_line(events: &mut Vec<Event>) -> Option<()> {
 }
 
 /// A short healthy history: two producers, a reader, a final read.
-fn made() -> Vec<Event> {
+fn generate_history() -> Vec<Event> {
     const BATCHES: u64 = 40;
     const COUNT: u32 = 3;
-    let place = Name::from("t/0");
+    let partition = Name::from("t/0");
     let mut events = Vec::new();
     let push = |proc: u32, action: Action, events: &mut Vec<Event>| {
         let time_ns = events.len() as u64 + 1;
@@ -232,20 +234,20 @@ fn made() -> Vec<Event> {
             generation: None,
             isolation: Isolation::Uncommitted,
             transaction: None,
-            records: vec![(place.clone(), records)],
+            records: vec![(partition.clone(), records)],
             high_watermarks: Vec::new(),
         })
     };
     push(
         9,
-        Action::Assign(vec![(place.clone(), Some(0))]),
+        Action::Assign(vec![(partition.clone(), Some(0))]),
         &mut events,
     );
     for batch in 0..BATCHES {
         let op = batch + 1;
         let invoke = SendInvoke {
             op,
-            partition: place.clone(),
+            partition: partition.clone(),
             value: value(batch),
             wire: None,
             count: COUNT,
@@ -275,7 +277,7 @@ fn made() -> Vec<Event> {
     }
     push(
         10,
-        Action::Assign(vec![(place.clone(), Some(0))]),
+        Action::Assign(vec![(partition.clone(), Some(0))]),
         &mut events,
     );
     push(
@@ -285,7 +287,7 @@ fn made() -> Vec<Event> {
     );
     let end = BATCHES * u64::from(COUNT);
     let read = FinalRead {
-        partition: place.clone(),
+        partition: partition.clone(),
         start: 0,
         end,
         reached: end,
@@ -300,9 +302,9 @@ mod tests {
 
     #[test]
     fn planted_anomalies_are_found_and_nothing_else() {
-        assert!(found(&made()).unwrap().is_empty());
+        assert!(found(&generate_history()).unwrap().is_empty());
         for (anomaly, plant) in PLANTS {
-            let mut events = made();
+            let mut events = generate_history();
             plant(&mut events).unwrap();
             assert_eq!(
                 found(&events).unwrap(),

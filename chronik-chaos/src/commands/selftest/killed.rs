@@ -7,68 +7,71 @@ use std::time::Duration;
 
 use chronik_local::wait;
 
-use crate::cli::Place;
-use crate::commands::CommandFault;
+use crate::cli::RunOptions;
+use crate::commands::CommandError;
 use crate::contain::Footprint;
 use crate::output;
 use crate::scenario::{ClusterSpec, Expect, Fault, Parameters, Scenario, Step, Workload};
 use crate::span::Span;
 
 /// Maximum time for three nodes to start and the fault to be injected; a node on a slow disk starts slowly.
-const INJECTED_BOUND: Duration = Duration::from_secs(120);
+const INJECTED_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time for the janitor to lift limits, kill processes and wait for them.
-const CLEAN_BOUND: Duration = Duration::from_secs(60);
+const CLEAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether nothing was left behind after any of these faults; `all` selects every one.
-pub(super) fn leave_nothing(wanted: &[String], place: &Place) -> Result<bool, CommandFault> {
+pub(super) fn leave_nothing(wanted: &[String], options: &RunOptions) -> Result<bool, CommandError> {
     let mut is_good = true;
     for fault in chosen(wanted)? {
-        let found = kill_during(fault, place)?;
+        let found = kill_during(fault, options)?;
         let mark = if found.is_ok() { "ok " } else { "BAD" };
-        let says = match &found {
+        let description = match &found {
             Ok(()) => "nothing was left behind".to_owned(),
             Err(left) => left.join("; "),
         };
-        output::line(format!("{mark} killed during {fault:<16} {says}"));
+        output::line(format!("{mark} killed during {fault:<16} {description}"));
         is_good &= found.is_ok();
     }
     Ok(is_good)
 }
 
-fn chosen(wanted: &[String]) -> Result<Vec<Fault>, CommandFault> {
+fn chosen(wanted: &[String]) -> Result<Vec<Fault>, CommandError> {
     if wanted.iter().any(|name| name == "all") {
         return Ok(Fault::ALL.to_vec());
     }
     let find = |name: &String| {
         let known = Fault::ALL.iter().find(|fault| fault.name() == name);
         known.copied().ok_or_else(|| {
-            CommandFault::Usage(format!(
-                "`{name}` is no fault; `chronik-chaos list` shows them"
-            ))
+            CommandError::Usage(format!("unknown fault `{name}`; see `chronik-chaos list`"))
         })
     };
     wanted.iter().map(find).collect()
 }
 
 /// `Err` lists what was left behind, or says why the fault was never injected.
-fn kill_during(fault: Fault, place: &Place) -> Result<Result<(), Vec<String>>, CommandFault> {
-    let dir = place.out.join(format!("killed-{fault}"));
-    // The folder of an earlier attempt would be mistaken for this one's.
+fn kill_during(
+    fault: Fault,
+    options: &RunOptions,
+) -> Result<Result<(), Vec<String>>, CommandError> {
+    let dir = options.out.join(format!("killed-{fault}"));
+    // The directory of an earlier attempt would be mistaken for this one's.
     let _ = fs::remove_dir_all(&dir);
-    fs::create_dir_all(&dir).map_err(CommandFault::file("make", &dir))?;
-    let dir = fs::canonicalize(&dir).map_err(CommandFault::file("find", &dir))?;
+    fs::create_dir_all(&dir).map_err(CommandError::file("create", &dir))?;
+    let dir = fs::canonicalize(&dir).map_err(CommandError::file("find", &dir))?;
     let file = dir.join("scenario.toml");
-    fs::write(&file, scenario(fault).to_toml()).map_err(CommandFault::file("write", &file))?;
-    let mut front = start(&file, &dir, place)?;
-    let Some(run_dir) = await_injection(&mut front, &dir) else {
-        let ended = front.kill().and_then(|()| front.wait());
-        return Ok(Err(vec![format!("the fault never came: {ended:?}")]));
+    fs::write(&file, scenario(fault).to_toml()).map_err(CommandError::file("write", &file))?;
+    let mut parent_process = start(&file, &dir, options)?;
+    let Some(run_dir) = await_injection(&mut parent_process, &dir) else {
+        let ended = parent_process.kill().and_then(|()| parent_process.wait());
+        return Ok(Err(vec![format!(
+            "the fault was never injected: {ended:?}"
+        )]));
     };
     let footprint = Footprint::of(&run_dir);
-    front.kill().map_err(CommandFault::Processes)?;
-    front.wait().map_err(CommandFault::Processes)?;
+    parent_process.kill().map_err(CommandError::Processes)?;
+    parent_process.wait().map_err(CommandError::Processes)?;
     let mut left = vec!["the run had no namespaces of its own".to_owned()];
-    let cleaned = wait::until("an empty machine", CLEAN_BOUND, || {
+    let cleaned = wait::until("the cleanup", CLEAN_TIMEOUT, || {
         left = footprint.left();
         left.is_empty().then_some(())
     });
@@ -79,27 +82,27 @@ fn kill_during(fault: Fault, place: &Place) -> Result<Result<(), Vec<String>>, C
     Ok(Err(left))
 }
 
-fn start(scenario: &Path, dir: &Path, place: &Place) -> Result<Child, CommandFault> {
-    let myself = std::env::current_exe().map_err(CommandFault::Processes)?;
-    let mut command = Command::new(myself);
+fn start(scenario: &Path, dir: &Path, options: &RunOptions) -> Result<Child, CommandError> {
+    let program = std::env::current_exe().map_err(CommandError::Processes)?;
+    let mut command = Command::new(program);
     command.arg("run").arg(scenario).arg("--quiet");
     command.arg("--out").arg(dir.join("runs"));
-    if let Some(server) = &place.server {
+    if let Some(server) = &options.server {
         command.arg("--server").arg(server);
     }
     let command = command.stdin(Stdio::null()).stdout(Stdio::null());
-    command.spawn().map_err(CommandFault::Processes)
+    command.spawn().map_err(CommandError::Processes)
 }
 
-/// Returns the run's folder once its fault is active; nothing if the run ended first.
-fn await_injection(front: &mut Child, dir: &Path) -> Option<PathBuf> {
+/// Returns the run's directory once its fault is active; nothing if the run ended first.
+fn await_injection(parent_process: &mut Child, dir: &Path) -> Option<PathBuf> {
     let injected = || {
         let runs = fs::read_dir(dir.join("runs")).ok()?.flatten();
         let mut runs = runs.map(|run| run.path());
         runs.find(|run| run.join("schedule.jsonl").is_file())
     };
-    let found = wait::until("the fault", INJECTED_BOUND, || {
-        let has_ended = front.try_wait().ok().flatten().is_some();
+    let found = wait::until("the fault", INJECTED_TIMEOUT, || {
+        let has_ended = parent_process.try_wait().ok().flatten().is_some();
         match injected() {
             None if !has_ended => None,
             found => Some(found),

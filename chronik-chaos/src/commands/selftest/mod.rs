@@ -11,43 +11,43 @@ use std::process::Command;
 
 use chronik_local::{foreign, target_dir, workspace_dir};
 
-use super::campaign::{Campaign, Ended};
+use super::campaign::{Campaign, RunResult};
 use super::launch::plan;
-use super::{CommandFault, Done};
-use crate::cli::{Place, SelftestArguments};
+use super::{CommandError, CommandResult};
+use crate::cli::{RunOptions, SelftestArguments};
 use crate::output;
 use crate::run::Plan;
 use crate::scenario::Scenario;
 use crate::target::Mutant;
 
-pub(crate) use mutant_matrix::{HUNTS, Hunt};
+pub(crate) use mutant_matrix::{MUTANT_CASES, MutantCase};
 
 /// Scenarios are randomized, so each gets this many tries before the mutant counts as undetected by it.
 const TRIES: u32 = 3;
 
-pub(crate) fn selftest(arguments: &SelftestArguments, place: &Place) -> Done {
+pub(crate) fn selftest(arguments: &SelftestArguments, options: &RunOptions) -> CommandResult {
     let mut is_good = anomalies::are_found(arguments.run.as_deref())?;
     if let Some(faults) = &arguments.killed {
-        is_good &= killed::leave_nothing(faults, place)?;
+        is_good &= killed::leave_nothing(faults, options)?;
     }
     let Some(wanted) = &arguments.mutants else {
         return Ok(exit_code(is_good));
     };
-    let hunts = chosen(wanted)?;
-    let place = Place {
-        server: Some(server(place)?),
-        ..place.clone()
+    let cases = chosen(wanted)?;
+    let options = RunOptions {
+        server: Some(server(options)?),
+        ..options.clone()
     };
-    let campaign = Campaign::open("selftest", &place)?;
+    let campaign = Campaign::open("selftest", &options)?;
     let mut rows = Vec::new();
-    for hunt in hunts {
-        let row = hunted(&campaign, hunt, &place)?;
-        output::line(row.says());
+    for case in cases {
+        let row = test_mutant(&campaign, case, &options)?;
+        output::line(row.summary());
         is_good &= row.is_caught();
         rows.push(row);
         write(arguments, &campaign, &rows, &[])?;
     }
-    let clean = clean_runs(&campaign, &rows, arguments.clean, &place)?;
+    let clean = clean_runs(&campaign, &rows, arguments.clean, &options)?;
     is_good &= clean.iter().all(page::Clean::is_good);
     write(arguments, &campaign, &rows, &clean)?;
     Ok(exit_code(is_good))
@@ -59,12 +59,12 @@ fn write(
     campaign: &Campaign,
     rows: &[page::Row],
     clean: &[page::Clean],
-) -> Result<(), CommandFault> {
+) -> Result<(), CommandError> {
     let Some(path) = &arguments.write else {
         return Ok(());
     };
     let text = page::page(campaign.commit(), rows, clean);
-    std::fs::write(path, text).map_err(CommandFault::file("write", path))
+    std::fs::write(path, text).map_err(CommandError::file("write", path))
 }
 
 fn exit_code(is_good: bool) -> u8 {
@@ -72,14 +72,14 @@ fn exit_code(is_good: bool) -> u8 {
 }
 
 /// Returns the matrix entries for these mutants; `all` selects every one.
-fn chosen(wanted: &[String]) -> Result<Vec<&'static Hunt>, CommandFault> {
+fn chosen(wanted: &[String]) -> Result<Vec<&'static MutantCase>, CommandError> {
     if wanted.iter().any(|name| name == "all") {
-        return Ok(HUNTS.iter().collect());
+        return Ok(MUTANT_CASES.iter().collect());
     }
     let find = |name: &String| {
-        let is_it = |hunt: &&Hunt| hunt.mutant.to_string() == *name || hunt.number == name;
-        HUNTS.iter().find(is_it).ok_or_else(|| {
-            CommandFault::Usage(format!(
+        let is_it = |case: &&MutantCase| case.mutant.to_string() == *name || case.number == name;
+        MUTANT_CASES.iter().find(is_it).ok_or_else(|| {
+            CommandError::Usage(format!(
                 "no scenario targets `{name}`; see `chronik-chaos list --mutants`"
             ))
         })
@@ -88,27 +88,27 @@ fn chosen(wanted: &[String]) -> Result<Vec<&'static Hunt>, CommandFault> {
 }
 
 /// Runs a mutant under its scenarios until one detects it.
-fn hunted(
+fn test_mutant(
     campaign: &Campaign,
-    hunt: &'static Hunt,
-    place: &Place,
-) -> Result<page::Row, CommandFault> {
+    case: &'static MutantCase,
+    options: &RunOptions,
+) -> Result<page::Row, CommandError> {
     let mut runs = Vec::new();
-    for scenario in hunt.scenarios {
+    for scenario in case.scenarios {
         for number in 1..=TRIES {
-            let key = format!("{}-{scenario}-{number}", hunt.mutant);
-            let plan = || planted(scenario, Some(hunt.mutant), place);
+            let key = format!("{}-{scenario}-{number}", case.mutant);
+            let plan = || planted(scenario, Some(case.mutant), options);
             let Some(ended) = campaign.attempt(&key, plan)? else {
                 continue;
             };
-            let is_caught = hunt.is_noticed(&ended.verdict);
+            let is_caught = case.is_detected(&ended.verdict);
             runs.push(ended);
             if is_caught {
-                return Ok(page::Row { hunt, runs });
+                return Ok(page::Row { case, runs });
             }
         }
     }
-    Ok(page::Row { hunt, runs })
+    Ok(page::Row { case, runs })
 }
 
 /// Reruns the scenarios that detected a bug with nothing planted; they must not report anything.
@@ -116,8 +116,8 @@ fn clean_runs(
     campaign: &Campaign,
     rows: &[page::Row],
     times: u32,
-    place: &Place,
-) -> Result<Vec<page::Clean>, CommandFault> {
+    options: &RunOptions,
+) -> Result<Vec<page::Clean>, CommandError> {
     let mut all: Vec<page::Clean> = Vec::new();
     for scenario in rows.iter().filter_map(page::Row::scenario) {
         if times == 0 || all.iter().any(|clean| clean.scenario == scenario) {
@@ -125,30 +125,34 @@ fn clean_runs(
         }
         let runs = (1..=times).map(|number| {
             let key = format!("clean-{scenario}-{number}");
-            campaign.attempt(&key, || planted(scenario, None, place))
+            campaign.attempt(&key, || planted(scenario, None, options))
         });
-        let runs: Vec<Option<Ended>> = runs.collect::<Result<_, _>>()?;
+        let runs: Vec<Option<RunResult>> = runs.collect::<Result<_, _>>()?;
         let clean = page::Clean {
             scenario: scenario.to_owned(),
             runs: runs.into_iter().flatten().collect(),
         };
-        output::line(clean.says());
+        output::line(clean.summary());
         all.push(clean);
     }
     Ok(all)
 }
 
-fn planted(scenario: &str, mutant: Option<Mutant>, place: &Place) -> Result<Plan, CommandFault> {
-    let place = Place {
+fn planted(
+    scenario: &str,
+    mutant: Option<Mutant>,
+    options: &RunOptions,
+) -> Result<Plan, CommandError> {
+    let options = RunOptions {
         mutant,
-        ..place.clone()
+        ..options.clone()
     };
-    plan(&Scenario::find(scenario)?, None, None, &place)
+    plan(&Scenario::find(scenario)?, None, None, &options)
 }
 
 /// Returns a server with bug injection: the one that was given, or one that is built now.
-fn server(place: &Place) -> Result<PathBuf, CommandFault> {
-    if let Some(server) = &place.server {
+fn server(options: &RunOptions) -> Result<PathBuf, CommandError> {
+    if let Some(server) = &options.server {
         return Ok(server.clone());
     }
     let mut cargo = Command::new("cargo");
@@ -157,7 +161,7 @@ fn server(place: &Place) -> Result<PathBuf, CommandFault> {
         .env("CARGO_TARGET_DIR", target_dir())
         .args(["build", "--profile", "chaos", "-p", "chronik-server"])
         .args(["--features", "chronik-server/chaos"]);
-    output::complain("a server is built that can be broken on purpose");
+    output::stderr_line("building chronik-server with the feature `chaos`");
     foreign::run(
         "cargo build of chronik-server with the feature chaos",
         &mut cargo,
@@ -175,14 +179,17 @@ mod tests {
     use crate::scenario::Scenario;
 
     #[test]
-    fn every_hunt_has_scenarios_that_exist() {
-        for hunt in HUNTS {
-            assert!(!hunt.scenarios.is_empty(), "{}", hunt.mutant);
-            for scenario in hunt.scenarios {
+    fn every_mutant_has_scenarios_that_exist() {
+        for case in MUTANT_CASES {
+            assert!(!case.scenarios.is_empty(), "{}", case.mutant);
+            for scenario in case.scenarios {
                 Scenario::find(scenario).unwrap();
             }
         }
-        assert_eq!(chosen(&["all".to_owned()]).unwrap().len(), HUNTS.len());
+        assert_eq!(
+            chosen(&["all".to_owned()]).unwrap().len(),
+            MUTANT_CASES.len()
+        );
         assert_eq!(chosen(&["M4".to_owned()]).unwrap()[0].number, "M4");
         assert!(chosen(&["M99".to_owned()]).is_err());
     }

@@ -7,33 +7,33 @@ use crate::verdict::{Outcome, Verdict};
 
 /// A planted bug and the scenarios expected to detect it, the most likely first.
 #[derive(Debug)]
-pub(crate) struct Hunt {
+pub(crate) struct MutantCase {
     /// Its number in the documentation.
     pub(crate) number: &'static str,
     pub(crate) mutant: Mutant,
     pub(crate) scenarios: &'static [&'static str],
-    /// The anomaly class that should reveal it; a missed gate has its own name.
+    /// The anomaly class that should reveal it; a liveness failure has its own name.
     pub(crate) predicted: &'static str,
 }
 
 /// The finding for a server that violates no guarantee but whose leadership keeps changing.
 const TOO_MANY_LEADERS: &str = "too many leaders";
 
-impl Hunt {
+impl MutantCase {
     /// Whether a run detected the bug. Slowness alone may have other causes.
-    pub(super) fn is_noticed(&self, verdict: &Verdict) -> bool {
+    pub(super) fn is_detected(&self, verdict: &Verdict) -> bool {
         match verdict.outcome {
             Outcome::Safety => true,
-            Outcome::Liveness => self.predicted == TOO_MANY_LEADERS && verdict.has_unrest(),
+            Outcome::Liveness => self.predicted == TOO_MANY_LEADERS && verdict.has_leader_churn(),
             Outcome::Inconclusive | Outcome::Pass => false,
         }
     }
 }
 
-macro_rules! hunts {
+macro_rules! mutant_cases {
     ($($number:literal $mutant:expr, by [$($scenario:literal),+] as $predicted:literal);+ $(;)?) => {
-        pub(crate) const HUNTS: &[Hunt] = &[
-            $(Hunt {
+        pub(crate) const MUTANT_CASES: &[MutantCase] = &[
+            $(MutantCase {
                 number: $number,
                 mutant: $mutant,
                 scenarios: &[$($scenario),+],
@@ -46,12 +46,12 @@ macro_rules! hunts {
 use Fault::*;
 use Mutant::{FlushLies, Inside};
 
-hunts! {
+mutant_cases! {
     "M1" Inside(AckBeforeQuorum), by ["isolate-leader"] as "final-lost";
     "M2" Inside(SyncSkipped), by ["power-loss-all"] as "final-lost";
     "M3" Inside(VoteNotPersisted), by ["lost-vote"] as "split-brain-ack";
     "M4" Inside(NoDedup), by ["reset-storm"] as "duplicate";
-    "M5" Inside(DedupLostOnFailover), by ["lost-answers"] as "duplicate";
+    "M5" Inside(DedupLostOnFailover), by ["lost-responses"] as "duplicate";
     "M6" Inside(ServeAboveCommit), by ["one-way-cut"] as "dirty-then-lost";
     "M7" Inside(ReadNotConfirmed), by ["pause-leader"] as "stale-tail";
     "M8" Inside(ReplacedRecordsKept), by ["isolate-leader"] as "inconsistent-offset";
@@ -62,10 +62,10 @@ hunts! {
     "M13" Inside(FullDiskAcked), by ["disk-full-leader"] as "lost-write";
     "M14" Inside(SyncErrorIgnored), by ["dead-disk"] as "final-lost";
     "M15" Inside(NotLeaderAfterPropose), by ["one-way-cut"] as "aborted-read";
-    "M16" Inside(CatchUpDropsBatch), by ["left-behind"] as "replica-divergence";
-    "M17" Inside(DedupLostOnRestart), by ["lost-answers"] as "duplicate";
-    "M18" Inside(NoPreVote), by ["lonely-follower"] as "too many leaders";
+    "M16" Inside(CatchUpDropsBatch), by ["lagging-follower"] as "replica-divergence";
+    "M17" Inside(DedupLostOnRestart), by ["lost-responses"] as "duplicate";
+    "M18" Inside(NoPreVote), by ["isolate-follower"] as "too many leaders";
     "M19" Inside(TimersByWallClock), by ["clock-jumps"] as "too many leaders";
     "M20" Inside(CoordinatorForgets), by ["kill-coordinator"] as "commit-regress";
-    "-" FlushLies, by ["single-mutant-hunt"] as "final-lost";
+    "-" FlushLies, by ["single-missing-fsync"] as "final-lost";
 }

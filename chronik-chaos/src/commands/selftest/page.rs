@@ -2,23 +2,23 @@
 
 use std::fmt::Write as _;
 
-use super::Hunt;
-use crate::commands::campaign::Ended;
+use super::MutantCase;
+use crate::commands::campaign::RunResult;
 use crate::verdict::{Outcome, Verdict};
 
 /// The results for one mutant.
 #[derive(Debug)]
 pub(super) struct Row {
-    pub(super) hunt: &'static Hunt,
+    pub(super) case: &'static MutantCase,
     /// All runs with the mutant; the last one detected it, if any did.
-    pub(super) runs: Vec<Ended>,
+    pub(super) runs: Vec<RunResult>,
 }
 
 /// The results of a scenario with no bug planted.
 #[derive(Debug)]
 pub(super) struct Clean {
     pub(super) scenario: String,
-    pub(super) runs: Vec<Ended>,
+    pub(super) runs: Vec<RunResult>,
 }
 
 impl Row {
@@ -31,7 +31,7 @@ impl Row {
         self.caught().map(|ended| ended.verdict.scenario.as_str())
     }
 
-    pub(super) fn says(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         let mark = if self.is_caught() { "ok " } else { "BAD" };
         let by = match self.caught() {
             Some(ended) => format!(
@@ -44,13 +44,13 @@ impl Row {
         };
         format!(
             "{mark} {:<4} {:<26} caught by {by}",
-            self.hunt.number, self.hunt.mutant
+            self.case.number, self.case.mutant
         )
     }
 
-    fn caught(&self) -> Option<&Ended> {
+    fn caught(&self) -> Option<&RunResult> {
         let last = self.runs.last();
-        last.filter(|ended| self.hunt.is_noticed(&ended.verdict))
+        last.filter(|ended| self.case.is_detected(&ended.verdict))
     }
 }
 
@@ -62,10 +62,10 @@ impl Clean {
             .all(|ended| !ended.verdict.outcome.is_failure())
     }
 
-    pub(super) fn says(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         let mark = if self.is_good() { "ok " } else { "BAD" };
         format!(
-            "{mark} nothing planted             {}: {} of {} passed",
+            "{mark} control, no mutant          {}: {} of {} passed",
             self.scenario,
             self.passed(),
             self.runs.len()
@@ -73,34 +73,34 @@ impl Clean {
     }
 
     fn passed(&self) -> usize {
-        let passed = |ended: &&Ended| ended.verdict.outcome == Outcome::Pass;
+        let passed = |ended: &&RunResult| ended.verdict.outcome == Outcome::Pass;
         self.runs.iter().filter(passed).count()
     }
 }
 
-/// Returns the anomaly classes that were found, or the missed gates if no guarantee was violated.
+/// Returns the anomaly classes that were found, or the liveness failures if no guarantee was violated.
 fn findings(verdict: &Verdict) -> String {
     let errors = verdict
-        .broken
+        .violations
         .iter()
-        .filter(|broken| broken.severity == "error");
-    let mut classes: Vec<&str> = errors.map(|broken| broken.anomaly.as_str()).collect();
+        .filter(|violation| violation.severity == "error");
+    let mut classes: Vec<&str> = errors.map(|violation| violation.anomaly.as_str()).collect();
     classes.sort_unstable();
     classes.dedup();
     match classes.is_empty() {
         false => classes.join(", "),
-        true => verdict.missed_gates.join("; "),
+        true => verdict.liveness_failures.join("; "),
     }
 }
 
 /// `docs/chaos-mutants.md`.
 pub(super) fn page(commit: &str, rows: &[Row], clean: &[Clean]) -> String {
     let mut page = format!(
-        "# Mistakes that chronik-chaos notices\n\n\
+        "# Bugs that chronik-chaos detects\n\n\
          Written by `chronik-chaos selftest --mutants all --clean {} --write docs/chaos-mutants.md` at {commit}. A server \
-         that was built with the feature `chaos` makes one mistake on purpose; the run is the one in which the scenario \
-         noticed it. A released server has none of them.\n\n\
-         | | mistake | a server that has it | noticed by | run | as | expected |\n|---|---|---|---|---|---|---|\n",
+         that was built with the feature `chaos` has one planted bug (a mutant); `run` is the attempt in which the scenario \
+         detected it. Release builds contain no mutants.\n\n\
+         | | mutant | bug | detected by | run | found | expected |\n|---|---|---|---|---|---|---|\n",
         clean
             .iter()
             .map(|clean| clean.runs.len())
@@ -118,15 +118,15 @@ pub(super) fn page(commit: &str, rows: &[Row], clean: &[Clean]) -> String {
         let _ = writeln!(
             page,
             "| {} | `{}` | {} | {scenario} | {} | {found} | {} |",
-            row.hunt.number,
-            row.hunt.mutant,
-            row.hunt.mutant.says(),
+            row.case.number,
+            row.case.mutant,
+            row.case.mutant.description(),
             row.runs.len(),
-            row.hunt.predicted,
+            row.case.predicted,
         );
     }
     if !clean.is_empty() {
-        page.push_str("\n## Nothing planted\n\nThe same build without a mistake, under the same scenarios:\n\n| scenario | passed |\n|---|---|\n");
+        page.push_str("\n## Control runs\n\nThe same build and scenarios without a mutant:\n\n| scenario | passed |\n|---|---|\n");
         for clean in clean {
             let _ = writeln!(
                 page,

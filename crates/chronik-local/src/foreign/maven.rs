@@ -1,4 +1,4 @@
-//! Java artifacts from Maven Central, copied into one folder per set.
+//! Java artifacts from Maven Central, copied into one directory per set.
 
 use std::path::Path;
 use std::process::Command;

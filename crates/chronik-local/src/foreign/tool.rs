@@ -8,7 +8,7 @@ use crate::error::LocalError;
 
 /// Fails with the command that installs `tool` when it cannot be run.
 pub fn require(tool: &'static str, next_step: &'static str) -> Result<(), LocalError> {
-    let is_there = Command::new(tool)
+    let is_present = Command::new(tool)
         .arg(if tool == "java" {
             "-version"
         } else {
@@ -19,7 +19,7 @@ pub fn require(tool: &'static str, next_step: &'static str) -> Result<(), LocalE
         .stderr(Stdio::null())
         .status()
         .is_ok();
-    if is_there {
+    if is_present {
         Ok(())
     } else {
         Err(LocalError::MissingTool { tool, next_step })
@@ -55,7 +55,9 @@ pub fn install_once(
     recipe: &str,
     install: impl FnOnce() -> Result<(), LocalError>,
 ) -> Result<(), LocalError> {
-    let parent = dir.parent().expect("an installation lies in a folder");
+    let parent = dir
+        .parent()
+        .expect("an installation has a parent directory");
     fs::create_dir_all(parent).map_err(LocalError::file("create", parent))?;
     let lock_path = dir.with_extension("lock");
     let lock = File::create(&lock_path).map_err(LocalError::file("create", &lock_path))?;
@@ -90,14 +92,14 @@ mod tests {
         install_once(&dir, "one", install).unwrap();
         install_once(&dir, "one", install).unwrap();
         assert_eq!(installs.get(), 1);
-        let refused = install_once(&dir, "two", || require("no-such-tool", "make it"));
-        assert!(refused.unwrap_err().to_string().contains("make it"));
+        let failed = install_once(&dir, "two", || require("no-such-tool", "make it"));
+        assert!(failed.unwrap_err().to_string().contains("make it"));
         install_once(&dir, "two", install).unwrap();
         assert_eq!(installs.get(), 2);
     }
 
     #[test]
-    fn a_failing_command_tells_its_output() {
+    fn a_failed_command_reports_its_output() {
         let failed = run(
             "the shell",
             Command::new("sh").args(["-c", "echo why; exit 3"]),
