@@ -14,7 +14,7 @@ use super::position::LogPosition;
 use super::topic::{EARLIEST, LATEST, Offsets, find, leaders, offsets_with_retry, require_offsets};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
-use crate::kafka::{Kafka, Read, check, decode, is_retriable, topic_name};
+use crate::kafka::{FetchedRecord, Kafka, check, decode, is_retriable, topic_name};
 use crate::output::{Format, note, print};
 use crate::session::Session;
 
@@ -111,7 +111,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         };
         for (leader, partitions) in by_leader {
             let request = consumer.request(&partitions, wait);
-            let response = kafka.ask(leader, FETCH, &request).await?;
+            let response = kafka.call(leader, FETCH, &request).await?;
             check(response.error_code, &args.topic, None)?;
             let data = response
                 .responses
@@ -250,7 +250,7 @@ impl Consumer<'_> {
         Ok(Some(()))
     }
 
-    fn line(&self, partition: i32, record: &Read) -> String {
+    fn line(&self, partition: i32, record: &FetchedRecord) -> String {
         let shown = |bytes: &Option<bytes::Bytes>| bytes.as_deref().map(readable);
         let (key, value) = (shown(&record.key), shown(&record.value));
         let timestamp = clock::rfc3339(record.timestamp_ms.max(0).unsigned_abs());

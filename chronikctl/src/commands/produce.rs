@@ -187,7 +187,7 @@ async fn attempt(
         Ok(topic) => topic,
         // The cluster may auto-create topics that producers name, depending on its configuration.
         Err(failure) if failure.error.code == Code::NotFound => {
-            let made = kafka.make_by_naming(&args.topic).await;
+            let made = kafka.request_auto_create(&args.topic).await;
             made.map_err(|failure| (failure, false))?;
             return Err((failure, true));
         }
@@ -223,7 +223,7 @@ async fn attempt(
         .with_acks(ALL_REPLICAS)
         .with_timeout_ms(kafka.timeout_ms())
         .with_topic_data(vec![data]);
-    let response = kafka.ask(leader, PRODUCE, &request).await;
+    let response = kafka.call(leader, PRODUCE, &request).await;
     let response = response.map_err(|failure| (failure, false))?;
     let responses = response
         .responses

@@ -7,50 +7,50 @@ use kafka_protocol::protocol::StrBytes;
 use crate::exit::Failure;
 
 /// Fails for every error code but 0.
-pub(crate) fn check(number: i16, what: &str, message: Option<&str>) -> Result<(), Failure> {
-    match number {
+pub(crate) fn check(error_code: i16, what: &str, message: Option<&str>) -> Result<(), Failure> {
+    match error_code {
         0 => Ok(()),
-        _ => Err(refusal(number, what, message)),
+        _ => Err(rejection(error_code, what, message)),
     }
 }
 
 /// Checks one item of a batched response, given its error code and the broker's message.
 pub(crate) fn outcome(
-    number: i16,
+    error_code: i16,
     noun: &str,
     name: &str,
     message: Option<&StrBytes>,
 ) -> Result<(), Failure> {
     check(
-        number,
+        error_code,
         &format!("{noun} {name}"),
         message.map(|text| &**text),
     )
 }
 
 /// Builds a failure from an error code, the subject of the request, and the broker's message if any.
-pub(crate) fn refusal(number: i16, what: &str, message: Option<&str>) -> Failure {
-    let name = ResponseError::try_from_code(number).map_or_else(
-        || format!("Kafka's error {number}"),
-        |error| words(&format!("{error:?}")),
+pub(crate) fn rejection(error_code: i16, what: &str, message: Option<&str>) -> Failure {
+    let name = ResponseError::try_from_code(error_code).map_or_else(
+        || format!("Kafka's error {error_code}"),
+        |error| lowercase_words(&format!("{error:?}")),
     );
-    let (code, hint) = meaning(number);
-    let said = match message {
+    let (code, hint) = classify(error_code);
+    let text = match message {
         // A message that already names the subject needs no prefix.
         Some(message) if message.contains(what) => format!("{message} ({name})"),
         Some(message) if !message.is_empty() => format!("{what}: {message} ({name})"),
         _ => format!("{what}: {name}"),
     };
-    Failure::new(code, said).hint(hint)
+    Failure::new(code, text).hint(hint)
 }
 
 /// Whether a retry may succeed, for example after a leader change or topic creation.
-pub(crate) fn is_retriable(number: i16) -> bool {
-    ResponseError::try_from_code(number).is_some_and(|error| error.is_retriable())
+pub(crate) fn is_retriable(error_code: i16) -> bool {
+    ResponseError::try_from_code(error_code).is_some_and(|error| error.is_retriable())
 }
 
-fn meaning(number: i16) -> (Code, &'static str) {
-    match number {
+fn classify(error_code: i16) -> (Code, &'static str) {
+    match error_code {
         3 | 100 => (Code::NotFound, "chronikctl topic list"),
         69 => (Code::NotFound, "chronikctl group list"),
         36 => (Code::AlreadyExists, "chronikctl topic list"),
@@ -65,7 +65,7 @@ fn meaning(number: i16) -> (Code, &'static str) {
 }
 
 /// `UnknownTopicOrPartition` as `unknown topic or partition`.
-fn words(name: &str) -> String {
+fn lowercase_words(name: &str) -> String {
     let mut text = String::new();
     for character in name.chars() {
         if character.is_uppercase() && !text.is_empty() {
@@ -81,8 +81,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_has_words_a_code_and_a_next_step() {
-        let failure = refusal(3, "topic orders", None);
+    fn a_rejection_has_a_message_a_code_and_a_hint() {
+        let failure = rejection(3, "topic orders", None);
         assert_eq!(
             failure.error.message,
             "topic orders: unknown topic or partition"

@@ -22,9 +22,9 @@ use crate::exit::Failure;
 use connection::Connection;
 
 pub(crate) use chronik_client::{text, topic_name};
-pub(crate) use errors::{check, is_retriable, outcome, refusal};
+pub(crate) use errors::{check, is_retriable, outcome, rejection};
 pub(crate) use partition::for_key;
-pub(crate) use records::{Read, decode, encode};
+pub(crate) use records::{FetchedRecord, decode, encode};
 
 /// A client for one cluster, using the Kafka protocol.
 pub(crate) struct Kafka {
@@ -48,22 +48,22 @@ const STAGGER: Duration = Duration::from_millis(150);
 const GRACE: Duration = Duration::from_secs(1);
 
 impl Kafka {
-    /// Connects to whichever broker answers first.
+    /// Connects to the broker that responds first.
     pub(crate) async fn connect(bootstrap: &[String], bounds: Bounds) -> Result<Kafka, Failure> {
-        let attempt = |(place, address): (usize, &String)| {
+        let attempt = |(index, address): (usize, &String)| {
             let address = address.clone();
             async move {
-                sleep(STAGGER * u32::try_from(place).unwrap_or(u32::MAX)).await;
+                sleep(STAGGER * u32::try_from(index).unwrap_or(u32::MAX)).await;
                 let mut connection = Connection::open(&address, bounds.connect).await?;
-                let nothing = MetadataRequest::default().with_topics(Some(Vec::new()));
+                let no_topics = MetadataRequest::default().with_topics(Some(Vec::new()));
                 let metadata = connection
-                    .call(versions::METADATA, &nothing, bounds.call)
+                    .call(versions::METADATA, &no_topics, bounds.call)
                     .await?;
                 Ok::<_, Failure>((connection, metadata))
             }
         };
         let mut attempts: FuturesUnordered<_> = bootstrap.iter().enumerate().map(attempt).collect();
-        let mut refusals = Vec::new();
+        let mut failures = Vec::new();
         while let Some(outcome) = attempts.next().await {
             match outcome {
                 Ok((any, metadata)) => {
@@ -75,15 +75,15 @@ impl Kafka {
                         controller: -1,
                         cluster_id: String::new(),
                     };
-                    kafka.learn(&metadata);
+                    kafka.update_brokers(&metadata);
                     return Ok(kafka);
                 }
-                Err(failure) => refusals.push(failure.error.message),
+                Err(failure) => failures.push(failure.error.message),
             }
         }
-        let message = match refusals.is_empty() {
+        let message = match failures.is_empty() {
             true => "the context has no Kafka address".to_owned(),
-            false => refusals.join("; "),
+            false => failures.join("; "),
         };
         Err(Failure::new(Code::Unreachable, message).hint("chronikctl context show"))
     }
@@ -94,9 +94,9 @@ impl Kafka {
         topics: Option<&[String]>,
     ) -> Result<MetadataResponse, Failure> {
         let metadata = self
-            .any(versions::METADATA, &metadata_request(topics))
+            .call_any(versions::METADATA, &metadata_request(topics))
             .await?;
-        self.learn(&metadata);
+        self.update_brokers(&metadata);
         Ok(metadata)
     }
 
@@ -106,28 +106,28 @@ impl Kafka {
         broker: i32,
         topics: Option<&[String]>,
     ) -> Result<MetadataResponse, Failure> {
-        self.ask(broker, versions::METADATA, &metadata_request(topics))
+        self.call(broker, versions::METADATA, &metadata_request(topics))
             .await
     }
 
     /// Requests a topic's metadata with auto-creation allowed, as producers do, so that the cluster may create it.
-    pub(crate) async fn make_by_naming(&mut self, topic: &str) -> Result<(), Failure> {
+    pub(crate) async fn request_auto_create(&mut self, topic: &str) -> Result<(), Failure> {
         let wanted = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
         let request = MetadataRequest::default()
             .with_topics(Some(vec![wanted]))
             .with_allow_auto_topic_creation(true);
-        self.any(versions::METADATA, &request).await.map(drop)
+        self.call_any(versions::METADATA, &request).await.map(drop)
     }
 
     /// Sends a request to any broker.
-    pub(crate) async fn any<R: Request>(
+    pub(crate) async fn call_any<R: Request>(
         &mut self,
         version: i16,
         request: &R,
     ) -> Result<R::Response, Failure> {
-        let bound = self.bounds.call + GRACE;
-        let answer = self.any.call(version, request, bound).await;
-        if answer.is_err() {
+        let timeout = self.bounds.call + GRACE;
+        let response = self.any.call(version, request, timeout).await;
+        if response.is_err() {
             // Send the next request to a reachable broker, if there is one.
             for address in self.addresses.values() {
                 if let Ok(connection) = Connection::open(address, self.bounds.connect).await {
@@ -136,29 +136,29 @@ impl Kafka {
                 }
             }
         }
-        answer
+        response
     }
 
     /// Sends a request to a specific broker, such as a leader.
-    pub(crate) async fn ask<R: Request>(
+    pub(crate) async fn call<R: Request>(
         &mut self,
         node: i32,
         version: i16,
         request: &R,
     ) -> Result<R::Response, Failure> {
-        self.reach(node).await?;
-        let bound = self.bounds.call + GRACE;
-        let connection = self.connections.get_mut(&node).expect("it was just made");
-        let answer = connection.call(version, request, bound).await;
-        if answer.is_err() {
+        self.ensure_connected(node).await?;
+        let timeout = self.bounds.call + GRACE;
+        let connection = self.connections.get_mut(&node).expect("it was just opened");
+        let response = connection.call(version, request, timeout).await;
+        if response.is_err() {
             // Anything else on this connection would be the response to an earlier request.
             self.connections.remove(&node);
         }
-        answer
+        response
     }
 
     /// Sends a request to the controller or, if it is unreachable, to another broker, which forwards it.
-    pub(crate) async fn steer<R: Request>(
+    pub(crate) async fn call_controller<R: Request>(
         &mut self,
         version: i16,
         request: &R,
@@ -167,15 +167,15 @@ impl Kafka {
         let mut nodes = self.nodes();
         nodes.sort_by_key(|node| *node != controller);
         for node in nodes {
-            if self.reach(node).await.is_ok() {
-                return self.ask(node, version, request).await;
+            if self.ensure_connected(node).await.is_ok() {
+                return self.call(node, version, request).await;
             }
         }
-        self.ask(controller, version, request).await
+        self.call(controller, version, request).await
     }
 
     /// Connects to a broker, unless already connected.
-    async fn reach(&mut self, node: i32) -> Result<(), Failure> {
+    async fn ensure_connected(&mut self, node: i32) -> Result<(), Failure> {
         if self.connections.contains_key(&node) {
             return Ok(());
         }
@@ -194,7 +194,7 @@ impl Kafka {
     }
 
     /// The request timeout.
-    pub(crate) fn bound(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.bounds.call
     }
 
@@ -203,7 +203,7 @@ impl Kafka {
         self.addresses.keys().copied().collect()
     }
 
-    fn learn(&mut self, metadata: &MetadataResponse) {
+    fn update_brokers(&mut self, metadata: &MetadataResponse) {
         let brokers = metadata.brokers.iter();
         self.addresses = brokers
             .map(|broker| (broker.node_id.0, format!("{}:{}", broker.host, broker.port)))

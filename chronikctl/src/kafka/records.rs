@@ -6,7 +6,7 @@ use chronik_records::{BatchBuilder, RecordsError, decompress_records};
 
 /// One record as it is shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Read {
+pub(crate) struct FetchedRecord {
     pub(crate) offset: i64,
     pub(crate) timestamp_ms: i64,
     pub(crate) key: Option<Bytes>,
@@ -28,7 +28,7 @@ pub(crate) fn encode(records: &[(Option<Bytes>, Option<Bytes>)], timestamp_ms: i
 
 /// Decodes the records of complete batches, starting at `from`; an incomplete last batch, which brokers may send, is
 /// skipped. Also returns the offset after the last batch.
-pub(crate) fn decode(batches: Bytes, from: i64) -> Result<(Vec<Read>, i64), RecordsError> {
+pub(crate) fn decode(batches: Bytes, from: i64) -> Result<(Vec<FetchedRecord>, i64), RecordsError> {
     let owned = |field: Option<&[u8]>| field.map(Bytes::copy_from_slice);
     let mut records = Vec::new();
     let mut next = from;
@@ -44,7 +44,7 @@ pub(crate) fn decode(batches: Bytes, from: i64) -> Result<(Vec<Read>, i64), Reco
             let headers = record
                 .headers()
                 .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), owned(value)));
-            records.push(Read {
+            records.push(FetchedRecord {
                 offset,
                 timestamp_ms: record.timestamp_ms,
                 key: owned(record.key),

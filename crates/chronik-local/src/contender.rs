@@ -35,7 +35,7 @@ impl Kind {
         }
     }
 
-    fn word(self) -> &'static str {
+    fn id(self) -> &'static str {
         match self {
             Self::Kafka => "kafka",
             Self::Chronik => "chronik",
@@ -45,7 +45,7 @@ impl Kind {
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.id())
     }
 }
 
@@ -54,7 +54,7 @@ impl FromStr for Kind {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let known = [Self::Kafka, Self::Chronik];
-        let found = known.into_iter().find(|kind| kind.word() == text);
+        let found = known.into_iter().find(|kind| kind.id() == text);
         found.ok_or_else(|| format!("{text:?} is neither kafka nor chronik"))
     }
 }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_read_as_they_are_written() {
+    fn kinds_round_trip() {
         for kind in [Kind::Kafka, Kind::Chronik] {
             assert_eq!(kind.to_string().parse(), Ok(kind));
         }

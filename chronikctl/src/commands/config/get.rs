@@ -86,7 +86,7 @@ pub(crate) async fn topic_settings(
     topic: &str,
 ) -> Result<Vec<Setting>, Failure> {
     let request = request(TOPIC, topic);
-    let response = kafka.any(DESCRIBE_CONFIGS, &request).await?;
+    let response = kafka.call_any(DESCRIBE_CONFIGS, &request).await?;
     read(response.results, "topic", topic)
 }
 
@@ -97,7 +97,7 @@ pub(crate) async fn topic_settings_at(
     topic: &str,
 ) -> Result<Vec<Setting>, Failure> {
     let request = request(TOPIC, topic);
-    let response = kafka.ask(broker, DESCRIBE_CONFIGS, &request).await?;
+    let response = kafka.call(broker, DESCRIBE_CONFIGS, &request).await?;
     read(response.results, "topic", topic)
 }
 
@@ -126,7 +126,7 @@ async fn node_settings(session: &Session, node: u64) -> Result<(String, Vec<Sett
 pub(super) async fn broker_settings(kafka: &mut Kafka, node: i32) -> Result<Vec<Setting>, Failure> {
     let name = node.to_string();
     let response = kafka
-        .ask(node, DESCRIBE_CONFIGS, &request(NODE, &name))
+        .call(node, DESCRIBE_CONFIGS, &request(NODE, &name))
         .await?;
     read(response.results, "node", &name)
 }

@@ -7,7 +7,7 @@ use super::list;
 use crate::args::Consent;
 use crate::commands::topic::{Item, items};
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, refusal, text};
+use crate::kafka::{Kafka, check, rejection, text};
 use crate::mutate::{self, Plan};
 use crate::output::{Report, plural};
 use crate::session::Session;
@@ -31,7 +31,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let described = describe(&mut kafka, coordinator, group).await?;
     let positions = committed(&mut kafka, coordinator, group).await?;
     if described.group_state.as_str() == "Dead" && positions.is_empty() {
-        return Err(refusal(69, &format!("group {group}"), None));
+        return Err(rejection(69, &format!("group {group}"), None));
     }
     let count: usize = positions.values().map(|offsets| offsets.len()).sum();
     let mut plan = Plan::new(session, &cluster_id, format!("delete group {group}"));
@@ -47,7 +47,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     ));
     let act = async {
         let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text(group))]);
-        let response = kafka.ask(coordinator, DELETE_GROUPS, &request).await?;
+        let response = kafka.call(coordinator, DELETE_GROUPS, &request).await?;
         for result in response.results {
             check(result.error_code, &format!("group {group}"), None)?;
         }

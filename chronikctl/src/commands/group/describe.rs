@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::commands::topic::offset_bounds;
 use crate::exit::Failure;
-use crate::kafka::{Kafka, check, refusal, text};
+use crate::kafka::{Kafka, check, rejection, text};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone};
 use crate::session::Session;
 
@@ -86,7 +86,7 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
     let members: Vec<Member> = described.members.iter().map(member).collect();
     let committed = committed(kafka, coordinator, name).await?;
     if described.group_state.as_str() == "Dead" && committed.is_empty() {
-        return Err(refusal(69, &format!("group {name}"), None));
+        return Err(rejection(69, &format!("group {name}"), None));
     }
     let mut partitions = Vec::new();
     for (topic, offsets) in committed {
@@ -124,7 +124,7 @@ pub(super) async fn coordinator(kafka: &mut Kafka, group: &str) -> Result<i32, F
     let request = FindCoordinatorRequest::default()
         .with_key(text(group))
         .with_key_type(0);
-    let response = kafka.any(FIND_COORDINATOR, &request).await?;
+    let response = kafka.call_any(FIND_COORDINATOR, &request).await?;
     let message = response
         .error_message
         .as_ref()
@@ -143,9 +143,9 @@ pub(super) async fn describe(
     group: &str,
 ) -> Result<DescribedGroup, Failure> {
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
-    let response = kafka.ask(coordinator, DESCRIBE_GROUPS, &request).await?;
+    let response = kafka.call(coordinator, DESCRIBE_GROUPS, &request).await?;
     let described = response.groups.into_iter().next();
-    let described = described.ok_or_else(|| refusal(69, &format!("group {group}"), None))?;
+    let described = described.ok_or_else(|| rejection(69, &format!("group {group}"), None))?;
     check(described.error_code, &format!("group {group}"), None)?;
     Ok(described)
 }
@@ -159,7 +159,7 @@ pub(super) async fn committed(
     let request = OffsetFetchRequest::default()
         .with_group_id(GroupId(text(group)))
         .with_topics(None);
-    let response = kafka.ask(coordinator, OFFSET_FETCH, &request).await?;
+    let response = kafka.call(coordinator, OFFSET_FETCH, &request).await?;
     check(response.error_code, &format!("offsets of {group}"), None)?;
     let mut topics = BTreeMap::new();
     for topic in response.topics {

@@ -83,7 +83,7 @@ pub(crate) async fn read(kafka: &mut Kafka) -> (Vec<GroupSummary>, Vec<Warning>)
 /// The groups that a broker coordinates.
 pub(super) async fn of_broker(kafka: &mut Kafka, node: i32) -> Result<Vec<GroupSummary>, Failure> {
     let response = kafka
-        .ask(node, LIST_GROUPS, &ListGroupsRequest::default())
+        .call(node, LIST_GROUPS, &ListGroupsRequest::default())
         .await?;
     check(response.error_code, &format!("broker {node}"), None)?;
     let groups = response.groups.into_iter().map(|group| GroupSummary {

@@ -122,7 +122,7 @@ async fn commit(
         .with_group_id(GroupId(text(group)))
         .with_generation_id_or_member_epoch(NO_GENERATION)
         .with_topics(wanted.iter().map(topic).collect());
-    let response = kafka.ask(coordinator, OFFSET_COMMIT, &request).await?;
+    let response = kafka.call(coordinator, OFFSET_COMMIT, &request).await?;
     for topic in response.topics {
         for partition in topic.partitions {
             let what = format!("{}/{}", *topic.name, partition.partition_index);

@@ -152,7 +152,7 @@ async fn elect(kafka: &mut Kafka, wanted: &[ElectionTarget]) -> Result<Errors, F
         .with_election_type(PREFERRED)
         .with_topic_partitions(Some(topics.collect()))
         .with_timeout_ms(kafka.timeout_ms());
-    let response = kafka.steer(ELECT_LEADERS, &request).await?;
+    let response = kafka.call_controller(ELECT_LEADERS, &request).await?;
     check(response.error_code, "preferred leader election", None)?;
     let mut errors = Errors::new();
     for topic in response.replica_election_results {

@@ -174,7 +174,7 @@ async fn submit(kafka: &mut Kafka, topic: &str, number: i32, to: &[i32]) -> Resu
     let request = AlterPartitionReassignmentsRequest::default()
         .with_timeout_ms(kafka.timeout_ms())
         .with_topics(vec![wanted]);
-    let response = kafka.steer(ALTER_REASSIGNMENTS, &request).await?;
+    let response = kafka.call_controller(ALTER_REASSIGNMENTS, &request).await?;
     let message = response
         .error_message
         .as_ref()

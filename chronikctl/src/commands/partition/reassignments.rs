@@ -72,7 +72,7 @@ pub(super) async fn read(kafka: &mut Kafka) -> Result<Vec<Reassignment>, Failure
     let request = ListPartitionReassignmentsRequest::default()
         .with_timeout_ms(kafka.timeout_ms())
         .with_topics(None);
-    let response = kafka.steer(LIST_REASSIGNMENTS, &request).await?;
+    let response = kafka.call_controller(LIST_REASSIGNMENTS, &request).await?;
     let message = response
         .error_message
         .as_ref()

@@ -57,7 +57,7 @@ async fn add(kafka: &mut Kafka, args: &Args, is_dry_run: bool) -> Result<(), Fai
         .with_topics(vec![topic])
         .with_timeout_ms(kafka.timeout_ms())
         .with_validate_only(is_dry_run);
-    let response = kafka.steer(CREATE_PARTITIONS, &request).await?;
+    let response = kafka.call_controller(CREATE_PARTITIONS, &request).await?;
     let mut results = response.results.iter();
     results.try_for_each(|result| {
         let message = result.error_message.as_ref();

@@ -148,7 +148,9 @@ async fn alter(kafka: &mut Kafka, changes: &Changes<'_>, is_dry_run: bool) -> Re
     let request = IncrementalAlterConfigsRequest::default()
         .with_resources(vec![resource])
         .with_validate_only(is_dry_run);
-    let response = kafka.steer(INCREMENTAL_ALTER_CONFIGS, &request).await?;
+    let response = kafka
+        .call_controller(INCREMENTAL_ALTER_CONFIGS, &request)
+        .await?;
     let mut results = response.responses.iter();
     results.try_for_each(|result| {
         let message = result.error_message.as_ref();

@@ -67,7 +67,7 @@ async fn create(
     is_dry_run: bool,
 ) -> Result<(Outcomes, Vec<String>), Failure> {
     let request = request(kafka, args, is_dry_run);
-    let response = kafka.steer(CREATE_TOPICS, &request).await?;
+    let response = kafka.call_controller(CREATE_TOPICS, &request).await?;
     let accepted = response.topics.iter().filter(|topic| topic.error_code == 0);
     let notices = accepted.filter_map(|topic| {
         let notice = topic

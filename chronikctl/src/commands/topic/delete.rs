@@ -135,7 +135,7 @@ async fn delete(kafka: &mut Kafka, topics: &[String]) -> Result<Outcomes, Failur
     let request = DeleteTopicsRequest::default()
         .with_topic_names(topics.iter().map(|name| topic_name(name)).collect())
         .with_timeout_ms(kafka.timeout_ms());
-    let response = kafka.steer(DELETE_TOPICS, &request).await?;
+    let response = kafka.call_controller(DELETE_TOPICS, &request).await?;
     let items = response.responses.into_iter().map(|topic| {
         let name = topic.name.map(|name| name.to_string()).unwrap_or_default();
         let outcome = outcome(topic.error_code, "topic", &name, None);

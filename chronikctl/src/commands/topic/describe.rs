@@ -125,7 +125,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 pub(crate) async fn find(kafka: &mut Kafka, name: &str) -> Result<MetadataResponseTopic, Failure> {
     let metadata = kafka.metadata(Some(&[name.to_owned()])).await?;
     let topic = metadata.topics.into_iter().next();
-    let topic = topic.ok_or_else(|| crate::kafka::refusal(3, &format!("topic {name}"), None))?;
+    let topic = topic.ok_or_else(|| crate::kafka::rejection(3, &format!("topic {name}"), None))?;
     check(topic.error_code, &format!("topic {name}"), None)?;
     Ok(topic)
 }
@@ -165,7 +165,7 @@ pub(super) async fn offsets(
         let request = ListOffsetsRequest::default()
             .with_replica_id(BrokerId(-1))
             .with_topics(vec![requested]);
-        let Ok(response) = kafka.ask(leader, LIST_OFFSETS, &request).await else {
+        let Ok(response) = kafka.call(leader, LIST_OFFSETS, &request).await else {
             continue;
         };
         let responses = response
@@ -204,7 +204,7 @@ pub(crate) async fn offsets_with_retry(
     partitions: &[i32],
     timestamp: i64,
 ) -> Result<Offsets, Failure> {
-    let deadline = Instant::now() + kafka.bound();
+    let deadline = Instant::now() + kafka.timeout();
     loop {
         // A single attempt can use up the whole timeout, so always allow another one.
         let is_last = Instant::now() >= deadline;

@@ -106,7 +106,7 @@ async fn trim(kafka: &mut Kafka, topic: &str, partition: i32, at: i64) -> Result
     let found = find(kafka, topic).await?;
     let what = format!("{topic}/{partition}");
     let leader = leaders(&found).get(&partition).copied();
-    let leader = leader.ok_or_else(|| crate::kafka::refusal(5, &what, None))?;
+    let leader = leader.ok_or_else(|| crate::kafka::rejection(5, &what, None))?;
     let wanted = DeleteRecordsPartition::default()
         .with_partition_index(partition)
         .with_offset(at);
@@ -116,10 +116,10 @@ async fn trim(kafka: &mut Kafka, topic: &str, partition: i32, at: i64) -> Result
     let request = DeleteRecordsRequest::default()
         .with_topics(vec![wanted])
         .with_timeout_ms(kafka.timeout_ms());
-    let response = kafka.ask(leader, DELETE_RECORDS, &request).await?;
+    let response = kafka.call(leader, DELETE_RECORDS, &request).await?;
     let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
     let result = results.next();
-    let result = result.ok_or_else(|| crate::kafka::refusal(-1, &what, None))?;
+    let result = result.ok_or_else(|| crate::kafka::rejection(-1, &what, None))?;
     check(result.error_code, &what, None)
 }
 
@@ -138,7 +138,7 @@ async fn sizes(kafka: &mut Kafka, topic: &str) -> BTreeMap<i32, u64> {
             .with_topic(topic_name(topic))
             .with_partitions(partitions);
         let request = DescribeLogDirsRequest::default().with_topics(Some(vec![wanted]));
-        let Ok(response) = kafka.ask(leader, DESCRIBE_LOG_DIRS, &request).await else {
+        let Ok(response) = kafka.call(leader, DESCRIBE_LOG_DIRS, &request).await else {
             continue;
         };
         let topics = response.results.into_iter().flat_map(|dir| dir.topics);
