@@ -180,8 +180,8 @@ fn interface_request(name: &str) -> libc::ifreq {
     );
     // SAFETY: `struct ifreq` is plain numbers, for which zero is a value.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    for (place, byte) in request.ifr_name.iter_mut().zip(name.bytes()) {
-        *place = byte.cast_signed();
+    for (slot, byte) in request.ifr_name.iter_mut().zip(name.bytes()) {
+        *slot = byte.cast_signed();
     }
     request
 }
@@ -246,8 +246,8 @@ pub(crate) fn skip_fsync() -> io::Result<()> {
     let calls = [libc::SYS_fsync, libc::SYS_fdatasync, libc::SYS_syncfs];
     // The system call number is the first word of the filter's input.
     let mut filter = vec![step(LOAD, 0, 0)];
-    for (place, call) in calls.iter().enumerate() {
-        let jump_distance = u8::try_from(calls.len() - place).expect("three calls");
+    for (index, call) in calls.iter().enumerate() {
+        let jump_distance = u8::try_from(calls.len() - index).expect("three calls");
         let call = u32::try_from(*call).expect("call numbers are small");
         filter.push(step(JUMP_IF_EQUAL, jump_distance, call));
     }

@@ -177,10 +177,10 @@ mod tests {
     fn schedules_are_valid_and_deterministic() {
         for seed in 0..20 {
             for profile in [Profile::Safety, Profile::Liveness, Profile::Swarm] {
-                let made = schedule(seed, profile, 3);
-                let text = made.to_toml();
-                assert_eq!(Scenario::parse("fuzz", &text).unwrap(), made);
-                assert_eq!(schedule(seed, profile, 3), made);
+                let scenario = schedule(seed, profile, 3);
+                let text = scenario.to_toml();
+                assert_eq!(Scenario::parse("fuzz", &text).unwrap(), scenario);
+                assert_eq!(schedule(seed, profile, 3), scenario);
             }
         }
     }

@@ -66,7 +66,7 @@ impl UndoLog {
             .create(true)
             .append(true)
             .open(&self.path)?;
-        let text = serde_json::to_string(line).expect("a promise always serializes");
+        let text = serde_json::to_string(line).expect("an undo action always serializes");
         // The leading newline keeps an earlier torn write on a line of its own.
         file.write_all(format!("\n{text}\n").as_bytes())?;
         file.sync_data()?;

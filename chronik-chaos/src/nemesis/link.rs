@@ -139,7 +139,7 @@ fn verify_delay(network: &Network, links: &[(u32, u32)], delay: Duration) -> Opt
             "a round trip {from}-{to} takes only {} us",
             taken.as_micros()
         )),
-        // It may have hit a cut link; the counters tell at the end.
+        // It may have hit a cut link; the counters decide at the end.
         None => return None,
     })
 }

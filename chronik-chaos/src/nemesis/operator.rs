@@ -136,7 +136,7 @@ fn start_duplicate(world: &mut World, number: u32) -> Result<Proof, NemesisError
     }
     let Some(status) = end.filter(|status| !status.success() && names_cause) else {
         let missed =
-            format!("{second} did not fail with an error that says that the id is {ID_IN_USE}");
+            format!("{second} did not fail with an error saying that the id is {ID_IN_USE}");
         return Ok(Err(world.report_liveness_failure(&missed)));
     };
     // A node that was replaced by a new incarnation stays out of sync.

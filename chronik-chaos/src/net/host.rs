@@ -29,7 +29,7 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn build(number: u32) -> io::Result<Host> {
         // Namespaces are per thread, so a short-lived thread creates this one.
-        let made = thread::spawn(move || -> io::Result<Host> {
+        let builder = thread::spawn(move || -> io::Result<Host> {
             unshare_network()?;
             sys::configure_interface("lo", None)?;
             let device = sys::open_tun(DEVICE)?;
@@ -37,7 +37,7 @@ impl Host {
             let namespace = File::open("/proc/thread-self/ns/net")?;
             Ok(Host { namespace, device })
         });
-        made.join().expect("building a host does not panic")
+        builder.join().expect("building a host does not panic")
     }
 
     /// Runs a closure on a thread inside this host; processes that it starts stay there.

@@ -150,7 +150,7 @@ impl Verdict {
     pub(crate) fn has_leader_churn(&self) -> bool {
         self.liveness_failures
             .iter()
-            .any(|gate| gate.starts_with(LEADER_CHURN))
+            .any(|failure| failure.starts_with(LEADER_CHURN))
     }
 }
 

@@ -2,8 +2,8 @@
 
 black_box.py LIBRARY BOOTSTRAP TOPIC
 
-A line `OP PARTITION PAYLOAD` (hexadecimal) is one record; the answer is `OP ok OFFSET` or `OP error NAME`. The end of the
-input ends the program, once every record has its answer.
+A line `OP PARTITION PAYLOAD` (hexadecimal) is one record; the outcome is `OP ok OFFSET` or `OP error NAME`. The end of the
+input ends the program, once every record has its outcome.
 """
 
 import sys
@@ -14,7 +14,7 @@ DELIVERY_MS = 20_000
 OUT = threading.Lock()
 
 
-def tell(op, what, detail):
+def report(op, what, detail):
     with OUT:
         print(op, what, detail, flush=True)
 
@@ -26,13 +26,13 @@ def librdkafka(bootstrap, topic, defaults=False):
     producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, **tuning})
 
     def send(op, partition, payload):
-        def answered(error, message):
+        def on_delivery(error, message):
             if error is None:
-                tell(op, "ok", message.offset())
+                report(op, "ok", message.offset())
             else:
-                tell(op, "error", error.name())
+                report(op, "error", error.name())
 
-        producer.produce(topic, payload, partition=partition, on_delivery=answered)
+        producer.produce(topic, payload, partition=partition, on_delivery=on_delivery)
         producer.poll(0)
 
     # Delivery reports are also printed while nothing is being sent.
@@ -70,10 +70,10 @@ def kafka_python(bootstrap, topic):
         try:
             future = producer.send(topic, payload, partition=partition)
         except Exception as error:  # pylint: disable=broad-except
-            tell(op, "error", type(error).__name__)
+            report(op, "error", type(error).__name__)
             return
-        future.add_callback(lambda told: tell(op, "ok", told.offset))
-        future.add_errback(lambda error: tell(op, "error", type(error).__name__))
+        future.add_callback(lambda metadata: report(op, "ok", metadata.offset))
+        future.add_errback(lambda error: report(op, "error", type(error).__name__))
 
     def finish():
         producer.flush(2 * DELIVERY_MS / 1000)
