@@ -19,12 +19,7 @@ const REQUEST_SECONDS: &str = "20";
 
 /// Tests every operation of the document at `url` with this many requests, except those whose path matches
 /// `excluded`. Findings are returned as the error.
-pub fn try_api(
-    url: &str,
-    examples: u32,
-    seed: u32,
-    excluded: &str,
-) -> Result<String, LocalError> {
+pub fn try_api(url: &str, examples: u32, seed: u32, excluded: &str) -> Result<String, LocalError> {
     let python = venv::python("schemathesis", REQUIREMENTS)?;
     let program = python.with_file_name("st");
     let mut schemathesis = Command::new(&program);

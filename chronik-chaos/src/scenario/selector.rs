@@ -397,7 +397,7 @@ impl Parser<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
+    use proptest::proptest;
 
     fn cluster() -> Cluster {
         Cluster {

@@ -270,7 +270,7 @@ impl Member {
         };
         self.record(Action::Poll(Poll {
             op,
-            mode: PollMode::Cgroup,
+            mode: PollMode::Group,
             group: Some(Name::from(GROUP)),
             generation: Some(generation),
             isolation: Isolation::Uncommitted,
