@@ -1,6 +1,6 @@
 //! Checks whether a measurement is valid. If any entry is red, all numbers of the run are invalid.
 
-use chronik_local::processors::TAKEN_MAX;
+use chronik_local::cpu_steal::STEAL_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::load::{EndReason, Measurement};
@@ -440,7 +440,7 @@ fn processors(facts: &Facts) -> Entry {
         "the hypervisor gave {:.1} % of the CPU time to other guests",
         taken * 100.0
     );
-    entry(name, amber_if(taken > TAKEN_MAX), detail)
+    entry(name, amber_if(taken > STEAL_MAX), detail)
 }
 
 /// Throughput above the network's capacity cannot be real.

@@ -3,7 +3,7 @@
 
 use std::str::FromStr;
 
-use chronik_local::processors::TAKEN_MAX;
+use chronik_local::cpu_steal::STEAL_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Exit;
@@ -190,7 +190,7 @@ fn undisturbed<'a>(
     let is_quiet = |run: &&BenchResult| {
         run.time
             .processors_taken
-            .is_none_or(|taken| taken <= TAKEN_MAX)
+            .is_none_or(|taken| taken <= STEAL_MAX)
     };
     let all = groups.map(|runs| runs.iter().collect::<Vec<_>>());
     let quiet = groups.map(|runs| runs.iter().filter(is_quiet).collect::<Vec<_>>());
@@ -209,7 +209,7 @@ fn undisturbed<'a>(
     };
     remarks.push(format!(
         "CPU steal exceeded {:.0} % in {disturbed} runs: {message}",
-        TAKEN_MAX * 100.0
+        STEAL_MAX * 100.0
     ));
     kept
 }

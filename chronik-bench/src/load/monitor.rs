@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use chronik_local::processors::Processors;
+use chronik_local::cpu_steal::CpuTimes;
 
 use super::Sink;
 use super::measurement::{EndReason, Gauge, Measurement};
@@ -69,7 +69,7 @@ pub(crate) struct Monitor<'a> {
     gauge: GaugeSamples,
     progress: Progress,
     /// CPU counters at the time the window opened.
-    processors: Option<Processors>,
+    processors: Option<CpuTimes>,
     next_checkpoint_ns: u64,
     measurement: Measurement,
 }
@@ -137,7 +137,7 @@ impl<'a> Monitor<'a> {
                 self.gauge.add(now_ns, self.workers.outstanding() as f64);
                 if !was_open {
                     sink.phase("measuring");
-                    self.processors = Processors::now();
+                    self.processors = CpuTimes::now();
                     was_open = true;
                 }
             }
@@ -284,10 +284,10 @@ impl<'a> Monitor<'a> {
 
     /// Updates the steal time, at the end of the window or for an interim result.
     fn update_steal_time(&mut self) {
-        let (Some(opened), Some(now)) = (self.processors, Processors::now()) else {
+        let (Some(opened), Some(now)) = (self.processors, CpuTimes::now()) else {
             return;
         };
-        self.measurement.processors_taken = now.taken_since(opened);
+        self.measurement.processors_taken = now.steal_since(opened);
     }
 
     fn open_window_if_steady(&mut self, now_ns: u64) {

@@ -6,6 +6,7 @@
 mod chronik;
 mod cluster;
 pub mod contender;
+pub mod cpu_steal;
 mod error;
 pub mod foreign;
 pub mod kafka;
@@ -15,7 +16,6 @@ mod paths;
 mod ports;
 pub mod probe;
 mod process;
-pub mod processors;
 mod store;
 pub mod wait;
 

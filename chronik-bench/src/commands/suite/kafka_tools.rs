@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use chronik_local::cpu_steal::CpuTimes;
 use chronik_local::kafka;
-use chronik_local::processors::Processors;
 
 use crate::cli::{Mode, OutputArguments};
 use crate::clock::{utc_ms, wall_now};
@@ -55,7 +55,7 @@ pub(super) fn run(
     let started = wall_now();
     let dir = store::create_dir(&output.out, &output.name, started)?;
     let mut tool = command(plan, requested, &dir)?;
-    let cpu_before = Processors::now();
+    let cpu_before = CpuTimes::now();
     let (text, hosts) = execute(&mut tool, &subjects, &dir, signals)?;
     let found = match is_consumer {
         true => parse_consumer(&text),
@@ -77,9 +77,9 @@ pub(super) fn run(
         ..BenchResult::default()
     };
     result.time.started_utc = utc_ms(started);
-    result.time.processors_taken = Processors::now()
+    result.time.processors_taken = CpuTimes::now()
         .zip(cpu_before)
-        .and_then(|(now, before)| now.taken_since(before));
+        .and_then(|(now, before)| now.steal_since(before));
     result.target.bootstrap.clone_from(&plan.bootstrap);
     result.target.software = Some(software.to_owned());
     result.target.topics = 1;

@@ -3,16 +3,16 @@
 use std::fs;
 
 /// A measurement taken while the share of steal time exceeds this says little about a program.
-pub const TAKEN_MAX: f64 = 0.03;
+pub const STEAL_MAX: f64 = 0.03;
 
 /// Total time of all CPUs since boot, in kernel ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Processors {
-    taken: u64,
+pub struct CpuTimes {
+    steal: u64,
     all: u64,
 }
 
-impl Processors {
+impl CpuTimes {
     /// None where the kernel does not count it.
     pub fn now() -> Option<Self> {
         Self::parse(&fs::read_to_string("/proc/stat").ok()?)
@@ -25,16 +25,16 @@ impl Processors {
         let ticks = line.split_whitespace().take(8);
         let ticks: Vec<u64> = ticks.map(str::parse).collect::<Result<_, _>>().ok()?;
         Some(Self {
-            taken: *ticks.get(7)?,
+            steal: *ticks.get(7)?,
             all: ticks.iter().sum(),
         })
     }
 
     /// Returns the share of steal time since an earlier sample; `None` if no tick has passed.
-    pub fn taken_since(self, earlier: Self) -> Option<f64> {
+    pub fn steal_since(self, earlier: Self) -> Option<f64> {
         let all = self.all.saturating_sub(earlier.all);
-        let taken = self.taken.saturating_sub(earlier.taken);
-        (all > 0).then(|| taken as f64 / all as f64)
+        let steal = self.steal.saturating_sub(earlier.steal);
+        (all > 0).then(|| steal as f64 / all as f64)
     }
 }
 
@@ -43,18 +43,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_share_is_of_all_processors() {
-        let earlier = Processors::parse("cpu  10 0 5 80 5 0 0 100 7 0\ncpu0 1 2 3\n").unwrap();
-        let later = Processors::parse("cpu  70 0 15 100 5 0 0 110 60 0\n").unwrap();
-        assert_eq!(later.taken_since(earlier), Some(0.1));
-        assert_eq!(later.taken_since(later), None);
-        for odd in [
+    fn steal_is_a_share_of_all_cpu_time() {
+        let earlier = CpuTimes::parse("cpu  10 0 5 80 5 0 0 100 7 0\ncpu0 1 2 3\n").unwrap();
+        let later = CpuTimes::parse("cpu  70 0 15 100 5 0 0 110 60 0\n").unwrap();
+        assert_eq!(later.steal_since(earlier), Some(0.1));
+        assert_eq!(later.steal_since(later), None);
+        for invalid in [
             "",
             "cpu 1 2 3",
             "cpu a b c d e f g h",
             "cpux 1 2 3 4 5 6 7 8",
         ] {
-            assert_eq!(Processors::parse(odd), None, "{odd}");
+            assert_eq!(CpuTimes::parse(invalid), None, "{invalid}");
         }
     }
 }
