@@ -9,6 +9,7 @@
 //! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, idempotent producers.
 //! - [`catalog`]: the replicated state of the metadata group: topics, placement, configs, producer ids.
 //! - [`compaction`]: which records a log keeps of each key.
+//! - [`coordinator`]: the interface of a state machine that is kept in an internal topic.
 //! - [`consumer_group`]: the classic group coordinator.
 //! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
 //! - [`throttle`]: the byte rate limit for reassignments.
@@ -17,6 +18,7 @@
 pub mod catalog;
 pub mod compaction;
 pub mod consumer_group;
+pub mod coordinator;
 pub mod election;
 pub mod ids;
 pub mod partition;

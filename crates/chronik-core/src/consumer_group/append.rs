@@ -8,24 +8,10 @@ use super::coordinator::Turn;
 use super::error::GroupError;
 use super::group::Phase;
 use super::groups::Groups;
-use super::message::{Reply, Ticket, TopicOutcome};
+use super::message::{Reply, TopicOutcome};
 use super::records::Record;
 use super::static_member::Replacement;
-
-/// Identifies one append until its outcome is known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Token(pub u64);
-
-/// Why an append failed, as far as this node knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AppendError {
-    #[error("this node does not lead the partition any more")]
-    NotLeader,
-    #[error("the records do not fit into one batch")]
-    TooLarge,
-    #[error("the log did not answer in time")]
-    Unavailable,
-}
+use crate::coordinator::{AppendError, Ticket, Token};
 
 /// In-flight appends.
 #[derive(Debug, Default)]
@@ -93,15 +79,11 @@ impl Appends {
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Pending> {
         std::mem::take(&mut self.pending).into_values()
     }
-
-    pub(super) fn len(&self) -> usize {
-        self.pending.len()
-    }
 }
 
-impl AppendError {
-    pub(super) fn to_group_error(self) -> GroupError {
-        match self {
+impl From<AppendError> for GroupError {
+    fn from(error: AppendError) -> GroupError {
+        match error {
             AppendError::NotLeader => GroupError::NotCoordinator,
             AppendError::Unavailable => GroupError::CoordinatorNotAvailable,
             AppendError::TooLarge => GroupError::InvalidCommitOffsetSize,
@@ -121,7 +103,7 @@ impl Purpose {
             .get_mut(&group_id)
             .expect("a group outlives its appends");
         group.stores_in_flight -= 1;
-        let error = result.err().map(AppendError::to_group_error);
+        let error = result.err().map(GroupError::from);
         match self {
             Purpose::Assignment {
                 generation,

@@ -7,8 +7,9 @@ use super::coordinator::Turn;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
-use super::message::{CommitRequest, CommittedPartition, Reply, Ticket, TopicOutcome};
+use super::message::{CommitRequest, CommittedPartition, Reply, TopicOutcome};
 use super::records::{OffsetKey, OffsetValue, Record, TEXT_BYTES_MAX};
+use crate::coordinator::Ticket;
 
 pub(super) fn commit(
     groups: &mut Groups,

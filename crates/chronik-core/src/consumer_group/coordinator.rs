@@ -1,15 +1,19 @@
 //! The interface of the group coordinator: its settings, its events, its actions, and the step function that connects
 //! them.
 
+use std::error::Error;
+
+use bytes::Bytes;
 use chronik_fault::{Fault, Planted};
 
-use super::append::{AppendError, Appends, Purpose, Token};
+use super::append::{Appends, Purpose};
 use super::error::GroupError;
 use super::groups::Groups;
 use super::image::Image;
-use super::message::{Reply, Request, Ticket};
-use super::records::{RawRecord, Record};
+use super::message::{Reply, Request};
+use super::records::Record;
 use super::{commit, delete, describe, expire, fetch, heartbeat, join, leave, sync};
+use crate::coordinator::{self, AppendError, StateMachine, Ticket, Token};
 
 /// The settings of a coordinator; Kafka's defaults unless a comment says why not.
 #[derive(Clone, Debug)]
@@ -31,36 +35,8 @@ pub struct Config {
     pub planted: Planted,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
-    Request {
-        ticket: Ticket,
-        request: Request,
-    },
-    /// Appends complete in the order in which they were requested.
-    Appended {
-        token: Token,
-        result: Result<(), AppendError>,
-    },
-    TopicDeleted {
-        topic: String,
-    },
-    /// A timer tick, due at [`Coordinator::next_deadline_ms`].
-    Tick,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    Reply {
-        ticket: Ticket,
-        reply: Reply,
-    },
-    /// Append these in one batch and report the outcome.
-    Append {
-        token: Token,
-        records: Vec<RawRecord>,
-    },
-}
+pub type Event = coordinator::Event<Request>;
+pub type Action = coordinator::Action<Reply>;
 
 /// The groups of one partition of `__consumer_offsets`.
 ///
@@ -102,9 +78,22 @@ impl Default for Config {
     }
 }
 
-impl Coordinator {
+impl StateMachine for Coordinator {
+    type Config = Config;
+    type Image = Image;
+    type Request = Request;
+    type Reply = Reply;
+
+    fn restore(snapshot: &[u8]) -> Result<Image, impl Error + Send + Sync + 'static> {
+        Image::restore(snapshot)
+    }
+
+    fn replay(image: &mut Image, key: &[u8], value: Option<&[u8]>) -> Result<(), impl Error> {
+        image.replay(key, value)
+    }
+
     /// Resumes from the log: stored generations continue, and their members have one session timeout to reconnect.
-    pub fn load(config: Config, image: Image, now_ms: u64) -> Coordinator {
+    fn load(config: Config, image: Image, now_ms: u64) -> Coordinator {
         let image = match config.planted.is(Fault::CoordinatorForgets) {
             true => Image::default(),
             false => image,
@@ -120,7 +109,7 @@ impl Coordinator {
         }
     }
 
-    pub fn step(&mut self, now_ms: u64, event: Event, out: &mut Vec<Action>) {
+    fn step(&mut self, now_ms: u64, event: Event, out: &mut Vec<Action>) {
         match event {
             Event::Request { ticket, request } => self.serve(now_ms, ticket, request, out),
             Event::Appended { token, result } => self.appended(now_ms, token, result, out),
@@ -132,31 +121,35 @@ impl Coordinator {
         }
     }
 
-    /// When the next [`Event::Tick`] is due.
-    pub fn next_deadline_ms(&self) -> u64 {
+    fn next_deadline_ms(&self) -> u64 {
         self.groups
             .next_deadline_ms()
             .map_or(self.next_check_ms, |due_ms| due_ms.min(self.next_check_ms))
     }
 
-    /// Returns the state whose appends have completed: the state to snapshot.
-    pub fn image(&self) -> &Image {
-        &self.image
+    fn snapshot(&self) -> Bytes {
+        self.image.snapshot()
     }
 
-    /// Number of appends whose outcome is pending. When it is zero, the image reflects the whole log.
-    pub fn appends_in_flight(&self) -> usize {
-        self.appends.len()
+    fn key_count(&self) -> usize {
+        self.image.groups().count()
     }
 
     /// Stops the coordinator: every waiting request fails with NOT_COORDINATOR.
-    pub fn stop(mut self, out: &mut Vec<Action>) {
+    fn stop(mut self, out: &mut Vec<Action>) {
         for pending in self.appends.take_all() {
             if let Some((ticket, reply)) = pending.purpose.refusal(GroupError::NotCoordinator) {
                 out.push(Action::Reply { ticket, reply });
             }
         }
         self.groups.refuse_all(GroupError::NotCoordinator, out);
+    }
+}
+
+impl Coordinator {
+    /// Returns the state whose appends have completed.
+    pub fn image(&self) -> &Image {
+        &self.image
     }
 
     fn serve(&mut self, now_ms: u64, ticket: Ticket, request: Request, out: &mut Vec<Action>) {

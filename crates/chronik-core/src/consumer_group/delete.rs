@@ -7,9 +7,10 @@ use super::coordinator::Turn;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
-use super::message::{DeleteOffsetsRequest, Reply, Ticket, TopicOutcome};
+use super::message::{DeleteOffsetsRequest, Reply, TopicOutcome};
 use super::records::{OffsetKey, Record};
 use super::subscription::CONSUMER;
+use crate::coordinator::Ticket;
 
 pub(super) fn delete_group(
     groups: &mut Groups,

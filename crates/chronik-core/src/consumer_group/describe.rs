@@ -6,7 +6,8 @@ use super::coordinator::Turn;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::member::Member;
-use super::message::{GroupDescription, GroupListing, MemberDescription, MemberRef, Reply, Ticket};
+use super::message::{GroupDescription, GroupListing, MemberDescription, MemberRef, Reply};
+use crate::coordinator::Ticket;
 
 pub(super) fn describe(groups: &Groups, turn: &mut Turn<'_>, ticket: Ticket, group_id: &str) {
     let description = groups.get(group_id).map(ConsumerGroup::describe);

@@ -5,7 +5,8 @@ use super::error::GroupError;
 use super::group::ConsumerGroup;
 use super::groups::Groups;
 use super::image::GroupImage;
-use super::message::{FetchRequest, FetchedPartition, FetchedTopic, Reply, Stability, Ticket};
+use super::message::{FetchRequest, FetchedPartition, FetchedTopic, Reply, Stability};
+use crate::coordinator::Ticket;
 
 pub(super) fn fetch(groups: &Groups, turn: &mut Turn<'_>, ticket: Ticket, request: FetchRequest) {
     let image = turn.image.group(&request.group);

@@ -4,7 +4,8 @@ use super::coordinator::Turn;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
-use super::message::{HeartbeatRequest, Reply, Ticket};
+use super::message::{HeartbeatRequest, Reply};
+use crate::coordinator::Ticket;
 
 pub(super) fn heartbeat(
     groups: &mut Groups,

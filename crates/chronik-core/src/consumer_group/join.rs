@@ -5,8 +5,9 @@ use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::member::Member;
-use super::message::{FirstJoin, JoinRefused, JoinRequest, Joined, MemberRef, Reply, Ticket};
+use super::message::{FirstJoin, JoinRefused, JoinRequest, Joined, MemberRef, Reply};
 use super::records::TEXT_BYTES_MAX;
+use crate::coordinator::Ticket;
 
 /// The end of a generated id: a dash and a UUID.
 const ID_SUFFIX_BYTES: usize = 1 + 36;

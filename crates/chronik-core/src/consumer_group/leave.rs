@@ -4,7 +4,8 @@ use super::coordinator::Turn;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
-use super::message::{LeaveRequest, LeftMember, MemberRef, Reply, Ticket};
+use super::message::{LeaveRequest, LeftMember, MemberRef, Reply};
+use crate::coordinator::Ticket;
 
 pub(super) fn leave(
     groups: &mut Groups,

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use super::message::{JoinRequest, Protocol, Ticket};
+use super::message::{JoinRequest, Protocol};
 use super::records::MemberMetadata;
+use crate::coordinator::Ticket;
 
 #[derive(Clone, Debug)]
 pub(super) struct Member {

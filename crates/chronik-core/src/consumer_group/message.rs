@@ -4,10 +4,6 @@ use bytes::Bytes;
 
 use super::error::GroupError;
 
-/// Identifies one request until it is answered, exactly once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(pub u64);
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     Join(JoinRequest),

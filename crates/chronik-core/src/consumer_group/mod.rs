@@ -34,9 +34,8 @@ mod sync;
 #[cfg(test)]
 mod tests;
 
-pub use append::{AppendError, Token};
-pub use coordinator::{Action, Config, Coordinator, Event};
+pub use coordinator::{Config, Coordinator};
 pub use error::GroupError;
 pub use image::{Image, RestoreError};
-pub use message::{Reply, Request, Ticket};
-pub use records::{RawRecord, Record, RecordError};
+pub use message::{Reply, Request};
+pub use records::{Record, RecordError};

@@ -6,7 +6,8 @@ use super::coordinator::Turn;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::member::Member;
-use super::message::{JoinRefused, JoinRequest, Joined, Reply, StableLeader, Ticket};
+use super::message::{JoinRefused, JoinRequest, Joined, Reply, StableLeader};
+use crate::coordinator::Ticket;
 
 /// A change of member id that is being written while the generation continues.
 #[derive(Debug)]

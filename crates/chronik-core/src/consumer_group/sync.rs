@@ -9,7 +9,8 @@ use super::coordinator::Turn;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
-use super::message::{Reply, SyncRequest, Synced, Ticket};
+use super::message::{Reply, SyncRequest, Synced};
+use crate::coordinator::Ticket;
 
 pub(super) fn sync(groups: &mut Groups, turn: &mut Turn<'_>, ticket: Ticket, request: SyncRequest) {
     let group_id = request.group.clone();

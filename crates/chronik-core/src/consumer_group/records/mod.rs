@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::coordinator::RawRecord;
+
 mod codec;
 #[cfg(test)]
 mod tests;
@@ -20,13 +22,6 @@ pub enum Record {
         group: String,
         value: Option<GroupMetadata>,
     },
-}
-
-/// A record as the log keeps it; without a value it is a tombstone.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RawRecord {
-    pub key: Bytes,
-    pub value: Option<Bytes>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use crate::consumer_group::coordinator::{Action, Event};
 use crate::consumer_group::group::{ConsumerGroup, Phase};
 use crate::consumer_group::image::Image;
 use crate::consumer_group::message::*;
 use crate::consumer_group::records::Record;
-use crate::consumer_group::{Action, AppendError, Config, Coordinator, Event, Token};
+use crate::consumer_group::{Config, Coordinator};
+use crate::coordinator::{AppendError, RawRecord, StateMachine, Ticket, Token};
 
 /// The next step of a client or the log. Numbers index into the existing state, so that most steps are meaningful.
 #[derive(Clone, Debug)]
@@ -184,7 +186,7 @@ impl World {
     fn obey(&mut self, action: Action) {
         match action {
             Action::Append { token, records } => {
-                let decode = |raw: &crate::consumer_group::RawRecord| {
+                let decode = |raw: &RawRecord| {
                     Record::decode(&raw.key, raw.value.as_deref()).expect("our own records")
                 };
                 self.appends

@@ -8,10 +8,12 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
+use crate::consumer_group::coordinator::{Action, Event};
 use crate::consumer_group::image::Image;
 use crate::consumer_group::message::*;
 use crate::consumer_group::records::Record;
-use crate::consumer_group::{Action, AppendError, Config, Coordinator, Event, GroupError, Token};
+use crate::consumer_group::{Config, Coordinator, GroupError};
+use crate::coordinator::{AppendError, StateMachine, Ticket, Token};
 
 const ZEROS: &str = "-00000000-0000-0000-0000-00000000000";
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::catalog::{Catalog, Topic};
-use chronik_core::consumer_group::GroupError;
+use chronik_core::coordinator::StateMachine;
 use chronik_core::ids::GroupUid;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -16,10 +16,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::Options;
+use super::RuntimeOptions;
+use super::handle::{Message, Route, RuntimeError, RuntimeHandle};
 use super::load::{self, LoadError, Loaded};
-use super::partition::{Ask, OnItsWay, Partition, StaleImage, refuse};
-use super::placement::{self, OFFSETS_TOPIC};
+use super::partition::{InFlightBatch, Partition, StaleImage};
+use super::topic::{self, InternalTopic};
 use crate::broker::{AppendError, Appended, Appends, Broker};
 use crate::clock;
 use crate::telemetry::metrics::Queue;
@@ -27,36 +28,30 @@ use crate::telemetry::metrics::Queue;
 /// Maximum number of requests handled before their records are submitted to the log.
 const BURST: usize = 256;
 /// Interval of a full rescan, regardless of notifications; it retries failed loads.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A request from a handle to the task.
-pub(super) enum Message {
-    /// A request about one consumer group.
-    Group { group: String, ask: Ask },
-    /// A request sent to each partition that this node leads; `partition` is the partition index.
-    Partition { partition: usize, ask: Ask },
-}
-
-/// The task that serves coordinator requests until the node stops.
-pub struct Coordinators {
+/// The task that serves the requests to one kind of state machine until the node stops.
+pub struct CoordinatorRuntime<M: StateMachine> {
     broker: Broker,
-    options: Options,
-    inbox: mpsc::Receiver<Message>,
-    partitions: BTreeMap<GroupUid, Partition>,
-    loads: JoinSet<Load>,
-    on_their_way: FuturesUnordered<Pin<Box<dyn Future<Output = Settled> + Send>>>,
+    topic: InternalTopic,
+    config: M::Config,
+    options: RuntimeOptions,
+    inbox: mpsc::Receiver<Message<M>>,
+    partitions: BTreeMap<GroupUid, Partition<M>>,
+    loads: JoinSet<Load<M>>,
+    in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = AppendResult> + Send>>>,
     clock: Clock,
     /// The catalog as of the last scan; topics missing since then were deleted.
     seen: Catalog,
 }
 
-struct Load {
+struct Load<M: StateMachine> {
     group: GroupUid,
     epoch: i32,
-    result: Result<Loaded, LoadError>,
+    result: Result<Loaded<M>, LoadError>,
 }
 
-struct Settled {
+struct AppendResult {
     group: GroupUid,
     epoch: i32,
     batch: u64,
@@ -69,143 +64,151 @@ struct Clock {
     started: Instant,
 }
 
-impl Coordinators {
-    pub(super) fn new(
+impl<M: StateMachine> CoordinatorRuntime<M> {
+    pub(crate) fn new(
         broker: Broker,
-        options: Options,
-        inbox: mpsc::Receiver<Message>,
-    ) -> Coordinators {
+        topic: InternalTopic,
+        config: M::Config,
+        options: RuntimeOptions,
+    ) -> (RuntimeHandle<M>, Self) {
+        let (sender, inbox) = mpsc::channel(options.inbox);
+        let handle = RuntimeHandle::new(broker.clone(), topic, sender);
         let started_ms = u64::try_from(clock::wall_ms()).unwrap_or(0);
         let seen = broker.view().catalog.clone();
-        Coordinators {
+        let runtime = CoordinatorRuntime {
             broker,
+            topic,
+            config,
             options,
             inbox,
             partitions: BTreeMap::new(),
             loads: JoinSet::new(),
-            on_their_way: FuturesUnordered::new(),
+            in_flight: FuturesUnordered::new(),
             clock: Clock {
                 started_ms,
                 started: Instant::now(),
             },
             seen,
-        }
+        };
+        (handle, runtime)
     }
 
     /// Serves until `stopping` is set, then redirects all waiting clients to another coordinator.
     pub async fn run(mut self, mut stopping: watch::Receiver<bool>) {
         let mut changes = self.broker.view_changes();
         let mut leaders = self.broker.leader_changes();
-        let mut looks = tokio::time::interval(LOOK_INTERVAL);
+        let mut rescans = tokio::time::interval(RESCAN_INTERVAL);
         loop {
             let deadline = self.next_deadline();
             tokio::select! {
                 biased;
                 () = stopped(&mut stopping) => break,
-                Some(settled) = self.on_their_way.next(), if !self.on_their_way.is_empty() => self.settle(settled),
+                Some(result) = self.in_flight.next(), if !self.in_flight.is_empty() => self.on_append_result(result),
                 Some(load) = self.loads.join_next() => self.finish_load(load.expect("loading does not panic")),
                 message = self.inbox.recv() => match message {
-                    Some(message) => self.take(message),
+                    Some(message) => self.drain_inbox(message),
                     None => break,
                 },
-                Ok(()) = changes.changed() => self.look(),
-                Ok(()) = leaders.changed() => self.look(),
-                _ = looks.tick() => self.look(),
+                Ok(()) = changes.changed() => self.reconcile(),
+                Ok(()) = leaders.changed() => self.reconcile(),
+                _ = rescans.tick() => self.reconcile(),
                 () = tokio::time::sleep_until(deadline) => self.tick(),
             }
-            self.hand_over();
+            self.submit_writes();
         }
         for partition in std::mem::take(&mut self.partitions).into_values() {
-            partition.end(GroupError::NotCoordinator);
+            partition.unload(RuntimeError::NotCoordinator);
         }
     }
 
-    fn take(&mut self, first: Message) {
+    fn drain_inbox(&mut self, first: Message<M>) {
         let waiting = self.inbox.len() as u64 + 1;
         self.broker
             .metrics()
             .queue
             .note(Queue::Coordinator, waiting);
-        self.ask(first);
+        self.route_request(first);
         for _ in 1..BURST {
             match self.inbox.try_recv() {
-                Ok(message) => self.ask(message),
+                Ok(message) => self.route_request(message),
                 Err(_) => break,
             }
         }
     }
 
-    fn ask(&mut self, message: Message) {
-        let topic = self.broker.topic(OFFSETS_TOPIC);
-        let (partition, ask) = match message {
-            Message::Group { group, ask } => {
+    fn route_request(&mut self, (route, request): Message<M>) {
+        let topic = self.broker.topic(self.topic.name);
+        let partition = match route {
+            Route::Key(key) => {
                 let count = topic.as_ref().map_or(0, |topic| topic.partitions.len());
-                (placement::partition_of(&group, count), ask)
+                topic::partition_index(&key, count)
             }
-            Message::Partition { partition, ask } => (partition, ask),
+            Route::Partition(partition) => partition,
         };
         let Some(group) = topic
             .as_ref()
             .and_then(|topic| topic.partitions.get(partition))
             .map(|found| found.group)
         else {
-            return refuse(ask, GroupError::NotCoordinator);
+            return request.reject(RuntimeError::NotCoordinator);
         };
-        self.look_at(group);
+        self.reconcile_partition(group);
         let now_ms = self.clock.now_ms();
         match self.partitions.get_mut(&group) {
-            Some(partition) => partition.ask(now_ms, ask),
-            None => refuse(ask, GroupError::NotCoordinator),
+            Some(partition) => partition.submit(now_ms, request),
+            None => request.reject(RuntimeError::NotCoordinator),
         }
     }
 
     /// Reconciles with the catalog and leadership: loads partitions that this node now leads and unloads those it lost.
-    fn look(&mut self) {
-        let topic = self.broker.topic(OFFSETS_TOPIC);
+    fn reconcile(&mut self) {
+        let topic = self.broker.topic(self.topic.name);
         let groups: Vec<GroupUid> = topic
             .iter()
             .flat_map(|topic| &topic.partitions)
             .map(|found| found.group)
             .collect();
-        let gone: Vec<GroupUid> = self
+        let removed: Vec<GroupUid> = self
             .partitions
             .keys()
             .copied()
             .filter(|group| !groups.contains(group))
             .collect();
-        for group in gone {
-            self.end(group);
+        for group in removed {
+            self.unload(group);
         }
-        groups.into_iter().for_each(|group| self.look_at(group));
-        self.forget_deleted_topics();
-        self.count_groups();
+        groups
+            .into_iter()
+            .for_each(|group| self.reconcile_partition(group));
+        self.report_deleted_topics();
+        self.report_key_count();
     }
 
-    fn count_groups(&mut self) {
+    fn report_key_count(&mut self) {
         let serving = self.partitions.values_mut();
         let serving = serving.filter_map(Partition::serving);
-        let groups = serving.map(|serving| serving.group_count()).sum();
-        let metrics = self.broker.metrics();
-        metrics.catalog.consumer_groups.set_len(groups);
+        let keys = serving.map(|serving| serving.key_count()).sum();
+        (self.topic.report_key_count)(self.broker.metrics(), keys);
     }
 
-    fn look_at(&mut self, group: GroupUid) {
+    fn reconcile_partition(&mut self, group: GroupUid) {
         let leader = self.broker.view().leader(group);
         let leads = leader.node == Some(self.broker.settings().node);
         if self
             .partitions
             .get(&group)
-            .is_some_and(|partition| !leads || partition.epoch != leader.epoch)
+            .is_some_and(|partition| !leads || partition.epoch() != leader.epoch)
         {
-            self.end(group);
+            self.unload(group);
         }
         if leads && !self.partitions.contains_key(&group) {
             self.partitions
                 .insert(group, Partition::loading(group, leader.epoch));
             let (broker, timeout, epoch) =
                 (self.broker.clone(), self.options.load_timeout, leader.epoch);
+            let topic = self.topic.name;
             self.loads.spawn(async move {
-                let result = load::load(broker, group, epoch, timeout).await;
+                let result = load::load(&broker, topic, group, epoch, timeout).await;
                 Load {
                     group,
                     epoch,
@@ -215,55 +218,53 @@ impl Coordinators {
         }
     }
 
-    fn end(&mut self, group: GroupUid) {
+    fn unload(&mut self, group: GroupUid) {
         if let Some(partition) = self.partitions.remove(&group) {
-            partition.end(GroupError::NotCoordinator);
+            partition.unload(RuntimeError::NotCoordinator);
         }
     }
 
-    fn finish_load(&mut self, load: Load) {
+    fn finish_load(&mut self, load: Load<M>) {
         let now_ms = self.clock.now_ms();
-        let topic = self.broker.topic(OFFSETS_TOPIC);
+        let topic = self.broker.topic(self.topic.name);
         let config = topic.map(|topic| self.log_config(&topic));
         let Some(partition) = self
             .partitions
             .get_mut(&load.group)
-            .filter(|partition| partition.epoch == load.epoch)
+            .filter(|partition| partition.epoch() == load.epoch)
         else {
             return;
         };
         match (load.result, config) {
-            (Ok(loaded), Some(config)) => partition.begin(now_ms, &self.options, config, loaded),
-            (Ok(_), None) => self.end(load.group),
+            (Ok(loaded), Some(config)) => {
+                partition.activate(now_ms, self.config.clone(), config, loaded)
+            }
+            (Ok(_), None) => self.unload(load.group),
             (Err(error), _) => {
                 // The next scan retries; until then clients get a load-in-progress error.
-                tracing::warn!(group = %load.group, %error, "groups could not be loaded");
+                let partition = topic::partition_name(&self.broker, self.topic.name, load.group);
+                tracing::warn!(partition, %error, "cannot load the coordinator state; retrying");
                 if let Some(partition) = self.partitions.remove(&load.group) {
-                    partition.end(GroupError::CoordinatorLoadInProgress);
+                    partition.unload(RuntimeError::Loading);
                 }
             }
         }
     }
 
-    fn settle(&mut self, settled: Settled) {
+    fn on_append_result(&mut self, result: AppendResult) {
         let now_ms = self.clock.now_ms();
         let partition = self
             .partitions
-            .get_mut(&settled.group)
-            .filter(|partition| partition.epoch == settled.epoch);
+            .get_mut(&result.group)
+            .filter(|partition| partition.epoch() == result.epoch);
         let Some(partition) = partition else {
             return;
         };
-        if let Err(StaleImage) = partition.settle(now_ms, settled.batch, settled.outcome) {
+        if let Err(StaleImage) = partition.on_append_result(now_ms, result.batch, result.outcome) {
             // The next request or leader change loads it again.
-            self.end(settled.group);
+            self.unload(result.group);
         } else if let Some(serving) = partition.serving() {
-            serving.keep_state(
-                &self.broker,
-                settled.group,
-                settled.epoch,
-                self.options.keep_state_after_bytes,
-            );
+            serving.snapshot_if_due(self.broker.offsets(), self.options.snapshot_after_bytes);
         }
     }
 
@@ -275,31 +276,27 @@ impl Coordinators {
     }
 
     /// Runs after every event: submits all writes requested by the state machines to the log at once.
-    fn hand_over(&mut self) {
+    fn submit_writes(&mut self) {
         let now_ms = self.clock.now_ms();
-        let (mut appends, mut on_their_way) = (Appends::default(), Vec::new());
-        for partition in self.partitions.values_mut() {
-            let (group, epoch) = (partition.group, partition.epoch);
-            let Some(serving) = partition.serving() else {
-                continue;
-            };
+        let (mut appends, mut in_flight) = (Appends::default(), Vec::new());
+        for serving in self.partitions.values_mut().filter_map(Partition::serving) {
             // A batch that is rejected immediately lets the state machine request more writes.
-            while serving.has_work() {
-                serving.write(group, epoch, now_ms, &mut appends, &mut on_their_way);
+            while serving.has_writes() {
+                serving.write(now_ms, &mut appends, &mut in_flight);
             }
         }
         self.broker.append(appends);
-        self.on_their_way.extend(
-            on_their_way
+        self.in_flight.extend(
+            in_flight
                 .into_iter()
-                .map(|append| Box::pin(outcome(append)) as _),
+                .map(|append| Box::pin(await_append(append)) as _),
         );
     }
 
-    fn forget_deleted_topics(&mut self) {
+    fn report_deleted_topics(&mut self) {
         let view = self.broker.view();
         let is_same = |old: &Topic, new: &Topic| old.id == new.id;
-        let gone: Vec<Arc<str>> = (self.seen.topics.diff(&view.catalog.topics))
+        let removed: Vec<Arc<str>> = (self.seen.topics.diff(&view.catalog.topics))
             .filter_map(|change| match change {
                 DiffItem::Remove(name, _) => Some(name.clone()),
                 // Deleted and recreated since the last scan.
@@ -312,8 +309,9 @@ impl Coordinators {
             .collect();
         let now_ms = self.clock.now_ms();
         for serving in self.partitions.values_mut().filter_map(Partition::serving) {
-            gone.iter()
-                .for_each(|topic| serving.forget_topic(now_ms, topic));
+            removed
+                .iter()
+                .for_each(|topic| serving.on_topic_deleted(now_ms, topic));
         }
         self.seen = view.catalog.clone();
     }
@@ -339,25 +337,25 @@ impl Clock {
 
     /// Returns the instant at which this clock reaches `at_ms`, or a distant one if there is no deadline.
     fn instant(&self, at_ms: Option<u64>) -> Instant {
-        const NOTHING_TO_DO: Duration = Duration::from_secs(3_600);
+        const NO_DEADLINE: Duration = Duration::from_secs(3_600);
         let from_start =
             at_ms.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(self.started_ms)));
         from_start.map_or_else(
-            || Instant::now() + NOTHING_TO_DO,
+            || Instant::now() + NO_DEADLINE,
             |from_start| self.started + from_start,
         )
     }
 }
 
-async fn outcome(append: OnItsWay) -> Settled {
-    let OnItsWay {
+async fn await_append(append: InFlightBatch) -> AppendResult {
+    let InFlightBatch {
         group,
         epoch,
         batch,
         pending,
     } = append;
     let outcome = pending.wait().await;
-    Settled {
+    AppendResult {
         group,
         epoch,
         batch,

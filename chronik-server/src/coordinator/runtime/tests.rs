@@ -6,15 +6,16 @@ use chronik_core::catalog::topic_config::LogConfig;
 use chronik_core::consumer_group::message::{
     CommitRequest, CommittedPartition, CommittedTopic, MemberRef,
 };
-use chronik_core::consumer_group::{GroupError, Image, RawRecord, Reply, Request};
+use chronik_core::consumer_group::{Config, Coordinator, GroupError, Image, Reply, Request};
+use chronik_core::coordinator::RawRecord;
 use chronik_core::ids::{GroupUid, TopicId};
 use chronik_records::BatchHeader;
 use proptest::prelude::*;
 use tokio::sync::oneshot;
 
 use super::load::Loaded;
-use super::partition::{Ask, Partition, StaleImage};
-use super::{Options, batch, placement};
+use super::partition::{Partition, PendingRequest, StaleImage};
+use super::{RuntimeError, batch, topic};
 use crate::broker::{AppendError, Appends};
 
 fn blob() -> impl Strategy<Value = Bytes> {
@@ -49,10 +50,10 @@ proptest! {
 /// Computed with Java's `Math.abs(group.hashCode()) % 50`.
 #[test]
 fn a_group_has_the_partition_that_kafka_gives_it() {
-    assert_eq!(placement::partition_of("", 50), 0);
-    assert_eq!(placement::partition_of("a", 50), 97 % 50);
+    assert_eq!(topic::partition_index("", 50), 0);
+    assert_eq!(topic::partition_index("a", 50), 97 % 50);
     assert_eq!(
-        placement::partition_of("my-group", 50),
+        topic::partition_index("my-group", 50),
         java_hash("my-group") % 50
     );
 }
@@ -68,13 +69,13 @@ const EPOCH: i32 = 7;
 
 /// A loaded partition that has written one offset commit as batch 1, and the client's end of that commit.
 fn committing() -> (
-    Partition,
+    Partition<Coordinator>,
     Appends,
-    oneshot::Receiver<Result<Reply, GroupError>>,
+    oneshot::Receiver<Result<Reply, RuntimeError>>,
 ) {
     let topic = Topic {
         id: TopicId::ZERO,
-        name: placement::OFFSETS_TOPIC.into(),
+        name: "__consumer_offsets".into(),
         internal: true,
         partitions: Vec::new(),
         configs: Default::default(),
@@ -85,7 +86,7 @@ fn committing() -> (
     };
     let group = GroupUid::FIRST_PARTITION;
     let mut partition = Partition::loading(group, EPOCH);
-    partition.begin(0, &Options::default(), LogConfig::of(&topic, 1), loaded);
+    partition.activate(0, Config::default(), LogConfig::of(&topic, 1), loaded);
     let offset = CommittedPartition {
         partition: 0,
         offset: 5,
@@ -103,10 +104,10 @@ fn committing() -> (
         }],
     });
     let (reply, response) = oneshot::channel();
-    partition.ask(0, Ask { request, reply });
+    partition.submit(0, PendingRequest { request, reply });
     let mut appends = Appends::default();
     let serving = partition.serving().unwrap();
-    serving.write(group, EPOCH, 0, &mut appends, &mut Vec::new());
+    serving.write(0, &mut appends, &mut Vec::new());
     (partition, appends, response)
 }
 
@@ -122,22 +123,25 @@ fn appends_carry_the_epoch_in_which_the_image_was_loaded() {
 }
 
 #[test]
-fn an_append_of_unknown_outcome_forces_a_reload_and_a_refused_one_does_not() {
+fn an_append_of_unknown_outcome_forces_a_reload_and_a_rejected_one_does_not() {
     let (mut partition, _, mut response) = committing();
     assert_eq!(
-        partition.settle(0, 1, Err(AppendError::Unknown)),
+        partition.on_append_result(0, 1, Err(AppendError::Unknown)),
         Err(StaleImage)
     );
     assert!(
         response.try_recv().is_err(),
         "nothing is decided from the stale image"
     );
-    partition.end(GroupError::NotCoordinator);
+    partition.unload(RuntimeError::NotCoordinator);
     let failed = |error| Ok(Ok(Reply::CommitOffsets(Err(error))));
     assert_eq!(response.try_recv(), failed(GroupError::NotCoordinator));
 
     let (mut partition, _, mut response) = committing();
-    assert_eq!(partition.settle(0, 1, Err(AppendError::Overloaded)), Ok(()));
+    assert_eq!(
+        partition.on_append_result(0, 1, Err(AppendError::Overloaded)),
+        Ok(())
+    );
     assert_eq!(
         response.try_recv(),
         failed(GroupError::CoordinatorNotAvailable)

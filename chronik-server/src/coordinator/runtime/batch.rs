@@ -1,7 +1,7 @@
 //! Encodes a coordinator's records as one uncompressed batch, and decodes them.
 
 use bytes::{Bytes, BytesMut};
-use chronik_core::consumer_group::RawRecord;
+use chronik_core::coordinator::RawRecord;
 use chronik_records::batch::HEADER_LEN;
 use chronik_records::{BatchBuilder, BatchHeader, Compression, RecordsError};
 

@@ -1,0 +1,119 @@
+//! The client side of the coordinator: one method per request type, each with its own response type.
+
+use std::sync::Arc;
+
+use chronik_core::catalog::Node;
+use chronik_core::consumer_group::message::*;
+use chronik_core::consumer_group::{Coordinator, GroupError};
+
+use crate::coordinator::runtime::{RuntimeError, RuntimeHandle};
+
+/// Sends requests to this node's group coordinator. Cheap to clone.
+#[derive(Clone)]
+pub struct CoordinatorHandle {
+    runtime: RuntimeHandle<Coordinator>,
+}
+
+/// Sends a request and unwraps the reply of the same name.
+macro_rules! send {
+    ($handle:expr, $group:expr, $name:ident $request:tt) => {
+        match $handle.send($group, Request::$name $request).await? {
+            Reply::$name(response) => response,
+            other => unreachable!("unexpected reply to {}: {other:?}", stringify!($name)),
+        }
+    };
+}
+
+impl CoordinatorHandle {
+    pub(super) fn new(runtime: RuntimeHandle<Coordinator>) -> CoordinatorHandle {
+        CoordinatorHandle { runtime }
+    }
+
+    /// Returns the node that coordinates a group. Creates the offsets topic on first use.
+    pub async fn find(&self, group: &str) -> Result<Arc<Node>, GroupError> {
+        let node = self.runtime.find_coordinator(group).await;
+        node.ok_or(GroupError::CoordinatorNotAvailable)
+    }
+
+    /// The Raft group that stores a consumer group; `None` until the offsets topic exists.
+    pub fn place(&self, group: &str) -> Option<chronik_core::ids::GroupUid> {
+        self.runtime.raft_group(group)
+    }
+
+    pub async fn join(&self, request: JoinRequest) -> Result<Joined, JoinRefused> {
+        let (group, member_id) = (request.group.clone(), request.member_id.clone());
+        match self.send(group, Request::Join(request)).await {
+            Ok(Reply::Join(response)) => response,
+            Ok(other) => unreachable!("unexpected reply to Join: {other:?}"),
+            Err(error) => Err(JoinRefused { error, member_id }),
+        }
+    }
+
+    pub async fn sync(&self, request: SyncRequest) -> Result<Synced, GroupError> {
+        send!(self, request.group.clone(), Sync(request))
+    }
+
+    pub async fn heartbeat(&self, request: HeartbeatRequest) -> Result<(), GroupError> {
+        send!(self, request.group.clone(), Heartbeat(request))
+    }
+
+    pub async fn leave(&self, request: LeaveRequest) -> Result<Vec<LeftMember>, GroupError> {
+        send!(self, request.group.clone(), Leave(request))
+    }
+
+    pub async fn commit_offsets(
+        &self,
+        request: CommitRequest,
+    ) -> Result<Vec<TopicOutcome>, GroupError> {
+        send!(self, request.group.clone(), CommitOffsets(request))
+    }
+
+    pub async fn fetch_offsets(
+        &self,
+        request: FetchRequest,
+    ) -> Result<Vec<FetchedTopic>, GroupError> {
+        send!(self, request.group.clone(), FetchOffsets(request))
+    }
+
+    pub async fn delete_offsets(
+        &self,
+        request: DeleteOffsetsRequest,
+    ) -> Result<Vec<TopicOutcome>, GroupError> {
+        send!(self, request.group.clone(), DeleteOffsets(request))
+    }
+
+    pub async fn delete_group(&self, group: String) -> Result<(), GroupError> {
+        send!(self, group.clone(), DeleteGroup { group })
+    }
+
+    /// None if there is no such group.
+    pub async fn describe(&self, group: String) -> Result<Option<GroupDescription>, GroupError> {
+        Ok(send!(self, group.clone(), Describe { group }))
+    }
+
+    /// Every group that this node coordinates.
+    pub async fn list(&self) -> Result<Vec<GroupListing>, GroupError> {
+        let replies = self.runtime.broadcast(|| Request::List).await;
+        let groups = |reply| match reply {
+            Reply::List(groups) => groups,
+            other => unreachable!("unexpected reply to List: {other:?}"),
+        };
+        Ok(replies
+            .map_err(group_error)?
+            .into_iter()
+            .flat_map(groups)
+            .collect())
+    }
+
+    async fn send(&self, group: String, request: Request) -> Result<Reply, GroupError> {
+        self.runtime.send(group, request).await.map_err(group_error)
+    }
+}
+
+fn group_error(error: RuntimeError) -> GroupError {
+    match error {
+        RuntimeError::NotCoordinator => GroupError::NotCoordinator,
+        RuntimeError::Loading => GroupError::CoordinatorLoadInProgress,
+        RuntimeError::Unavailable => GroupError::CoordinatorNotAvailable,
+    }
+}

@@ -1,0 +1,38 @@
+//! The classic consumer group coordinator, with its state in `__consumer_offsets`.
+
+mod handle;
+
+use chronik_core::consumer_group::{Config, Coordinator, Image};
+use chronik_core::ids::GroupUid;
+
+use super::runtime::{self, CoordinatorRuntime, InternalTopic, LoadError, RuntimeOptions};
+use crate::broker::Broker;
+pub use handle::CoordinatorHandle;
+
+pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+/// The group coordinator's configuration, fixed at startup.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    pub groups: Config,
+    pub runtime: RuntimeOptions,
+}
+
+/// Creates the handle and the runtime. No request is served until [`CoordinatorRuntime::run`] runs.
+pub fn new(
+    broker: Broker,
+    options: Options,
+) -> (CoordinatorHandle, CoordinatorRuntime<Coordinator>) {
+    let topic = InternalTopic {
+        name: OFFSETS_TOPIC,
+        partitions: broker.settings().offsets_partitions,
+        report_key_count: |metrics, groups| metrics.catalog.consumer_groups.set_len(groups),
+    };
+    let (handle, runtime) = CoordinatorRuntime::new(broker, topic, options.groups, options.runtime);
+    (CoordinatorHandle::new(handle), runtime)
+}
+
+/// Reads a partition's consumer groups from the local replica, whether or not it is the leader.
+pub(crate) async fn image(broker: &Broker, group: GroupUid) -> Result<Image, LoadError> {
+    runtime::read_local_image::<Coordinator>(broker, OFFSETS_TOPIC, group).await
+}

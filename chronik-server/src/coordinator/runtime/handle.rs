@@ -1,0 +1,120 @@
+//! The client side of a runtime: finds the coordinator of a key, and sends requests to the local one.
+
+use std::sync::Arc;
+
+use chronik_core::catalog::Node;
+use chronik_core::coordinator::StateMachine;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot};
+
+use super::partition::PendingRequest;
+use super::topic::{self, InternalTopic};
+use crate::broker::Broker;
+use crate::telemetry::metrics::Queue;
+
+/// Why a request did not reach a state machine. Clients retry in each case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RuntimeError {
+    NotCoordinator,
+    Loading,
+    /// The inbox is full, or the node is stopping.
+    Unavailable,
+}
+
+/// Selects the partition that serves a request.
+pub(super) enum Route {
+    Key(String),
+    Partition(usize),
+}
+
+pub(super) type Message<M> = (Route, PendingRequest<M>);
+
+pub(crate) struct RuntimeHandle<M: StateMachine> {
+    broker: Broker,
+    topic: InternalTopic,
+    inbox: mpsc::Sender<Message<M>>,
+}
+
+impl<M: StateMachine> Clone for RuntimeHandle<M> {
+    fn clone(&self) -> Self {
+        RuntimeHandle::new(self.broker.clone(), self.topic, self.inbox.clone())
+    }
+}
+
+impl<M: StateMachine> RuntimeHandle<M> {
+    pub(super) fn new(
+        broker: Broker,
+        topic: InternalTopic,
+        inbox: mpsc::Sender<Message<M>>,
+    ) -> Self {
+        RuntimeHandle {
+            broker,
+            topic,
+            inbox,
+        }
+    }
+
+    /// Returns the node that coordinates a key, if there is one now. Creates the topic on first use.
+    pub(crate) async fn find_coordinator(&self, key: &str) -> Option<Arc<Node>> {
+        let topic = self.topic.get_or_create(&self.broker).await.inspect_err(|error| {
+            let topic = self.topic.name;
+            tracing::warn!(topic, %error, "cannot create the internal topic; clients find no coordinator and retry");
+        });
+        let topic = topic.ok()?;
+        let partition = topic::partition_for(&topic, key)?;
+        self.broker
+            .leadership()
+            .await_leaders(vec![partition])
+            .await;
+        let view = self.broker.view();
+        let leader = view.leader(partition.group).node?;
+        view.catalog.nodes.get(&leader).cloned()
+    }
+
+    /// The Raft group that stores a key; `None` until the topic exists.
+    pub(crate) fn raft_group(&self, key: &str) -> Option<chronik_core::ids::GroupUid> {
+        let topic = self.broker.topic(self.topic.name)?;
+        Some(topic::partition_for(&topic, key)?.group)
+    }
+
+    pub(crate) async fn send(
+        &self,
+        key: String,
+        request: M::Request,
+    ) -> Result<M::Reply, RuntimeError> {
+        self.send_to(Route::Key(key), request).await
+    }
+
+    /// Sends a request to each partition that this node leads, one after the other.
+    pub(crate) async fn broadcast(
+        &self,
+        request: impl Fn() -> M::Request,
+    ) -> Result<Vec<M::Reply>, RuntimeError> {
+        let topic = self.broker.topic(self.topic.name);
+        let mut replies = Vec::new();
+        for partition in 0..topic.map_or(0, |topic| topic.partitions.len()) {
+            match self.send_to(Route::Partition(partition), request()).await {
+                Ok(reply) => replies.push(reply),
+                Err(RuntimeError::NotCoordinator) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Rejects the request if the inbox is full: the client retries, and by then the queue is shorter.
+    async fn send_to(&self, route: Route, request: M::Request) -> Result<M::Reply, RuntimeError> {
+        let (reply, response) = oneshot::channel();
+        if let Err(error) = self
+            .inbox
+            .try_send((route, PendingRequest { request, reply }))
+        {
+            if matches!(error, TrySendError::Full(_)) {
+                let rejected = &self.broker.metrics().queue.rejected;
+                rejected.at(Queue::Coordinator).increment();
+            }
+            return Err(RuntimeError::Unavailable);
+        }
+        response.await.unwrap_or(Err(RuntimeError::NotCoordinator))
+    }
+}

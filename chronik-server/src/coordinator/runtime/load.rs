@@ -1,0 +1,191 @@
+//! Loads a partition: the snapshot, then every record after it, up to the high watermark.
+
+use std::time::Duration;
+
+use chronik_core::coordinator::StateMachine;
+use chronik_core::ids::GroupUid;
+use tracing::warn;
+
+use super::{batch, topic};
+use crate::broker::{
+    Broker, FetchLimits, Fetched, GroupError, ReadError, ReadPartition, ReadSession, Source,
+};
+
+const READ_BYTES: usize = 4 << 20;
+/// Retry interval for a partition whose leader is not ready; there is no notification when it is.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// Maximum number of attempts when the records after a snapshot are deleted before they are read.
+const ATTEMPTS: usize = 3;
+
+/// A partition's state as replayed from the log, up to `next_offset`.
+pub(super) struct Loaded<M: StateMachine> {
+    pub(super) image: M::Image,
+    pub(super) next_offset: i64,
+}
+
+/// Why a partition cannot serve yet.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error(transparent)]
+    Group(#[from] GroupError),
+    #[error("cannot decode the state snapshot: {0}")]
+    Snapshot(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error("no batch was read at offset {0}, which is below the high watermark")]
+    Stuck(i64),
+    #[error("loading took longer than {0:?}")]
+    TimedOut(Duration),
+}
+
+impl LoadError {
+    fn is_transient(&self) -> bool {
+        use GroupError as Group;
+        use ReadError as Read;
+        matches!(
+            self,
+            LoadError::Group(Group::NotLeader(_) | Group::Unknown)
+                | LoadError::Read(
+                    Read::NotLeader(_)
+                        | Read::NotReady
+                        | Read::UnknownGroup
+                        | Read::UnknownEpoch(_)
+                )
+        )
+    }
+}
+
+/// Reads a partition's state from the local replica, whether or not it is the leader.
+pub(crate) async fn read_local_image<M: StateMachine>(
+    broker: &Broker,
+    topic: &str,
+    group: GroupUid,
+) -> Result<M::Image, LoadError> {
+    let loader = Loader {
+        broker,
+        topic,
+        group,
+        source: Source::Own,
+        epoch: None,
+    };
+    let mut attempts = 1;
+    loop {
+        match loader.read_all::<M>().await {
+            // A newer snapshot was taken meanwhile, and the records to be read were deleted.
+            Err(LoadError::Read(ReadError::OutOfRange(_))) if attempts < ATTEMPTS => attempts += 1,
+            loaded => return Ok(loaded?.image),
+        }
+    }
+}
+
+/// Loads a partition that this node leads in `epoch`.
+pub(super) async fn load<M: StateMachine>(
+    broker: &Broker,
+    topic: &str,
+    group: GroupUid,
+    epoch: i32,
+    timeout: Duration,
+) -> Result<Loaded<M>, LoadError> {
+    let loader = Loader {
+        broker,
+        topic,
+        group,
+        source: Source::Leader,
+        epoch: Some(epoch),
+    };
+    let loaded = tokio::time::timeout(timeout, loader.read_when_ready()).await;
+    loaded.unwrap_or(Err(LoadError::TimedOut(timeout)))
+}
+
+/// Reads one partition from a given replica, in a given epoch.
+struct Loader<'a> {
+    broker: &'a Broker,
+    topic: &'a str,
+    group: GroupUid,
+    source: Source,
+    epoch: Option<i32>,
+}
+
+impl Loader<'_> {
+    /// A new leader becomes visible before it has committed an entry in its term, and its log may be read only after
+    /// that.
+    async fn read_when_ready<M: StateMachine>(&self) -> Result<Loaded<M>, LoadError> {
+        loop {
+            match self.read_all().await {
+                Err(error) if error.is_transient() => tokio::time::sleep(RETRY_INTERVAL).await,
+                result => return result,
+            }
+        }
+    }
+
+    async fn read_all<M: StateMachine>(&self) -> Result<Loaded<M>, LoadError> {
+        let snapshot = self
+            .broker
+            .offsets()
+            .load_snapshot(self.group, self.source)
+            .await?;
+        let image = match snapshot.state.as_deref() {
+            Some(state) => M::restore(state).map_err(|error| LoadError::Snapshot(error.into()))?,
+            None => M::Image::default(),
+        };
+        let mut loaded = Loaded {
+            image,
+            next_offset: snapshot.offset,
+        };
+        loop {
+            let offset = loaded.next_offset;
+            let fetched = self.fetch(offset).await?;
+            if offset >= fetched.bounds.high_watermark {
+                return Ok(loaded);
+            }
+            for bytes in &fetched.batches {
+                self.replay(&mut loaded, bytes);
+            }
+            if loaded.next_offset == offset {
+                return Err(LoadError::Stuck(offset));
+            }
+        }
+    }
+
+    async fn fetch(&self, offset: i64) -> Result<Fetched, ReadError> {
+        let partition = ReadPartition {
+            group: self.group,
+            offset,
+            max_bytes: READ_BYTES,
+            expected_epoch: self.epoch,
+        };
+        let limits = FetchLimits {
+            source: self.source,
+            min_bytes: 0,
+            max_bytes: READ_BYTES,
+            max_wait: Duration::ZERO,
+        };
+        let session = &mut ReadSession::default();
+        let mut results = self
+            .broker
+            .fetcher()
+            .fetch(vec![partition], limits, session)
+            .await;
+        results.pop().expect("one result for one partition")
+    }
+
+    /// What cannot be decoded was not written by the coordinator, and is skipped.
+    fn replay<M: StateMachine>(&self, loaded: &mut Loaded<M>, bytes: &[u8]) {
+        let name = || topic::partition_name(self.broker, self.topic, self.group);
+        for (header, batch) in chronik_records::batch::each(bytes).map_while(Result::ok) {
+            if header.next_offset() <= loaded.next_offset {
+                continue;
+            }
+            loaded.next_offset = header.next_offset();
+            let offset = header.base_offset;
+            let records = batch::decode(&header, batch).inspect_err(|error| {
+                warn!(partition = name(), offset, %error, "cannot decode a batch of coordinator state; skipping it");
+            });
+            for (key, value) in records.unwrap_or_default() {
+                if let Err(error) = M::replay(&mut loaded.image, key, value) {
+                    warn!(partition = name(), offset, %error, "cannot decode a record of coordinator state; skipping it");
+                }
+            }
+        }
+    }
+}

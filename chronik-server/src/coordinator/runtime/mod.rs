@@ -1,0 +1,43 @@
+//! Runs a [`StateMachine`](chronik_core::coordinator::StateMachine) for each partition of an internal topic that this
+//! node leads.
+//!
+//! A [`RuntimeHandle`] sends requests, and one [`CoordinatorRuntime`] task serves them. The state machines' records
+//! take the normal produce path. A partition is loaded from its snapshot and the records after it before it serves, and
+//! is unloaded as soon as its leader epoch ends.
+
+mod batch;
+mod event_loop;
+mod handle;
+mod load;
+mod partition;
+#[cfg(test)]
+mod tests;
+mod topic;
+
+use std::time::Duration;
+
+pub use event_loop::CoordinatorRuntime;
+pub(super) use handle::{RuntimeError, RuntimeHandle};
+pub(crate) use load::LoadError;
+pub(super) use load::read_local_image;
+pub(super) use topic::InternalTopic;
+
+#[derive(Clone, Debug)]
+pub struct RuntimeOptions {
+    /// Maximum number of queued requests; further ones are rejected with a retriable error.
+    pub inbox: usize,
+    /// How long a partition may take to load before its clients get a retriable error.
+    pub load_timeout: Duration,
+    /// Bytes of records after which a partition takes a snapshot and releases those records.
+    pub snapshot_after_bytes: u64,
+}
+
+impl Default for RuntimeOptions {
+    fn default() -> Self {
+        RuntimeOptions {
+            inbox: 4_096,
+            load_timeout: Duration::from_secs(10),
+            snapshot_after_bytes: 4 << 20,
+        }
+    }
+}

@@ -1,0 +1,369 @@
+//! One partition of an internal topic that this node leads: first it loads, then it serves.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use chronik_core::catalog::topic_config::LogConfig;
+use chronik_core::coordinator::{
+    Action, AppendError, Event, RawRecord, StateMachine, Ticket, Token,
+};
+use chronik_core::ids::GroupUid;
+use chronik_records::BatchHeader;
+use tokio::sync::oneshot;
+
+use super::load::Loaded;
+use super::{RuntimeError, batch};
+use crate::broker::{self, Acks, Appended, Appends, Offsets, PendingAppend};
+
+/// Maximum number of requests that wait while a partition loads.
+const WAITING_MAX: usize = 1_024;
+/// Maximum size up to which separate writes are merged into one batch.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+type ReplySender<M> = oneshot::Sender<Result<<M as StateMachine>::Reply, RuntimeError>>;
+
+/// A request and the channel for its response.
+pub(super) struct PendingRequest<M: StateMachine> {
+    pub(super) request: M::Request,
+    pub(super) reply: ReplySender<M>,
+}
+
+pub(super) struct Partition<M: StateMachine> {
+    group: GroupUid,
+    /// This node's leader epoch. A different epoch invalidates all state here.
+    epoch: i32,
+    stage: Stage<M>,
+}
+
+enum Stage<M: StateMachine> {
+    Loading { waiting: Vec<PendingRequest<M>> },
+    Serving(Box<Serving<M>>),
+}
+
+/// A loaded state machine with its open requests and its writes.
+pub(super) struct Serving<M: StateMachine> {
+    group: GroupUid,
+    epoch: i32,
+    machine: M,
+    config: LogConfig,
+    open: BTreeMap<Ticket, ReplySender<M>>,
+    tickets: u64,
+    /// Writes requested by the state machine and not yet submitted to the log.
+    to_write: Vec<(Token, Vec<RawRecord>)>,
+    /// In-flight batches; their outcomes are reported in this order.
+    submitted: VecDeque<SubmittedBatch>,
+    batches: u64,
+    /// The first offset that the image does not cover.
+    next_offset: i64,
+    bytes_since_snapshot: u64,
+    snapshot_bytes: u64,
+}
+
+/// One batch, the state machine's writes in it, and its outcome.
+struct SubmittedBatch {
+    batch: u64,
+    tokens: Vec<Token>,
+    records: usize,
+    bytes: usize,
+    outcome: Option<Result<Appended, AppendError>>,
+}
+
+/// An in-flight batch whose outcome must be awaited.
+pub(super) struct InFlightBatch {
+    pub(super) group: GroupUid,
+    pub(super) epoch: i32,
+    pub(super) batch: u64,
+    pub(super) pending: PendingAppend,
+}
+
+/// The log may hold records that the image does not: an append has an unknown outcome, or the leader epoch has ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct StaleImage;
+
+impl<M: StateMachine> Partition<M> {
+    pub(super) fn loading(group: GroupUid, epoch: i32) -> Self {
+        Partition {
+            group,
+            epoch,
+            stage: Stage::Loading {
+                waiting: Vec::new(),
+            },
+        }
+    }
+
+    pub(super) fn submit(&mut self, now_ms: u64, pending: PendingRequest<M>) {
+        match &mut self.stage {
+            Stage::Loading { waiting } if waiting.len() < WAITING_MAX => waiting.push(pending),
+            Stage::Loading { .. } => pending.reject(RuntimeError::Loading),
+            Stage::Serving(serving) => serving.submit(now_ms, pending),
+        }
+    }
+
+    pub(super) fn epoch(&self) -> i32 {
+        self.epoch
+    }
+
+    /// Starts serving, first the requests that waited for the load.
+    pub(super) fn activate(
+        &mut self,
+        now_ms: u64,
+        machine_config: M::Config,
+        config: LogConfig,
+        loaded: Loaded<M>,
+    ) {
+        let serving = Serving {
+            group: self.group,
+            epoch: self.epoch,
+            machine: M::load(machine_config, loaded.image, now_ms),
+            config,
+            open: BTreeMap::new(),
+            tickets: 0,
+            to_write: Vec::new(),
+            submitted: VecDeque::new(),
+            batches: 0,
+            next_offset: loaded.next_offset,
+            bytes_since_snapshot: 0,
+            snapshot_bytes: 0,
+        };
+        let before = std::mem::replace(&mut self.stage, Stage::Serving(Box::new(serving)));
+        if let Stage::Loading { waiting } = before {
+            waiting
+                .into_iter()
+                .for_each(|pending| self.submit(now_ms, pending));
+        }
+    }
+
+    /// Fails all waiting requests with the reason for unloading the partition.
+    pub(super) fn unload(self, error: RuntimeError) {
+        match self.stage {
+            Stage::Loading { waiting } => waiting
+                .into_iter()
+                .for_each(|pending| pending.reject(error)),
+            Stage::Serving(serving) => serving.unload(),
+        }
+    }
+
+    /// Takes the outcome of a batch. An error means that the partition must be unloaded and loaded again.
+    pub(super) fn on_append_result(
+        &mut self,
+        now_ms: u64,
+        batch: u64,
+        outcome: Result<Appended, broker::AppendError>,
+    ) -> Result<(), StaleImage> {
+        use broker::AppendError::{NotLeader, Unknown};
+        let Some(serving) = self.serving() else {
+            return Ok(());
+        };
+        if matches!(outcome, Err(Unknown | NotLeader(_))) {
+            return Err(StaleImage);
+        }
+        serving.on_append_result(now_ms, batch, outcome.map_err(|error| append_error(&error)));
+        Ok(())
+    }
+
+    pub(super) fn serving(&mut self) -> Option<&mut Serving<M>> {
+        match &mut self.stage {
+            Stage::Serving(serving) => Some(serving),
+            Stage::Loading { .. } => None,
+        }
+    }
+}
+
+impl<M: StateMachine> Serving<M> {
+    pub(super) fn submit(&mut self, now_ms: u64, pending: PendingRequest<M>) {
+        self.tickets += 1;
+        let ticket = Ticket(self.tickets);
+        self.open.insert(ticket, pending.reply);
+        self.step(
+            now_ms,
+            Event::Request {
+                ticket,
+                request: pending.request,
+            },
+        );
+    }
+
+    pub(super) fn on_topic_deleted(&mut self, now_ms: u64, topic: &str) {
+        self.step(
+            now_ms,
+            Event::TopicDeleted {
+                topic: topic.to_owned(),
+            },
+        );
+    }
+
+    pub(super) fn key_count(&self) -> usize {
+        self.machine.key_count()
+    }
+
+    pub(super) fn next_deadline_ms(&self) -> u64 {
+        self.machine.next_deadline_ms()
+    }
+
+    pub(super) fn tick_if_due(&mut self, now_ms: u64) {
+        if self.machine.next_deadline_ms() <= now_ms {
+            self.step(now_ms, Event::Tick);
+        }
+    }
+
+    /// Records the outcome of a batch, and passes the state machine all outcomes that are next in order.
+    fn on_append_result(
+        &mut self,
+        now_ms: u64,
+        batch: u64,
+        outcome: Result<Appended, AppendError>,
+    ) {
+        if let Some(submitted) = self
+            .submitted
+            .iter_mut()
+            .find(|submitted| submitted.batch == batch)
+        {
+            submitted.outcome = Some(outcome);
+        }
+        while let Some(outcome) = self
+            .submitted
+            .front()
+            .and_then(|submitted| submitted.outcome)
+        {
+            let submitted = self.submitted.pop_front().expect("the queue is not empty");
+            if let Ok(appended) = outcome {
+                self.next_offset = appended.base_offset + submitted.records as i64;
+                self.bytes_since_snapshot += submitted.bytes as u64;
+            }
+            for token in submitted.tokens {
+                self.step(
+                    now_ms,
+                    Event::Appended {
+                        token,
+                        result: outcome.map(|_| ()),
+                    },
+                );
+            }
+        }
+    }
+
+    /// Packs all pending writes into as few batches as possible, to be submitted to the log together.
+    pub(super) fn write(
+        &mut self,
+        now_ms: u64,
+        appends: &mut Appends,
+        in_flight: &mut Vec<InFlightBatch>,
+    ) {
+        let (group, epoch) = (self.group, self.epoch);
+        appends.expect_epoch(epoch);
+        let mut writes = std::mem::take(&mut self.to_write).into_iter().peekable();
+        while let Some((token, mut records)) = writes.next() {
+            let mut tokens = vec![token];
+            let mut bytes = payload_bytes(&records);
+            while let Some((token, more)) =
+                writes.next_if(|(_, more)| bytes + payload_bytes(more) <= BATCH_BYTES_MAX)
+            {
+                bytes += payload_bytes(&more);
+                tokens.push(token);
+                records.extend(more);
+            }
+            let encoded = batch::encode(&records, i64::try_from(now_ms).unwrap_or(i64::MAX));
+            let header = BatchHeader::read(&encoded).expect("the batch was just encoded");
+            self.batches += 1;
+            let (batch, bytes) = (self.batches, encoded.len());
+            self.submitted.push_back(SubmittedBatch {
+                batch,
+                tokens,
+                records: records.len(),
+                bytes,
+                outcome: None,
+            });
+            // This still means a majority has it. Requiring more would block the coordinator as soon as one
+            // replica is down.
+            let acks = Acks::All { least_replicas: 1 };
+            match appends.push(
+                group,
+                &self.config,
+                header,
+                encoded,
+                acks,
+                header.max_timestamp,
+            ) {
+                Ok(pending) => in_flight.push(InFlightBatch {
+                    group,
+                    epoch,
+                    batch,
+                    pending,
+                }),
+                Err(error) => self.on_append_result(now_ms, batch, Err(append_error(&error))),
+            }
+        }
+    }
+
+    /// Takes a state snapshot once enough was written since the last one, so that the records it covers can be deleted.
+    /// Large states are snapshotted less often, so that snapshot writes stay a fraction of client writes.
+    pub(super) fn snapshot_if_due(&mut self, offsets: &Offsets, after_bytes: u64) {
+        if self.bytes_since_snapshot < after_bytes.max(self.snapshot_bytes.saturating_mul(4)) {
+            return;
+        }
+        let state = self.machine.snapshot();
+        self.snapshot_bytes = state.len() as u64;
+        self.bytes_since_snapshot = 0;
+        offsets.save_snapshot(self.group, self.epoch, self.next_offset, state);
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        !self.to_write.is_empty()
+    }
+
+    fn unload(mut self) {
+        let mut actions = Vec::new();
+        self.machine.stop(&mut actions);
+        for action in actions {
+            if let Action::Reply { ticket, reply } = action {
+                send_reply(&mut self.open, ticket, reply);
+            }
+        }
+    }
+
+    fn step(&mut self, now_ms: u64, event: Event<M::Request>) {
+        let mut actions = Vec::new();
+        self.machine.step(now_ms, event, &mut actions);
+        for action in actions {
+            match action {
+                Action::Reply { ticket, reply } => send_reply(&mut self.open, ticket, reply),
+                Action::Append { token, records } => self.to_write.push((token, records)),
+            }
+        }
+    }
+}
+
+impl<M: StateMachine> PendingRequest<M> {
+    pub(super) fn reject(self, error: RuntimeError) {
+        _ = self.reply.send(Err(error));
+    }
+}
+
+/// Sends the reply; it is dropped if the client has disconnected.
+fn send_reply<T>(
+    open: &mut BTreeMap<Ticket, oneshot::Sender<Result<T, RuntimeError>>>,
+    ticket: Ticket,
+    reply: T,
+) {
+    let sender = open.remove(&ticket).expect("each request gets one reply");
+    _ = sender.send(Ok(reply));
+}
+
+fn append_error(error: &broker::AppendError) -> AppendError {
+    use broker::AppendError as Error;
+    match error {
+        Error::NotLeader(_) | Error::UnknownGroup | Error::Stopping => AppendError::NotLeader,
+        Error::TooLarge { .. } => AppendError::TooLarge,
+        Error::Sequence(_)
+        | Error::NotEnoughReplicas
+        | Error::Overloaded
+        | Error::DiskFull
+        | Error::Unknown => AppendError::Unavailable,
+    }
+}
+
+fn payload_bytes(records: &[RawRecord]) -> usize {
+    records
+        .iter()
+        .map(|record| record.key.len() + record.value.as_ref().map_or(0, |value| value.len()))
+        .sum()
+}

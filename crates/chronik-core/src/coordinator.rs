@@ -1,0 +1,101 @@
+//! The interface between a coordinator's state machine and the runtime that keeps its state in an internal topic.
+
+use std::error::Error;
+
+use bytes::Bytes;
+
+/// The coordinator of the keys (such as group ids) that hash to one partition of an internal topic.
+///
+/// `now_ms` is in milliseconds since 1970 and never runs backwards.
+pub trait StateMachine: Send + Sized + 'static {
+    type Config: Clone + Send;
+    /// The durable state, rebuilt from a snapshot and the records after it.
+    type Image: Default + Send;
+    type Request: Send;
+    type Reply: Send;
+
+    /// Decodes what [`Self::snapshot`] returned.
+    fn restore(snapshot: &[u8]) -> Result<Self::Image, impl Error + Send + Sync + 'static>;
+
+    /// Applies the next record of the log; one without a value is a tombstone.
+    fn replay(image: &mut Self::Image, key: &[u8], value: Option<&[u8]>) -> Result<(), impl Error>;
+
+    /// Starts serving, once the whole log is replayed.
+    fn load(config: Self::Config, image: Self::Image, now_ms: u64) -> Self;
+
+    fn step(
+        &mut self,
+        now_ms: u64,
+        event: Event<Self::Request>,
+        out: &mut Vec<Action<Self::Reply>>,
+    );
+
+    /// When the next [`Event::Tick`] is due.
+    fn next_deadline_ms(&self) -> u64;
+
+    /// Encodes the state whose appends have completed.
+    fn snapshot(&self) -> Bytes;
+
+    /// The number of keys with durable state.
+    fn key_count(&self) -> usize;
+
+    /// Fails every waiting request, because this node no longer leads the partition.
+    fn stop(self, out: &mut Vec<Action<Self::Reply>>);
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event<Request> {
+    Request {
+        ticket: Ticket,
+        request: Request,
+    },
+    /// Appends complete in the order in which they were requested.
+    Appended {
+        token: Token,
+        result: Result<(), AppendError>,
+    },
+    TopicDeleted {
+        topic: String,
+    },
+    /// A timer tick, due at [`StateMachine::next_deadline_ms`].
+    Tick,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action<Reply> {
+    Reply {
+        ticket: Ticket,
+        reply: Reply,
+    },
+    /// Append these in one batch and report the outcome.
+    Append {
+        token: Token,
+        records: Vec<RawRecord>,
+    },
+}
+
+/// Identifies one request until it is answered, exactly once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket(pub u64);
+
+/// Identifies one append until its outcome is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Token(pub u64);
+
+/// Why an append failed, as far as this node knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AppendError {
+    #[error("this node no longer leads the partition")]
+    NotLeader,
+    #[error("the records do not fit into one batch")]
+    TooLarge,
+    #[error("the log cannot accept the records now")]
+    Unavailable,
+}
+
+/// A record as the log keeps it; without a value it is a tombstone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RawRecord {
+    pub key: Bytes,
+    pub value: Option<Bytes>,
+}
