@@ -30,13 +30,15 @@ pub struct TopicSpec {
 pub enum CreateTopicError {
     #[error(transparent)]
     Name(#[from] InvalidTopicName),
-    #[error("a topic has at least one partition and at most {MAX_PARTITIONS}, not {0}")]
+    #[error("the partition count must be between 1 and {MAX_PARTITIONS}, not {0}")]
     Partitions(u32),
     #[error(
-        "replication factor {wanted} needs {wanted} nodes that get replicas, the cluster has {nodes}"
+        "replication factor {wanted} exceeds the number of nodes that are not drained, which is {nodes}"
     )]
     ReplicationFactor { wanted: u32, nodes: usize },
-    #[error("the assignment is not one of known, distinct nodes for each partition")]
+    #[error(
+        "the assignment must list the same number of distinct, existing nodes for each partition"
+    )]
     Assignment,
     #[error(transparent)]
     Config(#[from] InvalidConfig),
@@ -52,7 +54,9 @@ pub enum CreateTopicError {
 pub enum AddPartitionsError {
     #[error("a topic has at most {MAX_PARTITIONS} partitions, not {0}")]
     Partitions(u32),
-    #[error("the assignment is not one of known, distinct nodes for each new partition")]
+    #[error(
+        "the assignment must list the same number of distinct, existing nodes for each new partition"
+    )]
     Assignment,
     #[error(transparent)]
     Catalog(#[from] CatalogError),

@@ -40,7 +40,7 @@ impl ReplicaId {
     pub fn new(node: NodeId, incarnation: u64) -> ReplicaId {
         assert!(
             incarnation > 0 && incarnation < 1 << INCARNATION_BITS && node.0 < 1 << 32,
-            "a node has as many incarnations as there is room for"
+            "the node id or incarnation does not fit into a replica id"
         );
         ReplicaId(incarnation << 32 | node.0)
     }
@@ -51,7 +51,7 @@ impl ReplicaId {
     pub fn again(self, times: u32) -> ReplicaId {
         assert!(
             times < 1 << TIMES_BITS,
-            "replicas do not come and go for ever"
+            "the removal count does not fit into a replica id"
         );
         ReplicaId(u64::from(times) << (32 + INCARNATION_BITS) | self.0)
     }

@@ -62,11 +62,11 @@ impl Throttle {
         };
         let rate = i64::try_from(rate).unwrap_or(i64::MAX);
         let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
-        let most = rate.saturating_mul(BURST_MS);
+        let max = rate.saturating_mul(BURST_MS);
         self.credit = self
             .credit
             .saturating_add(rate.saturating_mul(elapsed))
-            .min(most);
+            .min(max);
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_limit_it_is_always_open() {
+    fn without_a_limit_sending_is_always_allowed() {
         let mut throttle = Throttle::default();
         throttle.spend(u64::MAX);
         assert!(throttle.is_open(0));
@@ -127,8 +127,8 @@ mod tests {
                     prop_assert!(!throttle.clone().is_open(opens - 1));
                     prop_assert!(throttle.clone().is_open(opens));
                 }
-                let most = rate as u128 * u128::from(now_ms) / 1000 + u128::from(last);
-                prop_assert!(u128::from(passed) <= most, "{passed} of {most}");
+                let max = rate as u128 * u128::from(now_ms) / 1000 + u128::from(last);
+                prop_assert!(u128::from(passed) <= max, "{passed} of {max}");
             }
         }
     }

@@ -96,10 +96,10 @@ impl<'a> Reader<'a> {
         Ok(text.to_owned())
     }
 
-    /// Reads a count of elements that take at least `least_bytes` each, which bounds what the caller may allocate.
-    pub fn count(&mut self, least_bytes: usize) -> Result<usize, WireError> {
+    /// Reads a count of elements that take at least `min_bytes` each, which bounds what the caller may allocate.
+    pub fn count(&mut self, min_bytes: usize) -> Result<usize, WireError> {
         let count = self.u32()? as usize;
-        let needed = count.saturating_mul(least_bytes.max(1));
+        let needed = count.saturating_mul(min_bytes.max(1));
         if needed > self.remaining() {
             return Err(WireError::Short {
                 position: self.position,

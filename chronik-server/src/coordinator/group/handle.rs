@@ -40,12 +40,12 @@ impl CoordinatorHandle {
         self.runtime.raft_group(group)
     }
 
-    pub async fn join(&self, request: JoinRequest) -> Result<Joined, JoinRefused> {
+    pub async fn join(&self, request: JoinRequest) -> Result<Joined, JoinError> {
         let (group, member_id) = (request.group.clone(), request.member_id.clone());
         match self.send(group, Request::Join(request)).await {
             Ok(Reply::Join(response)) => response,
             Ok(other) => unreachable!("unexpected reply to Join: {other:?}"),
-            Err(error) => Err(JoinRefused { error, member_id }),
+            Err(error) => Err(JoinError { error, member_id }),
         }
     }
 

@@ -1,7 +1,7 @@
 //! JoinGroup: adds a member and responds when the join phase of the rebalance completes.
 
 use chronik_core::consumer_group::message::{
-    FirstJoin, JoinRefused, JoinRequest, Joined, JoinedMember, Protocol, StableLeader,
+    FirstJoin, JoinError, JoinRequest, Joined, JoinedMember, Protocol, StableLeader,
 };
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};
@@ -27,7 +27,7 @@ pub(in crate::kafka) async fn handle(
     let version = call.version();
     match call.coordinator().join(join_request(call, request)).await {
         Ok(joined) => accepted(version, joined),
-        Err(JoinRefused { error, member_id }) => JoinGroupResponse::default()
+        Err(JoinError { error, member_id }) => JoinGroupResponse::default()
             .with_error_code(ErrorCode::from(error).number())
             .with_generation_id(NO_GENERATION)
             .with_protocol_name(nullable(version, None))
@@ -56,14 +56,14 @@ fn join_request(call: &RequestContext, request: JoinGroupRequest) -> JoinRequest
         protocol_type: request.protocol_type.to_string(),
         protocols: request.protocols.into_iter().map(protocol).collect(),
         first_join: if version >= NAME_FIRST_FROM {
-            FirstJoin::NameFirst
+            FirstJoin::RequireMemberId
         } else {
             FirstJoin::Admit
         },
         stable_leader: if version >= SKIP_FROM {
             StableLeader::SkipsAssignment
         } else {
-            StableLeader::IsNotTold
+            StableLeader::NotAnnounced
         },
         fresh_id: Uuid::new_v4().as_u128(),
     }

@@ -81,7 +81,7 @@ pub struct ReassignmentPlan {
     pub mark: Option<DrainMark>,
     /// The new throttle, if it changes.
     pub throttle: Option<Option<u64>>,
-    /// Set for log entries that predate partition homes: they record no home, so that all nodes keep the same state.
+    /// Set for log entries that predate `Partition::stable_replicas`: they record none, so that all nodes keep the same state.
     pub is_legacy: bool,
 }
 
@@ -225,7 +225,7 @@ impl Command {
                 out.u8(7).u32(*count);
             }
             Command::Reassign(plan) => {
-                assert!(!plan.is_legacy, "only old logs have such orders");
+                assert!(!plan.is_legacy, "legacy plans are only decoded");
                 write_plan(out.u8(13), plan);
             }
             Command::FinishReassignment {
@@ -308,7 +308,7 @@ impl Command {
                 reassigned_at: input.u64()?,
             },
             11 => Command::RemoveNode(NodeId(input.u64()?)),
-            // Legacy format from before partition homes.
+            // Legacy format from before stable replicas were recorded.
             12 => Command::Reassign(ReassignmentPlan {
                 moves: read_all(&mut input, 22, read_reassignment)?,
                 mark: read_mark(&mut input)?,

@@ -140,7 +140,7 @@ pub enum TopicOutcome {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
-    #[error("topic {0} exists already")]
+    #[error("topic {0} already exists")]
     TopicExists(Arc<str>),
     #[error(
         "topic name collides with {0}: names that differ only in '.' and '_' share their metric names"
@@ -148,7 +148,9 @@ pub enum CatalogError {
     NameCollides(Arc<str>),
     #[error("there is no such topic")]
     UnknownTopic,
-    #[error("the topic has {present} partitions, {wanted} are not more")]
+    #[error(
+        "the topic already has {present} partitions; the new count must be higher, not {wanted}"
+    )]
     NotMorePartitions { present: usize, wanted: usize },
     #[error(
         "the cluster has {present} partitions, and {added} more would exceed `cluster.max_partitions` = {max}; delete topics or raise the limit"
@@ -158,38 +160,38 @@ pub enum CatalogError {
         added: usize,
         max: u32,
     },
-    #[error("the cluster has the id {0} already")]
+    #[error("the cluster is already bootstrapped with id {0}")]
     AlreadyBootstrapped(Arc<str>),
     #[error("there is no such partition")]
     UnknownPartition,
-    #[error("replicas are distinct nodes of the cluster, and at least one")]
+    #[error("the replicas must be one or more distinct nodes of the cluster")]
     Placement,
-    #[error("the partition does not move")]
+    #[error("the partition is not being reassigned")]
     NotReassigning,
-    #[error("it is not known where {topic}/{partition} was before")]
+    #[error("{topic}/{partition} has no previous assignment to roll back to")]
     NoPreviousAssignment { topic: Arc<str>, partition: u32 },
-    #[error("no partition of operation {0} is under way")]
+    #[error("operation {0} has no reassignment in progress")]
     NoOperation(u64),
     #[error("the throttle was changed concurrently")]
     ThrottleChanged,
-    #[error("{topic}/{partition} is not on the nodes any more that the plan was made for")]
+    #[error("the replicas of {topic}/{partition} have changed since the plan was made")]
     AssignmentChanged { topic: Arc<str>, partition: u32 },
-    #[error("{topic}/{partition} moves already")]
+    #[error("{topic}/{partition} is already being reassigned")]
     AlreadyReassigning { topic: Arc<str>, partition: u32 },
-    #[error("node {0} is drained: it gets no replicas")]
+    #[error("node {0} is drained and gets no new replicas")]
     Drained(NodeId),
     #[error("there is no node {0}")]
     UnknownNode(NodeId),
-    #[error("node {node} still holds {partitions} partitions: move them to other nodes first")]
+    #[error("node {node} still hosts {partitions} partitions; reassign them to other nodes first")]
     NodeHasReplicas { node: NodeId, partitions: usize },
-    #[error("other nodes vote in the metadata group by now")]
+    #[error("the voters of the metadata log were changed concurrently")]
     VotersChanged,
-    #[error("incarnation {got} of node {node} has ended: {newest} is its newest")]
+    #[error("incarnation {got} of node {node} is stale; the latest is {newest}")]
     StaleIncarnation { node: NodeId, got: u64, newest: u64 },
 }
 
 const SNAPSHOT_VERSION: u8 = 5;
-/// Format from before partition homes, the reassignment throttle and pauses.
+/// Format from before stable replicas were recorded, the reassignment throttle and pauses.
 const SNAPSHOT_WITHOUT_STABLE_REPLICAS: u8 = 4;
 /// Before nodes could be marked as drained.
 const SNAPSHOT_WITHOUT_DRAINED: u8 = 3;
@@ -292,10 +294,13 @@ impl Catalog {
 
     /// Returns the learners of the metadata group: admitted nodes that are not voters.
     pub fn meta_learners(&self) -> impl Iterator<Item = NodeId> {
-        let learns = |node: &NodeId| !self.meta_voters.contains(node);
-        let is_there =
+        let is_learner = |node: &NodeId| !self.meta_voters.contains(node);
+        let is_member =
             |(node, latest): (&NodeId, &Incarnation)| (!latest.has_ended).then_some(*node);
-        self.incarnations.iter().filter_map(is_there).filter(learns)
+        self.incarnations
+            .iter()
+            .filter_map(is_member)
+            .filter(is_learner)
     }
 
     /// Returns the partitions that are being reassigned.
@@ -545,7 +550,7 @@ impl Catalog {
         {
             Some(topic) => {
                 self.user_partitions -= topic.user_partitions();
-                self.forget_pauses();
+                self.clear_finished_pauses();
                 TopicOutcome::Deleted(topic)
             }
             None => TopicOutcome::Rejected(CatalogError::UnknownTopic),

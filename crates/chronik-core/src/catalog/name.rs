@@ -8,7 +8,7 @@ pub enum InvalidTopicName {
     Dots,
     #[error("a topic name has at most {MAX_LEN} characters, this one has {0}")]
     TooLong(usize),
-    #[error("a topic name is made of letters, digits, '.', '_' and '-'; {0:?} is none of them")]
+    #[error("a topic name may contain only letters, digits, '.', '_' and '-', not {0:?}")]
     Character(char),
 }
 

@@ -68,7 +68,7 @@ impl Catalog {
     /// Starts reassignments, marks a node and sets the throttle. A plan is atomic: if the assignment has changed in the
     /// meantime, nothing is applied.
     pub(super) fn start_reassignments(&mut self, plan: ReassignmentPlan) -> Outcome {
-        let untouched = self.clone();
+        let original = self.clone();
         let ReassignmentPlan {
             moves,
             mark,
@@ -88,21 +88,21 @@ impl Catalog {
         if let Some(limit) = throttle {
             self.throttle = limit;
         }
-        let begun = moves
+        let started = moves
             .into_iter()
             .map(|wanted| self.start_reassignment(wanted, is_legacy));
-        let outcomes: Vec<TopicOutcome> = begun.collect();
+        let outcomes: Vec<TopicOutcome> = started.collect();
         let rejection = outcomes.iter().find_map(|outcome| match outcome {
             TopicOutcome::Rejected(error) => Some(error.clone()),
             _ => None,
         });
         match rejection.filter(|_| is_plan) {
             Some(error) => {
-                *self = untouched;
+                *self = original;
                 Outcome::Rejected(error)
             }
             None => {
-                self.forget_pauses();
+                self.clear_finished_pauses();
                 Outcome::Topics(outcomes)
             }
         }
@@ -159,7 +159,7 @@ impl Catalog {
     }
 
     /// Drops the pauses of operations that have no reassignment left.
-    pub(super) fn forget_pauses(&mut self) {
+    pub(super) fn clear_finished_pauses(&mut self) {
         let paused = self.paused.iter().copied();
         let over: Vec<u64> = paused.filter(|id| !self.is_in_progress(*id)).collect();
         over.iter().for_each(|id| _ = self.paused.remove(id));
@@ -198,7 +198,7 @@ impl Catalog {
         }
         partition.original_replicas.clear();
         let moved = self.put(topic);
-        self.forget_pauses();
+        self.clear_finished_pauses();
         TopicOutcome::Reassigned(moved)
     }
 

@@ -25,9 +25,9 @@ impl Catalog {
         let mut place = |partition: &Partition| {
             rotation += 1;
             let replicas = assign_replicas(partition, nodes, rotation);
-            let is_elsewhere = !replicas.contains(&first);
+            let needs_reassignment = !replicas.contains(&first);
             // The partition reaches its target replicas through an ordinary reassignment.
-            let original_replicas = if is_elsewhere {
+            let original_replicas = if needs_reassignment {
                 vec![first]
             } else {
                 Vec::new()
@@ -38,7 +38,7 @@ impl Catalog {
                 initial_voters: vec![ReplicaId::new(first, 1)],
                 stable_replicas: original_replicas.clone(),
                 original_replicas,
-                reassigned_at: if is_elsewhere { version } else { 0 },
+                reassigned_at: if needs_reassignment { version } else { 0 },
                 removal_counts: Vec::new(),
             }
         };

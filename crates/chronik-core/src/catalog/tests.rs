@@ -17,7 +17,7 @@ fn topic(name: &str, partitions: usize) -> NewTopic {
 }
 
 #[test]
-fn every_partition_gets_a_group_of_its_own_for_ever() {
+fn raft_group_ids_are_never_reused() {
     let mut catalog = Catalog::default();
     catalog.apply(Command::CreateTopics {
         topics: vec![topic("orders", 2), topic("pay", 1)],
@@ -67,7 +67,7 @@ fn one_bad_topic_does_not_stop_the_others() {
 }
 
 #[test]
-fn a_founder_that_comes_late_is_one_unless_it_was_wiped() {
+fn a_late_bootstrap_voter_keeps_its_incarnation_unless_it_was_wiped() {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
         cluster_id: "c".to_owned(),
@@ -85,7 +85,7 @@ fn a_founder_that_comes_late_is_one_unless_it_was_wiped() {
 }
 
 #[test]
-fn a_wiped_node_begins_another_life_and_the_old_one_never_returns() {
+fn a_wiped_node_gets_a_new_incarnation_and_the_old_one_is_rejected() {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
         cluster_id: "c".to_owned(),
@@ -156,11 +156,11 @@ fn configs_are_checked_with_a_reason() {
 }
 
 #[test]
-fn a_replica_that_comes_back_has_another_number() {
+fn a_recreated_replica_has_a_new_id() {
     let mut catalog = four_nodes();
     let at = |catalog: &Catalog| catalog.topic("moved").unwrap().partitions[0].clone();
     let first = catalog.replica_in(&at(&catalog), NodeId(1));
-    move_to(&mut catalog, &[2, 3, 4]);
+    reassign_to(&mut catalog, &[2, 3, 4]);
     let reassigning = at(&catalog);
     assert_eq!(reassigning.adding(), [NodeId(4)]);
     assert_eq!(reassigning.removing(), [NodeId(1)]);
@@ -168,7 +168,7 @@ fn a_replica_that_comes_back_has_another_number() {
     assert_eq!(catalog.replica_in(&reassigning, NodeId(1)), first);
     finish(&mut catalog);
     assert!(!at(&catalog).is_reassigning());
-    move_to(&mut catalog, &[1, 2, 3]);
+    reassign_to(&mut catalog, &[1, 2, 3]);
     let back = catalog.replica_in(&at(&catalog), NodeId(1));
     assert_ne!(back, first);
     assert_eq!(
@@ -179,15 +179,15 @@ fn a_replica_that_comes_back_has_another_number() {
 }
 
 #[test]
-fn a_move_that_is_given_up_ends_where_it_began() {
+fn a_cancelled_reassignment_restores_the_original_replicas() {
     let mut catalog = four_nodes();
-    move_to(&mut catalog, &[4, 2, 3]);
+    reassign_to(&mut catalog, &[4, 2, 3]);
     begin(&mut catalog, Destination::Back);
     let partition = catalog.topic("moved").unwrap().partitions[0].clone();
     assert_eq!(partition.replicas, [1, 2, 3].map(NodeId));
     assert_eq!(partition.removing(), [NodeId(4)]);
     finish(&mut catalog);
-    let error = catalog.apply(unmarked(vec![heading(&catalog, Destination::Back)]));
+    let error = catalog.apply(unmarked(vec![reassignment_to(&catalog, Destination::Back)]));
     assert_eq!(
         error,
         Outcome::Topics(vec![TopicOutcome::Rejected(CatalogError::NotReassigning)])
@@ -195,7 +195,7 @@ fn a_move_that_is_given_up_ends_where_it_began() {
 }
 
 #[test]
-fn of_two_plans_for_one_layout_only_one_begins_and_the_other_leaves_no_trace() {
+fn only_one_of_two_conflicting_plans_is_applied() {
     let mut catalog = four_nodes();
     catalog.apply(Command::CreateTopics {
         topics: vec![NewTopic {
@@ -241,10 +241,10 @@ fn of_two_plans_for_one_layout_only_one_begins_and_the_other_leaves_no_trace() {
     );
     assert_eq!(catalog.topic("alone"), between.topic("alone"));
     // A reassignment in progress belongs to the operation that requested it last.
-    let mut back = heading(&catalog, Destination::Back);
-    move_to(&mut catalog, &[1, 2, 3]);
+    let mut back = reassignment_to(&catalog, Destination::Back);
+    reassign_to(&mut catalog, &[1, 2, 3]);
     let since = catalog.version;
-    move_to(&mut catalog, &[1, 2, 4]);
+    reassign_to(&mut catalog, &[1, 2, 4]);
     back.expected = Precondition::Reassigning { since };
     assert_eq!(
         catalog.apply(unmarked(vec![back])),
@@ -253,7 +253,7 @@ fn of_two_plans_for_one_layout_only_one_begins_and_the_other_leaves_no_trace() {
 }
 
 #[test]
-fn a_drained_node_gets_nothing_until_it_is_not_drained_any_more() {
+fn a_drained_node_gets_no_replicas_until_it_is_undrained() {
     let mut catalog = four_nodes();
     assert_eq!(catalog.apply(mark(4, true)), Outcome::Topics(Vec::new()));
     let drained = CatalogError::Drained(NodeId(4));
@@ -309,7 +309,7 @@ fn a_drained_node_gets_nothing_until_it_is_not_drained_any_more() {
 fn checkpoints_and_logs_of_earlier_versions_are_read() {
     let catalog = four_nodes();
     let mut old = catalog.encode().to_vec();
-    // The current format has a home list per partition and, at the end, a throttle flag and a list of paused
+    // The current format has a list of stable replicas per partition and, at the end, a throttle flag and a list of paused
     // operations; all of them are empty here.
     let configs = &catalog.topic("moved").unwrap().configs;
     let configs: usize = configs
@@ -356,9 +356,9 @@ fn checkpoints_and_logs_of_earlier_versions_are_read() {
 
 /// A node that replays such a reassignment and one that loads it from a checkpoint have the same state.
 #[test]
-fn what_moved_in_an_earlier_version_has_no_home_but_finds_back() {
+fn a_legacy_reassignment_has_no_stable_replicas_but_can_be_cancelled() {
     let mut catalog = four_nodes();
-    move_to(&mut catalog, &[4, 2, 3]);
+    reassign_to(&mut catalog, &[4, 2, 3]);
     finish(&mut catalog);
     let old = |catalog: &Catalog, to: &[u64]| {
         Command::Reassign(ReassignmentPlan {
@@ -373,7 +373,7 @@ fn what_moved_in_an_earlier_version_has_no_home_but_finds_back() {
     begin(&mut cancelled, Destination::Back);
     assert_eq!(replicas(&cancelled), [4, 2, 3]);
     finish(&mut catalog);
-    let stable_replicas = heading(&catalog, Destination::Home);
+    let stable_replicas = reassignment_to(&catalog, Destination::Home);
     let error = CatalogError::NoPreviousAssignment {
         topic: "moved".into(),
         partition: 0,
@@ -385,11 +385,11 @@ fn what_moved_in_an_earlier_version_has_no_home_but_finds_back() {
 }
 
 #[test]
-fn what_goes_back_goes_to_where_it_stood_still() {
+fn a_rollback_restores_the_last_stable_assignment() {
     let mut catalog = four_nodes();
-    move_to(&mut catalog, &[4, 2, 3]);
+    reassign_to(&mut catalog, &[4, 2, 3]);
     // The reassignment is redirected while in progress, so the partition never reached the first target.
-    move_to(&mut catalog, &[1, 4, 3]);
+    reassign_to(&mut catalog, &[1, 4, 3]);
     let mut given_up = catalog.clone();
     begin(&mut given_up, Destination::Back);
     assert_eq!(replicas(&given_up), [1, 2, 3]);
@@ -398,7 +398,7 @@ fn what_goes_back_goes_to_where_it_stood_still() {
     let since = partition(&catalog).reassigned_at;
     let back = Reassignment {
         expected: Precondition::Reassigning { since },
-        ..heading(&catalog, Destination::Home)
+        ..reassignment_to(&catalog, Destination::Home)
     };
     let arrived = catalog.clone();
     assert!(matches!(
@@ -430,7 +430,7 @@ fn what_goes_back_goes_to_where_it_stood_still() {
 }
 
 #[test]
-fn an_operation_is_paused_as_long_as_it_is_under_way() {
+fn a_pause_ends_with_its_operation() {
     let mut catalog = four_nodes();
     let pause = |operation, is_paused| Command::PauseReassignments {
         operation,
@@ -438,7 +438,7 @@ fn an_operation_is_paused_as_long_as_it_is_under_way() {
     };
     let nothing = Outcome::Rejected(CatalogError::NoOperation(99));
     assert_eq!(catalog.apply(pause(99, true)), nothing);
-    move_to(&mut catalog, &[4, 2, 3]);
+    reassign_to(&mut catalog, &[4, 2, 3]);
     let id = catalog.version;
     assert_eq!(catalog.apply(pause(id, true)), Outcome::Done);
     assert_eq!(catalog.apply(pause(id, true)), Outcome::Done);
@@ -464,7 +464,7 @@ fn an_operation_is_paused_as_long_as_it_is_under_way() {
 }
 
 #[test]
-fn a_throttle_is_set_by_itself_or_with_moves() {
+fn a_throttle_is_set_alone_or_with_a_plan() {
     let mut catalog = four_nodes();
     let set = |limit, expected| Command::SetThrottle { limit, expected };
     catalog.apply(set(Some(1 << 20), None));
@@ -487,7 +487,7 @@ fn a_throttle_is_set_by_itself_or_with_moves() {
 }
 
 #[test]
-fn a_node_leaves_once_it_holds_nothing_and_comes_back_in_another_life() {
+fn a_node_without_replicas_can_be_removed_and_rejoins_with_a_new_incarnation() {
     let mut catalog = four_nodes();
     let still_holds = CatalogError::NodeHasReplicas {
         node: NodeId(1),
@@ -497,7 +497,7 @@ fn a_node_leaves_once_it_holds_nothing_and_comes_back_in_another_life() {
         catalog.apply(Command::RemoveNode(NodeId(1))),
         Outcome::Rejected(still_holds)
     );
-    move_to(&mut catalog, &[4, 2, 3]);
+    reassign_to(&mut catalog, &[4, 2, 3]);
     finish(&mut catalog);
     assert_eq!(catalog.apply(Command::RemoveNode(NodeId(1))), Outcome::Done);
     // Another node replaces it as a voter.
@@ -519,7 +519,7 @@ fn a_node_leaves_once_it_holds_nothing_and_comes_back_in_another_life() {
 }
 
 #[test]
-fn who_votes_for_the_catalog_is_changed_by_those_who_know_who_does() {
+fn changing_the_metadata_voters_requires_the_current_voters() {
     let mut catalog = four_nodes();
     let set = |present: &[u64], wanted: &[u64]| Command::SetMetaVoters {
         present: present.iter().copied().map(NodeId).collect(),
@@ -578,10 +578,10 @@ fn node(id: u64, incarnation: u64) -> Node {
 
 fn wanted(catalog: &Catalog, replicas: &[u64]) -> Reassignment {
     let nodes = replicas.iter().copied().map(NodeId).collect();
-    heading(catalog, Destination::Nodes(nodes))
+    reassignment_to(catalog, Destination::Nodes(nodes))
 }
 
-fn heading(catalog: &Catalog, to: Destination) -> Reassignment {
+fn reassignment_to(catalog: &Catalog, to: Destination) -> Reassignment {
     Reassignment {
         topic: catalog.topic("moved").unwrap().id,
         partition: 0,
@@ -615,7 +615,7 @@ fn mark(node: u64, is_drained: bool) -> Command {
     })
 }
 
-fn move_to(catalog: &mut Catalog, replicas: &[u64]) {
+fn reassign_to(catalog: &mut Catalog, replicas: &[u64]) {
     let nodes = replicas.iter().copied().map(NodeId).collect();
     begin(catalog, Destination::Nodes(nodes));
 }
@@ -630,7 +630,7 @@ fn replicas(catalog: &Catalog) -> Vec<u64> {
 }
 
 fn begin(catalog: &mut Catalog, to: Destination) {
-    let moved = catalog.apply(unmarked(vec![heading(catalog, to)]));
+    let moved = catalog.apply(unmarked(vec![reassignment_to(catalog, to)]));
     let Outcome::Topics(outcomes) = moved else {
         panic!("{moved:?}")
     };
@@ -649,7 +649,7 @@ fn finish(catalog: &mut Catalog) {
 
 proptest! {
     #[test]
-    fn a_catalog_survives_its_bytes(names in prop::collection::btree_set("[a-z]{1,9}", 0..9), count in 1usize..5) {
+    fn a_catalog_survives_the_round_trip(names in prop::collection::btree_set("[a-z]{1,9}", 0..9), count in 1usize..5) {
         let mut catalog = Catalog::default();
         catalog.apply(Command::Bootstrap { cluster_id: "c".to_owned(), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new() });
         catalog.apply(Command::Admit { node: NodeId(2), directory: [7; 16] });
@@ -683,14 +683,14 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = Command::decode(&bytes);
         let _ = Catalog::decode(&bytes);
     }
 }
 
 #[test]
-fn a_new_cluster_begins_on_one_node_and_grows_to_what_was() {
+fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
         cluster_id: "old".to_owned(),

@@ -62,7 +62,7 @@ const MAX_BATCH_BYTES: i64 = 64 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidConfig {
-    #[error("topics have no config {0:?} here")]
+    #[error("unknown topic config {0:?}")]
     Unknown(String),
     #[error("{key}={value:?} is not {expected}")]
     Malformed {
@@ -132,7 +132,7 @@ pub const KEYS: &[ConfigKey] = &[
             min: 0,
             max: i64::MAX,
         },
-        description: "How long a compacted topic keeps a tombstone after compaction first went over it.",
+        description: "How long a compacted topic keeps a tombstone after the first compaction pass over it.",
     },
     ConfigKey {
         name: "file.delete.delay.ms",
@@ -216,7 +216,7 @@ pub const KEYS: &[ConfigKey] = &[
             min: 1,
             max: i64::MAX,
         },
-        description: "A compacted topic is compacted when its oldest new record is this old, however little is new. It needs a full segment: see wal.segment_size.",
+        description: "Maximum time that a record of a compacted topic stays uncompacted, whatever the dirty ratio. Only full segments are compacted: see wal.segment_size.",
     },
     ConfigKey {
         name: "max.message.bytes",
@@ -236,7 +236,7 @@ pub const KEYS: &[ConfigKey] = &[
             min: 0,
             max: i64::MAX,
         },
-        description: "With CreateTime, a record whose timestamp is further ahead of the leader's clock is refused.",
+        description: "With CreateTime, a record whose timestamp is further ahead of the leader's clock is rejected.",
     },
     ConfigKey {
         name: "message.timestamp.before.max.ms",
@@ -246,21 +246,21 @@ pub const KEYS: &[ConfigKey] = &[
             min: 0,
             max: i64::MAX,
         },
-        description: "With CreateTime, a record whose timestamp is further behind the leader's clock is refused.",
+        description: "With CreateTime, a record whose timestamp is further behind the leader's clock is rejected.",
     },
     ConfigKey {
         name: "message.timestamp.type",
         kind: Kind::Text,
         default: "CreateTime",
         allowed: Allowed::OneOf(&["CreateTime", "LogAppendTime"]),
-        description: "Whose time a record carries: the producer's, or the leader's when it appends.",
+        description: "Whether a record's timestamp is set by the producer or by the leader when it appends.",
     },
     ConfigKey {
         name: "min.cleanable.dirty.ratio",
         kind: Kind::Double,
         default: "0.5",
         allowed: Allowed::Any,
-        description: "A partition is compacted once this share of its bytes is new since the last time.",
+        description: "A partition is compacted once this fraction of its bytes has not been compacted yet.",
     },
     ConfigKey {
         name: "min.compaction.lag.ms",
@@ -270,7 +270,7 @@ pub const KEYS: &[ConfigKey] = &[
             min: 0,
             max: i64::MAX,
         },
-        description: "Records of a compacted topic stay at least so long.",
+        description: "Minimum time that a record of a compacted topic stays uncompacted.",
     },
     ConfigKey {
         name: "min.insync.replicas",
@@ -280,14 +280,14 @@ pub const KEYS: &[ConfigKey] = &[
             min: 1,
             max: i32::MAX as i64,
         },
-        description: "How many replicas must hold a record before acks=all is answered.",
+        description: "How many replicas must hold a record before a produce request with acks=all is acknowledged.",
     },
     ConfigKey {
         name: "preallocate",
         kind: Kind::Boolean,
         default: "true",
         allowed: Allowed::Any,
-        description: "No effect: segments are always written before they are used.",
+        description: "No effect: segments are always preallocated.",
     },
     ConfigKey {
         name: "remote.log.copy.disable",
@@ -328,7 +328,7 @@ pub const KEYS: &[ConfigKey] = &[
             min: -1,
             max: i64::MAX,
         },
-        description: "How long records are kept; -1 keeps them for ever.",
+        description: "How long records are kept; -1 keeps them forever.",
     },
     ConfigKey {
         name: "segment.bytes",
@@ -379,7 +379,14 @@ pub const KEYS: &[ConfigKey] = &[
     },
 ];
 
-/// The row of a key, or why it may not be set.
+impl ConfigKey {
+    /// Whether the key changes anything in Chronik.
+    pub fn has_effect(&self) -> bool {
+        !self.description.starts_with("No effect")
+    }
+}
+
+/// The definition of a key, or why it may not be set.
 pub fn definition(name: &str) -> Result<&'static ConfigKey, InvalidConfig> {
     KEYS.iter()
         .find(|key| key.name == name)

@@ -48,10 +48,10 @@ pub fn next_pass(
     may_drop_tombstones: bool,
 ) -> Option<Candidate> {
     let youngest = now_ms.saturating_sub_unsigned(config.min_lag_ms);
-    let is_settled = |segment: &&Segment| {
+    let is_cleanable = |segment: &&Segment| {
         segment.last_index <= committed && (segment.is_clean || segment.max_timestamp <= youngest)
     };
-    let reach = segments.iter().take_while(is_settled).count();
+    let reach = segments.iter().take_while(is_cleanable).count();
     let segments = &segments[..reach];
     let last = segments.last()?;
     let clean = segments

@@ -248,9 +248,9 @@ impl World {
         }
     }
 
-    fn clean(&mut self, at: usize, entries: usize, most_keys: usize) {
+    fn clean(&mut self, at: usize, entries: usize, max_keys: usize) {
         let reach = self.committed().min(self.nodes[at].log.len()).min(entries);
-        let mut keys = OffsetMap::new((1, 2), most_keys * 24);
+        let mut keys = OffsetMap::new((1, 2), max_keys * 24);
         let mut dirty = self.nodes[at].clean;
         for slot in self.nodes[at].log.iter().take(reach).skip(dirty) {
             if let Slot::Batch(Some(stored)) = slot {
@@ -334,7 +334,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), count in any::<i32>()) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), count in any::<i32>()) {
         let header = BatchHeader { record_count: count, ..header(5, 1) };
         for record in records(&header, &bytes) {
             let _ = record;
@@ -391,7 +391,7 @@ fn a_tombstone_is_removed_after_its_horizon_once_all_replicas_are_clean() {
 }
 
 #[test]
-fn a_pass_is_due_when_enough_is_new_or_old_enough() {
+fn a_pass_is_due_at_the_dirty_ratio_or_the_maximum_lag() {
     let segment = |number: u64, max_timestamp: i64, is_clean: bool| Segment {
         first_index: number * 10,
         last_index: number * 10 + 9,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::Phase;
 use super::groups::Groups;
@@ -63,7 +63,7 @@ pub(super) enum Purpose {
 }
 
 impl Appends {
-    pub(super) fn order(&mut self, records: Vec<Record>, purpose: Purpose) -> Token {
+    pub(super) fn register(&mut self, records: Vec<Record>, purpose: Purpose) -> Token {
         self.last += 1;
         let token = Token(self.last);
         self.pending.insert(token, Pending { records, purpose });
@@ -95,14 +95,14 @@ impl Purpose {
     pub(super) fn finish(
         self,
         groups: &mut Groups,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         result: Result<(), AppendError>,
     ) {
         let group_id = self.group().to_owned();
         let group = groups
             .get_mut(&group_id)
             .expect("a group outlives its appends");
-        group.stores_in_flight -= 1;
+        group.appends_in_flight -= 1;
         let error = result.err().map(GroupError::from);
         match self {
             Purpose::Assignment {
@@ -110,10 +110,10 @@ impl Purpose {
                 assignments,
                 ..
             } => {
-                group.assignment_stored(turn, generation, assignments, error);
+                group.assignment_stored(context, generation, assignments, error);
             }
             Purpose::Replacement(replacement) => {
-                group.replacement_stored(turn, *replacement, error)
+                group.replacement_stored(context, *replacement, error)
             }
             Purpose::Commit {
                 ticket,
@@ -123,25 +123,25 @@ impl Purpose {
             } => {
                 offsets
                     .iter()
-                    .for_each(|(topic, partition)| group.landed(topic, *partition));
-                turn.reply(ticket, Reply::CommitOffsets(error.map_or(Ok(outcome), Err)));
+                    .for_each(|(topic, partition)| group.finish_in_flight(topic, *partition));
+                context.reply(ticket, Reply::CommitOffsets(error.map_or(Ok(outcome), Err)));
             }
             Purpose::DeleteOffsets {
                 ticket, outcome, ..
             } => {
-                turn.reply(ticket, Reply::DeleteOffsets(error.map_or(Ok(outcome), Err)));
+                context.reply(ticket, Reply::DeleteOffsets(error.map_or(Ok(outcome), Err)));
             }
             Purpose::DeleteGroup { ticket, .. } => {
-                group.enter(Phase::Empty, turn.now_ms);
-                turn.reply(ticket, Reply::DeleteGroup(error.map_or(Ok(()), Err)));
+                group.enter(Phase::Empty, context.now_ms);
+                context.reply(ticket, Reply::DeleteGroup(error.map_or(Ok(()), Err)));
             }
             Purpose::Emptied { .. } | Purpose::Tombstones { .. } => {}
         }
-        groups.settle(turn, &group_id);
+        groups.advance(context, &group_id);
     }
 
     /// Returns the error response for a request that waits only for this append.
-    pub(super) fn refusal(self, error: GroupError) -> Option<(Ticket, Reply)> {
+    pub(super) fn rejection(self, error: GroupError) -> Option<(Ticket, Reply)> {
         match self {
             Purpose::Commit { ticket, .. } => Some((ticket, Reply::CommitOffsets(Err(error)))),
             Purpose::DeleteOffsets { ticket, .. } => {

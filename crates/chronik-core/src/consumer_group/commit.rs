@@ -3,7 +3,7 @@
 use chronik_fault::Fault;
 
 use super::append::Purpose;
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
@@ -13,23 +13,23 @@ use crate::coordinator::Ticket;
 
 pub(super) fn commit(
     groups: &mut Groups,
-    turn: &mut Turn<'_>,
+    context: &mut Context<'_>,
     ticket: Ticket,
     request: CommitRequest,
 ) {
     if let Err(error) = check(groups, &request) {
-        return turn.reply(ticket, Reply::CommitOffsets(Err(error)));
+        return context.reply(ticket, Reply::CommitOffsets(Err(error)));
     }
-    let group = groups.get_or_new(&request.group, turn.now_ms);
-    let checked = match turn.config.planted.is(Fault::NoGenerationFencing) {
+    let group = groups.get_or_new(&request.group, context.now_ms);
+    let checked = match context.config.planted.is(Fault::NoGenerationFencing) {
         true => Ok(()),
-        false => group.check_commit(turn.now_ms, &request),
+        false => group.check_commit(context.now_ms, &request),
     };
     match checked {
-        Err(error) => turn.reply(ticket, Reply::CommitOffsets(Err(error))),
-        Ok(()) => group.commit(turn, ticket, &request),
+        Err(error) => context.reply(ticket, Reply::CommitOffsets(Err(error))),
+        Ok(()) => group.commit(context, ticket, &request),
     }
-    groups.settle(turn, &request.group);
+    groups.advance(context, &request.group);
 }
 
 fn check(groups: &Groups, request: &CommitRequest) -> Result<(), GroupError> {
@@ -65,15 +65,20 @@ impl ConsumerGroup {
         }
     }
 
-    fn commit(&mut self, turn: &mut Turn<'_>, ticket: Ticket, request: &CommitRequest) {
+    fn commit(&mut self, context: &mut Context<'_>, ticket: Ticket, request: &CommitRequest) {
         let (mut records, mut offsets, mut outcome) = (Vec::new(), Vec::new(), Vec::new());
         for topic in &request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for committed in &topic.partitions {
-                let error = refusal(turn, &topic.topic, committed);
+                let error = rejection(context, &topic.topic, committed);
                 partitions.push((committed.partition, error));
                 if error.is_none() {
-                    records.push(self.offset_record(turn.now_ms, request, &topic.topic, committed));
+                    records.push(self.offset_record(
+                        context.now_ms,
+                        request,
+                        &topic.topic,
+                        committed,
+                    ));
                     offsets.push((topic.topic.clone(), committed.partition));
                 }
             }
@@ -83,23 +88,23 @@ impl ConsumerGroup {
             });
         }
         if records.is_empty() {
-            return turn.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
+            return context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
         }
-        if turn.config.planted.is(Fault::CommitAckedEarly) {
-            turn.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
+        if context.config.planted.is(Fault::CommitAckedEarly) {
+            context.reply(ticket, Reply::CommitOffsets(Ok(outcome)));
             let group = self.id.clone();
-            return self.store(turn, records, Purpose::Tombstones { group });
+            return self.store(context, records, Purpose::Tombstones { group });
         }
         offsets
             .iter()
-            .for_each(|(topic, partition)| self.count_in_flight(topic, *partition));
+            .for_each(|(topic, partition)| self.start_in_flight(topic, *partition));
         let purpose = Purpose::Commit {
             group: self.id.clone(),
             ticket,
             outcome,
             offsets,
         };
-        self.store(turn, records, purpose);
+        self.store(context, records, purpose);
     }
 
     fn offset_record(
@@ -110,7 +115,7 @@ impl ConsumerGroup {
         committed: &CommittedPartition,
     ) -> Record {
         let committed_at_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
-        let lives_ms = request
+        let retention_ms = request
             .retention_ms
             .map(|retention_ms| i64::try_from(retention_ms).unwrap_or(i64::MAX));
         Record::Offset {
@@ -124,14 +129,19 @@ impl ConsumerGroup {
                 leader_epoch: committed.leader_epoch,
                 metadata: committed.metadata.clone(),
                 committed_at_ms,
-                expires_at_ms: lives_ms.map(|lives_ms| committed_at_ms.saturating_add(lives_ms)),
+                expires_at_ms: retention_ms
+                    .map(|retention_ms| committed_at_ms.saturating_add(retention_ms)),
             }),
         }
     }
 }
 
-fn refusal(turn: &Turn<'_>, topic: &str, committed: &CommittedPartition) -> Option<GroupError> {
-    if committed.metadata.len() > turn.config.offset_metadata_bytes_max {
+fn rejection(
+    context: &Context<'_>,
+    topic: &str,
+    committed: &CommittedPartition,
+) -> Option<GroupError> {
+    if committed.metadata.len() > context.config.offset_metadata_bytes_max {
         Some(GroupError::OffsetMetadataTooLarge)
     } else if topic.len() > TEXT_BYTES_MAX {
         Some(GroupError::UnknownTopicOrPartition)

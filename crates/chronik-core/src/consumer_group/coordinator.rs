@@ -23,7 +23,7 @@ pub struct Config {
     pub session_timeout_min_ms: i32,
     pub session_timeout_max_ms: i32,
     /// How long a client may wait for the response to its first JoinGroup.
-    pub new_member_patience_ms: u64,
+    pub new_member_join_timeout_ms: u64,
     /// Maximum members of one group, including pending members that were only given an id.
     pub group_size_max: usize,
     /// Maximum memory for all members together; a join beyond it gets a retriable error.
@@ -52,7 +52,7 @@ pub struct Coordinator {
 }
 
 /// The context of a request handler: the time, the state in the log, and the output buffer for actions.
-pub(super) struct Turn<'a> {
+pub(super) struct Context<'a> {
     pub(super) now_ms: u64,
     pub(super) config: &'a Config,
     pub(super) image: &'a Image,
@@ -67,7 +67,7 @@ impl Default for Config {
             // Kafka requires 6 s to keep heartbeats rare; ours are cheap, and a lower minimum detects failures sooner.
             session_timeout_min_ms: 1_000,
             session_timeout_max_ms: 1_800_000,
-            new_member_patience_ms: 300_000,
+            new_member_join_timeout_ms: 300_000,
             group_size_max: 10_000,
             members_bytes_max: 64 << 20,
             offset_metadata_bytes_max: 4_096,
@@ -114,8 +114,8 @@ impl StateMachine for Coordinator {
             Event::Request { ticket, request } => self.serve(now_ms, ticket, request, out),
             Event::Appended { token, result } => self.appended(now_ms, token, result, out),
             Event::TopicDeleted { topic } => {
-                let (mut turn, groups) = self.turn(now_ms, out);
-                delete::forget_topic(groups, &mut turn, &topic);
+                let (mut context, groups) = self.context(now_ms, out);
+                delete::delete_topic_offsets(groups, &mut context, &topic);
             }
             Event::Tick => self.tick(now_ms, out),
         }
@@ -138,11 +138,11 @@ impl StateMachine for Coordinator {
     /// Stops the coordinator: every waiting request fails with NOT_COORDINATOR.
     fn stop(mut self, out: &mut Vec<Action>) {
         for pending in self.appends.take_all() {
-            if let Some((ticket, reply)) = pending.purpose.refusal(GroupError::NotCoordinator) {
+            if let Some((ticket, reply)) = pending.purpose.rejection(GroupError::NotCoordinator) {
                 out.push(Action::Reply { ticket, reply });
             }
         }
-        self.groups.refuse_all(GroupError::NotCoordinator, out);
+        self.groups.reject_all(GroupError::NotCoordinator, out);
     }
 }
 
@@ -153,21 +153,21 @@ impl Coordinator {
     }
 
     fn serve(&mut self, now_ms: u64, ticket: Ticket, request: Request, out: &mut Vec<Action>) {
-        let (mut turn, groups) = self.turn(now_ms, out);
-        let turn = &mut turn;
+        let (mut context, groups) = self.context(now_ms, out);
+        let context = &mut context;
         match request {
-            Request::Join(request) => join::join(groups, turn, ticket, request),
-            Request::Sync(request) => sync::sync(groups, turn, ticket, request),
-            Request::Heartbeat(request) => heartbeat::heartbeat(groups, turn, ticket, request),
-            Request::Leave(request) => leave::leave(groups, turn, ticket, request),
-            Request::CommitOffsets(request) => commit::commit(groups, turn, ticket, request),
-            Request::FetchOffsets(request) => fetch::fetch(groups, turn, ticket, request),
+            Request::Join(request) => join::join(groups, context, ticket, request),
+            Request::Sync(request) => sync::sync(groups, context, ticket, request),
+            Request::Heartbeat(request) => heartbeat::heartbeat(groups, context, ticket, request),
+            Request::Leave(request) => leave::leave(groups, context, ticket, request),
+            Request::CommitOffsets(request) => commit::commit(groups, context, ticket, request),
+            Request::FetchOffsets(request) => fetch::fetch(groups, context, ticket, request),
             Request::DeleteOffsets(request) => {
-                delete::delete_offsets(groups, turn, ticket, request)
+                delete::delete_offsets(groups, context, ticket, request)
             }
-            Request::DeleteGroup { group } => delete::delete_group(groups, turn, ticket, &group),
-            Request::Describe { group } => describe::describe(groups, turn, ticket, &group),
-            Request::List => describe::list(groups, turn, ticket),
+            Request::DeleteGroup { group } => delete::delete_group(groups, context, ticket, &group),
+            Request::Describe { group } => describe::describe(groups, context, ticket, &group),
+            Request::List => describe::list(groups, context, ticket),
         }
     }
 
@@ -185,8 +185,8 @@ impl Coordinator {
                 .into_iter()
                 .for_each(|record| self.image.apply(record));
         }
-        let (mut turn, groups) = self.turn(now_ms, out);
-        pending.purpose.finish(groups, &mut turn, result);
+        let (mut context, groups) = self.context(now_ms, out);
+        pending.purpose.finish(groups, &mut context, result);
     }
 
     fn tick(&mut self, now_ms: u64, out: &mut Vec<Action>) {
@@ -194,16 +194,20 @@ impl Coordinator {
         if check_is_due {
             self.next_check_ms = now_ms.saturating_add(self.config.offsets_check_interval_ms);
         }
-        let (mut turn, groups) = self.turn(now_ms, out);
+        let (mut context, groups) = self.context(now_ms, out);
         for group in groups.due(now_ms) {
-            groups.settle(&mut turn, &group);
+            groups.advance(&mut context, &group);
         }
         if check_is_due {
-            expire::expire(groups, &mut turn);
+            expire::expire(groups, &mut context);
         }
     }
 
-    fn turn<'a>(&'a mut self, now_ms: u64, out: &'a mut Vec<Action>) -> (Turn<'a>, &'a mut Groups) {
+    fn context<'a>(
+        &'a mut self,
+        now_ms: u64,
+        out: &'a mut Vec<Action>,
+    ) -> (Context<'a>, &'a mut Groups) {
         let Coordinator {
             config,
             image,
@@ -212,7 +216,7 @@ impl Coordinator {
             ..
         } = self;
         (
-            Turn {
+            Context {
                 now_ms,
                 config,
                 image,
@@ -224,7 +228,7 @@ impl Coordinator {
     }
 }
 
-impl Turn<'_> {
+impl Context<'_> {
     pub(super) fn reply(&mut self, ticket: Ticket, reply: Reply) {
         self.out.push(Action::Reply { ticket, reply });
     }
@@ -232,7 +236,7 @@ impl Turn<'_> {
     /// Requests an append; `purpose` determines how its outcome is handled.
     pub(super) fn append(&mut self, records: Vec<Record>, purpose: Purpose) {
         let raw = records.iter().map(Record::encode).collect();
-        let token = self.appends.order(records, purpose);
+        let token = self.appends.register(records, purpose);
         self.out.push(Action::Append {
             token,
             records: raw,

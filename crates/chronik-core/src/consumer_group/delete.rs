@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::append::Purpose;
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
@@ -14,35 +14,35 @@ use crate::coordinator::Ticket;
 
 pub(super) fn delete_group(
     groups: &mut Groups,
-    turn: &mut Turn<'_>,
+    context: &mut Context<'_>,
     ticket: Ticket,
     group_id: &str,
 ) {
     match groups.get_mut(group_id) {
-        None => turn.reply(ticket, Reply::DeleteGroup(Err(GroupError::GroupIdNotFound))),
-        Some(group) => group.delete(turn, ticket),
+        None => context.reply(ticket, Reply::DeleteGroup(Err(GroupError::GroupIdNotFound))),
+        Some(group) => group.delete(context, ticket),
     }
 }
 
 pub(super) fn delete_offsets(
     groups: &mut Groups,
-    turn: &mut Turn<'_>,
+    context: &mut Context<'_>,
     ticket: Ticket,
     request: DeleteOffsetsRequest,
 ) {
     match groups.get_mut(&request.group) {
-        None => turn.reply(
+        None => context.reply(
             ticket,
             Reply::DeleteOffsets(Err(GroupError::GroupIdNotFound)),
         ),
-        Some(group) => group.delete_offsets(turn, ticket, request.topics),
+        Some(group) => group.delete_offsets(context, ticket, request.topics),
     }
 }
 
-pub(super) fn forget_topic(groups: &mut Groups, turn: &mut Turn<'_>, topic: &str) {
+pub(super) fn delete_topic_offsets(groups: &mut Groups, context: &mut Context<'_>, topic: &str) {
     for group in groups.iter_mut() {
         let keys: Vec<(String, i32)> = group
-            .known_offsets(turn)
+            .known_offsets(context)
             .into_iter()
             .filter(|(name, _)| name == topic)
             .collect();
@@ -54,51 +54,51 @@ pub(super) fn forget_topic(groups: &mut Groups, turn: &mut Turn<'_>, topic: &str
             let purpose = Purpose::Tombstones {
                 group: group.id.clone(),
             };
-            group.store(turn, records, purpose);
+            group.store(context, records, purpose);
         }
     }
 }
 
 impl ConsumerGroup {
-    fn delete(&mut self, turn: &mut Turn<'_>, ticket: Ticket) {
-        let refusal = match self.phase {
-            Phase::Empty if self.named.is_empty() => None,
+    fn delete(&mut self, context: &mut Context<'_>, ticket: Ticket) {
+        let rejection = match self.phase {
+            Phase::Empty if self.pending_members.is_empty() => None,
             Phase::Deleting => Some(GroupError::GroupIdNotFound),
             _ => Some(GroupError::NonEmptyGroup),
         };
-        if let Some(error) = refusal {
-            return turn.reply(ticket, Reply::DeleteGroup(Err(error)));
+        if let Some(error) = rejection {
+            return context.reply(ticket, Reply::DeleteGroup(Err(error)));
         }
         let mut records: Vec<Record> = Vec::new();
-        for (topic, partition) in self.known_offsets(turn) {
+        for (topic, partition) in self.known_offsets(context) {
             records.push(self.offset_tombstone(&topic, partition));
         }
         records.push(Record::Group {
             group: self.id.clone(),
             value: None,
         });
-        self.enter(Phase::Deleting, turn.now_ms);
+        self.enter(Phase::Deleting, context.now_ms);
         let purpose = Purpose::DeleteGroup {
             group: self.id.clone(),
             ticket,
         };
-        self.store(turn, records, purpose);
+        self.store(context, records, purpose);
     }
 
     fn delete_offsets(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         ticket: Ticket,
         topics: Vec<(String, Vec<i32>)>,
     ) {
-        let is_read = match self.read_topics() {
-            Ok(is_read) => is_read,
-            Err(error) => return turn.reply(ticket, Reply::DeleteOffsets(Err(error))),
+        let is_subscribed = match self.subscription_filter() {
+            Ok(is_subscribed) => is_subscribed,
+            Err(error) => return context.reply(ticket, Reply::DeleteOffsets(Err(error))),
         };
         let (mut records, mut outcome) = (Vec::new(), Vec::new());
-        let known = self.known_offsets(turn);
+        let known = self.known_offsets(context);
         for (topic, partitions) in topics {
-            let error = is_read(&topic).then_some(GroupError::GroupSubscribedToTopic);
+            let error = is_subscribed(&topic).then_some(GroupError::GroupSubscribedToTopic);
             for partition in &partitions {
                 if error.is_none() && known.contains(&(topic.clone(), *partition)) {
                     records.push(self.offset_tombstone(&topic, *partition));
@@ -111,18 +111,18 @@ impl ConsumerGroup {
             outcome.push(TopicOutcome { topic, partitions });
         }
         if records.is_empty() {
-            return turn.reply(ticket, Reply::DeleteOffsets(Ok(outcome)));
+            return context.reply(ticket, Reply::DeleteOffsets(Ok(outcome)));
         }
         let purpose = Purpose::DeleteOffsets {
             group: self.id.clone(),
             ticket,
             outcome,
         };
-        self.store(turn, records, purpose);
+        self.store(context, records, purpose);
     }
 
     /// Returns a predicate for the topics whose offsets cannot be deleted because members subscribe to them.
-    fn read_topics(&self) -> Result<impl Fn(&str) -> bool + use<>, GroupError> {
+    fn subscription_filter(&self) -> Result<impl Fn(&str) -> bool + use<>, GroupError> {
         let topics = match self.phase {
             Phase::Deleting => return Err(GroupError::GroupIdNotFound),
             Phase::Empty => Some(BTreeSet::new()),
@@ -133,8 +133,8 @@ impl ConsumerGroup {
     }
 
     /// Returns the offsets that are in the log or in flight.
-    pub(super) fn known_offsets(&self, turn: &Turn<'_>) -> BTreeSet<(String, i32)> {
-        let logged = turn
+    pub(super) fn known_offsets(&self, context: &Context<'_>) -> BTreeSet<(String, i32)> {
+        let logged = context
             .image
             .group(&self.id)
             .into_iter()

@@ -2,25 +2,25 @@
 
 use bytes::Bytes;
 
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::member::Member;
 use super::message::{GroupDescription, GroupListing, MemberDescription, MemberRef, Reply};
 use crate::coordinator::Ticket;
 
-pub(super) fn describe(groups: &Groups, turn: &mut Turn<'_>, ticket: Ticket, group_id: &str) {
+pub(super) fn describe(groups: &Groups, context: &mut Context<'_>, ticket: Ticket, group_id: &str) {
     let description = groups.get(group_id).map(ConsumerGroup::describe);
-    turn.reply(ticket, Reply::Describe(description));
+    context.reply(ticket, Reply::Describe(description));
 }
 
-pub(super) fn list(groups: &Groups, turn: &mut Turn<'_>, ticket: Ticket) {
+pub(super) fn list(groups: &Groups, context: &mut Context<'_>, ticket: Ticket) {
     let listing = groups.iter().map(|group| GroupListing {
         group: group.id.clone(),
         protocol_type: group.protocol_type.clone().unwrap_or_default(),
         state: group.state(),
     });
-    turn.reply(ticket, Reply::List(listing.collect()));
+    context.reply(ticket, Reply::List(listing.collect()));
 }
 
 impl ConsumerGroup {

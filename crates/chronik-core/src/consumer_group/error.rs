@@ -3,9 +3,9 @@
 /// The errors of the group APIs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum GroupError {
-    #[error("the coordinator still reads its log")]
+    #[error("the coordinator is loading its state; retry")]
     CoordinatorLoadInProgress,
-    #[error("the coordinator cannot answer now")]
+    #[error("the coordinator is not available; retry")]
     CoordinatorNotAvailable,
     #[error("another node coordinates this group")]
     NotCoordinator,
@@ -19,7 +19,7 @@ pub enum GroupError {
     UnknownMemberId,
     #[error("the session timeout is outside the permitted range")]
     InvalidSessionTimeout,
-    #[error("the group is rebalancing, join again")]
+    #[error("the group is rebalancing; rejoin it")]
     RebalanceInProgress,
     #[error("the committed metadata is too long")]
     OffsetMetadataTooLarge,
@@ -27,13 +27,13 @@ pub enum GroupError {
     InvalidCommitOffsetSize,
     #[error("the group still has members")]
     NonEmptyGroup,
-    #[error("there is no group of this id")]
+    #[error("the group does not exist")]
     GroupIdNotFound,
-    #[error("join again with the member id of this answer")]
+    #[error("rejoin with the member id in this response")]
     MemberIdRequired,
-    #[error("the group has as many members as it may have")]
+    #[error("the group has reached its maximum size")]
     GroupMaxSizeReached,
-    #[error("another process took over this static member")]
+    #[error("another consumer has joined with the same group.instance.id")]
     FencedInstanceId,
     #[error("the group is subscribed to this topic")]
     GroupSubscribedToTopic,
@@ -41,6 +41,6 @@ pub enum GroupError {
     UnstableOffsetCommit,
     #[error("there is no such topic or partition")]
     UnknownTopicOrPartition,
-    #[error("a text in the request is longer than the log can hold")]
+    #[error("a string in the request is too long")]
     InvalidRequest,
 }

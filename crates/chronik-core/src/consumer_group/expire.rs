@@ -1,37 +1,37 @@
 //! Expiration of unused offsets, and of groups that have nothing else left.
 
 use super::append::Purpose;
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::records::{OffsetValue, Record};
 
-pub(super) fn expire(groups: &mut Groups, turn: &mut Turn<'_>) {
+pub(super) fn expire(groups: &mut Groups, context: &mut Context<'_>) {
     for group in groups.iter_mut() {
-        let records = group.expired(turn);
+        let records = group.expired(context);
         if !records.is_empty() {
             let purpose = Purpose::Tombstones {
                 group: group.id.clone(),
             };
-            group.store(turn, records, purpose);
+            group.store(context, records, purpose);
         }
     }
 }
 
 impl ConsumerGroup {
-    fn expired(&self, turn: &Turn<'_>) -> Vec<Record> {
-        let Some(image) = turn.image.group(&self.id) else {
+    fn expired(&self, context: &Context<'_>) -> Vec<Record> {
+        let Some(image) = context.image.group(&self.id) else {
             return Vec::new();
         };
-        if self.stores_in_flight > 0 || !self.named.is_empty() {
+        if self.appends_in_flight > 0 || !self.pending_members.is_empty() {
             // The group is in use; leave it to the next check.
             return Vec::new();
         }
-        let is_unread = self.unread_topics();
+        let may_expire = self.expirable_topics();
         let mut records = Vec::new();
         let mut is_left = false;
         for (topic, partition, value) in image.offsets() {
-            if is_unread(topic) && self.is_over(turn, value) {
+            if may_expire(topic) && self.is_offset_expired(context, value) {
                 records.push(self.offset_tombstone(topic, partition));
             } else {
                 is_left = true;
@@ -48,7 +48,7 @@ impl ConsumerGroup {
 
     /// Returns a predicate for the topics whose offsets may expire: all for an empty group, otherwise those that no
     /// member subscribes to.
-    fn unread_topics(&self) -> impl Fn(&str) -> bool + use<> {
+    fn expirable_topics(&self) -> impl Fn(&str) -> bool + use<> {
         let is_empty = matches!(self.phase, Phase::Empty);
         let read = if matches!(self.phase, Phase::Stable) {
             self.subscribed_topics()
@@ -59,12 +59,12 @@ impl ConsumerGroup {
     }
 
     /// An offset's retention starts at the last commit, or when the group became empty if that was later.
-    fn is_over(&self, turn: &Turn<'_>, value: &OffsetValue) -> bool {
+    fn is_offset_expired(&self, context: &Context<'_>, value: &OffsetValue) -> bool {
         if let Some(expires_at_ms) = value
             .expires_at_ms
             .and_then(|at_ms| u64::try_from(at_ms).ok())
         {
-            return turn.now_ms >= expires_at_ms;
+            return context.now_ms >= expires_at_ms;
         }
         let committed_at_ms = u64::try_from(value.committed_at_ms).unwrap_or(0);
         let was_in_use = self.protocol_type.is_some() && matches!(self.phase, Phase::Empty);
@@ -73,6 +73,6 @@ impl ConsumerGroup {
         } else {
             committed_at_ms
         };
-        turn.now_ms >= since_ms.saturating_add(turn.config.offsets_retention_ms)
+        context.now_ms >= since_ms.saturating_add(context.config.offsets_retention_ms)
     }
 }

@@ -1,6 +1,6 @@
 //! Fetching committed offsets: what the log holds, and -1 where it holds nothing.
 
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::ConsumerGroup;
 use super::groups::Groups;
@@ -8,8 +8,13 @@ use super::image::GroupImage;
 use super::message::{FetchRequest, FetchedPartition, FetchedTopic, Reply, Stability};
 use crate::coordinator::Ticket;
 
-pub(super) fn fetch(groups: &Groups, turn: &mut Turn<'_>, ticket: Ticket, request: FetchRequest) {
-    let image = turn.image.group(&request.group);
+pub(super) fn fetch(
+    groups: &Groups,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    request: FetchRequest,
+) {
+    let image = context.image.group(&request.group);
     let group = groups
         .get(&request.group)
         .filter(|_| request.stability == Stability::Required);
@@ -25,7 +30,7 @@ pub(super) fn fetch(groups: &Groups, turn: &mut Turn<'_>, ticket: Ticket, reques
         FetchedTopic { topic, partitions }
     });
     let reply = Reply::FetchOffsets(Ok(fetched.collect()));
-    turn.reply(ticket, reply);
+    context.reply(ticket, reply);
 }
 
 fn all_topics(image: Option<&GroupImage>) -> Vec<(String, Vec<i32>)> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::append::Purpose;
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
 use super::image::GroupImage;
 use super::member::Member;
@@ -24,7 +24,7 @@ pub(super) struct ConsumerGroup {
     /// Static members: instance id to the member id that holds it now.
     pub(super) instances: BTreeMap<String, String>,
     /// Pending member ids, given to clients that have yet to join with them (KIP-394), each with its deadline.
-    pub(super) named: BTreeMap<String, u64>,
+    pub(super) pending_members: BTreeMap<String, u64>,
     pub(super) phase: Phase,
     pub(super) phase_since_ms: u64,
     /// The deadline by which every member must have sent SyncGroup.
@@ -32,7 +32,7 @@ pub(super) struct ConsumerGroup {
     /// In-flight offsets, with the number of commits that carry them.
     pub(super) offsets_in_flight: BTreeMap<(String, i32), u32>,
     /// Number of in-flight appends of any kind.
-    pub(super) stores_in_flight: u32,
+    pub(super) appends_in_flight: u32,
     /// The memory of its members, as counted in the total of all groups.
     pub(super) counted_bytes: usize,
     /// The deadline under which the group is queued.
@@ -45,7 +45,7 @@ pub(super) enum Phase {
     /// Members are asked to join again.
     Preparing {
         ends_ms: u64,
-        first: Option<FirstRound>,
+        first: Option<InitialDelay>,
     },
     /// All members have joined; waiting for the group leader's assignment.
     Completing {
@@ -58,9 +58,9 @@ pub(super) enum Phase {
 
 /// The initial rebalance delay: an empty group waits briefly for more members, and again while they keep joining.
 #[derive(Clone, Debug)]
-pub(super) struct FirstRound {
+pub(super) struct InitialDelay {
     pub(super) left_ms: u64,
-    pub(super) member_came: bool,
+    pub(super) member_joined: bool,
 }
 
 impl ConsumerGroup {
@@ -73,12 +73,12 @@ impl ConsumerGroup {
             leader: None,
             members: BTreeMap::new(),
             instances: BTreeMap::new(),
-            named: BTreeMap::new(),
+            pending_members: BTreeMap::new(),
             phase: Phase::Empty,
             phase_since_ms: now_ms,
             sync_ends_ms: None,
             offsets_in_flight: BTreeMap::new(),
-            stores_in_flight: 0,
+            appends_in_flight: 0,
             counted_bytes: 0,
             due_ms: None,
         }
@@ -132,26 +132,28 @@ impl ConsumerGroup {
         self.phase_since_ms = now_ms;
     }
 
-    pub(super) fn leads(&self, member_id: &str) -> bool {
+    pub(super) fn is_leader(&self, member_id: &str) -> bool {
         self.leader.as_deref() == Some(member_id)
     }
 
     /// Returns the approximate memory used by its members.
-    pub(super) fn weight_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         let members = self
             .members
             .iter()
-            .map(|(id, member)| id.len() + member.weight_bytes());
-        let named = self
-            .named
+            .map(|(id, member)| id.len() + member.memory_bytes());
+        let pending_members = self
+            .pending_members
             .keys()
             .map(|id| id.len() + size_of::<(String, u64)>());
-        members.chain(named).sum()
+        members.chain(pending_members).sum()
     }
 
     /// Returns whether the group has no in-memory state beyond what the log holds.
     pub(super) fn is_blank(&self) -> bool {
-        matches!(self.phase, Phase::Empty) && self.named.is_empty() && self.stores_in_flight == 0
+        matches!(self.phase, Phase::Empty)
+            && self.pending_members.is_empty()
+            && self.appends_in_flight == 0
     }
 
     /// Validates a member's identity. A static member is fenced if another member id holds its instance id.
@@ -179,7 +181,7 @@ impl ConsumerGroup {
     }
 
     pub(super) fn add_member(&mut self, member_id: String, member: Member) {
-        self.named.remove(&member_id);
+        self.pending_members.remove(&member_id);
         if let Some(instance_id) = &member.instance_id {
             self.instances
                 .insert(instance_id.clone(), member_id.clone());
@@ -189,26 +191,30 @@ impl ConsumerGroup {
     }
 
     /// Removes a member and fails its parked requests.
-    pub(super) fn remove_member(&mut self, turn: &mut Turn<'_>, member_id: &str) {
+    pub(super) fn remove_member(&mut self, context: &mut Context<'_>, member_id: &str) {
         let Some(member) = self.members.remove(member_id) else {
             return;
         };
-        let holds_name = |instance_id: &String| {
+        let holds_instance_id = |instance_id: &String| {
             self.instances
                 .get(instance_id)
                 .is_some_and(|holder| holder == member_id)
         };
-        if let Some(instance_id) = member.instance_id.as_ref().filter(|id| holds_name(id)) {
+        if let Some(instance_id) = member
+            .instance_id
+            .as_ref()
+            .filter(|id| holds_instance_id(id))
+        {
             self.instances.remove(instance_id);
         }
-        if self.leads(member_id) {
+        if self.is_leader(member_id) {
             self.leader = self.members.keys().next().cloned();
         }
         if let Some(ticket) = member.parked_join {
-            turn.reply(ticket, Reply::Join(Err(GroupError::UnknownMemberId.into())));
+            context.reply(ticket, Reply::Join(Err(GroupError::UnknownMemberId.into())));
         }
         if let Some(ticket) = member.parked_sync {
-            turn.reply(ticket, Reply::Sync(Err(GroupError::UnknownMemberId)));
+            context.reply(ticket, Reply::Sync(Err(GroupError::UnknownMemberId)));
         }
     }
 
@@ -233,7 +239,7 @@ impl ConsumerGroup {
             .map(|protocol| protocol.name.as_str()))
         .filter(|name| self.members.values().all(|member| member.supports(name)))
         .collect();
-        let favourite = |member: &Member| {
+        let preferred = |member: &Member| {
             let mut names = member
                 .protocols
                 .iter()
@@ -243,7 +249,7 @@ impl ConsumerGroup {
         let mut votes = vec![0_usize; candidates.len()];
         self.members
             .values()
-            .filter_map(favourite)
+            .filter_map(preferred)
             .for_each(|candidate| votes[candidate] += 1);
         let most = votes.iter().max()?;
         let winner = votes.iter().position(|count| count == most)?;
@@ -301,12 +307,17 @@ impl ConsumerGroup {
     }
 
     /// Requests an append on behalf of this group.
-    pub(super) fn store(&mut self, turn: &mut Turn<'_>, records: Vec<Record>, purpose: Purpose) {
-        self.stores_in_flight += 1;
-        turn.append(records, purpose);
+    pub(super) fn store(
+        &mut self,
+        context: &mut Context<'_>,
+        records: Vec<Record>,
+        purpose: Purpose,
+    ) {
+        self.appends_in_flight += 1;
+        context.append(records, purpose);
     }
 
-    pub(super) fn count_in_flight(&mut self, topic: &str, partition: i32) {
+    pub(super) fn start_in_flight(&mut self, topic: &str, partition: i32) {
         *self
             .offsets_in_flight
             .entry((topic.to_owned(), partition))
@@ -318,7 +329,7 @@ impl ConsumerGroup {
             .contains_key(&(topic.to_owned(), partition))
     }
 
-    pub(super) fn landed(&mut self, topic: &str, partition: i32) {
+    pub(super) fn finish_in_flight(&mut self, topic: &str, partition: i32) {
         let key = (topic.to_owned(), partition);
         let left = self.offsets_in_flight.get_mut(&key).map(|count| {
             *count -= 1;

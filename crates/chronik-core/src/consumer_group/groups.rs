@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::coordinator::{Action, Turn};
+use super::coordinator::{Action, Context};
 use super::error::GroupError;
 use super::group::ConsumerGroup;
 use super::image::Image;
@@ -25,7 +25,7 @@ impl Groups {
                 id.to_owned(),
                 ConsumerGroup::from_log(id.to_owned(), logged, now_ms),
             );
-            groups.weigh(id);
+            groups.update_memory(id);
             groups.schedule(id);
         }
         groups
@@ -71,16 +71,16 @@ impl Groups {
 
     /// Runs after every event that touched a group: applies expired timeouts, completes finished rebalance rounds, and
     /// drops a group that has no state left.
-    pub(super) fn settle(&mut self, turn: &mut Turn<'_>, id: &str) {
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, id: &str) {
         let Some(group) = self.by_id.get_mut(id) else {
             return;
         };
-        group.settle(turn);
-        self.weigh(id);
+        group.advance(context);
+        self.update_memory(id);
         let Some(group) = self.by_id.get(id) else {
             return;
         };
-        if group.is_blank() && turn.image.group(id).is_none() {
+        if group.is_blank() && context.image.group(id).is_none() {
             if let Some(due_ms) = group.due_ms {
                 self.due.remove(&(due_ms, id.to_owned()));
             }
@@ -90,7 +90,7 @@ impl Groups {
         self.schedule(id);
     }
 
-    pub(super) fn refuse_all(&mut self, error: GroupError, out: &mut Vec<Action>) {
+    pub(super) fn reject_all(&mut self, error: GroupError, out: &mut Vec<Action>) {
         for member in self
             .by_id
             .values_mut()
@@ -112,9 +112,9 @@ impl Groups {
         }
     }
 
-    fn weigh(&mut self, id: &str) {
+    fn update_memory(&mut self, id: &str) {
         if let Some(group) = self.by_id.get_mut(id) {
-            let bytes = group.weight_bytes();
+            let bytes = group.memory_bytes();
             self.members_bytes = self.members_bytes - group.counted_bytes + bytes;
             group.counted_bytes = bytes;
         }

@@ -1,6 +1,6 @@
 //! Heartbeats: a member renews its session and learns whether it has to rejoin.
 
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
@@ -9,16 +9,16 @@ use crate::coordinator::Ticket;
 
 pub(super) fn heartbeat(
     groups: &mut Groups,
-    turn: &mut Turn<'_>,
+    context: &mut Context<'_>,
     ticket: Ticket,
     request: HeartbeatRequest,
 ) {
     let result = match groups.get_mut(&request.group) {
         None => Err(GroupError::UnknownMemberId),
-        Some(group) => group.heartbeat(turn.now_ms, &request),
+        Some(group) => group.heartbeat(context.now_ms, &request),
     };
-    turn.reply(ticket, Reply::Heartbeat(result));
-    groups.settle(turn, &request.group);
+    context.reply(ticket, Reply::Heartbeat(result));
+    groups.advance(context, &request.group);
 }
 
 impl ConsumerGroup {

@@ -26,9 +26,9 @@ pub type Offsets = BTreeMap<String, BTreeMap<i32, OffsetValue>>;
 /// Why a snapshot could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    #[error("the snapshot is damaged")]
+    #[error("the snapshot is corrupt")]
     Wire(#[from] WireError),
-    #[error("the snapshot holds a record that is damaged")]
+    #[error("the snapshot contains a corrupt record")]
     Record(#[from] RecordError),
 }
 

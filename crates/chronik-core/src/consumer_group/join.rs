@@ -1,41 +1,46 @@
 //! JoinGroup: a member gets an id, is parked until the rebalance round ends, or receives the current generation.
 
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::member::Member;
-use super::message::{FirstJoin, JoinRefused, JoinRequest, Joined, MemberRef, Reply};
+use super::message::{FirstJoin, JoinError, JoinRequest, Joined, MemberRef, Reply};
 use super::records::TEXT_BYTES_MAX;
 use crate::coordinator::Ticket;
 
 /// The end of a generated id: a dash and a UUID.
 const ID_SUFFIX_BYTES: usize = 1 + 36;
 
-pub(super) fn join(groups: &mut Groups, turn: &mut Turn<'_>, ticket: Ticket, request: JoinRequest) {
-    if let Err(error) = check(groups, turn, &request) {
-        return refuse(turn, ticket, &request, error);
+pub(super) fn join(
+    groups: &mut Groups,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    request: JoinRequest,
+) {
+    if let Err(error) = check(groups, context, &request) {
+        return reject(context, ticket, &request, error);
     }
     let group_id = request.group.clone();
     groups
-        .get_or_new(&group_id, turn.now_ms)
-        .join(turn, ticket, request);
-    groups.settle(turn, &group_id);
+        .get_or_new(&group_id, context.now_ms)
+        .join(context, ticket, request);
+    groups.advance(context, &group_id);
 }
 
-fn check(groups: &Groups, turn: &Turn<'_>, request: &JoinRequest) -> Result<(), GroupError> {
-    let sessions_ms = turn.config.session_timeout_min_ms..=turn.config.session_timeout_max_ms;
+fn check(groups: &Groups, context: &Context<'_>, request: &JoinRequest) -> Result<(), GroupError> {
+    let sessions_ms = context.config.session_timeout_min_ms..=context.config.session_timeout_max_ms;
     if request.group.is_empty() || request.group.len() > TEXT_BYTES_MAX {
         return Err(GroupError::InvalidGroupId);
     }
-    if !texts_fit(request) {
+    if !strings_fit(request) {
         return Err(GroupError::InvalidRequest);
     }
     if !sessions_ms.contains(&request.session_timeout_ms) {
         return Err(GroupError::InvalidSessionTimeout);
     }
     let added_bytes = added_bytes(groups, request);
-    if added_bytes > 0 && groups.members_bytes() + added_bytes > turn.config.members_bytes_max {
+    if added_bytes > 0 && groups.members_bytes() + added_bytes > context.config.members_bytes_max {
         return Err(GroupError::CoordinatorNotAvailable);
     }
     if groups.get(&request.group).is_none() && !request.member_id.is_empty() {
@@ -44,7 +49,7 @@ fn check(groups: &Groups, turn: &Turn<'_>, request: &JoinRequest) -> Result<(), 
     Ok(())
 }
 
-fn texts_fit(request: &JoinRequest) -> bool {
+fn strings_fit(request: &JoinRequest) -> bool {
     let JoinRequest {
         member_id,
         client_id,
@@ -53,11 +58,11 @@ fn texts_fit(request: &JoinRequest) -> bool {
         protocols,
         ..
     } = request;
-    let mut texts = [member_id, client_id, client_host, protocol_type]
+    let mut strings = [member_id, client_id, client_host, protocol_type]
         .into_iter()
         .chain(&request.instance_id)
         .chain(protocols.iter().map(|protocol| &protocol.name));
-    texts.all(|text| text.len() + ID_SUFFIX_BYTES <= TEXT_BYTES_MAX)
+    strings.all(|text| text.len() + ID_SUFFIX_BYTES <= TEXT_BYTES_MAX)
 }
 
 /// Returns how much additional memory the coordinator will need for this member.
@@ -66,47 +71,47 @@ fn added_bytes(groups: &Groups, request: &JoinRequest) -> usize {
         .get(&request.group)
         .and_then(|group| group.members.get(&request.member_id));
     Member::from_join(request, 0)
-        .weight_bytes()
-        .saturating_sub(known.map_or(0, Member::weight_bytes))
+        .memory_bytes()
+        .saturating_sub(known.map_or(0, Member::memory_bytes))
 }
 
-fn refuse(turn: &mut Turn<'_>, ticket: Ticket, request: &JoinRequest, error: GroupError) {
-    let refused = JoinRefused {
+fn reject(context: &mut Context<'_>, ticket: Ticket, request: &JoinRequest, error: GroupError) {
+    let rejected = JoinError {
         error,
         member_id: request.member_id.clone(),
     };
-    turn.reply(ticket, Reply::Join(Err(refused)));
+    context.reply(ticket, Reply::Join(Err(rejected)));
 }
 
 impl ConsumerGroup {
-    fn join(&mut self, turn: &mut Turn<'_>, ticket: Ticket, request: JoinRequest) {
-        let refusal = if matches!(self.phase, Phase::Deleting) {
+    fn join(&mut self, context: &mut Context<'_>, ticket: Ticket, request: JoinRequest) {
+        let rejection = if matches!(self.phase, Phase::Deleting) {
             Some(GroupError::CoordinatorNotAvailable)
-        } else if !self.has_room_for(&request, turn.config.group_size_max) {
+        } else if !self.has_room_for(&request, context.config.group_size_max) {
             Some(GroupError::GroupMaxSizeReached)
         } else if !self.accepts_protocols(&request.protocol_type, &request.protocols) {
             Some(GroupError::InconsistentGroupProtocol)
         } else {
             None
         };
-        match refusal {
-            Some(error) => refuse(turn, ticket, &request, error),
-            None if request.member_id.is_empty() => self.first_join(turn, ticket, request),
-            None => self.rejoin(turn, ticket, request),
+        match rejection {
+            Some(error) => reject(context, ticket, &request, error),
+            None if request.member_id.is_empty() => self.first_join(context, ticket, request),
+            None => self.rejoin(context, ticket, request),
         }
     }
 
     fn has_room_for(&self, request: &JoinRequest, group_size_max: usize) -> bool {
         let is_known = self.members.contains_key(&request.member_id)
-            || self.named.contains_key(&request.member_id)
+            || self.pending_members.contains_key(&request.member_id)
             || request
                 .instance_id
                 .as_ref()
                 .is_some_and(|id| self.instances.contains_key(id));
-        is_known || self.members.len() + self.named.len() < group_size_max
+        is_known || self.members.len() + self.pending_members.len() < group_size_max
     }
 
-    fn first_join(&mut self, turn: &mut Turn<'_>, ticket: Ticket, request: JoinRequest) {
+    fn first_join(&mut self, context: &mut Context<'_>, ticket: Ticket, request: JoinRequest) {
         let member_id = new_member_id(&request);
         let holder = request
             .instance_id
@@ -115,55 +120,56 @@ impl ConsumerGroup {
             .cloned();
         match (holder, request.first_join) {
             (Some(old_member_id), _) => {
-                self.replace_static(turn, ticket, &old_member_id, member_id, request)
+                self.replace_static(context, ticket, &old_member_id, member_id, request)
             }
-            (None, FirstJoin::NameFirst) if request.instance_id.is_none() => {
-                let patience_ms = u64::try_from(request.session_timeout_ms).unwrap_or(0);
-                self.named
-                    .insert(member_id.clone(), turn.now_ms.saturating_add(patience_ms));
-                let refused = JoinRefused {
+            (None, FirstJoin::RequireMemberId) if request.instance_id.is_none() => {
+                let timeout_ms = u64::try_from(request.session_timeout_ms).unwrap_or(0);
+                self.pending_members
+                    .insert(member_id.clone(), context.now_ms.saturating_add(timeout_ms));
+                let rejected = JoinError {
                     error: GroupError::MemberIdRequired,
                     member_id,
                 };
-                turn.reply(ticket, Reply::Join(Err(refused)));
+                context.reply(ticket, Reply::Join(Err(rejected)));
             }
-            (None, _) => self.admit(turn, ticket, member_id, request),
+            (None, _) => self.admit(context, ticket, member_id, request),
         }
     }
 
-    fn rejoin(&mut self, turn: &mut Turn<'_>, ticket: Ticket, request: JoinRequest) {
-        if self.named.contains_key(&request.member_id) && request.instance_id.is_none() {
+    fn rejoin(&mut self, context: &mut Context<'_>, ticket: Ticket, request: JoinRequest) {
+        if self.pending_members.contains_key(&request.member_id) && request.instance_id.is_none() {
             let member_id = request.member_id.clone();
-            return self.admit(turn, ticket, member_id, request);
+            return self.admit(context, ticket, member_id, request);
         }
         let member = MemberRef {
             member_id: request.member_id.clone(),
             instance_id: request.instance_id.clone(),
         };
         if let Err(error) = self.check_member(&member) {
-            return refuse(turn, ticket, &request, error);
+            return reject(context, ticket, &request, error);
         }
-        let knows_all = self.members[&request.member_id].protocols == request.protocols;
+        let is_unchanged = self.members[&request.member_id].protocols == request.protocols;
         let may_keep_generation = match self.phase {
             // The member may have missed the JoinGroup response.
-            Phase::Completing { .. } => knows_all,
+            Phase::Completing { .. } => is_unchanged,
             // The group leader rejoins because it saw a change that requires a new assignment.
-            Phase::Stable => knows_all && !self.leads(&request.member_id),
+            Phase::Stable => is_unchanged && !self.is_leader(&request.member_id),
             Phase::Empty | Phase::Preparing { .. } | Phase::Deleting => false,
         };
         if may_keep_generation {
-            self.member_mut(&request.member_id).renew(turn.now_ms);
-            turn.reply(ticket, Reply::Join(Ok(self.joined(&request.member_id))));
+            self.member_mut(&request.member_id).renew(context.now_ms);
+            context.reply(ticket, Reply::Join(Ok(self.joined(&request.member_id))));
         } else {
-            self.member_mut(&request.member_id).take_over(&request);
-            self.park_join(turn, &request.member_id, ticket);
-            self.prepare_unless_preparing(turn);
+            self.member_mut(&request.member_id)
+                .update_from_join(&request);
+            self.park_join(context, &request.member_id, ticket);
+            self.prepare_unless_preparing(context);
         }
     }
 
     fn admit(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         ticket: Ticket,
         member_id: String,
         request: JoinRequest,
@@ -171,26 +177,26 @@ impl ConsumerGroup {
         if self.members.is_empty() {
             self.protocol_type = Some(request.protocol_type.clone());
         }
-        let patience_ends_ms = turn
+        let join_deadline_ms = context
             .now_ms
-            .saturating_add(turn.config.new_member_patience_ms);
-        let mut member = Member::from_join(&request, patience_ends_ms);
+            .saturating_add(context.config.new_member_join_timeout_ms);
+        let mut member = Member::from_join(&request, join_deadline_ms);
         member.parked_join = Some(ticket);
         self.add_member(member_id, member);
         if let Phase::Preparing {
             first: Some(first), ..
         } = &mut self.phase
         {
-            first.member_came = true;
+            first.member_joined = true;
         }
-        self.prepare_unless_preparing(turn);
+        self.prepare_unless_preparing(context);
     }
 
     /// Parks a join until its round ends. An earlier parked join of the same member was abandoned by its client.
-    pub(super) fn park_join(&mut self, turn: &mut Turn<'_>, member_id: &str, ticket: Ticket) {
-        if let Some(given_up) = self.member_mut(member_id).parked_join.replace(ticket) {
-            turn.reply(
-                given_up,
+    pub(super) fn park_join(&mut self, context: &mut Context<'_>, member_id: &str, ticket: Ticket) {
+        if let Some(abandoned) = self.member_mut(member_id).parked_join.replace(ticket) {
+            context.reply(
+                abandoned,
                 Reply::Join(Err(GroupError::RebalanceInProgress.into())),
             );
         }
@@ -204,7 +210,7 @@ impl ConsumerGroup {
             leader: self.leader.clone().unwrap_or_default(),
             member_id: member_id.to_owned(),
             skip_assignment: false,
-            members: if self.leads(member_id) {
+            members: if self.is_leader(member_id) {
                 self.joined_members()
             } else {
                 Vec::new()

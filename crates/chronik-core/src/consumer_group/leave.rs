@@ -1,6 +1,6 @@
 //! LeaveGroup: members leave, or an operator removes static members by instance id.
 
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
@@ -9,7 +9,7 @@ use crate::coordinator::Ticket;
 
 pub(super) fn leave(
     groups: &mut Groups,
-    turn: &mut Turn<'_>,
+    context: &mut Context<'_>,
     ticket: Ticket,
     request: LeaveRequest,
 ) {
@@ -22,25 +22,29 @@ pub(super) fn leave(
         Some(group) if matches!(group.phase, Phase::Deleting) => {
             Err(GroupError::CoordinatorNotAvailable)
         }
-        Some(group) => Ok(group.leave(turn, request.members)),
+        Some(group) => Ok(group.leave(context, request.members)),
     };
-    turn.reply(ticket, Reply::Leave(result));
-    groups.settle(turn, &request.group);
+    context.reply(ticket, Reply::Leave(result));
+    groups.advance(context, &request.group);
 }
 
 impl ConsumerGroup {
-    fn leave(&mut self, turn: &mut Turn<'_>, members: Vec<MemberRef>) -> Vec<LeftMember> {
+    fn leave(&mut self, context: &mut Context<'_>, members: Vec<MemberRef>) -> Vec<LeftMember> {
         members
             .into_iter()
             .map(|member| {
-                let result = self.leave_one(turn, &member);
+                let result = self.leave_one(context, &member);
                 left(member, result)
             })
             .collect()
     }
 
-    fn leave_one(&mut self, turn: &mut Turn<'_>, member: &MemberRef) -> Result<(), GroupError> {
-        if self.named.remove(&member.member_id).is_some() {
+    fn leave_one(
+        &mut self,
+        context: &mut Context<'_>,
+        member: &MemberRef,
+    ) -> Result<(), GroupError> {
+        if self.pending_members.remove(&member.member_id).is_some() {
             return Ok(());
         }
         let member_id = match &member.instance_id {
@@ -55,8 +59,8 @@ impl ConsumerGroup {
                 member.member_id.clone()
             }
         };
-        self.remove_member(turn, &member_id);
-        self.prepare_unless_preparing(turn);
+        self.remove_member(context, &member_id);
+        self.prepare_unless_preparing(context);
         Ok(())
     }
 }

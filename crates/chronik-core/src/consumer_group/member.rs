@@ -66,7 +66,7 @@ impl Member {
         }
     }
 
-    pub(super) fn take_over(&mut self, request: &JoinRequest) {
+    pub(super) fn update_from_join(&mut self, request: &JoinRequest) {
         (self.session_timeout_ms, self.rebalance_timeout_ms) = timeouts_ms(request);
         self.client_id.clone_from(&request.client_id);
         self.client_host.clone_from(&request.client_host);
@@ -79,21 +79,21 @@ impl Member {
 
     /// Returns when the member expires. A member with a parked request counts as alive, unless it is new: then a
     /// waiting client cannot be distinguished from one that is gone.
-    pub(super) fn gone_at_ms(&self) -> Option<u64> {
+    pub(super) fn expires_at_ms(&self) -> Option<u64> {
         let waits = self.parked_join.is_some() || self.parked_sync.is_some();
         (self.is_new || !waits).then_some(self.session_ends_ms)
     }
 
     /// Returns the approximate memory used by this member.
-    pub(super) fn weight_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         let protocols = self
             .protocols
             .iter()
             .map(|protocol| protocol.name.len() + protocol.metadata.len());
-        let texts = self.client_id.len()
+        let strings = self.client_id.len()
             + self.client_host.len()
             + self.instance_id.as_ref().map_or(0, String::len);
-        size_of::<Member>() + texts + protocols.sum::<usize>() + self.assignment.len()
+        size_of::<Member>() + strings + protocols.sum::<usize>() + self.assignment.len()
     }
 
     pub(super) fn supports(&self, protocol_name: &str) -> bool {

@@ -20,7 +20,7 @@ pub enum Request {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    Join(Result<Joined, JoinRefused>),
+    Join(Result<Joined, JoinError>),
     Sync(Result<Synced, GroupError>),
     Heartbeat(Result<(), GroupError>),
     Leave(Result<Vec<LeftMember>, GroupError>),
@@ -66,7 +66,7 @@ pub enum FirstJoin {
     /// It joins immediately; a client that loses the response leaves an orphaned member behind (before version 4).
     Admit,
     /// It receives its id and joins again with it (KIP-394).
-    NameFirst,
+    RequireMemberId,
 }
 
 /// The response for a static group leader that rejoins a stable group.
@@ -75,7 +75,7 @@ pub enum StableLeader {
     /// It learns that it is the leader and must skip the assignment (version 9, KIP-814).
     SkipsAssignment,
     /// The leader field holds its previous id, so that it does not act as the leader.
-    IsNotTold,
+    NotAnnounced,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub struct JoinedMember {
 
 /// A rejected join; `member_id` is the id to rejoin with, if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinRefused {
+pub struct JoinError {
     pub error: GroupError,
     pub member_id: String,
 }
@@ -266,9 +266,9 @@ impl GroupState {
     }
 }
 
-impl From<GroupError> for JoinRefused {
+impl From<GroupError> for JoinError {
     fn from(error: GroupError) -> Self {
-        JoinRefused {
+        JoinError {
             error,
             member_id: String::new(),
         }

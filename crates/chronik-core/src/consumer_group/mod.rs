@@ -8,7 +8,7 @@
 //! - [`message`]: requests and responses.
 //! - [`records`]: the log format, which is Kafka's; [`image`]: the state that the records add up to.
 //! - `group`, `member`: the in-memory state; `rebalance`: how one generation follows another.
-//! - one file per verb: `join`, `sync`, `heartbeat`, `leave`, `commit`, `fetch`, `delete`, `describe`, `expire`.
+//! - one file per request: `join`, `sync`, `heartbeat`, `leave`, `commit`, `fetch`, `delete`, `describe`, `expire`.
 
 mod append;
 mod commit;

@@ -2,88 +2,92 @@
 //! out.
 
 use super::append::Purpose;
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
-use super::group::{ConsumerGroup, FirstRound, Phase};
+use super::group::{ConsumerGroup, InitialDelay, Phase};
 use super::member::Member;
 use super::message::Reply;
 
 /// Minimum delay before the next check when no member has joined, because a member's own timeout may be zero.
-const LOOK_AGAIN_MIN_MS: u64 = 1_000;
+const MIN_RECHECK_MS: u64 = 1_000;
 
 impl ConsumerGroup {
-    pub(super) fn prepare_unless_preparing(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn prepare_unless_preparing(&mut self, context: &mut Context<'_>) {
         if matches!(
             self.phase,
             Phase::Empty | Phase::Completing { .. } | Phase::Stable
         ) {
-            self.prepare(turn);
+            self.prepare(context);
         }
     }
 
     /// Starts a rebalance: all members must rejoin.
-    pub(super) fn prepare(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn prepare(&mut self, context: &mut Context<'_>) {
         if matches!(self.phase, Phase::Completing { .. }) {
-            self.abandon_assignment(turn, GroupError::RebalanceInProgress);
+            self.abandon_assignment(context, GroupError::RebalanceInProgress);
         }
         self.sync_ends_ms = None;
         let round_ms = self.rebalance_timeout_ms();
         let phase = if matches!(self.phase, Phase::Empty) {
-            let delay_ms = turn.config.initial_rebalance_delay_ms;
-            let first = FirstRound {
+            let delay_ms = context.config.initial_rebalance_delay_ms;
+            let first = InitialDelay {
                 left_ms: round_ms.saturating_sub(delay_ms),
-                member_came: false,
+                member_joined: false,
             };
             Phase::Preparing {
-                ends_ms: turn.now_ms.saturating_add(delay_ms),
+                ends_ms: context.now_ms.saturating_add(delay_ms),
                 first: Some(first),
             }
         } else {
             Phase::Preparing {
-                ends_ms: turn.now_ms.saturating_add(round_ms),
+                ends_ms: context.now_ms.saturating_add(round_ms),
                 first: None,
             }
         };
-        self.enter(phase, turn.now_ms);
+        self.enter(phase, context.now_ms);
     }
 
     /// Fails every SyncGroup that waits for an assignment of this round.
-    pub(super) fn abandon_assignment(&mut self, turn: &mut Turn<'_>, error: GroupError) {
+    pub(super) fn abandon_assignment(&mut self, context: &mut Context<'_>, error: GroupError) {
         for member in self.members.values_mut() {
             member.assignment.clear();
             if let Some(ticket) = member.parked_sync.take() {
-                member.renew(turn.now_ms);
-                turn.reply(ticket, Reply::Sync(Err(error)));
+                member.renew(context.now_ms);
+                context.reply(ticket, Reply::Sync(Err(error)));
             }
         }
     }
 
     /// Applies expired timeouts: removes expired members and ends a round that is over.
-    pub(super) fn settle(&mut self, turn: &mut Turn<'_>) {
-        let now_ms = turn.now_ms;
-        self.named.retain(|_, ends_ms| *ends_ms > now_ms);
-        self.remove_all(turn, |member| {
+    pub(super) fn advance(&mut self, context: &mut Context<'_>) {
+        let now_ms = context.now_ms;
+        self.pending_members.retain(|_, ends_ms| *ends_ms > now_ms);
+        self.remove_all(context, |member| {
             member
-                .gone_at_ms()
-                .is_some_and(|gone_at_ms| gone_at_ms <= now_ms)
+                .expires_at_ms()
+                .is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
         });
         if self.sync_ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms) {
             self.sync_ends_ms = None;
-            self.remove_all(turn, |member| !member.has_synced);
+            self.remove_all(context, |member| !member.has_synced);
         }
-        if self.round_is_over(turn) {
-            self.end_round(turn);
+        if self.round_is_over(context) {
+            self.end_round(context);
         }
     }
 
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
-        let members_ms = self.members.values().filter_map(Member::gone_at_ms).min();
-        let named_ms = self.named.values().min().copied();
+        let members_ms = self
+            .members
+            .values()
+            .filter_map(Member::expires_at_ms)
+            .min();
+        let pending_ms = self.pending_members.values().min().copied();
         let round_ms = match self.phase {
             Phase::Preparing { ends_ms, .. } => Some(ends_ms),
             _ => None,
         };
-        [members_ms, named_ms, round_ms, self.sync_ends_ms]
+        [members_ms, pending_ms, round_ms, self.sync_ends_ms]
             .into_iter()
             .flatten()
             .min()
@@ -98,23 +102,23 @@ impl ConsumerGroup {
     }
 
     /// Removes members; a group that had a generation then rebalances.
-    fn remove_all(&mut self, turn: &mut Turn<'_>, is_gone: impl Fn(&Member) -> bool) {
+    fn remove_all(&mut self, context: &mut Context<'_>, is_expired: impl Fn(&Member) -> bool) {
         let gone = self
             .members
             .iter()
-            .filter(|(_, member)| is_gone(member))
+            .filter(|(_, member)| is_expired(member))
             .map(|(id, _)| id.clone());
         let gone: Vec<String> = gone.collect();
         for member_id in &gone {
-            self.remove_member(turn, member_id);
+            self.remove_member(context, member_id);
         }
         if !gone.is_empty() {
-            self.prepare_unless_preparing(turn);
+            self.prepare_unless_preparing(context);
         }
     }
 
-    fn round_is_over(&mut self, turn: &Turn<'_>) -> bool {
-        let all_joined = self.named.is_empty()
+    fn round_is_over(&mut self, context: &Context<'_>) -> bool {
+        let all_joined = self.pending_members.is_empty()
             && self
                 .members
                 .values()
@@ -122,50 +126,50 @@ impl ConsumerGroup {
         let Phase::Preparing { ends_ms, first } = &mut self.phase else {
             return false;
         };
-        let is_late = *ends_ms <= turn.now_ms;
+        let is_late = *ends_ms <= context.now_ms;
         let Some(first) = first else {
             return is_late || all_joined;
         };
         // The initial round does not end when all known members have joined: more may come, and it is extended while
         // they do.
-        let delay_ms = first.left_ms.min(turn.config.initial_rebalance_delay_ms);
-        if !is_late || !first.member_came || delay_ms == 0 {
+        let delay_ms = first.left_ms.min(context.config.initial_rebalance_delay_ms);
+        if !is_late || !first.member_joined || delay_ms == 0 {
             return is_late;
         }
         first.left_ms -= delay_ms;
-        first.member_came = false;
-        *ends_ms = turn.now_ms.saturating_add(delay_ms);
+        first.member_joined = false;
+        *ends_ms = context.now_ms.saturating_add(delay_ms);
         false
     }
 
-    fn end_round(&mut self, turn: &mut Turn<'_>) {
+    fn end_round(&mut self, context: &mut Context<'_>) {
         let has_left =
             |member: &Member| member.parked_join.is_none() && member.instance_id.is_none();
-        self.remove_all(turn, has_left);
+        self.remove_all(context, has_left);
         if self.members.is_empty() {
-            self.become_empty(turn);
+            self.become_empty(context);
         } else if self.elect_joined_leader() {
-            self.begin_generation(turn);
+            self.begin_generation(context);
         } else {
             // Only static members are left and none has rejoined yet: wait until they do or their sessions expire.
-            let wait_ms = self.rebalance_timeout_ms().max(LOOK_AGAIN_MIN_MS);
+            let wait_ms = self.rebalance_timeout_ms().max(MIN_RECHECK_MS);
             self.phase = Phase::Preparing {
-                ends_ms: turn.now_ms.saturating_add(wait_ms),
+                ends_ms: context.now_ms.saturating_add(wait_ms),
                 first: None,
             };
         }
     }
 
-    fn become_empty(&mut self, turn: &mut Turn<'_>) {
+    fn become_empty(&mut self, context: &mut Context<'_>) {
         self.advance_generation();
         self.protocol_name = None;
         self.leader = None;
-        self.enter(Phase::Empty, turn.now_ms);
+        self.enter(Phase::Empty, context.now_ms);
         let record = self.to_record(|_, member| member.assignment.clone());
         let purpose = Purpose::Emptied {
             group: self.id.clone(),
         };
-        self.store(turn, vec![record], purpose);
+        self.store(context, vec![record], purpose);
     }
 
     /// The group leader must be a member that joined this round.
@@ -184,22 +188,22 @@ impl ConsumerGroup {
         is_found
     }
 
-    fn begin_generation(&mut self, turn: &mut Turn<'_>) {
+    fn begin_generation(&mut self, context: &mut Context<'_>) {
         self.advance_generation();
         self.protocol_name = Some(
             self.elect_protocol()
-                .expect("a join without a common protocol is refused"),
+                .expect("a join without a common protocol is rejected"),
         );
-        self.enter(Phase::Completing { storing: false }, turn.now_ms);
-        self.sync_ends_ms = Some(turn.now_ms.saturating_add(self.rebalance_timeout_ms()));
+        self.enter(Phase::Completing { storing: false }, context.now_ms);
+        self.sync_ends_ms = Some(context.now_ms.saturating_add(self.rebalance_timeout_ms()));
         let member_ids: Vec<String> = self.members.keys().cloned().collect();
         for member_id in member_ids {
             let member = self.member_mut(&member_id);
             member.has_synced = false;
             member.is_new = false;
-            member.renew(turn.now_ms);
+            member.renew(context.now_ms);
             if let Some(ticket) = member.parked_join.take() {
-                turn.reply(ticket, Reply::Join(Ok(self.joined(&member_id))));
+                context.reply(ticket, Reply::Join(Ok(self.joined(&member_id))));
             }
         }
     }

@@ -2,11 +2,11 @@
 //! id is fenced.
 
 use super::append::Purpose;
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::member::Member;
-use super::message::{JoinRefused, JoinRequest, Joined, Reply, StableLeader};
+use super::message::{JoinError, JoinRequest, Joined, Reply, StableLeader};
 use crate::coordinator::Ticket;
 
 /// A change of member id that is being written while the generation continues.
@@ -27,7 +27,7 @@ impl ConsumerGroup {
     /// Replaces `old_member_id` with `new_member_id`. Requests parked under the old id are fenced.
     pub(super) fn replace_static(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         ticket: Ticket,
         old_member_id: &str,
         new_member_id: String,
@@ -38,13 +38,13 @@ impl ConsumerGroup {
             .members
             .remove(old_member_id)
             .expect("an instance names a member");
-        fence(turn, &mut member);
+        fence(context, &mut member);
         let old_member = member.clone();
-        member.take_over(&request);
+        member.update_from_join(&request);
         member.parked_join = Some(ticket);
         member.is_new = false;
-        member.renew(turn.now_ms);
-        self.put_in_place(old_member_id, &new_member_id, member);
+        member.renew(context.now_ms);
+        self.rename_member(old_member_id, &new_member_id, member);
         match self.phase {
             Phase::Stable if self.protocol_name == self.elect_protocol() => {
                 let replacement = Replacement {
@@ -59,20 +59,20 @@ impl ConsumerGroup {
                 };
                 let record = self.to_record(|_, member| member.assignment.clone());
                 self.store(
-                    turn,
+                    context,
                     vec![record],
                     Purpose::Replacement(Box::new(replacement)),
                 );
             }
             // The leader may be assigning to the old id right now, so that the new one would get nothing.
-            Phase::Stable | Phase::Completing { .. } => self.prepare(turn),
+            Phase::Stable | Phase::Completing { .. } => self.prepare(context),
             Phase::Empty | Phase::Preparing { .. } | Phase::Deleting => {}
         }
     }
 
     pub(super) fn replacement_stored(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         replacement: Replacement,
         error: Option<GroupError>,
     ) {
@@ -88,33 +88,33 @@ impl ConsumerGroup {
             return;
         }
         match error {
-            None => self.confirm_replacement(turn, &replacement),
-            Some(error) => self.revert_replacement(turn, replacement, error),
+            None => self.confirm_replacement(context, &replacement),
+            Some(error) => self.revert_replacement(context, replacement, error),
         }
     }
 
-    fn confirm_replacement(&mut self, turn: &mut Turn<'_>, replacement: &Replacement) {
+    fn confirm_replacement(&mut self, context: &mut Context<'_>, replacement: &Replacement) {
         let member_id = &replacement.new_member_id;
         let member = self.member_mut(member_id);
         member.parked_join = None;
-        member.renew(turn.now_ms);
+        member.renew(context.now_ms);
         let joined = match replacement.stable_leader {
             StableLeader::SkipsAssignment => Joined {
-                skip_assignment: self.leads(member_id),
+                skip_assignment: self.is_leader(member_id),
                 ..self.joined(member_id)
             },
-            StableLeader::IsNotTold => Joined {
+            StableLeader::NotAnnounced => Joined {
                 leader: replacement.old_leader.clone().unwrap_or_default(),
                 members: Vec::new(),
                 ..self.joined(member_id)
             },
         };
-        turn.reply(replacement.ticket, Reply::Join(Ok(joined)));
+        context.reply(replacement.ticket, Reply::Join(Ok(joined)));
     }
 
     fn revert_replacement(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         replacement: Replacement,
         error: GroupError,
     ) {
@@ -125,36 +125,36 @@ impl ConsumerGroup {
             ..
         } = replacement;
         self.members.remove(&new_member_id);
-        member.renew(turn.now_ms);
-        self.put_in_place(&new_member_id, &old_member_id, member);
-        let refused = JoinRefused {
+        member.renew(context.now_ms);
+        self.rename_member(&new_member_id, &old_member_id, member);
+        let rejected = JoinError {
             error,
             member_id: String::new(),
         };
-        turn.reply(replacement.ticket, Reply::Join(Err(refused)));
+        context.reply(replacement.ticket, Reply::Join(Err(rejected)));
     }
 
-    fn put_in_place(&mut self, from_id: &str, to_id: &str, member: Member) {
+    fn rename_member(&mut self, from_id: &str, to_id: &str, member: Member) {
         let instance_id = member
             .instance_id
             .clone()
             .expect("only static members are replaced");
         self.instances.insert(instance_id, to_id.to_owned());
-        if self.leads(from_id) {
+        if self.is_leader(from_id) {
             self.leader = Some(to_id.to_owned());
         }
         self.members.insert(to_id.to_owned(), member);
     }
 }
 
-fn fence(turn: &mut Turn<'_>, member: &mut Member) {
+fn fence(context: &mut Context<'_>, member: &mut Member) {
     if let Some(ticket) = member.parked_join.take() {
-        turn.reply(
+        context.reply(
             ticket,
             Reply::Join(Err(GroupError::FencedInstanceId.into())),
         );
     }
     if let Some(ticket) = member.parked_sync.take() {
-        turn.reply(ticket, Reply::Sync(Err(GroupError::FencedInstanceId)));
+        context.reply(ticket, Reply::Sync(Err(GroupError::FencedInstanceId)));
     }
 }

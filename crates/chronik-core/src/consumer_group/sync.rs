@@ -5,50 +5,55 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::append::Purpose;
-use super::coordinator::Turn;
+use super::coordinator::Context;
 use super::error::GroupError;
 use super::group::{ConsumerGroup, Phase};
 use super::groups::Groups;
 use super::message::{Reply, SyncRequest, Synced};
 use crate::coordinator::Ticket;
 
-pub(super) fn sync(groups: &mut Groups, turn: &mut Turn<'_>, ticket: Ticket, request: SyncRequest) {
+pub(super) fn sync(
+    groups: &mut Groups,
+    context: &mut Context<'_>,
+    ticket: Ticket,
+    request: SyncRequest,
+) {
     let group_id = request.group.clone();
     match groups.get_mut(&group_id) {
-        None => turn.reply(ticket, Reply::Sync(Err(GroupError::UnknownMemberId))),
+        None => context.reply(ticket, Reply::Sync(Err(GroupError::UnknownMemberId))),
         Some(group) => {
-            group.sync(turn, ticket, request);
-            groups.settle(turn, &group_id);
+            group.sync(context, ticket, request);
+            groups.advance(context, &group_id);
         }
     }
 }
 
 impl ConsumerGroup {
-    fn sync(&mut self, turn: &mut Turn<'_>, ticket: Ticket, request: SyncRequest) {
+    fn sync(&mut self, context: &mut Context<'_>, ticket: Ticket, request: SyncRequest) {
         if let Err(error) = self.check_sync(&request) {
-            return turn.reply(ticket, Reply::Sync(Err(error)));
+            return context.reply(ticket, Reply::Sync(Err(error)));
         }
         let member_id = &request.member.member_id;
         match self.phase {
             Phase::Completing { storing } => {
                 let member = self.member_mut(member_id);
                 member.has_synced = true;
-                if let Some(given_up) = member.parked_sync.replace(ticket) {
-                    turn.reply(given_up, Reply::Sync(Err(GroupError::RebalanceInProgress)));
+                if let Some(abandoned) = member.parked_sync.replace(ticket) {
+                    context.reply(abandoned, Reply::Sync(Err(GroupError::RebalanceInProgress)));
                 }
-                if self.leads(member_id) && !storing {
-                    self.store_assignment(turn, request.assignments);
+                if self.is_leader(member_id) && !storing {
+                    self.store_assignment(context, request.assignments);
                 }
             }
             Phase::Stable => {
                 let member = self.member_mut(member_id);
                 member.has_synced = true;
-                member.renew(turn.now_ms);
+                member.renew(context.now_ms);
                 let assignment = member.assignment.clone();
-                turn.reply(ticket, Reply::Sync(Ok(self.synced(assignment))));
+                context.reply(ticket, Reply::Sync(Ok(self.synced(assignment))));
             }
             Phase::Preparing { .. } | Phase::Empty | Phase::Deleting => {
-                turn.reply(ticket, Reply::Sync(Err(GroupError::RebalanceInProgress)));
+                context.reply(ticket, Reply::Sync(Err(GroupError::RebalanceInProgress)));
             }
         }
     }
@@ -69,8 +74,8 @@ impl ConsumerGroup {
         }
     }
 
-    fn store_assignment(&mut self, turn: &mut Turn<'_>, handed_in: Vec<(String, Bytes)>) {
-        let mut assignments: BTreeMap<String, Bytes> = handed_in.into_iter().collect();
+    fn store_assignment(&mut self, context: &mut Context<'_>, submitted: Vec<(String, Bytes)>) {
+        let mut assignments: BTreeMap<String, Bytes> = submitted.into_iter().collect();
         assignments.retain(|member_id, _| self.members.contains_key(member_id));
         let record =
             self.to_record(|member_id, _| assignments.get(member_id).cloned().unwrap_or_default());
@@ -80,12 +85,12 @@ impl ConsumerGroup {
             generation: self.generation,
             assignments,
         };
-        self.store(turn, vec![record], purpose);
+        self.store(context, vec![record], purpose);
     }
 
     pub(super) fn assignment_stored(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         generation: i32,
         mut assignments: BTreeMap<String, Bytes>,
         error: Option<GroupError>,
@@ -95,10 +100,10 @@ impl ConsumerGroup {
             return;
         }
         if let Some(error) = error {
-            self.abandon_assignment(turn, error);
-            return self.prepare(turn);
+            self.abandon_assignment(context, error);
+            return self.prepare(context);
         }
-        self.enter(Phase::Stable, turn.now_ms);
+        self.enter(Phase::Stable, context.now_ms);
         let (protocol_type, protocol_name) =
             (self.protocol_type.clone(), self.protocol_name.clone());
         for (member_id, member) in &mut self.members {
@@ -106,13 +111,13 @@ impl ConsumerGroup {
             let Some(ticket) = member.parked_sync.take() else {
                 continue;
             };
-            member.renew(turn.now_ms);
+            member.renew(context.now_ms);
             let synced = Synced {
                 protocol_type: protocol_type.clone(),
                 protocol_name: protocol_name.clone(),
                 assignment: member.assignment.clone(),
             };
-            turn.reply(ticket, Reply::Sync(Ok(synced)));
+            context.reply(ticket, Reply::Sync(Ok(synced)));
         }
     }
 

@@ -191,7 +191,7 @@ impl Writer {
     }
 
     fn text(&mut self, text: &str) -> &mut Self {
-        self.i16(i16::try_from(text.len()).expect("the coordinator refuses longer texts"));
+        self.i16(i16::try_from(text.len()).expect("the coordinator rejects longer strings"));
         self.raw(text.as_bytes())
     }
 

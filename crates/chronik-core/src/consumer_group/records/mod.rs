@@ -72,7 +72,7 @@ pub enum RecordError {
     Short { needed: usize, left: usize },
     #[error("a length of {0} is not valid here")]
     Length(i32),
-    #[error("a text is not UTF-8")]
+    #[error("a string is not UTF-8")]
     NotText,
     #[error("{what} version {version} is unknown")]
     Version { what: &'static str, version: i16 },

@@ -99,7 +99,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(key in prop::collection::vec(any::<u8>(), 0..64), value in prop::collection::vec(any::<u8>(), 0..256)) {
+    fn arbitrary_bytes_never_panic(key in prop::collection::vec(any::<u8>(), 0..64), value in prop::collection::vec(any::<u8>(), 0..256)) {
         _ = Record::decode(&key, Some(&value));
         _ = codec::read_offset_value(&value);
         _ = codec::read_group_value(&value);
@@ -146,7 +146,7 @@ fn an_offset_has_the_bytes_of_kafka() {
 }
 
 #[test]
-fn a_huge_member_count_is_refused_before_anything_is_reserved() {
+fn a_huge_member_count_is_rejected_before_allocating() {
     let raw = Record::Group {
         group: "g".into(),
         value: Some(GroupMetadata {

@@ -21,7 +21,7 @@ enum Step {
         member: u8,
         instance: Option<u8>,
         protocols: u8,
-        name_first: bool,
+        require_member_id: bool,
         skips: bool,
     },
     Sync {
@@ -54,10 +54,10 @@ enum Step {
     DeleteGroup {
         group: u8,
     },
-    Ask {
+    Describe {
         group: u8,
     },
-    ForgetTopic,
+    DeleteTopic,
     Append {
         fails: bool,
     },
@@ -77,12 +77,12 @@ fn step() -> impl Strategy<Value = Step> {
         any::<bool>(),
     )
         .prop_map(
-            |(group, member, instance, protocols, name_first, skips)| Step::Join {
+            |(group, member, instance, protocols, require_member_id, skips)| Step::Join {
                 group,
                 member,
                 instance,
                 protocols,
-                name_first,
+                require_member_id,
                 skips,
             },
         );
@@ -101,8 +101,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..2_u8, any::<bool>()).prop_map(|(group, stable)| Step::Fetch { group, stable }),
         1 => (0..2_u8).prop_map(|group| Step::DeleteOffsets { group }),
         1 => (0..2_u8).prop_map(|group| Step::DeleteGroup { group }),
-        1 => (0..2_u8).prop_map(|group| Step::Ask { group }),
-        1 => Just(Step::ForgetTopic),
+        1 => (0..2_u8).prop_map(|group| Step::Describe { group }),
+        1 => Just(Step::DeleteTopic),
         8 => prop::bool::weighted(0.1).prop_map(|fails| Step::Append { fails }),
         3 => (0..40_000_u32).prop_map(|ms| Step::Wait { ms }),
         1 => Just(Step::Restart),
@@ -112,13 +112,13 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
     #[test]
-    fn random_events_keep_every_promise(delay_ms in prop_oneof![Just(0_u64), Just(3_000)], steps in prop::collection::vec(step(), 1..120)) {
+    fn random_events_preserve_the_invariants(delay_ms in prop_oneof![Just(0_u64), Just(3_000)], steps in prop::collection::vec(step(), 1..120)) {
         let mut world = World::new(delay_ms);
         for step in steps {
             world.play(step);
             world.check();
         }
-        world.let_everything_end();
+        world.complete_all_requests();
     }
 }
 
@@ -132,7 +132,7 @@ struct World {
     appends: VecDeque<(Token, Vec<Record>)>,
     /// The log: what was appended, and the image of that.
     logged: Image,
-    ids_given: u128,
+    ids_generated: u128,
     /// Member ids that clients have received, per group.
     ids: BTreeMap<String, Vec<String>>,
     generations: BTreeMap<String, i32>,
@@ -153,7 +153,7 @@ impl World {
             tickets: 0,
             appends: VecDeque::new(),
             logged: Image::default(),
-            ids_given: 0,
+            ids_generated: 0,
             ids: BTreeMap::new(),
             generations: BTreeMap::new(),
         }
@@ -164,7 +164,7 @@ impl World {
             Step::Append { fails } => self.end_append(fails),
             Step::Wait { ms } => self.wait(u64::from(ms)),
             Step::Restart => self.restart(),
-            Step::ForgetTopic => self.step(Event::TopicDeleted {
+            Step::DeleteTopic => self.step(Event::TopicDeleted {
                 topic: "t".to_owned(),
             }),
             request => {
@@ -180,10 +180,10 @@ impl World {
     fn step(&mut self, event: Event) {
         let mut actions = Vec::new();
         self.coordinator.step(self.now_ms, event, &mut actions);
-        actions.into_iter().for_each(|action| self.obey(action));
+        actions.into_iter().for_each(|action| self.execute(action));
     }
 
-    fn obey(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         match action {
             Action::Append { token, records } => {
                 let decode = |raw: &RawRecord| {
@@ -206,7 +206,7 @@ impl World {
                 assert!(joined.members.is_empty() || joined.leader == joined.member_id);
                 &joined.member_id
             }
-            Reply::Join(Err(refused)) if !refused.member_id.is_empty() => &refused.member_id,
+            Reply::Join(Err(rejected)) if !rejected.member_id.is_empty() => &rejected.member_id,
             _ => return,
         };
         let group = id[..2].to_owned();
@@ -259,13 +259,13 @@ impl World {
         let next = Coordinator::load(self.config.clone(), image, self.now_ms);
         let mut actions = Vec::new();
         std::mem::replace(&mut self.coordinator, next).stop(&mut actions);
-        actions.into_iter().for_each(|action| self.obey(action));
+        actions.into_iter().for_each(|action| self.execute(action));
         assert!(self.open.is_empty(), "{:?} were forgotten", self.open);
         self.appends.clear();
         self.generations.clear();
     }
 
-    fn let_everything_end(&mut self) {
+    fn complete_all_requests(&mut self) {
         while !self.open.is_empty() {
             let before_ms = self.now_ms;
             while !self.appends.is_empty() {
@@ -287,13 +287,13 @@ impl World {
             );
             *seen = group.generation;
         }
-        let weight: usize = self
+        let memory: usize = self
             .coordinator
             .groups
             .iter()
-            .map(ConsumerGroup::weight_bytes)
+            .map(ConsumerGroup::memory_bytes)
             .sum();
-        assert_eq!(weight, self.coordinator.groups.members_bytes());
+        assert_eq!(memory, self.coordinator.groups.members_bytes());
         let groups = &self.coordinator.groups;
         self.generations.retain(|id, _| groups.get(id).is_some());
     }
@@ -305,9 +305,16 @@ impl World {
                 member,
                 instance,
                 protocols,
-                name_first,
+                require_member_id,
                 skips,
-            } => Request::Join(self.join(group, member, instance, protocols, name_first, skips)),
+            } => Request::Join(self.join(
+                group,
+                member,
+                instance,
+                protocols,
+                require_member_id,
+                skips,
+            )),
             Step::Sync {
                 group,
                 member,
@@ -389,9 +396,9 @@ impl World {
                 topics: vec![("t".to_owned(), vec![0, 1])],
             }),
             Step::DeleteGroup { group } => Request::DeleteGroup { group: name(group) },
-            Step::Ask { group: 0 } => Request::List,
-            Step::Ask { group } => Request::Describe { group: name(group) },
-            Step::ForgetTopic | Step::Append { .. } | Step::Wait { .. } | Step::Restart => {
+            Step::Describe { group: 0 } => Request::List,
+            Step::Describe { group } => Request::Describe { group: name(group) },
+            Step::DeleteTopic | Step::Append { .. } | Step::Wait { .. } | Step::Restart => {
                 unreachable!("not a request")
             }
         }
@@ -403,10 +410,10 @@ impl World {
         member: u8,
         instance: Option<u8>,
         protocols: u8,
-        name_first: bool,
+        require_member_id: bool,
         skips: bool,
     ) -> JoinRequest {
-        self.ids_given += 1;
+        self.ids_generated += 1;
         let chosen = (0..3).filter(|bit| protocols & (1 << bit) != 0);
         let protocol = |bit| Protocol {
             name: format!("p{bit}"),
@@ -422,17 +429,17 @@ impl World {
             rebalance_timeout_ms: 20_000,
             protocol_type: "consumer".to_owned(),
             protocols: chosen.map(protocol).collect(),
-            first_join: if name_first {
-                FirstJoin::NameFirst
+            first_join: if require_member_id {
+                FirstJoin::RequireMemberId
             } else {
                 FirstJoin::Admit
             },
             stable_leader: if skips {
                 StableLeader::SkipsAssignment
             } else {
-                StableLeader::IsNotTold
+                StableLeader::NotAnnounced
             },
-            fresh_id: self.ids_given,
+            fresh_id: self.ids_generated,
         }
     }
 

@@ -6,32 +6,32 @@ mod script;
 use script::check;
 
 /// Each script is one scenario; its indented lines are the coordinator's responses.
-macro_rules! stories {
+macro_rules! scripts {
     ($($name:ident),* $(,)?) => {
         $(#[test] fn $name() { check(include_str!(concat!("scripts/", stringify!($name), ".txt"))); })*
     };
 }
 
-stories![
+scripts![
     one_member_from_join_to_leave,
-    two_members_share_the_work,
-    a_member_is_named_before_it_joins,
-    who_waits_is_alive,
-    the_silent_are_removed,
-    a_follower_that_knows_all_keeps_its_generation,
-    a_lost_join_answer_is_repeated,
-    protocols_are_voted_for,
-    a_static_member_comes_back,
-    static_replacement_is_undone_if_the_log_refuses,
-    the_first_round_waits_for_more,
-    an_assignment_counts_once_it_is_written,
+    a_second_member_causes_a_rebalance,
+    a_new_member_gets_its_id_before_it_joins,
+    a_member_with_a_parked_request_does_not_expire,
+    a_member_without_heartbeats_expires,
+    an_unchanged_follower_rejoins_without_a_rebalance,
+    a_lost_join_response_is_repeated,
+    members_vote_for_a_protocol,
+    a_static_member_rejoins_without_a_rebalance,
+    a_failed_append_reverts_a_static_replacement,
+    the_initial_rebalance_waits_for_more_members,
+    an_assignment_is_sent_once_it_is_durable,
     members_that_never_sync_are_removed,
-    refusals_of_every_verb,
+    invalid_requests_are_rejected,
     offsets_are_committed_and_fetched,
     a_group_and_its_offsets_are_deleted,
-    offsets_grow_old,
+    unused_offsets_expire,
     a_restart_keeps_the_generation,
-    a_group_is_bounded,
-    all_members_together_are_bounded,
-    stopping_answers_everyone,
+    the_group_size_is_limited,
+    the_memory_of_all_members_is_limited,
+    stopping_fails_all_waiting_requests,
 ];

@@ -32,7 +32,7 @@ pub(super) fn check(script: &str) {
     }
     assert!(
         played == script,
-        "the coordinator answered otherwise:\n{played}"
+        "the responses differ from the script:\n{played}"
     );
 }
 
@@ -42,13 +42,13 @@ struct Player {
     coordinator: Coordinator,
     tickets: Vec<String>,
     held: Option<VecDeque<Token>>,
-    ids_given: u128,
+    ids_generated: u128,
     output: String,
 }
 
 /// A command: its verb, what it is about, and the settings that follow as `key=value`.
 struct Command<'a> {
-    words: Vec<&'a str>,
+    arguments: Vec<&'a str>,
     settings: BTreeMap<&'a str, &'a str>,
 }
 
@@ -65,7 +65,7 @@ impl Player {
             coordinator,
             tickets: Vec::new(),
             held: None,
-            ids_given: 0,
+            ids_generated: 0,
             output: String::new(),
         }
     }
@@ -76,13 +76,13 @@ impl Player {
 
     fn play(&mut self, line: &str) {
         let command = Command::parse(line);
-        match command.words[0] {
+        match command.arguments[0] {
             "config" => self.configure(&command),
-            "at" => self.pass_time(command.words[1].parse().unwrap()),
+            "at" => self.pass_time(command.arguments[1].parse().unwrap()),
             "hold" => self.held = Some(VecDeque::new()),
-            "append" => self.append(command.words[1]),
-            "forget-topic" => self.step(Event::TopicDeleted {
-                topic: command.words[1].to_owned(),
+            "append" => self.append(command.arguments[1]),
+            "delete-topic" => self.step(Event::TopicDeleted {
+                topic: command.arguments[1].to_owned(),
             }),
             "restart" => {
                 let image = Image::restore(&self.coordinator.image().snapshot()).unwrap();
@@ -94,10 +94,11 @@ impl Player {
                     Coordinator::load(self.config.clone(), Image::default(), self.now_ms);
                 let mut actions = Vec::new();
                 std::mem::replace(&mut self.coordinator, replaced).stop(&mut actions);
-                actions.into_iter().for_each(|action| self.obey(action));
+                actions.into_iter().for_each(|action| self.execute(action));
             }
             verb => {
-                self.tickets.push(format!("{verb} {}", command.words[1]));
+                self.tickets
+                    .push(format!("{verb} {}", command.arguments[1]));
                 let ticket = Ticket(self.tickets.len() as u64 - 1);
                 let request = self.request(&command);
                 self.step(Event::Request { ticket, request });
@@ -135,10 +136,10 @@ impl Player {
     fn step(&mut self, event: Event) {
         let mut actions = Vec::new();
         self.coordinator.step(self.now_ms, event, &mut actions);
-        actions.into_iter().for_each(|action| self.obey(action));
+        actions.into_iter().for_each(|action| self.execute(action));
     }
 
-    fn obey(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         match action {
             Action::Reply { ticket, reply } => {
                 let line = format!(
@@ -172,7 +173,7 @@ impl Player {
             instance_id: command.instance(),
         };
         let generation = command.number("generation", 1);
-        match command.words[0] {
+        match command.arguments[0] {
             "join" => Request::Join(self.join(command, group, member)),
             "sync" => Request::Sync(SyncRequest {
                 group,
@@ -215,7 +216,7 @@ impl Player {
                 topics: command
                     .settings
                     .contains_key("offsets")
-                    .then(|| command.places("offsets")),
+                    .then(|| command.partitions("offsets")),
                 stability: if command.has("stable") {
                     Stability::Required
                 } else {
@@ -224,7 +225,7 @@ impl Player {
             }),
             "delete-offsets" => Request::DeleteOffsets(DeleteOffsetsRequest {
                 group,
-                topics: command.places("offsets"),
+                topics: command.partitions("offsets"),
             }),
             "delete" => Request::DeleteGroup { group },
             "describe" => Request::Describe { group },
@@ -235,7 +236,7 @@ impl Player {
 
     fn join(&mut self, command: &Command<'_>, group: String, member: MemberRef) -> JoinRequest {
         if member.member_id.is_empty() {
-            self.ids_given += 1;
+            self.ids_generated += 1;
         }
         let protocols = if command.settings.contains_key("protocols") {
             command
@@ -252,33 +253,33 @@ impl Player {
             group,
             member_id: member.member_id,
             instance_id: member.instance_id,
-            client_id: command.words[1].to_owned(),
+            client_id: command.arguments[1].to_owned(),
             client_host: "/127.0.0.1".to_owned(),
             session_timeout_ms: command.number("session", 10_000),
             rebalance_timeout_ms: command.number("rebalance", 60_000),
             protocol_type: command.setting("type", "consumer").to_owned(),
             protocols,
-            first_join: if command.has("name-first") {
-                FirstJoin::NameFirst
+            first_join: if command.has("require-id") {
+                FirstJoin::RequireMemberId
             } else {
                 FirstJoin::Admit
             },
             stable_leader: if command.has("skips") {
                 StableLeader::SkipsAssignment
             } else {
-                StableLeader::IsNotTold
+                StableLeader::NotAnnounced
             },
-            fresh_id: self.ids_given,
+            fresh_id: self.ids_generated,
         }
     }
 }
 
 impl<'a> Command<'a> {
     fn parse(line: &'a str) -> Command<'a> {
-        let (settings, words): (Vec<&str>, Vec<&str>) =
+        let (settings, arguments): (Vec<&str>, Vec<&str>) =
             line.split_whitespace().partition(|word| word.contains('='));
         Command {
-            words,
+            arguments,
             settings: settings
                 .into_iter()
                 .filter_map(|setting| setting.split_once('='))
@@ -297,7 +298,7 @@ impl<'a> Command<'a> {
     }
 
     fn has(&self, word: &str) -> bool {
-        self.words.contains(&word)
+        self.arguments.contains(&word)
     }
 
     fn id(&self, key: &str) -> String {
@@ -317,7 +318,7 @@ impl<'a> Command<'a> {
         list.map(|entry| entry.split_once(':').unwrap_or((entry, "")))
     }
 
-    fn places(&self, key: &str) -> Vec<(String, Vec<i32>)> {
+    fn partitions(&self, key: &str) -> Vec<(String, Vec<i32>)> {
         self.list(key)
             .map(|(place, _)| topic_and_partition(place))
             .map(|(topic, id)| (topic, vec![id]))
@@ -378,10 +379,10 @@ fn text(bytes: &Bytes) -> String {
 fn render(reply: &Reply) -> String {
     match reply {
         Reply::Join(Ok(joined)) => render_joined(joined),
-        Reply::Join(Err(refused)) => format!("{:?} id={}", refused.error, refused.member_id),
+        Reply::Join(Err(rejected)) => format!("{:?} id={}", rejected.error, rejected.member_id),
         Reply::Sync(Ok(synced)) => {
             format!(
-                "does '{}' by {}",
+                "assigned '{}' with {}",
                 text(&synced.assignment),
                 synced.protocol_name.as_deref().unwrap_or("none")
             )
@@ -431,7 +432,7 @@ fn render_joined(joined: &Joined) -> String {
         .collect();
     let protocol = joined.protocol_name.as_deref().unwrap_or("none");
     let mut line = format!(
-        "{} in generation {} by {protocol}",
+        "{} in generation {} with {protocol}",
         joined.member_id, joined.generation
     );
     if joined.leader == joined.member_id {
@@ -451,7 +452,7 @@ fn outcome(error: Option<GroupError>) -> String {
 }
 
 fn render_outcome(topics: &[TopicOutcome]) -> String {
-    let places = topics.iter().flat_map(|topic| {
+    let partitions = topics.iter().flat_map(|topic| {
         topic
             .partitions
             .iter()
@@ -460,7 +461,7 @@ fn render_outcome(topics: &[TopicOutcome]) -> String {
     let entry = |(topic, (partition, error)): (&String, &(i32, Option<GroupError>))| {
         format!("{topic}/{partition} {}", outcome(*error))
     };
-    places.map(entry).collect::<Vec<_>>().join(", ")
+    partitions.map(entry).collect::<Vec<_>>().join(", ")
 }
 
 fn render_fetched(topic: &FetchedTopic) -> String {
@@ -482,7 +483,7 @@ fn render_fetched(topic: &FetchedTopic) -> String {
 fn render_description(group: &GroupDescription) -> String {
     let entry = |member: &MemberDescription| {
         format!(
-            "{} does '{}'",
+            "{} assigned '{}'",
             member.member.member_id,
             text(&member.assignment)
         )
@@ -502,13 +503,13 @@ fn render_record(record: &Record) -> String {
         Record::Offset { key, value } => {
             let what = value
                 .as_ref()
-                .map_or("gone".to_owned(), |value| value.offset.to_string());
+                .map_or("tombstone".to_owned(), |value| value.offset.to_string());
             format!(
                 "offset {} {}/{} {what}",
                 key.group, key.topic, key.partition
             )
         }
-        Record::Group { group, value: None } => format!("group {group} gone"),
+        Record::Group { group, value: None } => format!("group {group} tombstone"),
         Record::Group {
             group,
             value: Some(value),
