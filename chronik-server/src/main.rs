@@ -160,6 +160,7 @@ fn text_of(document: Document) -> String {
         Document::Explanation(text) => text,
         Document::ConfigReference => config::docs::reference(),
         Document::MetricsReference => metrics::docs::reference(),
+        Document::Compatibility => chronik_server::kafka::compatibility::reference(),
     }
 }
 

@@ -11,7 +11,8 @@ use std::io::Write;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::BytesMut;
-use chronik_server::kafka::{dispatch, frame};
+use chronik_server::kafka::codec::frame;
+use chronik_server::kafka::dispatch;
 use chronik_server::limits::{LARGE_BATCH_BYTES, SMALL_BATCH_BYTES};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};

@@ -18,6 +18,11 @@ fn the_reference_of_the_metrics_is_fresh() {
     assert_fresh("metrics", "docs/metrics.md");
 }
 
+#[test]
+fn the_compatibility_page_is_fresh() {
+    assert_fresh("compatibility", "docs/compatibility.md");
+}
+
 fn assert_fresh(noun: &str, file: &str) {
     let mut command = Command::new(server());
     let made = run("chronik-server docs", command.args([noun, "docs"])).expect("a reference");

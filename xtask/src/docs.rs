@@ -12,10 +12,11 @@ const BENCH_SCHEMA: &str = "docs/chronik-bench-result.schema.json";
 pub(crate) fn run() -> Outcome {
     let mut build = step::cargo(&["build", "--workspace", "--bins"]);
     step::run("build", &mut build)?;
-    for (noun, file) in [("config", "docs/config.md"), ("metrics", "docs/metrics.md")] {
+    for noun in ["config", "metrics", "compatibility"] {
+        let file = format!("docs/{noun}.md");
         let mut server = std::process::Command::new(target_dir().join("debug/chronik-server"));
         let text = foreign::run("chronik-server docs", server.args([noun, "docs"]))?;
-        let path = workspace_dir().join(file);
+        let path = workspace_dir().join(&file);
         fs::write(&path, text).map_err(XtaskError::file("write", &path))?;
         output::line(&format!("wrote {file}"));
     }

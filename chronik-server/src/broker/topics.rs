@@ -33,7 +33,7 @@ pub enum CreateTopicError {
     #[error("the partition count must be between 1 and {MAX_PARTITIONS}, not {0}")]
     Partitions(u32),
     #[error(
-        "replication factor {wanted} exceeds the number of nodes that are not drained, which is {nodes}"
+        "replication factor {wanted} needs {wanted} nodes that are not drained; the cluster has {nodes}"
     )]
     ReplicationFactor { wanted: u32, nodes: usize },
     #[error(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
-/// Shares are rounded up to this.
+/// Reservations are rounded up to this.
 pub(super) const UNIT_BYTES: usize = 1 << 10;
 /// How long a client may hold request memory without progress while other requests wait for that memory.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ pub(super) struct Budget {
 
 /// A reservation in a budget.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(super) struct Reservation {
     _permit: OwnedSemaphorePermit,
 }
 
@@ -75,19 +75,19 @@ impl Budget {
     }
 
     /// Waits until `bytes` can be reserved.
-    pub(super) async fn take(&self, bytes: usize) -> Result<Share, AcquireError> {
+    pub(super) async fn take(&self, bytes: usize) -> Result<Reservation, AcquireError> {
         let permit = self.units.clone().acquire_many_owned(units(bytes)).await?;
-        Ok(Share { _permit: permit })
+        Ok(Reservation { _permit: permit })
     }
 
     /// Reserves `bytes` only if they are available now.
-    pub(super) fn try_take(&self, bytes: usize) -> Option<Share> {
+    pub(super) fn try_take(&self, bytes: usize) -> Option<Reservation> {
         let permit = self
             .units
             .clone()
             .try_acquire_many_owned(units(bytes))
             .ok()?;
-        Some(Share { _permit: permit })
+        Some(Reservation { _permit: permit })
     }
 }
 
@@ -137,5 +137,5 @@ impl RequestBudget {
 }
 
 fn units(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("nothing of four terabytes is ever taken")
+    u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("a reservation is below 4 TiB")
 }

@@ -1,6 +1,5 @@
 //! One client connection: reads pipelined requests and responds in request order.
 
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +12,14 @@ use crate::accept::{Activity, Busy};
 use crate::telemetry::metrics::{Closing, Direction, Operation};
 
 use super::budget::STALL_TIMEOUT;
-use super::dispatch::{self, CloseReason, Outcome, Refused, Reply};
-use super::fetch_order::Turns;
-use super::frame::{FrameError, FrameReader, RequestFrame};
+use super::codec::frame::{FrameError, FrameReader, RequestFrame};
+use super::dispatch::{self, CloseReason, Outcome, Reply, RequestError};
 use super::in_flight::InFlight;
 use super::outbox::Outbox;
-use super::request_context::RequestContext;
+use super::request_context::{Client, RequestContext};
+use super::request_order::RequestOrder;
 use super::unanswered::Unanswered;
-use super::{KafkaContext, PATROLS_PER_TIMEOUT, stopped};
+use super::{CHECKS_PER_TIMEOUT, KafkaContext, stopped};
 
 /// The limits of one connection.
 #[derive(Clone, Debug)]
@@ -39,11 +38,11 @@ pub struct ConnectionLimits {
 
 /// Why a connection ended, unless the client closed it.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Ended {
+pub(super) enum ConnectionError {
     #[error(transparent)]
     RequestFrame(#[from] FrameError),
     #[error(transparent)]
-    Request(#[from] Refused),
+    Request(#[from] RequestError),
     #[error(transparent)]
     Reply(#[from] CloseReason),
     #[error("its unanswered requests hold memory that other requests wait for")]
@@ -54,26 +53,26 @@ pub(super) enum Ended {
     Timeout { wait: Wait, limit: Duration },
 }
 
-impl Ended {
+impl ConnectionError {
     /// The metrics label for this reason.
     pub(super) fn closing(&self) -> Closing {
         match self {
-            Ended::RequestFrame(FrameError::Io(_) | FrameError::Truncated) | Ended::Write(_) => {
-                Closing::Network
-            }
-            Ended::RequestFrame(FrameError::Stalled) | Ended::HoldsRequestMemory => {
-                Closing::RequestMemory
-            }
-            Ended::RequestFrame(FrameError::Closed(_)) => Closing::Stopping,
-            Ended::RequestFrame(FrameError::TooLarge { .. } | FrameError::TooSmall { .. }) => {
+            ConnectionError::RequestFrame(FrameError::Io(_) | FrameError::Truncated)
+            | ConnectionError::Write(_) => Closing::Network,
+            ConnectionError::RequestFrame(FrameError::Stalled)
+            | ConnectionError::HoldsRequestMemory => Closing::RequestMemory,
+            ConnectionError::RequestFrame(FrameError::Closed(_)) => Closing::Stopping,
+            ConnectionError::RequestFrame(
+                FrameError::TooLarge { .. } | FrameError::TooSmall { .. },
+            ) => Closing::Malformed,
+            ConnectionError::Request(RequestError::NotServed { .. }) => Closing::Unsupported,
+            ConnectionError::Request(RequestError::Header(_) | RequestError::Body { .. }) => {
                 Closing::Malformed
             }
-            Ended::Request(Refused::NotServed { .. }) => Closing::Unsupported,
-            Ended::Request(Refused::Header(_) | Refused::Body { .. }) => Closing::Malformed,
-            Ended::Reply(CloseReason::UnansweredFailure) => Closing::Unacknowledged,
-            Ended::Reply(CloseReason::CutOff) => Closing::CutOff,
-            Ended::Reply(CloseReason::Unencodable(_)) => Closing::Network,
-            Ended::Timeout { wait, .. } => wait.closing(),
+            ConnectionError::Reply(CloseReason::FailedWithoutAck) => Closing::Unacknowledged,
+            ConnectionError::Reply(CloseReason::Isolated) => Closing::CutOff,
+            ConnectionError::Reply(CloseReason::Unencodable(_)) => Closing::Network,
+            ConnectionError::Timeout { wait, .. } => wait.closing(),
         }
     }
 }
@@ -81,17 +80,17 @@ impl Ended {
 /// What a connection may wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
-    Silence,
+    Idle,
     RequestFrame,
-    Reader,
+    ResponseWrite,
     Drain,
 }
 
 impl Wait {
     fn closing(self) -> Closing {
         match self {
-            Wait::Silence | Wait::RequestFrame => Closing::Idle,
-            Wait::Reader => Closing::SlowReader,
+            Wait::Idle | Wait::RequestFrame => Closing::Idle,
+            Wait::ResponseWrite => Closing::SlowReader,
             Wait::Drain => Closing::Stopping,
         }
     }
@@ -99,9 +98,9 @@ impl Wait {
     /// The operation whose timeout metric is incremented; none for an idle connection.
     fn operation(self) -> Option<Operation> {
         match self {
-            Wait::Silence => None,
+            Wait::Idle => None,
             Wait::RequestFrame => Some(Operation::RequestRead),
-            Wait::Reader => Some(Operation::ResponseWrite),
+            Wait::ResponseWrite => Some(Operation::ResponseWrite),
             Wait::Drain => Some(Operation::Drain),
         }
     }
@@ -111,44 +110,48 @@ impl Wait {
 pub(super) async fn serve(
     kafka: Arc<KafkaContext>,
     (source, mut target): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
-    peer: SocketAddr,
+    client: Client,
     activity: Activity,
     stopping: watch::Receiver<bool>,
-) -> Result<Closing, Ended> {
-    let mut reader = FrameReader::new(source, kafka.limits.frame.clone(), kafka.requests.clone());
-    let mut line = ConnectionState::new(kafka, peer, activity);
-    let mut patrol = patrol_every(line.kafka.limits.patrol_interval());
-    let mut memory_check = patrol_every(STALL_TIMEOUT);
+) -> Result<Closing, ConnectionError> {
+    let mut reader = FrameReader::new(
+        source,
+        kafka.limits().frame.clone(),
+        kafka.request_budget().clone(),
+    );
+    let mut state = ConnectionState::new(kafka, client, activity);
+    let mut timeout_check = check_every(state.kafka.limits().check_interval());
+    let mut memory_check = check_every(STALL_TIMEOUT);
     let mut watched = stopping.clone();
     let mut stop = pin!(stopped(&mut watched));
     loop {
         tokio::select! {
             biased;
-            outcome = line.in_flight.next(), if line.may_finish() => line.finish(outcome)?,
-            written = line.outbox.write_some(&mut target), if !line.outbox.is_empty() => {
-                line.sent(written.map_err(Ended::Write)?);
+            outcome = state.in_flight.next(), if state.may_finish() => state.finish(outcome)?,
+            written = state.outbox.write_some(&mut target), if !state.outbox.is_empty() => {
+                state.sent(written.map_err(ConnectionError::Write)?);
             }
-            () = line.turns.resume_reading(), if line.turns.is_reading_paused() => {}
-            frame = reader.next(), if line.may_read() => match frame? {
-                Some(frame) => line.begin(frame)?,
-                None => patrol = line.no_more_requests(),
+            () = state.order.resume_reading(), if state.order.is_reading_paused() => {}
+            frame = reader.next(), if state.may_read() => match frame? {
+                Some(frame) => state.begin(frame)?,
+                None => timeout_check = state.no_more_requests(),
             },
-            () = &mut stop, if line.reading => patrol = line.no_more_requests(),
-            _ = patrol.tick() => {
+            () = &mut stop, if state.reading => timeout_check = state.no_more_requests(),
+            _ = timeout_check.tick() => {
                 // A client is not idle while the node does not read its request.
                 if reader.is_waiting_for_memory() {
-                    line.active_at = Instant::now();
+                    state.active_at = Instant::now();
                 }
-                line.patrol(reader.deadline())?;
+                state.check_timeouts(reader.deadline())?;
             }
-            _ = memory_check.tick(), if line.unanswered.needs_checking() || line.is_outbox_full() => {
-                line.check_request_memory(reader.blocks_others())?;
+            _ = memory_check.tick(), if state.unanswered.needs_checking() || state.is_outbox_full() => {
+                state.check_request_memory(reader.blocks_others())?;
             }
         }
-        if !line.may_read() {
+        if !state.may_read() {
             reader.leave_memory_queue();
         }
-        if line.is_done() {
+        if state.is_done() {
             return Ok(if *stopping.borrow() {
                 Closing::Stopping
             } else {
@@ -158,47 +161,45 @@ pub(super) async fn serve(
     }
 }
 
-fn patrol_every(period: Duration) -> Interval {
-    let mut patrol = interval(period);
-    patrol.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    patrol
+fn check_every(period: Duration) -> Interval {
+    let mut timeout_check = interval(period);
+    timeout_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    timeout_check
 }
 
 /// The state of a connection between two events.
 struct ConnectionState {
     kafka: Arc<KafkaContext>,
-    peer: SocketAddr,
+    client: Client,
     activity: Activity,
     /// From its first request on, a connection is not closed to make room for a new one.
     busy: Option<Busy>,
     in_flight: InFlight<Reply>,
     unanswered: Unanswered,
     outbox: Outbox,
-    turns: Turns,
+    order: RequestOrder,
     reading: bool,
-    connected_at: Instant,
     active_at: Instant,
 }
 
 impl ConnectionState {
-    fn new(kafka: Arc<KafkaContext>, peer: SocketAddr, activity: Activity) -> Self {
+    fn new(kafka: Arc<KafkaContext>, client: Client, activity: Activity) -> Self {
         ConnectionState {
             kafka,
-            peer,
+            client,
             activity,
             busy: None,
             in_flight: InFlight::new(),
             unanswered: Unanswered::default(),
             outbox: Outbox::new(),
-            turns: Turns::new(),
+            order: RequestOrder::new(),
             reading: true,
-            connected_at: Instant::now(),
             active_at: Instant::now(),
         }
     }
 
     fn is_outbox_full(&self) -> bool {
-        self.outbox.waiting_bytes() >= self.kafka.limits.connection.outbox_bytes
+        self.outbox.waiting_bytes() >= self.kafka.limits().connection.outbox_bytes
     }
 
     fn may_finish(&self) -> bool {
@@ -207,8 +208,8 @@ impl ConnectionState {
 
     fn may_read(&self) -> bool {
         self.reading
-            && !self.turns.is_reading_paused()
-            && self.in_flight.len() < self.kafka.limits.connection.in_flight
+            && !self.order.is_reading_paused()
+            && self.in_flight.len() < self.kafka.limits().connection.in_flight
             && !self.is_outbox_full()
     }
 
@@ -216,7 +217,7 @@ impl ConnectionState {
         !self.reading && self.in_flight.is_empty() && self.outbox.is_empty()
     }
 
-    fn begin(&mut self, frame: RequestFrame) -> Result<(), Ended> {
+    fn begin(&mut self, frame: RequestFrame) -> Result<(), ConnectionError> {
         self.active_at = Instant::now();
         let metrics = &self.kafka.metrics().kafka;
         let len = frame.bytes.len();
@@ -225,22 +226,21 @@ impl ConnectionState {
         self.busy.get_or_insert_with(|| self.activity.mark_busy());
         self.unanswered.push(body.api(), len, self.active_at);
         metrics.requests_in_flight.add(1);
-        self.kafka.note_budget();
-        let call = RequestContext {
-            api: body.api(),
-            arrived_at: self.active_at,
-            connected_at: self.connected_at,
-            kafka: self.kafka.clone(),
+        self.kafka.update_budget_metric();
+        let context = RequestContext::new(
+            self.kafka.clone(),
+            self.client,
+            body.api(),
             header,
-            peer: self.peer,
-            _share: frame.share,
-        };
+            self.active_at,
+            frame.reservation,
+        );
         self.in_flight
-            .push(dispatch::start(call, body, &mut self.turns));
+            .push(dispatch::start(context, body, &mut self.order));
         Ok(())
     }
 
-    fn finish(&mut self, outcome: Outcome) -> Result<(), Ended> {
+    fn finish(&mut self, outcome: Outcome) -> Result<(), ConnectionError> {
         self.unanswered.pop();
         match outcome {
             Outcome::Respond(response) => self.outbox.push(response),
@@ -260,12 +260,12 @@ impl ConnectionState {
     fn no_more_requests(&mut self) -> Interval {
         self.reading = false;
         self.active_at = Instant::now();
-        patrol_every(self.kafka.limits.connection.drain_timeout / PATROLS_PER_TIMEOUT)
+        check_every(self.kafka.limits().connection.drain_timeout / CHECKS_PER_TIMEOUT)
     }
 
     /// Checks all timeouts; runs a few times per timeout instead of using a timer per event.
-    fn patrol(&self, frame_deadline: Option<Instant>) -> Result<(), Ended> {
-        let (now, limits) = (Instant::now(), &self.kafka.limits);
+    fn check_timeouts(&self, frame_deadline: Option<Instant>) -> Result<(), ConnectionError> {
+        let (now, limits) = (Instant::now(), self.kafka.limits());
         let has_passed = |since: Instant, limit: Duration| now - since > limit;
         let ConnectionLimits {
             write_timeout,
@@ -274,7 +274,7 @@ impl ConnectionState {
             ..
         } = limits.connection;
         if !self.outbox.is_empty() && has_passed(self.outbox.progress_at(), write_timeout) {
-            return Err(self.timed_out(Wait::Reader, write_timeout));
+            return Err(self.timed_out(Wait::ResponseWrite, write_timeout));
         }
         if !self.reading && has_passed(self.active_at, drain_timeout) {
             return Err(self.timed_out(Wait::Drain, drain_timeout));
@@ -283,25 +283,27 @@ impl ConnectionState {
             return Err(self.timed_out(Wait::RequestFrame, limits.frame.arrival_timeout));
         }
         if self.in_flight.is_empty() && has_passed(self.active_at, idle_timeout) {
-            return Err(self.timed_out(Wait::Silence, idle_timeout));
+            return Err(self.timed_out(Wait::Idle, idle_timeout));
         }
         Ok(())
     }
 
     /// While the outbox is full the reader is not polled, so it cannot notice a stalled frame itself.
-    fn check_request_memory(&mut self, frame_blocks_others: bool) -> Result<(), Ended> {
+    fn check_request_memory(&mut self, frame_blocks_others: bool) -> Result<(), ConnectionError> {
         let is_full = self.is_outbox_full();
-        let requests_block_others = self.unanswered.blocks_others(&self.kafka.requests, is_full);
+        let requests_block_others = self
+            .unanswered
+            .blocks_others(self.kafka.request_budget(), is_full);
         match requests_block_others || (is_full && frame_blocks_others) {
-            true => Err(Ended::HoldsRequestMemory),
+            true => Err(ConnectionError::HoldsRequestMemory),
             false => Ok(()),
         }
     }
 
-    fn timed_out(&self, wait: Wait, limit: Duration) -> Ended {
+    fn timed_out(&self, wait: Wait, limit: Duration) -> ConnectionError {
         if let Some(operation) = wait.operation() {
             self.kafka.metrics().io.timeouts.at(operation).increment();
         }
-        Ended::Timeout { wait, limit }
+        ConnectionError::Timeout { wait, limit }
     }
 }

@@ -9,13 +9,13 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use tracing::error;
 
 use super::api::{self, fetch::FetchRequest, produce::ProduceRequest};
-use super::fetch_order::Turns;
-use super::header::{Header, Opening};
+use super::codec::header::{Header, HeaderPrefix};
+use super::codec::response::{Response, Unencodable};
+use super::codec::validator::{self, ValidationError};
+use super::codec::wire::WireError;
 use super::request_context::RequestContext;
-use super::response::{Response, Unencodable};
-use super::validator::{self, WalkError};
+use super::request_order::RequestOrder;
 use super::versions;
-use super::wire::WireError;
 
 /// A validated request: every count in it is backed by bytes.
 #[derive(Debug)]
@@ -38,31 +38,35 @@ pub(super) enum Outcome {
 pub(super) enum CloseReason {
     #[error(transparent)]
     Unencodable(#[from] Unencodable),
-    #[error("a produce with acks=0 failed, and closing is the only way to tell")]
-    UnansweredFailure,
-    #[error("other nodes may know who leads, and this one is cut off from them")]
-    CutOff,
+    #[error(
+        "a produce request with acks=0 failed; closing the connection makes the client refresh its metadata"
+    )]
+    FailedWithoutAck,
+    #[error(
+        "this node is isolated and its metadata may be stale; the client should ask another node"
+    )]
+    Isolated,
 }
 
 /// Why a frame is not a request. The connection is closed, because the bytes after it cannot be trusted either.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
-    #[error("API {key} version {version} is not served")]
+pub enum RequestError {
+    #[error("API {key} version {version} is not supported")]
     NotServed { key: i16, version: i16 },
     #[error("malformed header: {0}")]
-    Header(#[source] BadBytes),
+    Header(#[source] Malformed),
     #[error("malformed body of API {key} version {version}: {source}")]
     Body {
         key: i16,
         version: i16,
-        source: BadBytes,
+        source: Malformed,
     },
 }
 
 /// What is wrong with bytes from the network.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct BadBytes(String);
+pub struct Malformed(String);
 
 pub(super) type Reply = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
@@ -89,38 +93,38 @@ macro_rules! apis {
             }
         }
 
-        fn decode_generated(api: ApiKey, version: i16, body: &mut Bytes) -> Result<Body, BadBytes> {
+        fn decode_generated(api: ApiKey, version: i16, body: &mut Bytes) -> Result<Body, Malformed> {
             match api {
-                $(ApiKey::$api => Ok(Body::$api(Box::new($request::decode(body, version).map_err(bad)?))),)*
-                other => Err(BadBytes(format!("no decoder for {other:?}"))),
+                $(ApiKey::$api => Ok(Body::$api(Box::new($request::decode(body, version).map_err(malformed)?))),)*
+                other => Err(Malformed(format!("no decoder for {other:?}"))),
             }
         }
 
         /// Starts serving a request. Before this returns, a produce is submitted or has paused its connection, and a
         /// fetch is queued: that preserves arrival order.
-        pub(super) fn start(call: RequestContext, body: Body, turns: &mut Turns) -> Reply {
-            let commit = matches!(body, Body::OffsetCommit(_)).then(|| turns.commit());
-            let committed = matches!(body, Body::OffsetFetch(_)).then(|| turns.committed());
+        pub(super) fn start(context: RequestContext, body: Body, order: &mut RequestOrder) -> Reply {
+            let commit = matches!(body, Body::OffsetCommit(_)).then(|| order.commit());
+            let committed = matches!(body, Body::OffsetFetch(_)).then(|| order.committed());
             match body {
-                Body::Metadata(_) if api::metadata::is_better_asked_elsewhere(&call) => {
-                    Box::pin(std::future::ready(Outcome::Close(CloseReason::CutOff)))
+                Body::Metadata(_) if api::metadata::is_refresh_on_isolated_node(&context) => {
+                    Box::pin(std::future::ready(Outcome::Close(CloseReason::Isolated)))
                 }
-                Body::Produce(request) => api::produce::start(call, request, turns),
+                Body::Produce(request) => api::produce::start(context, request, order),
                 Body::Fetch(request) => {
-                    let turn = turns.queue();
-                    Box::pin(async move { api::fetch::handle(call, request, turn.await).await })
+                    let permit = order.queue();
+                    Box::pin(async move { api::fetch::handle(context, request, permit.await).await })
                 }
                 Body::ApiVersions(request) => {
-                    let response = api::api_versions::handle(call.version(), request.as_deref());
-                    Box::pin(std::future::ready(respond(&call, &response)))
+                    let response = api::api_versions::handle(context.version(), request.as_deref());
+                    Box::pin(std::future::ready(respond(&context, &response)))
                 }
                 $(Body::$api(request) => Box::pin(async move {
                     if let Some(committed) = committed {
                         committed.await;
                     }
-                    let response = api::$module::$handle(&call, *request).await;
+                    let response = api::$module::$handle(&context, *request).await;
                     drop(commit);
-                    respond(&call, &response)
+                    respond(&context, &response)
                 }),)*
             }
         }
@@ -174,7 +178,7 @@ impl Request {
 /// Every API key and version that is served, for tests that try them all.
 #[doc(hidden)]
 pub fn served() -> impl Iterator<Item = (i16, i16)> {
-    let rows = versions::ROWS.iter();
+    let rows = versions::APIS.iter();
     rows.flat_map(|row| row.served.clone().map(|version| (row.api as i16, version)))
 }
 
@@ -186,24 +190,25 @@ pub fn flexible_from(key: i16) -> i16 {
 
 /// The single entry point for bytes from the network: reads the header, checks the version, validates against the
 /// schema, and decodes.
-pub fn decode(mut frame: BytesMut) -> Result<Request, Refused> {
-    let opening = Opening::read(&frame).map_err(|error| Refused::Header(error.into()))?;
-    let Opening { key, version, .. } = opening;
-    let not_served = Refused::NotServed { key, version };
+pub fn decode(mut frame: BytesMut) -> Result<Request, RequestError> {
+    let prefix = HeaderPrefix::read(&frame).map_err(|error| RequestError::Header(error.into()))?;
+    let HeaderPrefix { key, version, .. } = prefix;
+    let not_served = RequestError::NotServed { key, version };
     let row = versions::find(key).ok_or(not_served)?;
     if !row.served.contains(&version) {
-        return unknown_version(opening);
+        return unknown_version(prefix);
     }
     let flexible = validator::schema(key).is_some_and(|schema| version >= schema.flexible_from);
-    let (header, header_bytes) = opening
+    let (header, header_bytes) = prefix
         .complete(&frame, flexible)
-        .map_err(|error| Refused::Header(error.into()))?;
+        .map_err(|error| RequestError::Header(error.into()))?;
     frame.advance(header_bytes);
-    let body = decode_body(row.api, version, flexible, frame).map_err(|source| Refused::Body {
-        key,
-        version,
-        source,
-    })?;
+    let body =
+        decode_body(row.api, version, flexible, frame).map_err(|source| RequestError::Body {
+            key,
+            version,
+            source,
+        })?;
     Ok(Request { header, body })
 }
 
@@ -212,8 +217,8 @@ fn decode_body(
     version: i16,
     flexible: bool,
     mut frame: BytesMut,
-) -> Result<Body, BadBytes> {
-    validator::walk(api as i16, version, &frame)?;
+) -> Result<Body, Malformed> {
+    validator::validate(api as i16, version, &frame)?;
     match api {
         ApiKey::Produce => Ok(Body::Produce(ProduceRequest::decode(flexible, &mut frame)?)),
         ApiKey::Fetch => Ok(Body::Fetch(FetchRequest::decode(
@@ -223,7 +228,8 @@ fn decode_body(
             let mut body = frame.freeze();
             match other {
                 ApiKey::ApiVersions => {
-                    let request = ApiVersionsRequest::decode(&mut body, version).map_err(bad)?;
+                    let request =
+                        ApiVersionsRequest::decode(&mut body, version).map_err(malformed)?;
                     Ok(Body::ApiVersions(Some(Box::new(request))))
                 }
                 other => decode_generated(other, version, &mut body),
@@ -234,14 +240,14 @@ fn decode_body(
 
 /// KIP-511: a client with a newer ApiVersions version is told the supported versions; for any other API not even the
 /// layout is known.
-fn unknown_version(opening: Opening) -> Result<Request, Refused> {
-    let Opening {
+fn unknown_version(prefix: HeaderPrefix) -> Result<Request, RequestError> {
+    let HeaderPrefix {
         key,
         version,
         correlation_id,
-    } = opening;
+    } = prefix;
     if key != ApiKey::ApiVersions as i16 {
-        return Err(Refused::NotServed { key, version });
+        return Err(RequestError::NotServed { key, version });
     }
     let header = Header {
         key,
@@ -255,28 +261,28 @@ fn unknown_version(opening: Opening) -> Result<Request, Refused> {
     })
 }
 
-fn respond<T: Encodable + HeaderVersion>(call: &RequestContext, response: &T) -> Outcome {
-    match Response::encode(&call.header, response) {
+fn respond<T: Encodable + HeaderVersion>(context: &RequestContext, response: &T) -> Outcome {
+    match Response::encode(context.header(), response) {
         Ok(response) => Outcome::Respond(response),
         Err(error) => {
-            error!(%error, "an answer cannot be encoded");
+            error!(%error, "cannot encode a response; closing the connection");
             Outcome::Close(error.into())
         }
     }
 }
 
-fn bad(error: impl std::fmt::Display) -> BadBytes {
-    BadBytes(format!("{error:#}"))
+fn malformed(error: impl std::fmt::Display) -> Malformed {
+    Malformed(format!("{error:#}"))
 }
 
-impl From<WireError> for BadBytes {
+impl From<WireError> for Malformed {
     fn from(error: WireError) -> Self {
-        bad(error)
+        malformed(error)
     }
 }
 
-impl From<WalkError> for BadBytes {
-    fn from(error: WalkError) -> Self {
-        bad(error)
+impl From<ValidationError> for Malformed {
+    fn from(error: ValidationError) -> Self {
+        malformed(error)
     }
 }

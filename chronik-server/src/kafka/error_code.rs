@@ -110,7 +110,7 @@ impl From<&AppendError> for ErrorCode {
             // leader.
             AppendError::NotLeader(_) | AppendError::Stopping => ErrorCode::NotLeaderOrFollower,
             AppendError::UnknownGroup => ErrorCode::UnknownTopicOrPartition,
-            AppendError::Sequence(refused) => refused.into(),
+            AppendError::Sequence(error) => error.into(),
             AppendError::NotEnoughReplicas => ErrorCode::NotEnoughReplicas,
             AppendError::DiskFull => ErrorCode::KafkaStorageError,
             // Both are retriable: the first was never appended, and the outcome of the second is unknown.
@@ -121,8 +121,8 @@ impl From<&AppendError> for ErrorCode {
 }
 
 impl From<&SequenceRefused> for ErrorCode {
-    fn from(refused: &SequenceRefused) -> Self {
-        match refused {
+    fn from(error: &SequenceRefused) -> Self {
+        match error {
             SequenceRefused::OutOfOrder { .. } | SequenceRefused::EpochNotAtZero { .. } => {
                 ErrorCode::OutOfOrderSequenceNumber
             }
@@ -175,8 +175,8 @@ impl From<&ProposeError> for ErrorCode {
 }
 
 impl From<&CatalogError> for ErrorCode {
-    fn from(refused: &CatalogError) -> Self {
-        match refused {
+    fn from(error: &CatalogError) -> Self {
+        match error {
             CatalogError::TopicExists(_) => ErrorCode::TopicAlreadyExists,
             CatalogError::NameCollides(_) => ErrorCode::InvalidTopic,
             CatalogError::UnknownTopic => ErrorCode::UnknownTopicOrPartition,
@@ -204,26 +204,26 @@ impl From<&CatalogError> for ErrorCode {
 }
 
 impl From<&CreateTopicError> for ErrorCode {
-    fn from(refused: &CreateTopicError) -> Self {
-        match refused {
+    fn from(error: &CreateTopicError) -> Self {
+        match error {
             CreateTopicError::Name(_) => ErrorCode::InvalidTopic,
             CreateTopicError::Partitions(_) => ErrorCode::InvalidPartitions,
             CreateTopicError::ReplicationFactor { .. } => ErrorCode::InvalidReplicationFactor,
             CreateTopicError::Assignment => ErrorCode::InvalidReplicaAssignment,
             CreateTopicError::Config(_) => ErrorCode::InvalidConfig,
             CreateTopicError::Repeated(_) => ErrorCode::InvalidRequest,
-            CreateTopicError::Catalog(refused) => refused.into(),
+            CreateTopicError::Catalog(error) => error.into(),
             CreateTopicError::Propose(error) => error.into(),
         }
     }
 }
 
 impl From<&AddPartitionsError> for ErrorCode {
-    fn from(refused: &AddPartitionsError) -> Self {
-        match refused {
+    fn from(error: &AddPartitionsError) -> Self {
+        match error {
             AddPartitionsError::Partitions(_) => ErrorCode::InvalidPartitions,
             AddPartitionsError::Assignment => ErrorCode::InvalidReplicaAssignment,
-            AddPartitionsError::Catalog(refused) => refused.into(),
+            AddPartitionsError::Catalog(error) => error.into(),
             AddPartitionsError::Propose(error) => error.into(),
         }
     }

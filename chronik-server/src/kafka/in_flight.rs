@@ -92,9 +92,9 @@ mod tests {
     }
 
     fn begin(in_flight: &mut InFlight<oneshot::Receiver<u8>>) -> oneshot::Sender<u8> {
-        let (answer, reply) = oneshot::channel();
+        let (response, reply) = oneshot::channel();
         in_flight.push(reply);
-        answer
+        response
     }
 
     #[test]
@@ -117,11 +117,11 @@ mod tests {
         assert_eq!(in_flight.next().now_or_never(), None);
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(wakes.clone());
-        let answer = begin(&mut in_flight);
+        let response = begin(&mut in_flight);
         let polled = pin!(in_flight.next()).poll(&mut Context::from_waker(&waker));
         assert!(polled.is_pending());
         assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
-        answer.send(1).unwrap();
+        response.send(1).unwrap();
         assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     }
 }

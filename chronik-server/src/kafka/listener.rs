@@ -7,13 +7,16 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::debug;
 
+use super::request_context::{Client, Principal};
 use super::{KafkaContext, connection, stopped};
 use crate::accept::{Activity, Connections, WhenFull};
 use crate::telemetry::metrics::{Closing, Listener};
 
+/// The only listener so far, under Kafka's default name.
+const LISTENER_NAME: &str = "PLAINTEXT";
 /// Maximum time to wait for a client to notice that its connection was closed.
 const LINGER: Duration = Duration::from_secs(1);
 /// Buffer size for discarding requests that arrive after the close.
@@ -25,7 +28,7 @@ pub async fn serve(
     kafka: Arc<KafkaContext>,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let (cap, metrics) = (kafka.limits.connections, kafka.metrics.clone());
+    let (cap, metrics) = (kafka.limits().connections, kafka.metrics().clone());
     let mut connections = Connections::new(Listener::Kafka, cap, WhenFull::EvictIdle, metrics);
     let for_connections = stopping.clone();
     let serve = |stream, peer, activity| {
@@ -54,22 +57,28 @@ async fn handle(
 ) {
     let metrics = &kafka.metrics().kafka;
     if let Err(error) = stream.set_nodelay(true) {
-        debug!(%peer, %error, "connection lost before it began");
+        debug!(%peer, %error, "cannot set TCP_NODELAY; closing the connection");
         return;
     }
     metrics.accepted.increment();
     let open = metrics.connections.raise();
-    let served = connection::serve(kafka.clone(), stream.split(), peer, activity, stopping).await;
+    let client = Client {
+        address: peer,
+        listener: LISTENER_NAME,
+        principal: Principal::Anonymous,
+        connected_at: Instant::now(),
+    };
+    let served = connection::serve(kafka.clone(), stream.split(), client, activity, stopping).await;
     drop(open);
     match served {
         Ok(ending) => {
             metrics.closed.at(ending).increment();
             if ending != Closing::Client {
-                hang_up(stream).await;
+                close_gracefully(stream).await;
             }
         }
         Err(reason) => {
-            debug!(%peer, %reason, "connection closed");
+            debug!(%peer, listener = client.listener, principal = ?client.principal, %reason, "connection closed");
             metrics.closed.at(reason.closing()).increment();
         }
     }
@@ -77,7 +86,7 @@ async fn handle(
 
 /// Closes a connection so that the client receives all its responses. Closing with unread requests sends a TCP reset,
 /// which discards what the client has not read yet.
-async fn hang_up(mut stream: TcpStream) {
+async fn close_gracefully(mut stream: TcpStream) {
     let mut unread = [0; DISCARDED_BYTES];
     let discard = async {
         if stream.shutdown().await.is_ok() {

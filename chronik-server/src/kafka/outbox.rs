@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 
-use super::response::{Hold, Response};
+use super::codec::response::{Hold, Response};
 
 /// Maximum number of chunks per system call; with typical batches of 16 KiB that is more than a socket buffer holds.
 const SLICES_PER_WRITE: usize = 128;
@@ -87,19 +87,19 @@ impl Outbox {
         while let Some(chunk) = self.chunks.front_mut() {
             if chunk.len() > written {
                 chunk.advance(written);
-                return self.let_go();
+                return self.release_written();
             }
             written -= chunk.len();
             self.chunks.pop_front();
             self.written_chunks += 1;
         }
-        self.let_go();
+        self.release_written();
     }
 
-    fn let_go(&mut self) {
+    fn release_written(&mut self) {
         let is_written = |(last_chunk, _): &mut (u64, Hold)| *last_chunk <= self.written_chunks;
         while let Some((_, hold)) = self.holds.pop_front_if(is_written) {
-            hold.turn.finish();
+            hold.permit.finish();
         }
     }
 }

@@ -11,50 +11,98 @@ use crate::coordinator::CoordinatorHandle;
 use crate::telemetry::metrics::ErrorNumber;
 
 use super::KafkaContext;
-use super::budget::Share;
+use super::budget::Reservation;
+use super::codec::header::Header;
 use super::error_code::ErrorCode;
-use super::header::Header;
+
+/// The identity under which a client's requests run. There is no authentication yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Principal {
+    Anonymous,
+}
+
+/// The client at the other end of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Client {
+    pub(super) address: SocketAddr,
+    /// The name of the listener that accepted the connection.
+    pub(super) listener: &'static str,
+    pub(super) principal: Principal,
+    pub(super) connected_at: Instant,
+}
 
 /// One request being served. It holds the request's memory reservation until the response is ready.
-pub(crate) struct RequestContext {
-    pub(super) api: ApiKey,
-    pub(super) arrived_at: Instant,
-    /// When its connection was opened.
-    pub(super) connected_at: Instant,
-    pub(crate) kafka: Arc<KafkaContext>,
-    pub(crate) header: Header,
-    pub(crate) peer: SocketAddr,
-    pub(super) _share: Share,
+pub(super) struct RequestContext {
+    kafka: Arc<KafkaContext>,
+    client: Client,
+    api: ApiKey,
+    header: Header,
+    arrived_at: Instant,
+    _reservation: Reservation,
 }
 
 impl RequestContext {
-    pub(crate) fn version(&self) -> i16 {
+    pub(super) fn new(
+        kafka: Arc<KafkaContext>,
+        client: Client,
+        api: ApiKey,
+        header: Header,
+        arrived_at: Instant,
+        reservation: Reservation,
+    ) -> Self {
+        RequestContext {
+            kafka,
+            client,
+            api,
+            header,
+            arrived_at,
+            _reservation: reservation,
+        }
+    }
+
+    pub(super) fn kafka(&self) -> &KafkaContext {
+        &self.kafka
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(super) fn header(&self) -> &Header {
+        &self.header
+    }
+
+    pub(super) fn arrived_at(&self) -> Instant {
+        self.arrived_at
+    }
+
+    pub(super) fn version(&self) -> i16 {
         self.header.version
     }
 
-    pub(crate) fn broker(&self) -> &Broker {
+    pub(super) fn broker(&self) -> &Broker {
         self.kafka.broker()
     }
 
-    pub(crate) fn coordinator(&self) -> &CoordinatorHandle {
+    pub(super) fn coordinator(&self) -> &CoordinatorHandle {
         self.kafka.coordinator()
     }
 
     /// Counts an error carried by any part of the response.
-    pub(crate) fn count(&self, error: ErrorCode) {
+    pub(super) fn count_error(&self, error: ErrorCode) {
         if error != ErrorCode::None {
             let errors = &self.kafka.metrics().kafka.errors;
             errors.at(ErrorNumber(error.number())).increment();
         }
     }
 
-    pub(crate) fn client_id(&self) -> &str {
+    pub(super) fn client_id(&self) -> &str {
         self.header.client_id.as_deref().unwrap_or_default()
     }
 }
 
 impl Drop for RequestContext {
-    /// A call ends with its response, or when its connection closes.
+    /// A request ends with its response, or when its connection closes.
     fn drop(&mut self) {
         let metrics = &self.kafka.metrics().kafka;
         metrics.requests.at(self.api).increment();

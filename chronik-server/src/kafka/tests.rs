@@ -3,10 +3,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
 
-use super::dispatch::{self, Refused};
-use super::header::Header;
-use super::response::Response;
-use super::validator::{self, WalkError};
+use super::codec::header::Header;
+use super::codec::response::Response;
+use super::codec::validator::{self, ValidationError};
+use super::dispatch::{self, RequestError};
 use super::versions;
 
 /// A request's frame: header in the right encoding, then the body.
@@ -24,25 +24,25 @@ pub(super) fn frame(key: i16, version: i16, body: &[u8]) -> BytesMut {
 }
 
 #[test]
-fn every_row_has_a_schema_a_decoder_and_its_place() {
-    let keys: Vec<i16> = versions::ROWS.iter().map(|row| row.api as i16).collect();
+fn the_api_table_is_sorted_and_every_api_has_a_schema_and_a_decoder() {
+    let keys: Vec<i16> = versions::APIS.iter().map(|row| row.api as i16).collect();
     assert!(
         keys.is_sorted_by(|a, b| a < b),
         "rows are found by binary search"
     );
     let by_hand = 3;
     assert_eq!(
-        versions::ROWS.len(),
+        versions::APIS.len(),
         dispatch::GENERATED.len() + by_hand,
         "a handler without a row is never called"
     );
     for (key, version) in dispatch::served() {
         assert!(validator::schema(key).is_some(), "API {key}");
-        let refused = dispatch::decode(frame(key, version, &[])).map(drop);
+        let error = dispatch::decode(frame(key, version, &[])).map(drop);
         // An empty body is legal for the few requests that have no fields.
         assert!(
-            !matches!(refused, Err(Refused::NotServed { .. })),
-            "API {key} version {version}: {refused:?}"
+            !matches!(error, Err(RequestError::NotServed { .. })),
+            "API {key} version {version}: {error:?}"
         );
     }
 }
@@ -51,7 +51,7 @@ fn every_row_has_a_schema_a_decoder_and_its_place() {
 fn zeros_decode_in_every_version() {
     for (key, version) in dispatch::served() {
         let decoded = dispatch::decode(frame(key, version, &[0; 64]));
-        let may_be_null = matches!(&decoded, Err(Refused::Body { source, .. }) if source.to_string().contains("null"));
+        let may_be_null = matches!(&decoded, Err(RequestError::Body { source, .. }) if source.to_string().contains("null"));
         assert!(
             decoded.is_ok() || may_be_null,
             "API {key} version {version}: {decoded:?}"
@@ -60,7 +60,7 @@ fn zeros_decode_in_every_version() {
 }
 
 #[test]
-fn unknown_keys_and_versions_close_the_connection_but_api_versions_answers() {
+fn unknown_keys_and_versions_close_the_connection_except_for_api_versions() {
     for (key, version) in [
         (4, 0),
         (1000, 0),
@@ -73,7 +73,7 @@ fn unknown_keys_and_versions_close_the_connection_but_api_versions_answers() {
     ] {
         assert!(matches!(
             dispatch::decode(frame(key, version, &[])),
-            Err(Refused::NotServed { .. })
+            Err(RequestError::NotServed { .. })
         ));
     }
     for version in [5, 99, i16::MAX] {
@@ -93,7 +93,7 @@ fn unknown_keys_and_versions_close_the_connection_but_api_versions_answers() {
 }
 
 #[test]
-fn counts_without_bytes_are_refused_before_anything_is_reserved() {
+fn counts_without_bytes_are_rejected_before_allocating() {
     for (key, version) in dispatch::served() {
         for count in [
             &[0x7f, 0xff, 0xff, 0xff][..],
@@ -114,10 +114,10 @@ fn elements_that_grow_when_decoded_are_bounded() {
     // Metadata version 9: each topic is a name of one byte and no tags, three bytes that would become over seventy.
     let mut body = vec![0xff, 0xff, 0xff, 0x03];
     body.resize(body.len() + (8 << 20), 0);
-    let walked = validator::walk(3, 9, &body);
+    let validated = validator::validate(3, 9, &body);
     assert!(
-        matches!(walked, Err(WalkError::Memory { .. })),
-        "{walked:?}"
+        matches!(validated, Err(ValidationError::Memory { .. })),
+        "{validated:?}"
     );
 }
 
@@ -131,7 +131,7 @@ fn default_responses_encode_in_every_version() {
     ) {
         let row = versions::find(key as i16).unwrap_or_else(|| panic!("{key:?} has no row"));
         for version in row
-            .shown
+            .advertised
             .clone()
             .filter(|version| row.served.contains(version))
         {
@@ -161,26 +161,26 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn arbitrary_bodies_never_panic(row in 0..versions::ROWS.len(), pick: prop::sample::Index, body: Vec<u8>) {
-        let row = &versions::ROWS[row];
+    fn arbitrary_bodies_never_panic(row in 0..versions::APIS.len(), pick: prop::sample::Index, body: Vec<u8>) {
+        let row = &versions::APIS[row];
         let versions: Vec<i16> = row.served.clone().collect();
         let _ = dispatch::decode(frame(row.api as i16, *pick.get(&versions), &body));
     }
 
     /// Mostly zeros and small numbers, because such input gets deep into the decoder.
     #[test]
-    fn what_the_walk_lets_through_the_decoder_reads_to_the_same_place(
-        row in 0..versions::ROWS.len(),
+    fn the_validator_and_the_decoder_consume_the_same_bytes(
+        row in 0..versions::APIS.len(),
         pick: prop::sample::Index,
         body in prop::collection::vec(prop_oneof![4 => Just(0u8), 4 => 1u8..4, 1 => any::<u8>()], 0..200),
     ) {
-        let row = &versions::ROWS[row];
+        let row = &versions::APIS[row];
         let versions: Vec<i16> = row.served.clone().collect();
         let (key, version) = (row.api as i16, *pick.get(&versions));
-        if let Ok(walked) = validator::walk(key, version, &body) {
-            match dispatch::decode(frame(key, version, &body[..walked])) {
+        if let Ok(validated) = validator::validate(key, version, &body) {
+            match dispatch::decode(frame(key, version, &body[..validated])) {
                 Ok(_) => {}
-                Err(Refused::Body { source, .. }) => {
+                Err(RequestError::Body { source, .. }) => {
                     // The validator does not check string contents or unknown tags.
                     let reason = source.to_string();
                     let text = reason.contains("utf-8") || reason.contains("UTF-8");
@@ -188,8 +188,8 @@ proptest! {
                 }
                 Err(other) => prop_assert!(false, "API {} version {}: {}", key, version, other),
             }
-            if walked > 0 {
-                prop_assert!(dispatch::decode(frame(key, version, &body[..walked - 1])).is_err());
+            if validated > 0 {
+                prop_assert!(dispatch::decode(frame(key, version, &body[..validated - 1])).is_err());
             }
         }
     }

@@ -6,18 +6,18 @@ use kafka_protocol::messages::ApiKey;
 
 /// One API of the served protocol.
 #[derive(Clone, Debug)]
-pub(super) struct Row {
+pub(super) struct SupportedApi {
     pub(super) api: ApiKey,
     /// The versions advertised in ApiVersions.
-    pub(super) shown: RangeInclusive<i16>,
+    pub(super) advertised: RangeInclusive<i16>,
     /// The versions actually served. Only produce differs: librdkafka stops compressing unless it sees version 0.
     pub(super) served: RangeInclusive<i16>,
 }
 
-pub(super) static ROWS: &[Row] = &[
-    Row {
+pub(super) static APIS: &[SupportedApi] = &[
+    SupportedApi {
         api: ApiKey::Produce,
-        shown: 0..=12,
+        advertised: 0..=12,
         served: 3..=12,
     },
     row(ApiKey::Fetch, 4..=17),
@@ -57,15 +57,15 @@ pub(super) static ROWS: &[Row] = &[
 ];
 
 /// The row of an API key from the wire.
-pub(super) fn find(key: i16) -> Option<&'static Row> {
-    let found = ROWS.binary_search_by_key(&key, |row| row.api as i16).ok()?;
-    Some(&ROWS[found])
+pub(super) fn find(key: i16) -> Option<&'static SupportedApi> {
+    let found = APIS.binary_search_by_key(&key, |row| row.api as i16).ok()?;
+    Some(&APIS[found])
 }
 
-const fn row(api: ApiKey, versions: RangeInclusive<i16>) -> Row {
-    Row {
+const fn row(api: ApiKey, versions: RangeInclusive<i16>) -> SupportedApi {
+    SupportedApi {
         api,
-        shown: *versions.start()..=*versions.end(),
+        advertised: *versions.start()..=*versions.end(),
         served: versions,
     }
 }

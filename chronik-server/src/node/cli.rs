@@ -50,6 +50,8 @@ pub enum Document {
     ConfigReference,
     /// The metrics reference.
     MetricsReference,
+    /// The comparison with Apache Kafka.
+    Compatibility,
 }
 
 /// Parses the command line. The error can print itself and carries its exit code.
@@ -66,6 +68,7 @@ pub fn parse(
     match matches.subcommand() {
         None => Ok(Invocation::Serve(sources)),
         Some(("watchdog", watchdog)) => Ok(Invocation::Watchdog(watchdog_args(watchdog))),
+        Some(("compatibility", _)) => Ok(Invocation::Print(Document::Compatibility)),
         Some(("metrics", _)) => Ok(Invocation::Print(Document::MetricsReference)),
         Some(("restore", restore)) => Ok(Invocation::Restore(sources, restore_request(restore))),
         Some(("snapshot", snapshot)) => {
@@ -101,7 +104,8 @@ pub(crate) fn command() -> Command {
         .subcommand(config_command())
         .subcommand(restore_command())
         .subcommand(snapshot_command())
-        .subcommand(metrics_command())
+        .subcommand(docs_command("metrics", "Describe the metrics"))
+        .subcommand(docs_command("compatibility", "Compare with Apache Kafka"))
         .subcommand(watchdog_command())
 }
 
@@ -221,10 +225,11 @@ fn restore_request(matches: &ArgMatches) -> RestoreRequest {
     }
 }
 
-fn metrics_command() -> Command {
-    Command::new("metrics")
+/// A hidden command that prints a generated page.
+fn docs_command(name: &'static str, about: &'static str) -> Command {
+    Command::new(name)
         .hide(true)
-        .about("Describe the metrics")
+        .about(about)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .disable_help_subcommand(true)

@@ -4,8 +4,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::{info, warn};
 
 use crate::config::Config;
+use crate::kafka::codec::frame::FrameLimits;
 use crate::kafka::connection::ConnectionLimits;
-use crate::kafka::frame::FrameLimits;
 use crate::{kafka, limits, peer};
 
 /// Segment and index files that stay open for reads: at most a quarter of the soft `RLIMIT_NOFILE`.

@@ -3,7 +3,8 @@
 #![no_main]
 
 use bytes::BytesMut;
-use chronik_server::kafka::{dispatch, frame};
+use chronik_server::kafka::codec::frame;
+use chronik_server::kafka::dispatch;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

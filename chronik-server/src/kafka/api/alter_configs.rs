@@ -5,24 +5,24 @@ use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceRespon
 use kafka_protocol::messages::{AlterConfigsRequest, AlterConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::config_change::{self, Changes, Refusal};
+use super::config_change::{self, Changes, Rejection};
 use super::convert::{repeated, text};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
-    let twice = repeated(request.resources.iter().map(key));
+    let duplicates = repeated(request.resources.iter().map(key));
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
-        let changed = match twice.binary_search(&key(&resource)) {
+        let changed = match duplicates.binary_search(&key(&resource)) {
             Ok(_) => Err((
                 ErrorCode::InvalidRequest,
                 "the request names this resource more than once".to_owned(),
             )),
-            Err(_) => alter(call, &resource, request.validate_only).await,
+            Err(_) => alter(context, &resource, request.validate_only).await,
         };
         let response = AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)
@@ -38,12 +38,12 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn alter(
-    call: &RequestContext,
+    context: &RequestContext,
     resource: &AlterConfigsResource,
     validate_only: bool,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     let topic = config_change::topic(
-        call.broker(),
+        context.broker(),
         resource.resource_type,
         &resource.resource_name,
     )?;
@@ -61,7 +61,7 @@ async fn alter(
         };
         config_change::set(&mut changes, &config.name, value)?;
     }
-    config_change::apply(call.broker(), &topic, changes, validate_only).await
+    config_change::apply(context.broker(), &topic, changes, validate_only).await
 }
 
 fn key(resource: &AlterConfigsResource) -> (i8, StrBytes) {

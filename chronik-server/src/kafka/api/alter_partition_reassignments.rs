@@ -15,10 +15,10 @@ use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
-    let view = call.broker().view();
+    let view = context.broker().view();
     let mut moves = Vec::new();
     let topics: Vec<(TopicName, Vec<(i32, bool)>)> = request
         .topics
@@ -37,7 +37,7 @@ pub(in crate::kafka) async fn handle(
         .collect();
     let time = timeout(request.timeout_ms);
     let response = AlterPartitionReassignmentsResponse::default().with_error_message(None);
-    let mut results = match call.broker().reassignments().start(moves, time).await {
+    let mut results = match context.broker().reassignments().start(moves, time).await {
         Ok(results) => results.into_iter(),
         Err(error) => {
             return response
@@ -47,15 +47,15 @@ pub(in crate::kafka) async fn handle(
     };
     let mut row = |(index, is_known): (i32, bool)| {
         let result = match is_known {
-            true => results.next().expect("one result for one move"),
+            true => results.next().expect("one result per reassignment"),
             false => Err(CatalogError::UnknownPartition),
         };
         let row = ReassignablePartitionResponse::default().with_partition_index(index);
         match result {
             Ok(_) => row.with_error_message(None),
-            Err(refused) => row
-                .with_error_code(ErrorCode::from(&refused).number())
-                .with_error_message(Some(text(&refused.to_string()))),
+            Err(error) => row
+                .with_error_code(ErrorCode::from(&error).number())
+                .with_error_message(Some(text(&error.to_string()))),
         }
     };
     let responses = topics.into_iter().map(|(name, rows)| {
@@ -66,14 +66,18 @@ pub(in crate::kafka) async fn handle(
     response.with_responses(responses.collect())
 }
 
-fn wanted(view: &View, topic: &TopicName, asked: ReassignablePartition) -> Option<Reassignment> {
-    let to = match asked.replicas {
+fn wanted(
+    view: &View,
+    topic: &TopicName,
+    requested: ReassignablePartition,
+) -> Option<Reassignment> {
+    let to = match requested.replicas {
         Some(nodes) => Destination::Nodes(nodes.into_iter().map(node_id).collect()),
         None => Destination::Back,
     };
     Some(Reassignment {
         topic: view.catalog.topic(topic)?.id,
-        partition: u32::try_from(asked.partition_index).ok()?,
+        partition: u32::try_from(requested.partition_index).ok()?,
         to,
         expected: Precondition::Anything,
     })

@@ -4,7 +4,7 @@ use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
 
 use crate::kafka::error_code::ErrorCode;
-use crate::kafka::versions::{self, Row};
+use crate::kafka::versions::{self, SupportedApi};
 
 /// From this version on, clients must send their software name and version.
 const NAMED_SOFTWARE_FROM: i16 = 3;
@@ -15,10 +15,10 @@ pub(in crate::kafka) fn handle(
     request: Option<&ApiVersionsRequest>,
 ) -> ApiVersionsResponse {
     let Some(request) = request else {
-        let own = versions::ROWS
+        let own = versions::APIS
             .iter()
             .filter(|row| row.api == ApiKey::ApiVersions)
-            .map(shown)
+            .map(advertised)
             .collect();
         return ApiVersionsResponse::default()
             .with_error_code(ErrorCode::UnsupportedVersion.number())
@@ -29,14 +29,14 @@ pub(in crate::kafka) fn handle(
     if version >= NAMED_SOFTWARE_FROM && !named {
         return ApiVersionsResponse::default().with_error_code(ErrorCode::InvalidRequest.number());
     }
-    ApiVersionsResponse::default().with_api_keys(versions::ROWS.iter().map(shown).collect())
+    ApiVersionsResponse::default().with_api_keys(versions::APIS.iter().map(advertised).collect())
 }
 
-fn shown(row: &Row) -> ApiVersion {
+fn advertised(row: &SupportedApi) -> ApiVersion {
     ApiVersion::default()
         .with_api_key(row.api as i16)
-        .with_min_version(*row.shown.start())
-        .with_max_version(*row.shown.end())
+        .with_min_version(*row.advertised.start())
+        .with_max_version(*row.advertised.end())
 }
 
 /// KIP-511: letters and digits, with '.' and '-' between them.

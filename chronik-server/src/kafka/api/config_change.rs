@@ -13,13 +13,17 @@ use crate::kafka::error_code::ErrorCode;
 /// Keys with their new values; `None` resets a key to its default.
 pub(super) type Changes = BTreeMap<String, Option<String>>;
 /// The error code and message of a rejected change.
-pub(super) type Refusal = (ErrorCode, String);
+pub(super) type Rejection = (ErrorCode, String);
 
 /// These requests carry no timeout of their own.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Resolves a resource to its topic; nothing else can be altered over this protocol.
-pub(super) fn topic(broker: &Broker, resource_type: i8, name: &str) -> Result<Arc<Topic>, Refusal> {
+pub(super) fn topic(
+    broker: &Broker,
+    resource_type: i8,
+    name: &str,
+) -> Result<Arc<Topic>, Rejection> {
     match Resource::from_number(resource_type) {
         Some(Resource::Topic) => {
             let unknown = || {
@@ -31,19 +35,19 @@ pub(super) fn topic(broker: &Broker, resource_type: i8, name: &str) -> Result<Ar
             broker.topic(name).ok_or_else(unknown)
         }
         Some(Resource::Node) => {
-            let message = "a node is configured by its file, environment and flags".to_owned();
+            let message = "broker configs are read-only; change the node's configuration file, environment or flags and restart it".to_owned();
             Err((ErrorCode::InvalidConfig, message))
         }
         None => Err((
             ErrorCode::InvalidRequest,
-            format!("resources of type {resource_type} have no configs here"),
+            format!("resources of type {resource_type} have no configs"),
         )),
     }
 }
 
-pub(super) fn set(changes: &mut Changes, key: &str, value: &str) -> Result<(), Refusal> {
+pub(super) fn set(changes: &mut Changes, key: &str, value: &str) -> Result<(), Rejection> {
     topic_config::check(key, value)
-        .map_err(|refused| (ErrorCode::InvalidConfig, refused.to_string()))?;
+        .map_err(|error| (ErrorCode::InvalidConfig, error.to_string()))?;
     changes.insert(key.to_owned(), Some(value.to_owned()));
     Ok(())
 }
@@ -54,7 +58,7 @@ pub(super) async fn apply(
     topic: &Topic,
     mut changes: Changes,
     validate_only: bool,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     changes
         .retain(|key, value| topic.configs.get(key.as_str()).map(|set| &**set) != value.as_deref());
     if validate_only || changes.is_empty() {
@@ -66,7 +70,7 @@ pub(super) async fn apply(
         .await
     {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(refused)) => Err(((&refused).into(), refused.to_string())),
+        Ok(Err(error)) => Err(((&error).into(), error.to_string())),
         Err(error) => Err(((&error).into(), error.to_string())),
     }
 }

@@ -21,7 +21,7 @@ pub(in crate::kafka) const CLUSTER_OPERATIONS: i32 = bits(&[5, 7, 8, 9, 10, 11, 
 /// The same for a group: read, delete and describe.
 pub(in crate::kafka) const GROUP_OPERATIONS: i32 = bits(&[3, 6, 8]);
 /// The value returned if the client did not request authorized operations.
-pub(in crate::kafka) const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
+pub(in crate::kafka) const OPERATIONS_OMITTED: i32 = i32::MIN;
 
 pub(in crate::kafka) fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
@@ -64,20 +64,23 @@ pub(in crate::kafka) fn timeout(timeout_ms: i32) -> Duration {
 pub(in crate::kafka) fn repeated<T: Ord + Clone>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut items: Vec<T> = items.into_iter().collect();
     items.sort_unstable();
-    let mut twice: Vec<T> = items
+    let mut duplicates: Vec<T> = items
         .windows(2)
         .filter(|pair| pair[0] == pair[1])
         .map(|pair| pair[0].clone())
         .collect();
-    twice.dedup();
-    twice
+    duplicates.dedup();
+    duplicates
 }
 
 /// Removes duplicates from a request, so that the response size is bounded by the size of the cluster.
-pub(in crate::kafka) fn once<T, K: Eq + Hash>(mut asked: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
-    let mut known = HashSet::with_capacity(asked.len());
-    asked.retain(|one| known.insert(key(one)));
-    asked
+pub(in crate::kafka) fn deduplicate<T, K: Eq + Hash>(
+    mut requested: Vec<T>,
+    key: impl Fn(&T) -> K,
+) -> Vec<T> {
+    let mut known = HashSet::with_capacity(requested.len());
+    requested.retain(|one| known.insert(key(one)));
+    requested
 }
 
 const fn bits(operations: &[u32]) -> i32 {

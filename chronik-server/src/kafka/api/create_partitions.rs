@@ -13,22 +13,22 @@ use crate::broker::AddPartitionsError;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
-type Refusal = (ErrorCode, String);
+type Rejection = (ErrorCode, String);
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let deadline = Instant::now() + timeout(request.timeout_ms);
-    let twice = repeated(request.topics.iter().map(|topic| topic.name.0.clone()));
+    let duplicates = repeated(request.topics.iter().map(|topic| topic.name.0.clone()));
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let extended = match twice.binary_search(&topic.name.0) {
+        let extended = match duplicates.binary_search(&topic.name.0) {
             Ok(_) => Err((
                 ErrorCode::InvalidRequest,
                 "the request names this topic more than once".to_owned(),
             )),
-            Err(_) => extend(call, &topic, deadline, request.validate_only).await,
+            Err(_) => extend(context, &topic, deadline, request.validate_only).await,
         };
         let result = CreatePartitionsTopicResult::default().with_name(topic.name);
         results.push(match extended {
@@ -42,47 +42,47 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn extend(
-    call: &RequestContext,
-    asked: &CreatePartitionsTopic,
+    context: &RequestContext,
+    requested: &CreatePartitionsTopic,
     deadline: Instant,
     validate_only: bool,
-) -> Result<(), Refusal> {
-    let topic = growing(call, &asked.name)?;
-    let total = u32::try_from(asked.count).map_err(|_| {
+) -> Result<(), Rejection> {
+    let topic = extendable_topic(context, &requested.name)?;
+    let total = u32::try_from(requested.count).map_err(|_| {
         (
             ErrorCode::InvalidPartitions,
-            "a topic has at least one partition".to_owned(),
+            "the partition count must be positive".to_owned(),
         )
     })?;
-    let nodes = asked.assignments.iter().flatten();
+    let nodes = requested.assignments.iter().flatten();
     let assignments: Vec<Vec<_>> = nodes
         .map(|assignment| assignment.broker_ids.iter().copied().map(node_id).collect())
         .collect();
-    let refusal = |refused: AddPartitionsError| ((&refused).into(), refused.to_string());
+    let rejection = |error: AddPartitionsError| ((&error).into(), error.to_string());
     match validate_only {
-        true => call
+        true => context
             .broker()
             .topics()
             .plan_partitions(&topic, total, &assignments)
             .map(drop)
-            .map_err(refusal),
+            .map_err(rejection),
         false => {
             let remaining = deadline.saturating_duration_since(Instant::now());
-            let extended = call
+            let extended = context
                 .broker()
                 .topics()
                 .add_partitions(&topic, total, &assignments, remaining)
                 .await;
-            extended.map(drop).map_err(refusal)
+            extended.map(drop).map_err(rejection)
         }
     }
 }
 
-fn growing(call: &RequestContext, name: &str) -> Result<Arc<Topic>, Refusal> {
-    match call.broker().topic(name) {
+fn extendable_topic(context: &RequestContext, name: &str) -> Result<Arc<Topic>, Rejection> {
+    match context.broker().topic(name) {
         Some(topic) if topic.internal => Err((
             ErrorCode::InvalidTopic,
-            "the cluster keeps this topic for itself".to_owned(),
+            "this operation is not allowed on an internal topic".to_owned(),
         )),
         Some(topic) => Ok(topic),
         None => Err((

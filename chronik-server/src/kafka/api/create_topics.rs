@@ -18,15 +18,15 @@ use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
 /// Maximum total of partitions in one request, so that a few bytes cannot create millions of Raft groups.
-const MOST_PARTITIONS: u64 = 20_000;
+const MAX_PARTITIONS_PER_REQUEST: u64 = 20_000;
 /// "The broker's default" as a count.
 const DEFAULT: i32 = -1;
 
 /// The created topic, or an error code and message.
-type Created = Result<Shape, (ErrorCode, String)>;
+type Created = Result<CreatedTopic, (ErrorCode, String)>;
 
 /// The response fields of a topic that was created, or would be.
-struct Shape {
+struct CreatedTopic {
     id: TopicId,
     partitions: usize,
     replication_factor: usize,
@@ -34,61 +34,62 @@ struct Shape {
 }
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
-    let twice = repeated(request.topics.iter().map(|topic| topic.name.0.clone()));
-    let mut partitions_left = MOST_PARTITIONS;
+    let duplicates = repeated(request.topics.iter().map(|topic| topic.name.0.clone()));
+    let mut partitions_left = MAX_PARTITIONS_PER_REQUEST;
     let mut names = Vec::with_capacity(request.topics.len());
     let mut specs = Vec::new();
     for topic in request.topics {
         let name = topic.name.clone();
-        let spec = match twice.binary_search(&name.0) {
-            Ok(_) => refuse(
+        let spec = match duplicates.binary_search(&name.0) {
+            Ok(_) => reject(
                 ErrorCode::InvalidRequest,
                 "the request names this topic more than once",
             ),
-            Err(_) => spec(topic).and_then(|spec| affordable(call, spec, &mut partitions_left)),
+            Err(_) => spec(topic)
+                .and_then(|spec| check_partition_budget(context, spec, &mut partitions_left)),
         };
         names.push((name, spec.map(|spec| specs.push(spec))));
     }
-    let mut made = match request.validate_only {
-        true => call
+    let mut outcomes = match request.validate_only {
+        true => context
             .broker()
             .topics()
             .plan_all(&specs)
             .into_iter()
-            .map(|plan| planned(call.broker(), plan))
+            .map(|plan| planned(context.broker(), plan))
             .collect(),
-        false => create(call, &specs, request.timeout_ms).await,
+        false => create(context, &specs, request.timeout_ms).await,
     }
     .into_iter()
     .zip(&specs);
     let results = names.into_iter().map(|(name, accepted)| {
         let mut notice = None;
         let created = accepted.and_then(|()| {
-            let (created, spec) = made.next().expect("one result per specification");
-            let shape = created?;
-            notice = call
+            let (created, spec) = outcomes.next().expect("one result per specification");
+            let topic = created?;
+            notice = context
                 .broker()
                 .topics()
-                .raised_factor_notice(spec, shape.replication_factor);
-            Ok(shape)
+                .raised_factor_notice(spec, topic.replication_factor);
+            Ok(topic)
         });
         result(name, created, notice)
     });
     CreateTopicsResponse::default().with_topics(results.collect())
 }
 
-async fn create(call: &RequestContext, specs: &[TopicSpec], timeout_ms: i32) -> Vec<Created> {
-    let created = call
+async fn create(context: &RequestContext, specs: &[TopicSpec], timeout_ms: i32) -> Vec<Created> {
+    let created = context
         .broker()
         .topics()
         .create(specs, timeout(timeout_ms))
         .await;
     created
         .into_iter()
-        .map(|result| settled(call.broker(), result))
+        .map(|result| created_topic(context.broker(), result))
         .collect()
 }
 
@@ -98,20 +99,20 @@ fn spec(topic: CreatableTopic) -> Result<TopicSpec, (ErrorCode, String)> {
     if explicit
         && (topic.num_partitions != DEFAULT || i32::from(topic.replication_factor) != DEFAULT)
     {
-        return refuse(
+        return reject(
             ErrorCode::InvalidRequest,
-            "an assignment goes without partition count and replication factor",
+            "the partition count and replication factor must be -1 when a replica assignment is given",
         );
     }
-    let counts = "is a positive number, or -1 for the default";
+    let counts = "must be positive, or -1 for the default";
     let partitions = count(topic.num_partitions).or_else(|()| {
-        refuse(
+        reject(
             ErrorCode::InvalidPartitions,
             &format!("the partition count {counts}"),
         )
     })?;
     let replication_factor = count(topic.replication_factor.into()).or_else(|()| {
-        refuse(
+        reject(
             ErrorCode::InvalidReplicationFactor,
             &format!("the replication factor {counts}"),
         )
@@ -121,7 +122,7 @@ fn spec(topic: CreatableTopic) -> Result<TopicSpec, (ErrorCode, String)> {
         match config.value {
             Some(value) => configs.push((config.name.to_string(), value.to_string())),
             None => {
-                return refuse(
+                return reject(
                     ErrorCode::InvalidConfig,
                     &format!("{} has no value", config.name),
                 );
@@ -157,9 +158,9 @@ fn assignments(
         .enumerate()
         .all(|(at, assignment)| assignment.partition_index == at as i32);
     if !gapless {
-        return refuse(
+        return reject(
             ErrorCode::InvalidReplicaAssignment,
-            "partitions are numbered from 0 without gaps",
+            "partitions must be numbered from 0 without gaps",
         );
     }
     let nodes = |assignment: CreatableReplicaAssignment| {
@@ -168,26 +169,27 @@ fn assignments(
     Ok(given.into_iter().map(nodes).collect())
 }
 
-fn affordable(
-    call: &RequestContext,
+fn check_partition_budget(
+    context: &RequestContext,
     spec: TopicSpec,
     left: &mut u64,
 ) -> Result<TopicSpec, (ErrorCode, String)> {
-    let default = call.broker().settings().default_partitions;
+    let default = context.broker().settings().default_partitions;
     let wanted = (spec.assignments.len() as u64).max(spec.partitions.unwrap_or(default).into());
     match left.checked_sub(wanted) {
         Some(rest) => *left = rest,
         None => {
-            let message = format!("one request creates at most {MOST_PARTITIONS} partitions");
-            return refuse(ErrorCode::PolicyViolation, &message);
+            let message =
+                format!("one request creates at most {MAX_PARTITIONS_PER_REQUEST} partitions");
+            return reject(ErrorCode::PolicyViolation, &message);
         }
     }
     Ok(spec)
 }
 
-fn settled(broker: &Broker, created: Result<Arc<Topic>, CreateTopicError>) -> Created {
-    let topic = created.map_err(|refused| ((&refused).into(), refused.to_string()))?;
-    Ok(Shape {
+fn created_topic(broker: &Broker, created: Result<Arc<Topic>, CreateTopicError>) -> Created {
+    let topic = created.map_err(|error| ((&error).into(), error.to_string()))?;
+    Ok(CreatedTopic {
         id: topic.id,
         partitions: topic.partitions.len(),
         replication_factor: topic
@@ -201,7 +203,7 @@ fn settled(broker: &Broker, created: Result<Arc<Topic>, CreateTopicError>) -> Cr
 }
 
 fn planned(broker: &Broker, plan: Result<NewTopic, CreateTopicError>) -> Created {
-    let topic = plan.map_err(|refused| ((&refused).into(), refused.to_string()))?;
+    let topic = plan.map_err(|error| ((&error).into(), error.to_string()))?;
     let set = |key: &str| {
         topic
             .configs
@@ -209,7 +211,7 @@ fn planned(broker: &Broker, plan: Result<NewTopic, CreateTopicError>) -> Created
             .find(|(name, _)| name == key)
             .map(|(_, value)| value.clone())
     };
-    Ok(Shape {
+    Ok(CreatedTopic {
         id: TopicId::ZERO,
         partitions: topic.partitions.len(),
         replication_factor: topic.partitions.first().map_or(0, Vec::len),
@@ -235,12 +237,12 @@ fn configs(broker: &Broker, set: impl Fn(&str) -> Option<String>) -> Vec<Creatab
 fn result(name: TopicName, created: Created, notice: Option<String>) -> CreatableTopicResult {
     let result = CreatableTopicResult::default().with_name(name);
     match created {
-        Ok(shape) => result
+        Ok(topic) => result
             .with_error_message(notice.as_deref().map(text))
-            .with_topic_id(uuid(shape.id))
-            .with_num_partitions(shape.partitions as i32)
-            .with_replication_factor(shape.replication_factor as i16)
-            .with_configs(Some(shape.configs)),
+            .with_topic_id(uuid(topic.id))
+            .with_num_partitions(topic.partitions as i32)
+            .with_replication_factor(topic.replication_factor as i16)
+            .with_configs(Some(topic.configs)),
         Err((error, message)) => result
             .with_error_code(error.number())
             .with_error_message(Some(text(&message)))
@@ -248,6 +250,6 @@ fn result(name: TopicName, created: Created, notice: Option<String>) -> Creatabl
     }
 }
 
-fn refuse<T>(error: ErrorCode, message: &str) -> Result<T, (ErrorCode, String)> {
+fn reject<T>(error: ErrorCode, message: &str) -> Result<T, (ErrorCode, String)> {
     Err((error, message.to_owned()))
 }

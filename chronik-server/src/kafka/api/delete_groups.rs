@@ -7,12 +7,16 @@ use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
     let mut results = Vec::with_capacity(request.groups_names.len());
     for GroupId(id) in request.groups_names {
-        let error = call.coordinator().delete_group(id.to_string()).await.err();
+        let error = context
+            .coordinator()
+            .delete_group(id.to_string())
+            .await
+            .err();
         let code = error.map_or(ErrorCode::None, ErrorCode::from);
         results.push(
             DeletableGroupResult::default()

@@ -17,16 +17,16 @@ use crate::kafka::request_context::RequestContext;
 const HIGH_WATERMARK: i64 = -1;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
     let deadline = Instant::now() + timeout(request.timeout_ms);
     let mut topics = Vec::with_capacity(request.topics.len());
-    for asked in request.topics {
-        let topic = call.broker().topic(&asked.name);
-        let mut partitions = Vec::with_capacity(asked.partitions.len());
-        for partition in asked.partitions {
-            let trimmed = timeout_at(deadline, trim(call, topic.as_deref(), &partition)).await;
+    for requested in request.topics {
+        let topic = context.broker().topic(&requested.name);
+        let mut partitions = Vec::with_capacity(requested.partitions.len());
+        for partition in requested.partitions {
+            let trimmed = timeout_at(deadline, trim(context, topic.as_deref(), &partition)).await;
             partitions.push(row(
                 partition.partition_index,
                 trimmed.unwrap_or(Err(ErrorCode::RequestTimedOut)),
@@ -34,7 +34,7 @@ pub(in crate::kafka) async fn handle(
         }
         topics.push(
             DeleteRecordsTopicResult::default()
-                .with_name(asked.name)
+                .with_name(requested.name)
                 .with_partitions(partitions),
         );
     }
@@ -42,14 +42,14 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn trim(
-    call: &RequestContext,
+    context: &RequestContext,
     topic: Option<&Topic>,
-    asked: &DeleteRecordsPartition,
+    requested: &DeleteRecordsPartition,
 ) -> Result<i64, ErrorCode> {
     if topic.is_some_and(|topic| topic.internal) {
         return Err(ErrorCode::InvalidTopic);
     }
-    let index = usize::try_from(asked.partition_index).ok();
+    let index = usize::try_from(requested.partition_index).ok();
     let partition = index
         .zip(topic)
         .and_then(|(index, topic)| topic.partitions.get(index));
@@ -59,12 +59,13 @@ async fn trim(
     if config.is_some_and(|config| config.compaction.is_some() && !config.deletes) {
         return Err(ErrorCode::PolicyViolation);
     }
-    if asked.offset < HIGH_WATERMARK {
+    if requested.offset < HIGH_WATERMARK {
         return Err(ErrorCode::OffsetOutOfRange);
     }
-    call.broker()
+    context
+        .broker()
         .offsets()
-        .trim(group, asked.offset)
+        .trim(group, requested.offset)
         .await
         .map_err(|error| (&error).into())
 }

@@ -16,21 +16,21 @@ use crate::kafka::request_context::RequestContext;
 const BY_ID_FROM: i16 = 6;
 
 /// An error code and message.
-type Refusal = (ErrorCode, String);
+type Rejection = (ErrorCode, String);
 
 /// A topic as the client named it, and what it resolves to.
-struct Asked {
+struct RequestedTopic {
     name: Option<TopicName>,
     id: TopicId,
-    found: Result<TopicId, Refusal>,
+    found: Result<TopicId, Rejection>,
 }
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
-    let view = call.broker().view();
-    let mut asked: Vec<Asked> = match call.version() >= BY_ID_FROM {
+    let view = context.broker().view();
+    let mut requested: Vec<RequestedTopic> = match context.version() >= BY_ID_FROM {
         true => request
             .topics
             .into_iter()
@@ -42,29 +42,31 @@ pub(in crate::kafka) async fn handle(
             .map(|name| by_name(&view, name))
             .collect(),
     };
-    let found = |asked: &Asked| asked.found.as_ref().ok().copied();
-    let twice = repeated(asked.iter().filter_map(found));
-    for asked in &mut asked {
-        if found(asked).is_some_and(|id| twice.binary_search(&id).is_ok()) {
+    let found = |requested: &RequestedTopic| requested.found.as_ref().ok().copied();
+    let duplicates = repeated(requested.iter().filter_map(found));
+    for requested in &mut requested {
+        if found(requested).is_some_and(|id| duplicates.binary_search(&id).is_ok()) {
             let message = "the request names this topic more than once".to_owned();
-            asked.found = Err((ErrorCode::InvalidRequest, message));
+            requested.found = Err((ErrorCode::InvalidRequest, message));
         }
     }
-    let ids: Vec<TopicId> = asked.iter().filter_map(found).collect();
-    let deleted = delete(call, ids, request.timeout_ms).await;
-    let results = asked.into_iter().map(|asked| result(asked, &deleted));
+    let ids: Vec<TopicId> = requested.iter().filter_map(found).collect();
+    let deleted = delete(context, ids, request.timeout_ms).await;
+    let results = requested
+        .into_iter()
+        .map(|requested| result(requested, &deleted));
     DeleteTopicsResponse::default().with_responses(results.collect())
 }
 
 async fn delete(
-    call: &RequestContext,
+    context: &RequestContext,
     ids: Vec<TopicId>,
     timeout_ms: i32,
 ) -> Result<BTreeMap<TopicId, Option<CatalogError>>, ProposeError> {
     if ids.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let results = call
+    let results = context
         .broker()
         .topics()
         .delete(ids.clone(), timeout(timeout_ms))
@@ -75,13 +77,13 @@ async fn delete(
         .collect())
 }
 
-fn resolve(view: &View, topic: DeleteTopicState) -> Asked {
+fn resolve(view: &View, topic: DeleteTopicState) -> RequestedTopic {
     let id = topic_id(topic.topic_id);
     match topic.name {
         Some(name) if id == TopicId::ZERO => by_name(view, name),
         Some(name) => {
-            let message = "a topic is named either by name or by id".to_owned();
-            Asked {
+            let message = "specify either the topic name or the topic id, not both".to_owned();
+            RequestedTopic {
                 name: Some(name),
                 id,
                 found: Err((ErrorCode::InvalidRequest, message)),
@@ -91,7 +93,7 @@ fn resolve(view: &View, topic: DeleteTopicState) -> Asked {
     }
 }
 
-fn by_name(view: &View, name: TopicName) -> Asked {
+fn by_name(view: &View, name: TopicName) -> RequestedTopic {
     let found = match view.catalog.topic(&name) {
         Some(topic) => deletable(topic.id, topic.internal),
         None => Err((
@@ -100,21 +102,21 @@ fn by_name(view: &View, name: TopicName) -> Asked {
         )),
     };
     let id = found.as_ref().copied().unwrap_or(TopicId::ZERO);
-    Asked {
+    RequestedTopic {
         name: Some(name),
         id,
         found,
     }
 }
 
-fn by_id(view: &View, id: TopicId) -> Asked {
+fn by_id(view: &View, id: TopicId) -> RequestedTopic {
     match view.catalog.topic_by_id(id) {
-        Some(topic) => Asked {
+        Some(topic) => RequestedTopic {
             name: Some(topic_name(&topic.name)),
             id,
             found: deletable(id, topic.internal),
         },
-        None => Asked {
+        None => RequestedTopic {
             name: None,
             id,
             found: Err((
@@ -125,32 +127,32 @@ fn by_id(view: &View, id: TopicId) -> Asked {
     }
 }
 
-fn deletable(id: TopicId, internal: bool) -> Result<TopicId, Refusal> {
+fn deletable(id: TopicId, internal: bool) -> Result<TopicId, Rejection> {
     match internal {
         true => Err((
             ErrorCode::InvalidTopic,
-            "the cluster keeps this topic for itself".to_owned(),
+            "this operation is not allowed on an internal topic".to_owned(),
         )),
         false => Ok(id),
     }
 }
 
 fn result(
-    asked: Asked,
+    requested: RequestedTopic,
     deleted: &Result<BTreeMap<TopicId, Option<CatalogError>>, ProposeError>,
 ) -> DeletableTopicResult {
-    let refusal = match (asked.found, deleted) {
-        (Err(refusal), _) => Some(refusal),
+    let rejection = match (requested.found, deleted) {
+        (Err(rejection), _) => Some(rejection),
         (Ok(_), Err(error)) => Some((error.into(), error.to_string())),
         (Ok(id), Ok(deleted)) => {
-            let refused = deleted.get(&id).and_then(Option::as_ref);
-            refused.map(|refused| (refused.into(), refused.to_string()))
+            let error = deleted.get(&id).and_then(Option::as_ref);
+            error.map(|error| (error.into(), error.to_string()))
         }
     };
     let result = DeletableTopicResult::default()
-        .with_name(asked.name)
-        .with_topic_id(uuid(asked.id));
-    match refusal {
+        .with_name(requested.name)
+        .with_topic_id(uuid(requested.id));
+    match rejection {
         Some((error, message)) => result
             .with_error_code(error.number())
             .with_error_message(Some(text(&message))),

@@ -7,7 +7,7 @@ use chronik_core::ids::GroupUid;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 
-use super::convert::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, broker_id, text};
+use super::convert::{CLUSTER_OPERATIONS, OPERATIONS_OMITTED, broker_id, text};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -16,15 +16,15 @@ const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
-    let view = call.broker().view();
+    let view = context.broker().view();
     let response = DescribeClusterResponse::default()
         .with_error_message(None)
         .with_endpoint_type(request.endpoint_type)
         .with_cluster_id(text(&view.catalog.cluster_id))
-        .with_cluster_authorized_operations(OPERATIONS_NOT_ASKED);
+        .with_cluster_authorized_operations(OPERATIONS_OMITTED);
     if request.endpoint_type != BROKERS {
         let error = match request.endpoint_type {
             CONTROLLERS => ErrorCode::MismatchedEndpointType,
@@ -32,15 +32,15 @@ pub(in crate::kafka) async fn handle(
         };
         return response
             .with_error_code(error.number())
-            .with_error_message(Some(text("this is a broker's endpoint")));
+            .with_error_message(Some(text("only the broker endpoint type is supported")));
     }
     let controller = view
         .reachable_leader(GroupUid::META)
         .node
-        .unwrap_or(call.broker().settings().node);
+        .unwrap_or(context.broker().settings().node);
     let operations = match request.include_cluster_authorized_operations {
         true => CLUSTER_OPERATIONS,
-        false => OPERATIONS_NOT_ASKED,
+        false => OPERATIONS_OMITTED,
     };
     response
         .with_controller_id(broker_id(controller))

@@ -7,7 +7,7 @@ use kafka_protocol::messages::describe_configs_response::{
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
 use super::config_entries::{self, Detail, Resource};
-use super::convert::{once, text};
+use super::convert::{deduplicate, text};
 use crate::broker::Broker;
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
@@ -15,19 +15,19 @@ use crate::kafka::request_context::RequestContext;
 type Described = Result<Vec<DescribeConfigsResourceResult>, (ErrorCode, String)>;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
     let detail = Detail {
         synonyms: request.include_synonyms,
         documentation: request.include_documentation,
     };
-    let resources = once(request.resources, |resource| {
+    let resources = deduplicate(request.resources, |resource| {
         (resource.resource_type, resource.resource_name.clone())
     });
     let results = resources
         .into_iter()
-        .map(|resource| result(call.broker(), resource, detail));
+        .map(|resource| result(context.broker(), resource, detail));
     DescribeConfigsResponse::default().with_results(results.collect())
 }
 
@@ -77,7 +77,7 @@ fn describe(broker: &Broker, resource: &DescribeConfigsResource, detail: Detail)
         },
         None => {
             let message = format!(
-                "resources of type {} have no configs here",
+                "resources of type {} have no configs",
                 resource.resource_type
             );
             Err((ErrorCode::InvalidRequest, message))

@@ -4,7 +4,7 @@ use chronik_core::consumer_group::message::{GroupDescription, GroupState, Member
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 
-use super::convert::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, once, text};
+use super::convert::{GROUP_OPERATIONS, OPERATIONS_OMITTED, deduplicate, text};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -12,20 +12,20 @@ use crate::kafka::request_context::RequestContext;
 const NOT_FOUND_FROM: i16 = 6;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
     let operations = if request.include_authorized_operations {
         GROUP_OPERATIONS
     } else {
-        OPERATIONS_NOT_ASKED
+        OPERATIONS_OMITTED
     };
-    let asked = once(request.groups, Clone::clone);
-    let mut groups = Vec::with_capacity(asked.len());
-    for GroupId(id) in asked {
-        let described = match call.coordinator().describe(id.to_string()).await {
+    let requested = deduplicate(request.groups, Clone::clone);
+    let mut groups = Vec::with_capacity(requested.len());
+    for GroupId(id) in requested {
+        let described = match context.coordinator().describe(id.to_string()).await {
             Ok(Some(group)) => described(group).with_authorized_operations(operations),
-            Ok(None) => unknown(call.version(), &id),
+            Ok(None) => unknown(context.version(), &id),
             Err(error) => {
                 DescribedGroup::default().with_error_code(ErrorCode::from(error).number())
             }

@@ -17,14 +17,19 @@ use crate::kafka::request_context::RequestContext;
 type Wanted = (Arc<Topic>, Vec<usize>);
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
-    let view = call.broker().view();
+    let view = context.broker().view();
     let wanted = wanted(&view, request);
     drop(view);
     let groups: Vec<GroupUid> = wanted.iter().flat_map(groups).collect();
-    let mut described = call.broker().offsets().describe(groups).await.into_iter();
+    let mut described = context
+        .broker()
+        .offsets()
+        .describe(groups)
+        .await
+        .into_iter();
     let topic = |(topic, indexes): &Wanted| {
         let partition = |index: &usize| {
             let description = described.next().flatten()?;
@@ -44,9 +49,9 @@ pub(in crate::kafka) async fn handle(
         .map(topic)
         .filter(|topic| !topic.partitions.is_empty())
         .collect();
-    let (total_bytes, usable_bytes) = space(call);
+    let (total_bytes, usable_bytes) = space(context);
     let result = DescribeLogDirsResult::default()
-        .with_log_dir(text(&call.kafka.log_dir.to_string_lossy()))
+        .with_log_dir(text(&context.kafka().log_dir().to_string_lossy()))
         .with_topics(topics)
         .with_total_bytes(total_bytes)
         .with_usable_bytes(usable_bytes);
@@ -55,14 +60,14 @@ pub(in crate::kafka) async fn handle(
 
 /// No list means everything; topics and partitions that do not exist are left out.
 fn wanted(view: &View, request: DescribeLogDirsRequest) -> Vec<Wanted> {
-    let Some(asked) = request.topics else {
+    let Some(requested) = request.topics else {
         let all = |topic: &Arc<Topic>| (topic.clone(), (0..topic.partitions.len()).collect());
         return view.catalog.topics.values().map(all).collect();
     };
     let find =
-        |asked: kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic| {
-            let topic = view.catalog.topic(&asked.topic)?.clone();
-            let mut indexes: Vec<usize> = asked
+        |requested: kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic| {
+            let topic = view.catalog.topic(&requested.topic)?.clone();
+            let mut indexes: Vec<usize> = requested
                 .partitions
                 .into_iter()
                 .filter_map(|index| index.try_into().ok())
@@ -72,7 +77,7 @@ fn wanted(view: &View, request: DescribeLogDirsRequest) -> Vec<Wanted> {
             indexes.retain(|index| *index < topic.partitions.len());
             Some((topic, indexes))
         };
-    asked.into_iter().filter_map(find).collect()
+    requested.into_iter().filter_map(find).collect()
 }
 
 fn groups((topic, indexes): &Wanted) -> impl Iterator<Item = GroupUid> {
@@ -80,8 +85,8 @@ fn groups((topic, indexes): &Wanted) -> impl Iterator<Item = GroupUid> {
 }
 
 /// Returns the file system's total and available bytes; -1 if unknown.
-fn space(call: &RequestContext) -> (i64, i64) {
-    let Ok(space) = rustix::fs::statvfs(&call.kafka.log_dir) else {
+fn space(context: &RequestContext) -> (i64, i64) {
+    let Ok(space) = rustix::fs::statvfs(context.kafka().log_dir()) else {
         return (-1, -1);
     };
     let bytes = |blocks: u64| {

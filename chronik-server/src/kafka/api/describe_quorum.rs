@@ -18,10 +18,10 @@ const NODES_FROM: i16 = 2;
 const NO_TIMESTAMP: i64 = -1;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
-    let quorum = call.broker().leadership().quorum().await;
+    let quorum = context.broker().leadership().quorum().await;
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|partition| {
             let index = partition.partition_index;
@@ -39,8 +39,8 @@ pub(in crate::kafka) async fn handle(
     let response = DescribeQuorumResponse::default()
         .with_error_message(None)
         .with_topics(topics.collect());
-    match call.version() {
-        NODES_FROM.. => response.with_nodes(nodes(call, quorum.as_ref())),
+    match context.version() {
+        NODES_FROM.. => response.with_nodes(nodes(context, quorum.as_ref())),
         _ => response,
     }
 }
@@ -71,13 +71,13 @@ fn failed(index: i32, error: ErrorCode) -> PartitionData {
     PartitionData::default()
         .with_partition_index(index)
         .with_error_code(error.number())
-        .with_error_message(Some(text("only the metadata group is described here")))
+        .with_error_message(Some(text("only partition 0 of __cluster_metadata can be described, and only while it has a leader")))
         .with_leader_id(kafka_protocol::messages::BrokerId(-1))
 }
 
 /// Returns the peer listeners of the voters.
-fn nodes(call: &RequestContext, quorum: Option<&Quorum>) -> Vec<Node> {
-    let view = call.broker().view();
+fn nodes(context: &RequestContext, quorum: Option<&Quorum>) -> Vec<Node> {
+    let view = context.broker().view();
     let members = quorum.into_iter().flat_map(|quorum| &quorum.members);
     let node = |member: &QuorumMember| {
         let known = view.catalog.nodes.get(&member.node)?;

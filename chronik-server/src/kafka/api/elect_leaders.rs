@@ -18,61 +18,62 @@ const PREFERRED: i8 = 0;
 
 /// The decision for a partition before any leadership transfer is requested.
 #[derive(Clone, Copy, Debug)]
-enum Verdict {
+enum Decision {
     Known(ErrorCode),
-    HandOver(GroupUid, NodeId),
+    Transfer(GroupUid, NodeId),
 }
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: ElectLeadersRequest,
 ) -> ElectLeadersResponse {
-    let view = call.broker().view();
-    let asks_for_all = request.topic_partitions.is_none();
-    let asked: Vec<(TopicName, Vec<i32>)> = match request.topic_partitions {
+    let view = context.broker().view();
+    let is_for_all = request.topic_partitions.is_none();
+    let requested: Vec<(TopicName, Vec<i32>)> = match request.topic_partitions {
         Some(topics) => topics
             .into_iter()
-            .map(|asked| (asked.topic, asked.partitions))
+            .map(|requested| (requested.topic, requested.partitions))
             .collect(),
         None => every_partition(&view),
     };
-    let judge = |(name, partitions): (TopicName, Vec<i32>)| {
+    let decide = |(name, partitions): (TopicName, Vec<i32>)| {
         let topic = view.catalog.topic(&name).map(|topic| &**topic);
-        let judged = partitions
+        let decided = partitions
             .into_iter()
-            .map(|index| (index, judge(&view, topic, index, request.election_type)));
-        (name, judged.collect::<Vec<_>>())
+            .map(|index| (index, decide(&view, topic, index, request.election_type)));
+        (name, decided.collect::<Vec<_>>())
     };
-    let mut judged: Vec<_> = asked.into_iter().map(judge).collect();
-    if asks_for_all {
+    let mut decided: Vec<_> = requested.into_iter().map(decide).collect();
+    if is_for_all {
         // A request that names no partitions gets results only for those that needed an election.
-        let is_right = |verdict| matches!(verdict, Verdict::Known(ErrorCode::ElectionNotNeeded));
-        for (_, rows) in &mut judged {
-            rows.retain(|(_, verdict)| !is_right(*verdict));
+        let is_not_needed =
+            |decision| matches!(decision, Decision::Known(ErrorCode::ElectionNotNeeded));
+        for (_, rows) in &mut decided {
+            rows.retain(|(_, decision)| !is_not_needed(*decision));
         }
     }
-    let verdicts = judged.iter().flat_map(|(_, rows)| rows);
-    let wanted = verdicts.filter_map(|(_, verdict)| match *verdict {
-        Verdict::HandOver(group, node) => Some((group, node)),
-        Verdict::Known(_) => None,
+    let decisions = decided.iter().flat_map(|(_, rows)| rows);
+    let wanted = decisions.filter_map(|(_, decision)| match *decision {
+        Decision::Transfer(group, node) => Some((group, node)),
+        Decision::Known(_) => None,
     });
     let time = timeout(request.timeout_ms);
-    let missing = call
+    let missing = context
         .broker()
         .leadership()
         .transfer(wanted.collect(), time)
         .await;
-    let result = |(index, verdict): (i32, Verdict)| {
-        let error = match verdict {
-            Verdict::Known(error) => error,
-            Verdict::HandOver(group, _) if missing.contains(&group) => {
+    let result = |(index, decision): (i32, Decision)| {
+        let error = match decision {
+            Decision::Known(error) => error,
+            Decision::Transfer(group, _) if missing.contains(&group) => {
                 ErrorCode::PreferredLeaderNotAvailable
             }
-            Verdict::HandOver(..) => ErrorCode::None,
+            Decision::Transfer(..) => ErrorCode::None,
         };
         row(index, error)
     };
-    let results = judged.into_iter().map(|(name, rows)| {
+    let results = decided.into_iter().map(|(name, rows)| {
         ReplicaElectionResult::default()
             .with_partition_result(rows.into_iter().map(result).collect())
             .with_topic(name)
@@ -88,37 +89,37 @@ fn every_partition(view: &View) -> Vec<(TopicName, Vec<i32>)> {
         .collect()
 }
 
-fn judge(view: &View, topic: Option<&Topic>, index: i32, kind: i8) -> Verdict {
+fn decide(view: &View, topic: Option<&Topic>, index: i32, kind: i8) -> Decision {
     let index = usize::try_from(index).ok();
     let partition = index
         .zip(topic)
         .and_then(|(index, topic)| topic.partitions.get(index));
     let Some(partition) = partition else {
-        return Verdict::Known(ErrorCode::UnknownTopicOrPartition);
+        return Decision::Known(ErrorCode::UnknownTopicOrPartition);
     };
     let leader = view.leader(partition.group).node;
     let preferred = partition.replicas.first().copied();
     match (leader, preferred) {
-        (Some(_), _) if kind != PREFERRED => Verdict::Known(ErrorCode::ElectionNotNeeded),
-        (None, _) if kind != PREFERRED => Verdict::Known(ErrorCode::EligibleLeadersNotAvailable),
+        (Some(_), _) if kind != PREFERRED => Decision::Known(ErrorCode::ElectionNotNeeded),
+        (None, _) if kind != PREFERRED => Decision::Known(ErrorCode::EligibleLeadersNotAvailable),
         (Some(leader), Some(preferred)) if leader == preferred => {
-            Verdict::Known(ErrorCode::ElectionNotNeeded)
+            Decision::Known(ErrorCode::ElectionNotNeeded)
         }
         (Some(_), Some(preferred)) if view.is_in_sync(partition.group, preferred) => {
-            Verdict::HandOver(partition.group, preferred)
+            Decision::Transfer(partition.group, preferred)
         }
-        _ => Verdict::Known(ErrorCode::PreferredLeaderNotAvailable),
+        _ => Decision::Known(ErrorCode::PreferredLeaderNotAvailable),
     }
 }
 
 fn row(index: i32, error: ErrorCode) -> PartitionResult {
     let message = match error {
         ErrorCode::None => None,
-        ErrorCode::ElectionNotNeeded => Some("the leader is the right one already"),
+        ErrorCode::ElectionNotNeeded => Some("no election is needed"),
         ErrorCode::PreferredLeaderNotAvailable => {
-            Some("the preferred replica is not there, or does not keep up")
+            Some("the preferred replica is unreachable or not in the ISR")
         }
-        ErrorCode::EligibleLeadersNotAvailable => Some("no majority of the replicas is there"),
+        ErrorCode::EligibleLeadersNotAvailable => Some("no majority of the replicas is available"),
         _ => Some("there is no such partition"),
     };
     PartitionResult::default()

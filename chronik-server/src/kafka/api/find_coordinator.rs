@@ -14,11 +14,11 @@ const NO_NODE: BrokerId = BrokerId(-1);
 const MANY_FROM: i16 = 4;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
-    if call.version() < MANY_FROM {
-        let found = find(call, request.key_type, request.key).await;
+    if context.version() < MANY_FROM {
+        let found = find(context, request.key_type, request.key).await;
         return FindCoordinatorResponse::default()
             .with_error_code(found.error_code)
             .with_error_message(found.error_message)
@@ -28,30 +28,30 @@ pub(in crate::kafka) async fn handle(
     }
     let mut coordinators = Vec::with_capacity(request.coordinator_keys.len());
     for key in request.coordinator_keys {
-        coordinators.push(find(call, request.key_type, key).await);
+        coordinators.push(find(context, request.key_type, key).await);
     }
     FindCoordinatorResponse::default().with_coordinators(coordinators)
 }
 
-async fn find(call: &RequestContext, key_type: i8, key: StrBytes) -> Coordinator {
+async fn find(context: &RequestContext, key_type: i8, key: StrBytes) -> Coordinator {
     if key_type != GROUP {
-        return refused(
+        return error_response(
             key,
             ErrorCode::InvalidRequest,
-            "only coordinators of groups exist here",
+            "only group coordinators are supported",
         );
     }
-    match call.coordinator().find(&key).await {
+    match context.coordinator().find(&key).await {
         Ok(node) => Coordinator::default()
             .with_key(key)
             .with_node_id(broker_id(node.id))
             .with_host(text(&node.kafka_host))
             .with_port(node.kafka_port.into()),
-        Err(error) => refused(key, error.into(), &error.to_string()),
+        Err(error) => error_response(key, error.into(), &error.to_string()),
     }
 }
 
-fn refused(key: StrBytes, error: ErrorCode, message: &str) -> Coordinator {
+fn error_response(key: StrBytes, error: ErrorCode, message: &str) -> Coordinator {
     Coordinator::default()
         .with_key(key)
         .with_node_id(NO_NODE)

@@ -9,7 +9,7 @@ use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsRe
 use kafka_protocol::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::config_change::{self, Changes, Refusal};
+use super::config_change::{self, Changes, Rejection};
 use super::config_entries::Resource;
 use super::convert::{repeated, text};
 use crate::kafka::error_code::ErrorCode;
@@ -28,18 +28,18 @@ const THROTTLES: [&str; 3] = [
 ];
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let twice = repeated(request.resources.iter().map(key));
+    let duplicates = repeated(request.resources.iter().map(key));
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
-        let changed = match twice.binary_search(&key(&resource)) {
+        let changed = match duplicates.binary_search(&key(&resource)) {
             Ok(_) => Err((
                 ErrorCode::InvalidRequest,
                 "the request names this resource more than once".to_owned(),
             )),
-            Err(_) => alter(call, &resource, request.validate_only).await,
+            Err(_) => alter(context, &resource, request.validate_only).await,
         };
         let response = AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)
@@ -55,10 +55,10 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn alter(
-    call: &RequestContext,
+    context: &RequestContext,
     resource: &AlterConfigsResource,
     validate_only: bool,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     let configs: Vec<&AlterableConfig> = resource
         .configs
         .iter()
@@ -69,7 +69,7 @@ async fn alter(
         return Ok(());
     }
     let topic = config_change::topic(
-        call.broker(),
+        context.broker(),
         resource.resource_type,
         &resource.resource_name,
     )?;
@@ -84,7 +84,7 @@ async fn alter(
     for config in configs {
         edit(&topic, config, &mut changes)?;
     }
-    config_change::apply(call.broker(), &topic, changes, validate_only).await
+    config_change::apply(context.broker(), &topic, changes, validate_only).await
 }
 
 /// Kafka's tools end every reassignment by removing the throttles that they may have set. Reassignments are throttled
@@ -93,7 +93,7 @@ fn lifts_throttle(config: &AlterableConfig) -> bool {
     config.config_operation == DELETE && THROTTLES.contains(&&*config.name)
 }
 
-fn edit(topic: &Topic, config: &AlterableConfig, changes: &mut Changes) -> Result<(), Refusal> {
+fn edit(topic: &Topic, config: &AlterableConfig, changes: &mut Changes) -> Result<(), Rejection> {
     let name: &str = &config.name;
     // Unknown keys included: MirrorMaker deletes every key that has its default on the source, whichever version that is.
     if config.config_operation == DELETE {
@@ -101,7 +101,7 @@ fn edit(topic: &Topic, config: &AlterableConfig, changes: &mut Changes) -> Resul
         return Ok(());
     }
     let row = topic_config::definition(name)
-        .map_err(|refused| (ErrorCode::InvalidConfig, refused.to_string()))?;
+        .map_err(|error| (ErrorCode::InvalidConfig, error.to_string()))?;
     let Some(value) = config.value.as_deref() else {
         return Err((ErrorCode::InvalidRequest, format!("{name} has no value")));
     };
@@ -109,7 +109,7 @@ fn edit(topic: &Topic, config: &AlterableConfig, changes: &mut Changes) -> Resul
     if is_edit && row.kind != Kind::List {
         return Err((
             ErrorCode::InvalidConfig,
-            format!("{name} is not a list, it can only be set or deleted"),
+            format!("{name} is not a list; it can only be set or deleted"),
         ));
     }
     let now = topic.configs.get(name).map_or(row.default, |value| value);
@@ -119,7 +119,7 @@ fn edit(topic: &Topic, config: &AlterableConfig, changes: &mut Changes) -> Resul
         SUBTRACT => config_change::set(changes, name, &without(now, value)),
         other => Err((
             ErrorCode::InvalidRequest,
-            format!("there is no config operation {other}"),
+            format!("unknown config operation {other}"),
         )),
     }
 }

@@ -12,23 +12,23 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_EPOCH: i16 = 0;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
     if request.transactional_id.is_some() {
-        return refused(ErrorCode::InvalidRequest);
+        return error_response(ErrorCode::InvalidRequest);
     }
     // A client that had an id gets a new one as well: that is always right, and no state is needed for it.
-    match call.broker().proposals().new_producer_id(TIMEOUT).await {
+    match context.broker().proposals().new_producer_id(TIMEOUT).await {
         Ok(id) => InitProducerIdResponse::default()
             .with_producer_id(ProducerId(id))
             .with_producer_epoch(FIRST_EPOCH),
         // The only error that clients of every version retry.
-        Err(_) => refused(ErrorCode::CoordinatorLoadInProgress),
+        Err(_) => error_response(ErrorCode::CoordinatorLoadInProgress),
     }
 }
 
-fn refused(error: ErrorCode) -> InitProducerIdResponse {
+fn error_response(error: ErrorCode) -> InitProducerIdResponse {
     InitProducerIdResponse::default()
         .with_error_code(error.number())
         .with_producer_id(ProducerId(-1))

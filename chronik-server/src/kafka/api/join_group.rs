@@ -13,7 +13,7 @@ use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
 /// From this version on a client rejoins with the member id it is given (KIP-394).
-const NAME_FIRST_FROM: i16 = 4;
+const MEMBER_ID_REQUIRED_FROM: i16 = 4;
 /// From this version on the protocol may be null in the response.
 const NULL_PROTOCOL_FROM: i16 = 7;
 /// From this version on the group leader can be told to skip the assignment (KIP-814).
@@ -21,11 +21,15 @@ const SKIP_FROM: i16 = 9;
 const NO_GENERATION: i32 = -1;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: JoinGroupRequest,
 ) -> JoinGroupResponse {
-    let version = call.version();
-    match call.coordinator().join(join_request(call, request)).await {
+    let version = context.version();
+    match context
+        .coordinator()
+        .join(join_request(context, request))
+        .await
+    {
         Ok(joined) => accepted(version, joined),
         Err(JoinError { error, member_id }) => JoinGroupResponse::default()
             .with_error_code(ErrorCode::from(error).number())
@@ -36,8 +40,8 @@ pub(in crate::kafka) async fn handle(
     }
 }
 
-fn join_request(call: &RequestContext, request: JoinGroupRequest) -> JoinRequest {
-    let version = call.version();
+fn join_request(context: &RequestContext, request: JoinGroupRequest) -> JoinRequest {
+    let version = context.version();
     let protocol =
         |protocol: kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol| {
             Protocol {
@@ -49,13 +53,13 @@ fn join_request(call: &RequestContext, request: JoinGroupRequest) -> JoinRequest
         group: request.group_id.to_string(),
         member_id: request.member_id.to_string(),
         instance_id: request.group_instance_id.map(|id| id.to_string()),
-        client_id: call.client_id().to_owned(),
-        client_host: format!("/{}", call.peer.ip()),
+        client_id: context.client_id().to_owned(),
+        client_host: format!("/{}", context.client().address.ip()),
         session_timeout_ms: request.session_timeout_ms,
         rebalance_timeout_ms: request.rebalance_timeout_ms,
         protocol_type: request.protocol_type.to_string(),
         protocols: request.protocols.into_iter().map(protocol).collect(),
-        first_join: if version >= NAME_FIRST_FROM {
+        first_join: if version >= MEMBER_ID_REQUIRED_FROM {
             FirstJoin::RequireMemberId
         } else {
             FirstJoin::Admit

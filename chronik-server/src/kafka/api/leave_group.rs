@@ -13,10 +13,10 @@ use crate::kafka::request_context::RequestContext;
 const MANY_FROM: i16 = 3;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
-    let members = if call.version() >= MANY_FROM {
+    let members = if context.version() >= MANY_FROM {
         request
             .members
             .into_iter()
@@ -29,17 +29,16 @@ pub(in crate::kafka) async fn handle(
         group: request.group_id.to_string(),
         members,
     };
-    match call.coordinator().leave(request).await {
-        Ok(left) if call.version() >= MANY_FROM => {
-            LeaveGroupResponse::default().with_members(left.into_iter().map(gone).collect())
-        }
+    match context.coordinator().leave(request).await {
+        Ok(left) if context.version() >= MANY_FROM => LeaveGroupResponse::default()
+            .with_members(left.into_iter().map(member_response).collect()),
         Ok(left) => LeaveGroupResponse::default()
             .with_error_code(number(left.first().and_then(|left| left.error))),
         Err(error) => LeaveGroupResponse::default().with_error_code(number(Some(error))),
     }
 }
 
-fn gone(left: LeftMember) -> MemberResponse {
+fn member_response(left: LeftMember) -> MemberResponse {
     MemberResponse::default()
         .with_member_id(text(&left.member.member_id))
         .with_group_instance_id(left.member.instance_id.as_deref().map(text))

@@ -13,13 +13,13 @@ use crate::kafka::request_context::RequestContext;
 const CLASSIC: &str = "classic";
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     if !wants(&request.types_filter, CLASSIC) {
         return ListGroupsResponse::default();
     }
-    match call.coordinator().list().await {
+    match context.coordinator().list().await {
         Ok(groups) => {
             let wanted = groups
                 .into_iter()

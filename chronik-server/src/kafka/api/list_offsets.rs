@@ -26,7 +26,7 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 /// Number of partitions queried concurrently: the shard handles all pending queries in one loop iteration, and
 /// iterations dominate the latency.
-const QUESTIONS_AT_ONCE: usize = 256;
+const CONCURRENT_LOOKUPS: usize = 256;
 /// Earlier responses carry no leader epoch.
 const EPOCH_FROM: i16 = 4;
 /// Before this version a leader without a committed entry of its own is "not available".
@@ -34,33 +34,33 @@ const NOT_AVAILABLE_FROM: i16 = 5;
 
 /// The result of an offset lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct Position {
     offset: i64,
     timestamp_ms: i64,
     epoch: i32,
 }
 
 /// No record matches: not an error.
-const NOWHERE: Place = Place {
+const NOT_FOUND: Position = Position {
     offset: -1,
     timestamp_ms: -1,
     epoch: -1,
 };
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
-    for asked in request.topics {
-        let topic = call.broker().topic(&asked.name);
-        let partitions = stream::iter(asked.partitions)
-            .map(|partition| find(call, topic.as_deref(), partition))
-            .buffered(QUESTIONS_AT_ONCE);
+    for requested in request.topics {
+        let topic = context.broker().topic(&requested.name);
+        let partitions = stream::iter(requested.partitions)
+            .map(|partition| find(context, topic.as_deref(), partition))
+            .buffered(CONCURRENT_LOOKUPS);
         let partitions = partitions.collect().await;
         topics.push(
             ListOffsetsTopicResponse::default()
-                .with_name(asked.name)
+                .with_name(requested.name)
                 .with_partitions(partitions),
         );
     }
@@ -68,16 +68,16 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn find(
-    call: &RequestContext,
+    context: &RequestContext,
     topic: Option<&Topic>,
-    asked: ListOffsetsPartition,
+    requested: ListOffsetsPartition,
 ) -> ListOffsetsPartitionResponse {
-    let index = asked.partition_index;
-    let place = match topic.and_then(|topic| group(topic, index)) {
-        Some(group) => locate(call, group, &asked).await,
+    let index = requested.partition_index;
+    let position = match topic.and_then(|topic| group(topic, index)) {
+        Some(group) => locate(context, group, &requested).await,
         None => Err(ErrorCode::UnknownTopicOrPartition),
     };
-    row(call.version(), index, place)
+    row(context.version(), index, position)
 }
 
 fn group(topic: &Topic, index: i32) -> Option<GroupUid> {
@@ -86,22 +86,23 @@ fn group(topic: &Topic, index: i32) -> Option<GroupUid> {
 }
 
 async fn locate(
-    call: &RequestContext,
+    context: &RequestContext,
     group: GroupUid,
-    asked: &ListOffsetsPartition,
-) -> Result<Place, ErrorCode> {
-    let broker = call.broker();
-    let expected_epoch = (asked.current_leader_epoch >= 0).then_some(asked.current_leader_epoch);
+    requested: &ListOffsetsPartition,
+) -> Result<Position, ErrorCode> {
+    let broker = context.broker();
+    let expected_epoch =
+        (requested.current_leader_epoch >= 0).then_some(requested.current_leader_epoch);
     let error = |error: ReadError| match ErrorCode::from(&error) {
-        ErrorCode::OffsetNotAvailable if call.version() < NOT_AVAILABLE_FROM => {
+        ErrorCode::OffsetNotAvailable if context.version() < NOT_AVAILABLE_FROM => {
             ErrorCode::LeaderNotAvailable
         }
         code => code,
     };
-    if call.version() < first_version(asked.timestamp) {
+    if context.version() < first_version(requested.timestamp) {
         return Err(ErrorCode::UnsupportedVersion);
     }
-    match asked.timestamp {
+    match requested.timestamp {
         LATEST => {
             // Without transactions the last stable offset is the high watermark.
             let bounds = broker
@@ -109,7 +110,7 @@ async fn locate(
                 .log_end(group, expected_epoch)
                 .await
                 .map_err(error)?;
-            Ok(Place {
+            Ok(Position {
                 offset: bounds.high_watermark,
                 timestamp_ms: -1,
                 epoch: bounds.epoch,
@@ -126,22 +127,22 @@ async fn locate(
                 .epoch_at(group, bounds.start_offset)
                 .await
                 .map_err(error)?;
-            Ok(Place {
+            Ok(Position {
                 offset: bounds.start_offset,
                 timestamp_ms: -1,
                 epoch: epoch.unwrap_or(bounds.epoch),
             })
         }
-        MAX_TIMESTAMP => at_time(call, group, expected_epoch, None)
+        MAX_TIMESTAMP => at_time(context, group, expected_epoch, None)
             .await
             .map_err(error),
         LATEST_TIERED => broker
             .offsets()
             .bounds(group, expected_epoch)
             .await
-            .map(|_| NOWHERE)
+            .map(|_| NOT_FOUND)
             .map_err(error),
-        timestamp @ 0.. => at_time(call, group, expected_epoch, Some(timestamp))
+        timestamp @ 0.. => at_time(context, group, expected_epoch, Some(timestamp))
             .await
             .map_err(error),
         _ => Err(ErrorCode::UnsupportedVersion),
@@ -160,45 +161,45 @@ fn first_version(timestamp: i64) -> i16 {
 
 /// Returns the first record at or after a timestamp, or the first with the maximum timestamp.
 async fn at_time(
-    call: &RequestContext,
+    context: &RequestContext,
     group: GroupUid,
     expected_epoch: Option<i32>,
     timestamp_ms: Option<i64>,
-) -> Result<Place, ReadError> {
+) -> Result<Position, ReadError> {
     let mut from = 0;
     loop {
-        let found = call
+        let found = context
             .broker()
             .offsets()
             .batch_at(group, expected_epoch, from, timestamp_ms)
             .await?;
         let Some(bytes) = found.batch else {
-            return Ok(NOWHERE);
+            return Ok(NOT_FOUND);
         };
         let headers = batch::each(&bytes).flatten().map(|(header, _)| header);
         let end = headers.last().map(|header| header.next_offset());
         let first = batch::each(&bytes).flatten().next();
         let was_cut =
             first.is_some_and(|(header, _)| header.base_offset < found.bounds.start_offset);
-        if let Some(place) = look_inside(call, found.bounds, bytes, timestamp_ms).await {
-            return Ok(place);
+        if let Some(position) = search_batch(context, found.bounds, bytes, timestamp_ms).await {
+            return Ok(position);
         }
         match end {
             // The matching record may have been deleted from the first batch of the log; then search on after that
             // batch.
             Some(end) if was_cut && end > from => from = end,
-            _ => return Ok(NOWHERE),
+            _ => return Ok(NOT_FOUND),
         }
     }
 }
 
 /// Finds the record itself, on the decompression threads.
-async fn look_inside(
-    call: &RequestContext,
+async fn search_batch(
+    context: &RequestContext,
     bounds: Bounds,
     bytes: Bytes,
     timestamp_ms: Option<i64>,
-) -> Option<Place> {
+) -> Option<Position> {
     let newest = || {
         readable(&bytes, bounds)
             .map(|(header, _)| header.max_timestamp)
@@ -209,8 +210,13 @@ async fn look_inside(
     loop {
         let bytes = bytes.clone();
         let search = move || first_record(&bytes, timestamp_ms, bounds, lane);
-        match call.kafka.lookup_decompression.run(lane, search).await {
-            Ok(place) => return place,
+        match context
+            .kafka()
+            .lookup_decompression()
+            .run(lane, search)
+            .await
+        {
+            Ok(position) => return position,
             Err(larger) => lane = larger,
         }
     }
@@ -230,21 +236,21 @@ fn first_record(
     timestamp_ms: i64,
     bounds: Bounds,
     lane: Lane,
-) -> Result<Option<Place>, Lane> {
+) -> Result<Option<Position>, Lane> {
     let is_newer = |(header, _): &(BatchHeader, &[u8])| header.max_timestamp >= timestamp_ms;
     for (header, batch) in readable(bytes, bounds).filter(is_newer) {
-        let head = match chronik_records::first_at_or_after(
+        let found = match chronik_records::first_at_or_after(
             batch,
             bounds.start_offset,
             timestamp_ms,
             lane.limit_bytes(),
         ) {
-            Ok(head) => head,
+            Ok(found) => found,
             Err(RecordsError::TooLarge(_)) if lane == Lane::Small => return Err(Lane::Large),
             Err(error) => {
                 // The checksum is valid, so the producer wrote it this way. The start of the batch is early enough in
                 // any case.
-                debug!(%error, base_offset = header.base_offset, "cannot look inside a batch");
+                debug!(%error, base_offset = header.base_offset, "cannot read the records of a batch; returning its base offset");
                 Some(OffsetAndTimestamp {
                     offset: header.base_offset.max(bounds.start_offset),
                     timestamp_ms: header.base_timestamp,
@@ -254,9 +260,9 @@ fn first_record(
         if let Some(OffsetAndTimestamp {
             offset,
             timestamp_ms,
-        }) = head
+        }) = found
         {
-            return Ok(Some(Place {
+            return Ok(Some(Position {
                 offset,
                 timestamp_ms,
                 epoch: header.leader_epoch,
@@ -266,18 +272,22 @@ fn first_record(
     Ok(None)
 }
 
-fn row(version: i16, index: i32, place: Result<Place, ErrorCode>) -> ListOffsetsPartitionResponse {
-    let (place, error) = match place {
-        Ok(place) => (place, ErrorCode::None),
-        Err(error) => (NOWHERE, error),
+fn row(
+    version: i16,
+    index: i32,
+    position: Result<Position, ErrorCode>,
+) -> ListOffsetsPartitionResponse {
+    let (position, error) = match position {
+        Ok(position) => (position, ErrorCode::None),
+        Err(error) => (NOT_FOUND, error),
     };
     ListOffsetsPartitionResponse::default()
         .with_partition_index(index)
         .with_error_code(error.number())
-        .with_offset(place.offset)
-        .with_timestamp(place.timestamp_ms)
+        .with_offset(position.offset)
+        .with_timestamp(position.timestamp_ms)
         .with_leader_epoch(if version >= EPOCH_FROM {
-            place.epoch
+            position.epoch
         } else {
             -1
         })

@@ -17,14 +17,14 @@ use super::convert::{broker_id, topic_name};
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
-    let view = call.broker().view();
+    let view = context.broker().view();
     let mut topics: BTreeMap<Arc<str>, Vec<OngoingPartitionReassignment>> = BTreeMap::new();
     for (topic, number, partition) in view.catalog.reassigning() {
         let index = number as i32;
-        if is_asked(request.topics.as_deref(), &topic.name, index) {
+        if is_requested(request.topics.as_deref(), &topic.name, index) {
             let rows = topics.entry(topic.name.clone()).or_default();
             rows.push(ongoing(index, partition));
         }
@@ -40,15 +40,15 @@ pub(in crate::kafka) async fn handle(
 }
 
 /// A null list selects all partitions.
-fn is_asked(
-    asked: Option<&[ListPartitionReassignmentsTopics]>,
+fn is_requested(
+    requested: Option<&[ListPartitionReassignmentsTopics]>,
     topic: &str,
     partition: i32,
 ) -> bool {
-    asked.is_none_or(|topics| {
-        let of_topic = |asked: &&ListPartitionReassignmentsTopics| &**asked.name == topic;
-        let mut asked = topics.iter().filter(of_topic);
-        asked.any(|asked| asked.partition_indexes.contains(&partition))
+    requested.is_none_or(|topics| {
+        let of_topic = |requested: &&ListPartitionReassignmentsTopics| &**requested.name == topic;
+        let mut requested = topics.iter().filter(of_topic);
+        requested.any(|requested| requested.partition_indexes.contains(&partition))
     })
 }
 

@@ -14,8 +14,8 @@ use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, Topi
 use kafka_protocol::protocol::StrBytes;
 
 use super::convert::{
-    CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS, broker_id, once, text, topic_id,
-    topic_name, uuid,
+    CLUSTER_OPERATIONS, OPERATIONS_OMITTED, TOPIC_OPERATIONS, broker_id, deduplicate, text,
+    topic_id, topic_name, uuid,
 };
 use crate::broker::{CreateTopicError, Settings, TopicSpec, View};
 use crate::coordinator::OFFSETS_TOPIC;
@@ -25,7 +25,7 @@ use crate::kafka::request_context::RequestContext;
 /// Maximum time for an automatic topic creation before the client is told to retry.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of topics that one request creates; the next metadata request continues.
-const MOST_CREATIONS: usize = 1_000;
+const MAX_CREATIONS: usize = 1_000;
 /// Earlier versions cannot say "none": an empty list means all.
 const NONE_FROM: i16 = 1;
 /// Earlier versions cannot say whether they want creation.
@@ -34,8 +34,8 @@ const CREATION_FLAG_FROM: i16 = 4;
 const NULL_NAME_FROM: i16 = 12;
 /// A client that requests metadata on a connection this old has often just lost another one. That node may be dead,
 /// which this node detects at the same time or a few milliseconds later.
-const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
-const NEWS_WITHIN: Duration = Duration::from_millis(20);
+const REFRESH_MIN_CONNECTION_AGE: Duration = Duration::from_secs(1);
+const FAILURE_DETECTION_WAIT: Duration = Duration::from_millis(20);
 const NO_NODE: BrokerId = BrokerId(-1);
 /// These topics are never created automatically by a metadata request.
 const INTERNAL_TOPICS: [&str; 2] = [OFFSETS_TOPIC, "__transaction_state"];
@@ -43,22 +43,22 @@ const INTERNAL_TOPICS: [&str; 2] = [OFFSETS_TOPIC, "__transaction_state"];
 const CLUSTER_OPERATIONS_IN: std::ops::RangeInclusive<i16> = 8..=10;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: MetadataRequest,
 ) -> MetadataResponse {
     let topics = request
         .topics
-        .filter(|topics| call.version() >= NONE_FROM || !topics.is_empty())
-        .map(|topics| once(topics, |topic| (topic.topic_id, topic.name.clone())));
-    let refused = match &topics {
-        Some(asked) if may_create(call, request.allow_auto_topic_creation) => {
-            create_missing(call, asked).await
+        .filter(|topics| context.version() >= NONE_FROM || !topics.is_empty())
+        .map(|topics| deduplicate(topics, |topic| (topic.topic_id, topic.name.clone())));
+    let error = match &topics {
+        Some(requested) if may_create(context, request.allow_auto_topic_creation) => {
+            create_missing(context, requested).await
         }
         _ => BTreeMap::new(),
     };
-    let view = settled_view(call, topics.as_deref()).await;
-    let answer = Answer {
-        call,
+    let view = view_after_failover(context, topics.as_deref()).await;
+    let builder = ResponseBuilder {
+        context,
         view: &view,
         with_operations: request.include_topic_authorized_operations,
     };
@@ -67,19 +67,19 @@ pub(in crate::kafka) async fn handle(
             .catalog
             .topics
             .values()
-            .map(|topic| answer.known(topic))
+            .map(|topic| builder.known(topic))
             .collect(),
-        Some(asked) => asked
+        Some(requested) => requested
             .iter()
-            .map(|asked| answer.asked(asked, &refused))
+            .map(|requested| builder.requested(requested, &error))
             .collect(),
     };
-    let own = call.broker().settings().node;
+    let own = context.broker().settings().node;
     let controller = view.reachable_leader(GroupUid::META).node.unwrap_or(own);
     let cluster_operations = request.include_cluster_authorized_operations
-        && CLUSTER_OPERATIONS_IN.contains(&call.version());
+        && CLUSTER_OPERATIONS_IN.contains(&context.version());
     MetadataResponse::default()
-        .with_brokers(brokers(&view, call.broker().settings()))
+        .with_brokers(brokers(&view, context.broker().settings()))
         .with_cluster_id(Some(text(&view.catalog.cluster_id)))
         .with_controller_id(broker_id(controller))
         .with_topics(topics)
@@ -88,51 +88,59 @@ pub(in crate::kafka) async fn handle(
 
 /// Whether a client is refreshing its metadata from this node while the node is isolated. librdkafka asks the node that
 /// it used last, and would stay with this one although other nodes lead by now.
-pub(in crate::kafka) fn is_better_asked_elsewhere(call: &RequestContext) -> bool {
-    asks_again(call) && call.broker().view().is_isolated()
+pub(in crate::kafka) fn is_refresh_on_isolated_node(context: &RequestContext) -> bool {
+    may_be_refreshing(context) && context.broker().view().is_isolated()
 }
 
 /// Whether the connection is old enough that its client may be refreshing metadata after losing another connection.
-fn asks_again(call: &RequestContext) -> bool {
-    call.arrived_at - call.connected_at >= ASKS_AGAIN_AFTER
+fn may_be_refreshing(context: &RequestContext) -> bool {
+    context.arrived_at() - context.client().connected_at >= REFRESH_MIN_CONNECTION_AGE
 }
 
 /// Returns the cluster view once the partitions of a node that just failed have new leaders.
-async fn settled_view(call: &RequestContext, asked: Option<&[MetadataRequestTopic]>) -> Arc<View> {
-    if asks_again(call) {
-        call.broker().leadership().await_failover(NEWS_WITHIN).await;
+async fn view_after_failover(
+    context: &RequestContext,
+    requested: Option<&[MetadataRequestTopic]>,
+) -> Arc<View> {
+    if may_be_refreshing(context) {
+        context
+            .broker()
+            .leadership()
+            .await_failover(FAILURE_DETECTION_WAIT)
+            .await;
     }
-    let view = call.broker().view();
-    let named = |asked: &MetadataRequestTopic| match &asked.name {
-        Some(name) if asked.topic_id.is_nil() => view.catalog.topic(name),
-        _ => view.catalog.topic_by_id(topic_id(asked.topic_id)),
+    let view = context.broker().view();
+    let named = |requested: &MetadataRequestTopic| match &requested.name {
+        Some(name) if requested.topic_id.is_nil() => view.catalog.topic(name),
+        _ => view.catalog.topic_by_id(topic_id(requested.topic_id)),
     };
-    let topics: Vec<&Arc<Topic>> = match asked {
+    let topics: Vec<&Arc<Topic>> = match requested {
         None => view.catalog.topics.values().collect(),
-        Some(asked) => asked.iter().filter_map(named).collect(),
+        Some(requested) => requested.iter().filter_map(named).collect(),
     };
     let partitions = topics.iter().flat_map(|topic| &topic.partitions);
-    call.broker()
+    context
+        .broker()
         .leadership()
         .await_leaders(partitions.collect())
         .await;
-    call.broker().view()
+    context.broker().view()
 }
 
-fn may_create(call: &RequestContext, client_wants_it: bool) -> bool {
-    call.broker().settings().auto_create_topics
-        && (call.version() < CREATION_FLAG_FROM || client_wants_it)
+fn may_create(context: &RequestContext, client_wants_it: bool) -> bool {
+    context.broker().settings().auto_create_topics
+        && (context.version() < CREATION_FLAG_FROM || client_wants_it)
 }
 
 /// Creates the missing topics with valid names, and returns the errors of those that could not be created.
 async fn create_missing(
-    call: &RequestContext,
-    asked: &[MetadataRequestTopic],
+    context: &RequestContext,
+    requested: &[MetadataRequestTopic],
 ) -> BTreeMap<StrBytes, ErrorCode> {
-    let view = call.broker().view();
+    let view = context.broker().view();
     let is_missing =
         |name: &&StrBytes| view.catalog.topic(name).is_none() && name::check(name).is_ok();
-    let named = asked
+    let named = requested
         .iter()
         .filter(|topic| topic.topic_id.is_nil())
         .filter_map(|topic| topic.name.as_ref())
@@ -143,7 +151,7 @@ async fn create_missing(
         .collect();
     missing.sort_unstable();
     missing.dedup();
-    missing.truncate(MOST_CREATIONS);
+    missing.truncate(MAX_CREATIONS);
     if missing.is_empty() {
         return BTreeMap::new();
     }
@@ -152,12 +160,12 @@ async fn create_missing(
         ..TopicSpec::default()
     };
     let specs: Vec<TopicSpec> = missing.iter().map(spec).collect();
-    let created = call
+    let created = context
         .broker()
         .topics()
         .create(&specs, CREATION_TIMEOUT)
         .await;
-    let refused = |result: Result<Arc<Topic>, CreateTopicError>| match result {
+    let error = |result: Result<Arc<Topic>, CreateTopicError>| match result {
         // The topic exists, possibly created by a concurrent request.
         Ok(_) | Err(CreateTopicError::Catalog(CatalogError::TopicExists(_))) => None,
         // Retriable: the topic will exist soon, or another node can create it.
@@ -166,7 +174,7 @@ async fn create_missing(
     };
     let pairs = missing.into_iter().zip(created);
     pairs
-        .filter_map(|(name, result)| Some((name.clone(), refused(result)?)))
+        .filter_map(|(name, result)| Some((name.clone(), error(result)?)))
         .collect()
 }
 
@@ -192,20 +200,20 @@ fn brokers(view: &View, settings: &Settings) -> Vec<MetadataResponseBroker> {
 }
 
 /// What all topics of one response share.
-struct Answer<'a> {
-    call: &'a RequestContext,
+struct ResponseBuilder<'a> {
+    context: &'a RequestContext,
     view: &'a View,
     with_operations: bool,
 }
 
-impl Answer<'_> {
-    fn asked(
+impl ResponseBuilder<'_> {
+    fn requested(
         &self,
-        asked: &MetadataRequestTopic,
-        refused: &BTreeMap<StrBytes, ErrorCode>,
+        requested: &MetadataRequestTopic,
+        error: &BTreeMap<StrBytes, ErrorCode>,
     ) -> MetadataResponseTopic {
-        let id = topic_id(asked.topic_id);
-        let name = match &asked.name {
+        let id = topic_id(requested.topic_id);
+        let name = match &requested.name {
             // A topic id takes precedence over the name.
             Some(TopicName(name)) if id == TopicId::ZERO => name,
             _ => return self.by_id(id),
@@ -214,7 +222,7 @@ impl Answer<'_> {
             Some(topic) => self.known(topic),
             None if name::check(name).is_err() => self.unknown(Some(name), ErrorCode::InvalidTopic),
             None => {
-                let error = refused
+                let error = error
                     .get(name)
                     .copied()
                     .unwrap_or(ErrorCode::UnknownTopicOrPartition);
@@ -248,25 +256,25 @@ impl Answer<'_> {
 
     fn unknown(&self, name: Option<&StrBytes>, error: ErrorCode) -> MetadataResponseTopic {
         let name = match name {
-            None if self.call.version() < NULL_NAME_FROM => Some(TopicName(StrBytes::new())),
+            None if self.context.version() < NULL_NAME_FROM => Some(TopicName(StrBytes::new())),
             name => name.cloned().map(TopicName),
         };
         MetadataResponseTopic::default()
             .with_error_code(error.number())
             .with_name(name)
-            .with_topic_authorized_operations(OPERATIONS_NOT_ASKED)
+            .with_topic_authorized_operations(OPERATIONS_OMITTED)
     }
 
     fn partition(&self, index: usize, partition: &Partition) -> MetadataResponsePartition {
         let leader = self.view.reachable_leader(partition.group);
-        let holders = partition.all_replicas();
-        let replicas: Vec<_> = holders.iter().map(|node| broker_id(*node)).collect();
+        let nodes = partition.all_replicas();
+        let replicas: Vec<_> = nodes.iter().map(|node| broker_id(*node)).collect();
         let error = if leader.node.is_some() {
             ErrorCode::None
         } else {
             ErrorCode::LeaderNotAvailable
         };
-        let in_sync = holders
+        let in_sync = nodes
             .iter()
             .filter(|node| self.view.is_in_sync(partition.group, **node))
             .map(|node| broker_id(*node));
@@ -280,6 +288,10 @@ impl Answer<'_> {
     }
 }
 
-fn operations(asked: bool, allowed: i32) -> i32 {
-    if asked { allowed } else { OPERATIONS_NOT_ASKED }
+fn operations(requested: bool, allowed: i32) -> i32 {
+    if requested {
+        allowed
+    } else {
+        OPERATIONS_OMITTED
+    }
 }

@@ -17,11 +17,11 @@ use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     mut request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
-    let asked = std::mem::take(&mut request.topics);
-    let known = known_partitions(call, &asked);
+    let requested = std::mem::take(&mut request.topics);
+    let known = known_partitions(context, &requested);
     let commit = CommitRequest {
         group: request.group_id.to_string(),
         member: member(request.member_id, request.group_instance_id),
@@ -29,16 +29,16 @@ pub(in crate::kafka) async fn handle(
         retention_ms: u64::try_from(request.retention_time_ms).ok(),
         topics: known,
     };
-    let result = call.coordinator().commit_offsets(commit).await;
-    OffsetCommitResponse::default().with_topics(answer(asked, result))
+    let result = context.coordinator().commit_offsets(commit).await;
+    OffsetCommitResponse::default().with_topics(response(requested, result))
 }
 
 /// Filters the commit down to the partitions that exist.
 fn known_partitions(
-    call: &RequestContext,
-    asked: &[OffsetCommitRequestTopic],
+    context: &RequestContext,
+    requested: &[OffsetCommitRequestTopic],
 ) -> Vec<CommittedTopic> {
-    let view = call.broker().view();
+    let view = context.broker().view();
     let known = |topic: &OffsetCommitRequestTopic| {
         let count = view
             .catalog
@@ -57,7 +57,7 @@ fn known_partitions(
                 .collect(),
         }
     };
-    asked.iter().map(known).collect()
+    requested.iter().map(known).collect()
 }
 
 fn committed(partition: &OffsetCommitRequestPartition) -> CommittedPartition {
@@ -75,12 +75,12 @@ fn committed(partition: &OffsetCommitRequestPartition) -> CommittedPartition {
 
 /// Returns a result for every requested partition, in request order; those that were not passed to the coordinator do
 /// not exist.
-fn answer(
-    asked: Vec<OffsetCommitRequestTopic>,
+fn response(
+    requested: Vec<OffsetCommitRequestTopic>,
     result: Result<Vec<TopicOutcome>, GroupError>,
 ) -> Vec<OffsetCommitResponseTopic> {
     let mut outcomes = result.map(Vec::into_iter);
-    let topics = asked.into_iter().map(|topic| {
+    let topics = requested.into_iter().map(|topic| {
         let mut decided = match &mut outcomes {
             Ok(outcomes) => Ok(outcomes
                 .next()

@@ -12,7 +12,7 @@ use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: OffsetDeleteRequest,
 ) -> OffsetDeleteResponse {
     let topic = |topic: OffsetDeleteRequestTopic| {
@@ -29,10 +29,10 @@ pub(in crate::kafka) async fn handle(
     let topics = |outcomes: Vec<TopicOutcome>| {
         outcomes
             .into_iter()
-            .map(|outcome| deleted(call, outcome))
+            .map(|outcome| deleted(context, outcome))
             .collect()
     };
-    match call.coordinator().delete_offsets(delete).await {
+    match context.coordinator().delete_offsets(delete).await {
         Ok(outcomes) => OffsetDeleteResponse::default().with_topics(topics(outcomes)),
         Err(error) => {
             OffsetDeleteResponse::default().with_error_code(ErrorCode::from(error).number())
@@ -40,8 +40,8 @@ pub(in crate::kafka) async fn handle(
     }
 }
 
-fn deleted(call: &RequestContext, outcome: TopicOutcome) -> OffsetDeleteResponseTopic {
-    let count = call
+fn deleted(context: &RequestContext, outcome: TopicOutcome) -> OffsetDeleteResponseTopic {
+    let count = context
         .broker()
         .topic(&outcome.topic)
         .map_or(0, |topic| topic.partitions.len());

@@ -13,7 +13,7 @@ use kafka_protocol::messages::offset_fetch_response::{
 };
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest, OffsetFetchResponse};
 
-use super::convert::{once, text, topic_name};
+use super::convert::{deduplicate, text, topic_name};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
@@ -22,7 +22,7 @@ const MANY_FROM: i16 = 8;
 const GROUP_ERROR_FROM: i16 = 2;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
     let stability = if request.require_stable {
@@ -30,19 +30,19 @@ pub(in crate::kafka) async fn handle(
     } else {
         Stability::Any
     };
-    if call.version() < MANY_FROM {
-        return single(call, request, stability).await;
+    if context.version() < MANY_FROM {
+        return single(context, request, stability).await;
     }
-    let asked = once(request.groups, |group| group.group_id.clone());
-    let mut groups = Vec::with_capacity(asked.len());
-    for group in asked {
-        groups.push(one_of_many(call, group, stability).await);
+    let requested = deduplicate(request.groups, |group| group.group_id.clone());
+    let mut groups = Vec::with_capacity(requested.len());
+    for group in requested {
+        groups.push(one_of_many(context, group, stability).await);
     }
     OffsetFetchResponse::default().with_groups(groups)
 }
 
 async fn single(
-    call: &RequestContext,
+    context: &RequestContext,
     request: OffsetFetchRequest,
     stability: Stability,
 ) -> OffsetFetchResponse {
@@ -52,19 +52,19 @@ async fn single(
             .map(|topic| (topic.name.to_string(), topic.partition_indexes))
             .collect()
     });
-    let asked = topics.clone().unwrap_or_default();
+    let requested = topics.clone().unwrap_or_default();
     let fetch = FetchRequest {
         group: request.group_id.to_string(),
         topics,
         stability,
     };
     let response = OffsetFetchResponse::default();
-    match call.coordinator().fetch_offsets(fetch).await {
+    match context.coordinator().fetch_offsets(fetch).await {
         Ok(topics) => response.with_topics(topics.into_iter().map(single_topic).collect()),
-        Err(error) if call.version() < GROUP_ERROR_FROM => response.with_topics(
-            asked
+        Err(error) if context.version() < GROUP_ERROR_FROM => response.with_topics(
+            requested
                 .into_iter()
-                .map(|topic| single_topic(refused(topic, error)))
+                .map(|topic| single_topic(error_response(topic, error)))
                 .collect(),
         ),
         Err(error) => response.with_error_code(ErrorCode::from(error).number()),
@@ -72,7 +72,7 @@ async fn single(
 }
 
 async fn one_of_many(
-    call: &RequestContext,
+    context: &RequestContext,
     group: OffsetFetchRequestGroup,
     stability: Stability,
 ) -> OffsetFetchResponseGroup {
@@ -86,13 +86,13 @@ async fn one_of_many(
         stability,
     };
     let response = OffsetFetchResponseGroup::default().with_group_id(GroupId(group_id));
-    match call.coordinator().fetch_offsets(fetch).await {
+    match context.coordinator().fetch_offsets(fetch).await {
         Ok(topics) => response.with_topics(topics.into_iter().map(topic_of_many).collect()),
         Err(error) => response.with_error_code(ErrorCode::from(error).number()),
     }
 }
 
-fn refused((topic, partitions): (String, Vec<i32>), error: GroupError) -> FetchedTopic {
+fn error_response((topic, partitions): (String, Vec<i32>), error: GroupError) -> FetchedTopic {
     let partition = |partition| FetchedPartition {
         partition,
         offset: -1,

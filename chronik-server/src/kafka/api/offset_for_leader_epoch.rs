@@ -12,20 +12,20 @@ use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
-    for asked in request.topics {
-        let topic = call.broker().topic(&asked.topic);
-        let mut partitions = Vec::with_capacity(asked.partitions.len());
-        for partition in asked.partitions {
-            let end = end_of(call, topic.as_deref(), &partition).await;
+    for requested in request.topics {
+        let topic = context.broker().topic(&requested.topic);
+        let mut partitions = Vec::with_capacity(requested.partitions.len());
+        for partition in requested.partitions {
+            let end = end_of(context, topic.as_deref(), &partition).await;
             partitions.push(row(partition.partition, end));
         }
         topics.push(
             OffsetForLeaderTopicResult::default()
-                .with_topic(asked.topic)
+                .with_topic(requested.topic)
                 .with_partitions(partitions),
         );
     }
@@ -33,20 +33,21 @@ pub(in crate::kafka) async fn handle(
 }
 
 async fn end_of(
-    call: &RequestContext,
+    context: &RequestContext,
     topic: Option<&Topic>,
-    asked: &OffsetForLeaderPartition,
+    requested: &OffsetForLeaderPartition,
 ) -> Result<Option<EpochEnd>, ErrorCode> {
-    let index = usize::try_from(asked.partition).ok();
+    let index = usize::try_from(requested.partition).ok();
     let partition = index
         .zip(topic)
         .and_then(|(index, topic)| topic.partitions.get(index));
     let group = partition.ok_or(ErrorCode::UnknownTopicOrPartition)?.group;
-    let expected_epoch = (asked.current_leader_epoch >= 0).then_some(asked.current_leader_epoch);
-    let end = call
+    let expected_epoch =
+        (requested.current_leader_epoch >= 0).then_some(requested.current_leader_epoch);
+    let end = context
         .broker()
         .offsets()
-        .epoch_end(group, expected_epoch, asked.leader_epoch)
+        .epoch_end(group, expected_epoch, requested.leader_epoch)
         .await;
     end.map_err(|error| (&error).into())
 }

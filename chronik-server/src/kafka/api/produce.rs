@@ -23,12 +23,12 @@ use crate::broker::{
 use crate::clock::wall_ms;
 use crate::kafka::dispatch::{CloseReason, Outcome, Reply};
 use crate::kafka::error_code::ErrorCode;
-use crate::kafka::fetch_order::Turns;
 use crate::kafka::request_context::RequestContext;
+use crate::kafka::request_order::RequestOrder;
 use crate::telemetry::metrics::{Operation, ProducePhase};
 pub(in crate::kafka) use request::ProduceRequest;
 use request::{PartitionData, TopicData};
-use response::{PartitionAnswer, TopicAnswer};
+use response::{PartitionResponse, TopicResponse};
 use validation::{Batch, Row};
 
 /// Clients before this version cannot read zstd.
@@ -41,59 +41,60 @@ const MAX_TIMEOUT_MS: i32 = 30_000;
 /// Requests of a connection reach the log in order: either the batches are submitted within this call, or the
 /// connection reads no further request until they are.
 pub(in crate::kafka) fn start(
-    call: RequestContext,
+    context: RequestContext,
     request: ProduceRequest,
-    turns: &mut Turns,
+    order: &mut RequestOrder,
 ) -> Reply {
     let timeout = Duration::from_millis(request.timeout_ms.clamp(0, MAX_TIMEOUT_MS) as u64);
     let deadline = Instant::now() + timeout;
     let acks = request.acks;
     let now_ms = wall_ms();
-    let (topics, mut rows) = check_headers(&call, request);
+    let (topics, mut rows) = check_headers(&context, request);
     if validation::is_cheap(&rows) {
         validation::validate_inline(&mut rows, now_ms);
-        let progress = hand_over(&call, rows, now_ms);
-        return Box::pin(respond(call, acks, topics, progress, deadline));
+        let progress = submit(&context, rows, now_ms);
+        return Box::pin(respond(context, acks, topics, progress, deadline));
     }
-    let pause = turns.pause_reading();
+    let pause = order.pause_reading();
     Box::pin(async move {
         let rows =
-            validation::validate_off_thread(&call.kafka.produce_decompression, rows, now_ms).await;
-        let progress = hand_over(&call, rows, wall_ms());
+            validation::validate_off_thread(context.kafka().produce_decompression(), rows, now_ms)
+                .await;
+        let progress = submit(&context, rows, wall_ms());
         drop(pause);
-        respond(call, acks, topics, progress, deadline).await
+        respond(context, acks, topics, progress, deadline).await
     })
 }
 
 async fn respond(
-    call: RequestContext,
+    context: RequestContext,
     acks: i16,
     topics: Vec<TopicRows>,
     progress: Vec<Progress>,
     deadline: Instant,
 ) -> Outcome {
-    let answers = settle(&call, topics, progress, deadline).await;
-    let latency = &call.kafka.metrics().produce.latency;
+    let responses = await_acks(&context, topics, progress, deadline).await;
+    let latency = &context.kafka().metrics().produce.latency;
     latency
         .at(ProducePhase::Total)
-        .observe(call.arrived_at.elapsed());
+        .observe(context.arrived_at().elapsed());
     if acks != NO_ACK {
-        let endpoints = redirect::endpoints_of(&call, answers.iter().flat_map(leader_hints));
-        return Outcome::Respond(response::encode(&call.header, &answers, &endpoints));
+        let endpoints = redirect::endpoints_of(&context, responses.iter().flat_map(leader_hints));
+        return Outcome::Respond(response::encode(context.header(), &responses, &endpoints));
     }
-    match answers
+    match responses
         .iter()
         .flat_map(|topic| &topic.partitions)
         .all(|row| row.error == ErrorCode::None)
     {
         true => Outcome::Silent,
-        false => Outcome::Close(CloseReason::UnansweredFailure),
+        false => Outcome::Close(CloseReason::FailedWithoutAck),
     }
 }
 
 /// The state of a partition until its response is ready.
 enum Progress {
-    Refused(PartitionAnswer),
+    Rejected(PartitionResponse),
     Pending(Pending),
 }
 
@@ -110,18 +111,18 @@ struct Pending {
 type TopicRows = (Box<str>, usize);
 
 /// Parameters that apply to the whole request.
-struct Terms {
-    refusal: Option<(ErrorCode, &'static str)>,
+struct RequestParameters {
+    rejection: Option<(ErrorCode, &'static str)>,
     version: i16,
     acks: i16,
 }
 
 /// Checks everything but the records themselves.
-fn check_headers(call: &RequestContext, request: ProduceRequest) -> (Vec<TopicRows>, Vec<Row>) {
-    let broker = call.broker();
-    let terms = Terms {
-        refusal: refusal(&request),
-        version: call.version(),
+fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<TopicRows>, Vec<Row>) {
+    let broker = context.broker();
+    let parameters = RequestParameters {
+        rejection: rejection(&request),
+        version: context.version(),
         acks: request.acks,
     };
     let min_insync_replicas = broker.settings().min_insync_replicas;
@@ -135,28 +136,28 @@ fn check_headers(call: &RequestContext, request: ProduceRequest) -> (Vec<TopicRo
         topics.push((name, partitions.len()));
         rows.extend(partitions.into_iter().map(|data| match &topic {
             Some((topic, _)) if topic.internal => {
-                let message = "the broker alone writes to this topic".to_owned();
-                refuse(data.index, ErrorCode::InvalidTopic, Some(message))
+                let message = "clients cannot produce to an internal topic".to_owned();
+                reject(data.index, ErrorCode::InvalidTopic, Some(message))
             }
-            Some((topic, config)) => terms.judge(topic, config, data),
-            None => refuse(data.index, ErrorCode::UnknownTopicOrPartition, None),
+            Some((topic, config)) => parameters.check_partition(topic, config, data),
+            None => reject(data.index, ErrorCode::UnknownTopicOrPartition, None),
         }));
     }
     (topics, rows)
 }
 
-fn hand_over(call: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Vec<Progress> {
+fn submit(context: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Vec<Progress> {
     let mut appends = Appends::default();
     let progress = rows.into_iter().map(|row| match row {
         Ok(batch) => push_batch(&mut appends, batch, now_ms),
-        Err(answer) => Progress::Refused(answer),
+        Err(response) => Progress::Rejected(response),
     });
     let progress = progress.collect();
-    call.broker().append(appends);
-    let latency = &call.kafka.metrics().produce.latency;
+    context.broker().append(appends);
+    let latency = &context.kafka().metrics().produce.latency;
     latency
         .at(ProducePhase::Check)
-        .observe(call.arrived_at.elapsed());
+        .observe(context.arrived_at().elapsed());
     progress
 }
 
@@ -178,33 +179,33 @@ fn push_batch(appends: &mut Appends, batch: Batch, now_ms: i64) -> Progress {
             bytes: len,
             append,
         }),
-        Err(error) => Progress::Refused(failed(index, &error)),
+        Err(error) => Progress::Rejected(failed(index, &error)),
     }
 }
 
-fn refusal(request: &ProduceRequest) -> Option<(ErrorCode, &'static str)> {
+fn rejection(request: &ProduceRequest) -> Option<(ErrorCode, &'static str)> {
     if !matches!(request.acks, -1..=1) {
-        return Some((ErrorCode::InvalidRequiredAcks, "acks is one of -1, 0 and 1"));
+        return Some((ErrorCode::InvalidRequiredAcks, "acks must be -1, 0 or 1"));
     }
     let transactional = request.transactional_id.is_some();
     transactional.then_some((ErrorCode::InvalidRequest, "transactions are not supported"))
 }
 
-impl Terms {
-    fn judge(&self, topic: &Topic, config: &LogConfig, data: PartitionData) -> Row {
+impl RequestParameters {
+    fn check_partition(&self, topic: &Topic, config: &LogConfig, data: PartitionData) -> Row {
         let PartitionData { index, records } = data;
-        if let Some((error, message)) = self.refusal {
-            return refuse(index, error, Some(message.to_owned()));
+        if let Some((error, message)) = self.rejection {
+            return reject(index, error, Some(message.to_owned()));
         }
         let Some(partition) = usize::try_from(index)
             .ok()
             .and_then(|index| topic.partitions.get(index))
         else {
-            return refuse(index, ErrorCode::UnknownTopicOrPartition, None);
+            return reject(index, ErrorCode::UnknownTopicOrPartition, None);
         };
         let (header, bytes) = match self.check(records) {
             Ok(checked) => checked,
-            Err((error, message)) => return refuse(index, error, Some(message)),
+            Err((error, message)) => return reject(index, error, Some(message)),
         };
         check_batch_size(config, bytes.len()).map_err(|error| failed(index, &error))?;
         let acks = match self.acks {
@@ -226,11 +227,11 @@ impl Terms {
         records: Option<BytesMut>,
     ) -> Result<(BatchHeader, BytesMut), (ErrorCode, String)> {
         let invalid = |message: &str| (ErrorCode::InvalidRecord, message.to_owned());
-        let batch = records.ok_or_else(|| invalid("a partition without records"))?;
+        let batch = records.ok_or_else(|| invalid("the records of the partition are null"))?;
         let header =
             BatchHeader::check(&batch).map_err(|error| ((&error).into(), error.to_string()))?;
         if header.is_control() {
-            return Err(invalid("control batches are written by the broker alone"));
+            return Err(invalid("clients cannot produce control batches"));
         }
         if header.is_transactional() {
             return Err((
@@ -239,44 +240,44 @@ impl Terms {
             ));
         }
         if self.version < ZSTD_FROM && header.compression() == Ok(Compression::Zstd) {
-            let message = "zstd needs produce version 7".to_owned();
+            let message = "zstd requires Produce version 7 or later".to_owned();
             return Err((ErrorCode::UnsupportedCompressionType, message));
         }
         Ok((header, batch))
     }
 }
 
-fn refuse(index: i32, error: ErrorCode, message: Option<String>) -> Row {
-    Err(PartitionAnswer::failed(index, error, message))
+fn reject(index: i32, error: ErrorCode, message: Option<String>) -> Row {
+    Err(PartitionResponse::failed(index, error, message))
 }
 
-async fn settle(
-    call: &RequestContext,
+async fn await_acks(
+    context: &RequestContext,
     topics: Vec<TopicRows>,
     progress: Vec<Progress>,
     deadline: Instant,
-) -> Vec<TopicAnswer> {
-    let mut answers = Vec::with_capacity(topics.len());
+) -> Vec<TopicResponse> {
+    let mut responses = Vec::with_capacity(topics.len());
     let mut rows = progress.into_iter();
     for (name, count) in topics {
         let mut partitions = Vec::with_capacity(count);
         for row in rows.by_ref().take(count) {
-            let answer = match row {
-                Progress::Refused(answer) => answer,
-                Progress::Pending(pending) => pending.settle(call, deadline).await,
+            let response = match row {
+                Progress::Rejected(response) => response,
+                Progress::Pending(pending) => pending.await_acks(context, deadline).await,
             };
-            call.count(answer.error);
-            partitions.push(answer);
+            context.count_error(response.error);
+            partitions.push(response);
         }
-        answers.push(TopicAnswer { name, partitions });
+        responses.push(TopicResponse { name, partitions });
     }
-    answers
+    responses
 }
 
 impl Pending {
-    async fn settle(self, call: &RequestContext, deadline: Instant) -> PartitionAnswer {
+    async fn await_acks(self, context: &RequestContext, deadline: Instant) -> PartitionResponse {
         let appended = timeout_at(deadline, self.append.wait()).await;
-        let metrics = call.kafka.metrics();
+        let metrics = context.kafka().metrics();
         match appended {
             Ok(Ok(appended)) => {
                 metrics.produce.batches.increment();
@@ -294,26 +295,26 @@ impl Pending {
     }
 }
 
-fn accepted(index: i32, log_append_time_ms: i64, appended: Appended) -> PartitionAnswer {
-    PartitionAnswer {
+fn accepted(index: i32, log_append_time_ms: i64, appended: Appended) -> PartitionResponse {
+    PartitionResponse {
         base_offset: appended.base_offset,
         log_append_time_ms,
         log_start_offset: appended.log_start_offset,
-        ..PartitionAnswer::failed(index, ErrorCode::None, None)
+        ..PartitionResponse::failed(index, ErrorCode::None, None)
     }
 }
 
-fn failed(index: i32, error: &AppendError) -> PartitionAnswer {
+fn failed(index: i32, error: &AppendError) -> PartitionResponse {
     let leader = match error {
         AppendError::NotLeader(hint) => redirect::hint(*hint),
         _ => None,
     };
-    PartitionAnswer {
+    PartitionResponse {
         leader,
-        ..PartitionAnswer::failed(index, error.into(), Some(error.to_string()))
+        ..PartitionResponse::failed(index, error.into(), Some(error.to_string()))
     }
 }
 
-fn leader_hints(topic: &TopicAnswer) -> impl Iterator<Item = redirect::LeaderHint> {
+fn leader_hints(topic: &TopicResponse) -> impl Iterator<Item = redirect::LeaderHint> {
     topic.partitions.iter().filter_map(|row| row.leader)
 }

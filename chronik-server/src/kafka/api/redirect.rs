@@ -4,8 +4,8 @@ use bytes::BytesMut;
 use chronik_core::ids::NodeId;
 
 use crate::broker::Hint;
+use crate::kafka::codec::wire::WireWriter;
 use crate::kafka::request_context::RequestContext;
-use crate::kafka::wire::WireWriter;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::kafka) struct LeaderHint {
@@ -32,7 +32,7 @@ pub(super) fn hint(hint: Hint) -> Option<LeaderHint> {
 
 /// Returns the endpoints of the hinted nodes, without duplicates.
 pub(super) fn endpoints_of(
-    call: &RequestContext,
+    context: &RequestContext,
     hints: impl Iterator<Item = LeaderHint>,
 ) -> Vec<Endpoint> {
     let mut nodes: Vec<i32> = hints.map(|hint| hint.node).collect();
@@ -41,7 +41,7 @@ pub(super) fn endpoints_of(
     }
     nodes.sort_unstable();
     nodes.dedup();
-    let view = call.broker().view();
+    let view = context.broker().view();
     let find = |node: i32| {
         let known = view.catalog.nodes.get(&NodeId(node as u64))?;
         let (host, port, rack) = (

@@ -13,14 +13,14 @@ use crate::kafka::request_context::RequestContext;
 const PROTOCOL_FROM: i16 = 5;
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: SyncGroupRequest,
 ) -> SyncGroupResponse {
     let names_protocol = request.protocol_type.is_some() && request.protocol_name.is_some();
-    let result = if call.version() >= PROTOCOL_FROM && !names_protocol {
+    let result = if context.version() >= PROTOCOL_FROM && !names_protocol {
         Err(GroupError::InconsistentGroupProtocol)
     } else {
-        call.coordinator().sync(sync_request(request)).await
+        context.coordinator().sync(sync_request(request)).await
     };
     match result {
         Ok(synced) => SyncGroupResponse::default()
@@ -32,8 +32,9 @@ pub(in crate::kafka) async fn handle(
 }
 
 fn sync_request(request: SyncGroupRequest) -> SyncRequest {
-    let assignment =
-        |handed: SyncGroupRequestAssignment| (handed.member_id.to_string(), handed.assignment);
+    let assignment = |assignment: SyncGroupRequestAssignment| {
+        (assignment.member_id.to_string(), assignment.assignment)
+    };
     SyncRequest {
         group: request.group_id.to_string(),
         member: member(request.member_id, request.group_instance_id),

@@ -11,18 +11,18 @@ use crate::kafka::request_context::RequestContext;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(in crate::kafka) async fn handle(
-    call: &RequestContext,
+    context: &RequestContext,
     request: UnregisterBrokerRequest,
 ) -> UnregisterBrokerResponse {
     let node = node_id(request.broker_id);
-    let (error, message) = match call
+    let (error, message) = match context
         .broker()
         .reassignments()
         .remove_node(node, TIMEOUT)
         .await
     {
         Ok(Ok(())) => (ErrorCode::None, None),
-        Ok(Err(refused)) => (ErrorCode::from(&refused), Some(refused.to_string())),
+        Ok(Err(error)) => (ErrorCode::from(&error), Some(error.to_string())),
         Err(error) => (ErrorCode::from(&error), Some(error.to_string())),
     };
     UnregisterBrokerResponse::default()

@@ -138,7 +138,7 @@ fn configs_are_checked_with_a_reason() {
             "soon",
             "retention.ms=\"soon\" is not a 64-bit number",
         ),
-        ("retention", "1", "topics have no config \"retention\" here"),
+        ("retention", "1", "unknown topic config \"retention\""),
     ] {
         assert_eq!(
             topic_config::check(key, value).unwrap_err().to_string(),

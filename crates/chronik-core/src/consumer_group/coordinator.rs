@@ -35,8 +35,8 @@ pub struct Config {
     pub planted: Planted,
 }
 
-pub type Event = coordinator::Event<Request>;
-pub type Action = coordinator::Action<Reply>;
+pub(super) type Event = coordinator::Event<Request>;
+pub(super) type Action = coordinator::Action<Reply>;
 
 /// The groups of one partition of `__consumer_offsets`.
 ///

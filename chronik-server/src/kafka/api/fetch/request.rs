@@ -2,7 +2,7 @@
 
 use chronik_core::ids::TopicId;
 
-use crate::kafka::wire::{WireError, WireReader};
+use crate::kafka::codec::wire::{WireError, WireReader};
 
 #[derive(Debug)]
 pub(in crate::kafka) struct FetchRequest {

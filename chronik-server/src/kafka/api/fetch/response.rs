@@ -4,10 +4,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::request::TopicKey;
 use crate::kafka::api::redirect::{self, Endpoint, LeaderHint};
+use crate::kafka::codec::header::Header;
+use crate::kafka::codec::response::{Response, begin};
+use crate::kafka::codec::wire::WireWriter;
 use crate::kafka::error_code::ErrorCode;
-use crate::kafka::header::Header;
-use crate::kafka::response::{Response, begin};
-use crate::kafka::wire::WireWriter;
 
 /// Size of a partition's row without its records.
 const ROW_BYTES: usize = 64;
@@ -15,13 +15,13 @@ const ROW_BYTES: usize = 64;
 const NO_PREFERRED_REPLICA: i32 = -1;
 
 #[derive(Debug)]
-pub(super) struct TopicAnswer {
+pub(super) struct TopicResponse {
     pub(super) topic: TopicKey,
-    pub(super) partitions: Vec<PartitionAnswer>,
+    pub(super) partitions: Vec<PartitionResponse>,
 }
 
 #[derive(Debug)]
-pub(super) struct PartitionAnswer {
+pub(super) struct PartitionResponse {
     pub(super) index: i32,
     pub(super) error: ErrorCode,
     pub(super) high_watermark: i64,
@@ -33,10 +33,10 @@ pub(super) struct PartitionAnswer {
     pub(super) preferred: Option<i32>,
 }
 
-impl PartitionAnswer {
+impl PartitionResponse {
     pub(super) fn failed(index: i32, error: ErrorCode) -> Self {
         let records = Vec::new();
-        PartitionAnswer {
+        PartitionResponse {
             index,
             error,
             high_watermark: -1,
@@ -48,10 +48,10 @@ impl PartitionAnswer {
     }
 
     /// An empty result that redirects the client to a closer replica.
-    pub(super) fn elsewhere(index: i32, preferred: i32) -> Self {
-        PartitionAnswer {
+    pub(super) fn redirect(index: i32, preferred: i32) -> Self {
+        PartitionResponse {
             preferred: Some(preferred),
-            ..PartitionAnswer::failed(index, ErrorCode::None)
+            ..PartitionResponse::failed(index, ErrorCode::None)
         }
     }
 
@@ -64,16 +64,16 @@ pub(super) fn encode(
     header: &Header,
     error: ErrorCode,
     read_committed: bool,
-    topics: Vec<TopicAnswer>,
+    topics: Vec<TopicResponse>,
     endpoints: &[Endpoint],
 ) -> Response {
     let (version, flexible) = (header.version, header.version >= 12);
-    let skeleton_bytes = topics
+    let field_bytes = topics
         .iter()
         .map(|topic| ROW_BYTES * (4 + topic.partitions.len()))
         .sum();
-    let mut out = Skeleton::new(WireWriter::new(
-        begin(header, flexible, skeleton_bytes),
+    let mut out = ChunkWriter::new(WireWriter::new(
+        begin(header, flexible, field_bytes),
         flexible,
     ));
     out.fields.i32(0);
@@ -101,7 +101,12 @@ pub(super) fn encode(
     out.finish()
 }
 
-fn write_partition(out: &mut Skeleton, version: i16, read_committed: bool, row: PartitionAnswer) {
+fn write_partition(
+    out: &mut ChunkWriter,
+    version: i16,
+    read_committed: bool,
+    row: PartitionResponse,
+) {
     let fields = &mut out.fields;
     // Without transactions the last stable offset is the high watermark.
     fields
@@ -130,15 +135,15 @@ fn write_partition(out: &mut Skeleton, version: i16, read_committed: bool, row: 
 }
 
 /// Fields written so far, and the chunks that are complete.
-struct Skeleton {
+struct ChunkWriter {
     fields: WireWriter,
     first: Option<BytesMut>,
     rest: Vec<Bytes>,
 }
 
-impl Skeleton {
+impl ChunkWriter {
     fn new(fields: WireWriter) -> Self {
-        Skeleton {
+        ChunkWriter {
             fields,
             first: None,
             rest: Vec::new(),

@@ -8,10 +8,10 @@ use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 use uuid::Uuid;
 
 use super::request::{FetchRequest, TopicKey};
-use super::response::{PartitionAnswer, TopicAnswer, encode};
+use super::response::{PartitionResponse, TopicResponse, encode};
 use crate::kafka::api::redirect::{Endpoint, LeaderHint};
+use crate::kafka::codec::header::Header;
 use crate::kafka::error_code::ErrorCode;
-use crate::kafka::header::Header;
 
 const VERSIONS: std::ops::RangeInclusive<i16> = 4..=17;
 const FLEXIBLE_FROM: i16 = 12;
@@ -46,7 +46,7 @@ fn requests_are_read_in_every_version() {
 }
 
 #[test]
-fn answers_are_what_the_generated_codec_reads() {
+fn the_generated_codec_reads_the_responses() {
     for version in VERSIONS {
         let header = Header {
             key: 1,
@@ -58,7 +58,7 @@ fn answers_are_what_the_generated_codec_reads() {
             &header,
             ErrorCode::None,
             version % 2 == 0,
-            answers(version),
+            responses(version),
             &[endpoint()],
         );
         let mut bytes: Bytes = response.chunks.concat().into();
@@ -115,9 +115,9 @@ fn records_are_chained_and_not_copied() {
         correlation_id: 9,
         client_id: None,
     };
-    let answers = answers(11);
-    let stored = answers[0].partitions[0].records.clone();
-    let response = encode(&header, ErrorCode::None, false, answers, &[]);
+    let responses = responses(11);
+    let stored = responses[0].partitions[0].records.clone();
+    let response = encode(&header, ErrorCode::None, false, responses, &[]);
     for batch in stored {
         assert!(
             response
@@ -162,18 +162,18 @@ fn generated(version: i16) -> messages::FetchRequest {
     }
 }
 
-fn answers(version: i16) -> Vec<TopicAnswer> {
-    let full = PartitionAnswer {
+fn responses(version: i16) -> Vec<TopicResponse> {
+    let full = PartitionResponse {
         high_watermark: 50,
         log_start_offset: 4,
         records: vec![Bytes::from_static(b"one, "), Bytes::from_static(b"two")],
-        ..PartitionAnswer::failed(3, ErrorCode::None)
+        ..PartitionResponse::failed(3, ErrorCode::None)
     };
-    let moved = PartitionAnswer {
+    let moved = PartitionResponse {
         leader: Some(LeaderHint { node: 2, epoch: 7 }),
-        ..PartitionAnswer::failed(1, ErrorCode::NotLeaderOrFollower)
+        ..PartitionResponse::failed(1, ErrorCode::NotLeaderOrFollower)
     };
-    vec![TopicAnswer {
+    vec![TopicResponse {
         topic: key(version),
         partitions: vec![full, moved],
     }]

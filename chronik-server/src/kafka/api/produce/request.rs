@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::{Buf, BytesMut};
 
-use crate::kafka::wire::{WireError, WireReader};
+use crate::kafka::codec::wire::{WireError, WireReader};
 
 #[derive(Debug)]
 pub(in crate::kafka) struct ProduceRequest {
@@ -28,7 +28,7 @@ pub(super) struct PartitionData {
 }
 
 /// Where a partition's records lie in the frame.
-type Place = (i32, Option<Range<usize>>);
+type RecordsRange = (i32, Option<Range<usize>>);
 
 impl ProduceRequest {
     pub(in crate::kafka) fn decode(
@@ -38,13 +38,13 @@ impl ProduceRequest {
         let mut input = WireReader::new(frame, flexible);
         let transactional_id = input.nullable_text()?.map(Box::from);
         let (acks, timeout_ms) = (input.i16()?, input.i32()?);
-        let mut places = Vec::new();
+        let mut ranges = Vec::new();
         for _ in 0..input.count(1)? {
-            places.push((Box::from(input.text()?), partitions(&mut input)?));
+            ranges.push((Box::from(input.text()?), partitions(&mut input)?));
             input.skip_tags()?;
         }
         input.skip_tags()?;
-        let topics = cut(frame, places);
+        let topics = cut(frame, ranges);
         Ok(ProduceRequest {
             transactional_id,
             acks,
@@ -54,30 +54,30 @@ impl ProduceRequest {
     }
 }
 
-fn partitions(input: &mut WireReader<'_>) -> Result<Vec<Place>, WireError> {
-    let mut places = Vec::new();
+fn partitions(input: &mut WireReader<'_>) -> Result<Vec<RecordsRange>, WireError> {
+    let mut ranges = Vec::new();
     for _ in 0..input.count(1)? {
-        places.push((input.i32()?, input.nullable_bytes()?));
+        ranges.push((input.i32()?, input.nullable_bytes()?));
         input.skip_tags()?;
     }
-    Ok(places)
+    Ok(ranges)
 }
 
-/// The places are ascending, so that each cut leaves the later ones in the frame.
-fn cut(frame: &mut BytesMut, places: Vec<(Box<str>, Vec<Place>)>) -> Vec<TopicData> {
-    let mut gone = 0;
+/// The ranges are ascending, so that each cut leaves the later ones in the frame.
+fn cut(frame: &mut BytesMut, ranges: Vec<(Box<str>, Vec<RecordsRange>)>) -> Vec<TopicData> {
+    let mut consumed = 0;
     let mut records = |range: Range<usize>| {
-        frame.advance(range.start - gone);
-        gone = range.end;
+        frame.advance(range.start - consumed);
+        consumed = range.end;
         frame.split_to(range.len())
     };
-    let mut partition = |(index, place): Place| PartitionData {
+    let mut partition = |(index, range): RecordsRange| PartitionData {
         index,
-        records: place.map(&mut records),
+        records: range.map(&mut records),
     };
-    let topic = |(name, partitions): (Box<str>, Vec<Place>)| TopicData {
+    let topic = |(name, partitions): (Box<str>, Vec<RecordsRange>)| TopicData {
         name,
         partitions: partitions.into_iter().map(&mut partition).collect(),
     };
-    places.into_iter().map(topic).collect()
+    ranges.into_iter().map(topic).collect()
 }

@@ -1,22 +1,22 @@
 //! Produce responses of versions 3 to 12, in the order of the request's topics and partitions.
 
 use crate::kafka::api::redirect::{self, Endpoint, LeaderHint};
+use crate::kafka::codec::header::Header;
+use crate::kafka::codec::response::{Response, begin};
+use crate::kafka::codec::wire::WireWriter;
 use crate::kafka::error_code::ErrorCode;
-use crate::kafka::header::Header;
-use crate::kafka::response::{Response, begin};
-use crate::kafka::wire::WireWriter;
 
 /// Size of a partition's row without an error message.
 const ROW_BYTES: usize = 64;
 
 #[derive(Debug)]
-pub(super) struct TopicAnswer {
+pub(super) struct TopicResponse {
     pub(super) name: Box<str>,
-    pub(super) partitions: Vec<PartitionAnswer>,
+    pub(super) partitions: Vec<PartitionResponse>,
 }
 
 #[derive(Debug)]
-pub(super) struct PartitionAnswer {
+pub(super) struct PartitionResponse {
     pub(super) index: i32,
     pub(super) error: ErrorCode,
     pub(super) base_offset: i64,
@@ -30,9 +30,9 @@ pub(super) struct PartitionAnswer {
     pub(super) leader: Option<LeaderHint>,
 }
 
-impl PartitionAnswer {
+impl PartitionResponse {
     pub(super) fn failed(index: i32, error: ErrorCode, message: Option<String>) -> Self {
-        PartitionAnswer {
+        PartitionResponse {
             index,
             error,
             base_offset: -1,
@@ -45,7 +45,11 @@ impl PartitionAnswer {
     }
 }
 
-pub(super) fn encode(header: &Header, topics: &[TopicAnswer], endpoints: &[Endpoint]) -> Response {
+pub(super) fn encode(
+    header: &Header,
+    topics: &[TopicResponse],
+    endpoints: &[Endpoint],
+) -> Response {
     let (version, flexible) = (header.version, header.version >= 9);
     let rows = topics
         .iter()
@@ -69,7 +73,7 @@ pub(super) fn encode(header: &Header, topics: &[TopicAnswer], endpoints: &[Endpo
     Response::finish(out.into_bytes(), Vec::new())
 }
 
-fn write_partition(out: &mut WireWriter, version: i16, row: &PartitionAnswer) {
+fn write_partition(out: &mut WireWriter, version: i16, row: &PartitionResponse) {
     out.i32(row.index)
         .i16(row.error.number())
         .i64(row.base_offset)

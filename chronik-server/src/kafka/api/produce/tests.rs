@@ -6,10 +6,10 @@ use kafka_protocol::messages::{self, ProduceResponse, TopicName, TransactionalId
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 use super::request::ProduceRequest;
-use super::response::{PartitionAnswer, TopicAnswer, encode};
+use super::response::{PartitionResponse, TopicResponse, encode};
 use crate::kafka::api::redirect::{Endpoint, LeaderHint};
+use crate::kafka::codec::header::Header;
 use crate::kafka::error_code::ErrorCode;
-use crate::kafka::header::Header;
 
 const VERSIONS: std::ops::RangeInclusive<i16> = 3..=12;
 const FLEXIBLE_FROM: i16 = 9;
@@ -49,7 +49,7 @@ fn requests_are_cut_into_buffers_of_their_own() {
 }
 
 #[test]
-fn answers_are_what_the_generated_codec_reads() {
+fn the_generated_codec_reads_the_responses() {
     for version in VERSIONS {
         let header = Header {
             key: 0,
@@ -57,7 +57,7 @@ fn answers_are_what_the_generated_codec_reads() {
             correlation_id: 9,
             client_id: None,
         };
-        let response = encode(&header, &answers(), &[endpoint()]);
+        let response = encode(&header, &responses(), &[endpoint()]);
         let mut bytes: Bytes = response.chunks.concat().into();
         let prefix = bytes.split_to(if version >= FLEXIBLE_FROM { 9 } else { 8 });
         assert_eq!(
@@ -127,26 +127,26 @@ fn generated() -> messages::ProduceRequest {
         ])
 }
 
-fn answers() -> Vec<TopicAnswer> {
-    let accepted = PartitionAnswer {
+fn responses() -> Vec<TopicResponse> {
+    let accepted = PartitionResponse {
         base_offset: 1000,
         log_append_time_ms: 77,
         log_start_offset: 10,
-        ..PartitionAnswer::failed(4, ErrorCode::None, None)
+        ..PartitionResponse::failed(4, ErrorCode::None, None)
     };
-    let moved = PartitionAnswer {
+    let moved = PartitionResponse {
         leader: Some(LeaderHint { node: 3, epoch: 8 }),
-        ..PartitionAnswer::failed(
+        ..PartitionResponse::failed(
             2,
             ErrorCode::NotLeaderOrFollower,
             Some("elsewhere".to_owned()),
         )
     };
-    let invalid = PartitionAnswer {
+    let invalid = PartitionResponse {
         bad_records: vec![3],
-        ..PartitionAnswer::failed(1, ErrorCode::InvalidRecord, Some("no key".to_owned()))
+        ..PartitionResponse::failed(1, ErrorCode::InvalidRecord, Some("no key".to_owned()))
     };
-    vec![TopicAnswer {
+    vec![TopicResponse {
         name: "first".into(),
         partitions: vec![accepted, moved, invalid],
     }]

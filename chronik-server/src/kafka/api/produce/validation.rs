@@ -8,7 +8,7 @@ use chronik_core::ids::GroupUid;
 use chronik_records::batch::{BatchHeader, Compression};
 use chronik_records::{InvalidBatch, RecordRules, RecordsError};
 
-use super::response::PartitionAnswer;
+use super::response::PartitionResponse;
 use crate::broker::Acks;
 use crate::kafka::decompression::{Decompression, Lane};
 use crate::limits::SMALL_BATCH_BYTES;
@@ -26,8 +26,8 @@ pub(super) struct Batch {
     pub(super) bytes: BytesMut,
 }
 
-/// One partition of a request: its batch, or why it is refused.
-pub(super) type Row = Result<Batch, PartitionAnswer>;
+/// One partition of a request: its batch, or why it is rejected.
+pub(super) type Row = Result<Batch, PartitionResponse>;
 
 /// Whether an I/O thread may validate these batches itself.
 pub(super) fn is_cheap(rows: &[Row]) -> bool {
@@ -73,7 +73,7 @@ fn validate_for_time_slice(rows: &mut [Row], lane: Lane, now_ms: i64) -> (usize,
     (rows.len(), Lane::Small)
 }
 
-/// Replaces an invalid batch with its refusal. Returns false if the batch is too large for the small lane.
+/// Replaces an invalid batch with its error response. Returns false if the batch is too large for the small lane.
 fn validate_row(row: &mut Row, lane: Lane, now_ms: i64) -> bool {
     let Ok(batch) = row else {
         return true;
@@ -88,7 +88,7 @@ fn validate_row(row: &mut Row, lane: Lane, now_ms: i64) -> bool {
         Err(InvalidBatch::Records(RecordsError::TooLarge(_))) if lane == Lane::Small => {
             return false;
         }
-        Err(invalid) => *row = Err(refusal(batch.index, invalid)),
+        Err(invalid) => *row = Err(rejection(batch.index, invalid)),
     }
     true
 }
@@ -103,15 +103,15 @@ fn record_rules(config: &LogConfig, now_ms: i64) -> RecordRules {
     }
 }
 
-fn refusal(index: i32, invalid: InvalidBatch) -> PartitionAnswer {
-    let answer = PartitionAnswer::failed(index, (&invalid).into(), Some(invalid.to_string()));
+fn rejection(index: i32, invalid: InvalidBatch) -> PartitionResponse {
+    let response = PartitionResponse::failed(index, (&invalid).into(), Some(invalid.to_string()));
     match invalid {
         InvalidBatch::MissingKey(bad_records) | InvalidBatch::Timestamp(bad_records) => {
-            PartitionAnswer {
+            PartitionResponse {
                 bad_records,
-                ..answer
+                ..response
             }
         }
-        InvalidBatch::Records(_) | InvalidBatch::TimestampType => answer,
+        InvalidBatch::Records(_) | InvalidBatch::TimestampType => response,
     }
 }

@@ -12,11 +12,11 @@ const DECODED_SLACK_BYTES: u64 = 4 << 20;
 /// Memory that one unknown tagged field takes in the decoder's map.
 const UNKNOWN_TAG_BYTES: u64 = 96;
 /// The upper end of version ranges without one.
-pub(super) const NEWEST: i16 = i16::MAX;
+pub(in crate::kafka) const NEWEST: i16 = i16::MAX;
 
-/// Why a request's bytes were refused before decoding.
+/// Why a request's bytes were rejected before decoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum WalkError {
+pub(in crate::kafka) enum ValidationError {
     #[error("{needed} bytes were announced, {left} are left")]
     Short { needed: u64, left: u64 },
     #[error("a value that must be present is null")]
@@ -32,9 +32,9 @@ pub(super) enum WalkError {
 }
 
 /// One request's layout.
-pub(super) struct RequestSchema {
+pub(in crate::kafka) struct RequestSchema {
     pub(super) key: i16,
-    pub(super) flexible_from: i16,
+    pub(in crate::kafka) flexible_from: i16,
     pub(super) body: &'static Struct,
 }
 
@@ -105,7 +105,7 @@ impl Versions {
     }
 }
 
-pub(super) fn schema(key: i16) -> Option<&'static RequestSchema> {
+pub(in crate::kafka) fn schema(key: i16) -> Option<&'static RequestSchema> {
     let row = REQUESTS
         .binary_search_by_key(&key, |request| request.key)
         .ok()?;
@@ -113,22 +113,26 @@ pub(super) fn schema(key: i16) -> Option<&'static RequestSchema> {
 }
 
 /// Checks a request body; returns how many bytes the schema accounts for.
-pub(super) fn walk(key: i16, version: i16, body: &[u8]) -> Result<usize, WalkError> {
-    let request = schema(key).ok_or(WalkError::NoSchema)?;
+pub(in crate::kafka) fn validate(
+    key: i16,
+    version: i16,
+    body: &[u8],
+) -> Result<usize, ValidationError> {
+    let request = schema(key).ok_or(ValidationError::NoSchema)?;
     let allowed = DECODED_FACTOR * body.len() as u64 + DECODED_SLACK_BYTES;
     let flexible = version >= request.flexible_from;
-    let mut walk = Walk {
+    let mut validator = Validator {
         rest: body,
         version,
         flexible,
         allowed,
         memory_left: allowed,
     };
-    walk.fields(request.body)?;
-    Ok(body.len() - walk.rest.len())
+    validator.fields(request.body)?;
+    Ok(body.len() - validator.rest.len())
 }
 
-struct Walk<'a> {
+struct Validator<'a> {
     rest: &'a [u8],
     version: i16,
     flexible: bool,
@@ -136,8 +140,8 @@ struct Walk<'a> {
     memory_left: u64,
 }
 
-impl Walk<'_> {
-    fn fields(&mut self, layout: &'static Struct) -> Result<(), WalkError> {
+impl Validator<'_> {
+    fn fields(&mut self, layout: &'static Struct) -> Result<(), ValidationError> {
         for field in layout.fields {
             if field.present.contains(self.version) && !field.tagged.contains(self.version) {
                 self.value(field.kind, field.nullable.contains(self.version))?;
@@ -150,7 +154,7 @@ impl Walk<'_> {
         }
     }
 
-    fn tags(&mut self, layout: &'static Struct) -> Result<(), WalkError> {
+    fn tags(&mut self, layout: &'static Struct) -> Result<(), ValidationError> {
         for _ in 0..self.varint()? {
             let tag = self.varint()?;
             let len = u64::from(self.varint()?);
@@ -164,7 +168,7 @@ impl Walk<'_> {
                     let left_before = self.rest.len() as u64;
                     self.value(field.kind, field.nullable.contains(self.version))?;
                     if left_before - self.rest.len() as u64 != len {
-                        return Err(WalkError::TagLength);
+                        return Err(ValidationError::TagLength);
                     }
                 }
                 None => {
@@ -176,7 +180,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn value(&mut self, kind: Kind, nullable: bool) -> Result<(), WalkError> {
+    fn value(&mut self, kind: Kind, nullable: bool) -> Result<(), ValidationError> {
         match kind {
             Kind::Fixed(len) => self.skip(len as u64),
             Kind::Struct(layout) => self.fields(layout),
@@ -207,11 +211,11 @@ impl Walk<'_> {
         }
     }
 
-    fn slice(&mut self, len: Option<u64>, nullable: bool) -> Result<(), WalkError> {
+    fn slice(&mut self, len: Option<u64>, nullable: bool) -> Result<(), ValidationError> {
         match len {
             Some(len) => self.skip(len),
             None if nullable => Ok(()),
-            None => Err(WalkError::Null),
+            None => Err(ValidationError::Null),
         }
     }
 
@@ -221,12 +225,12 @@ impl Walk<'_> {
         nullable: bool,
         element: Kind,
         memory: u64,
-    ) -> Result<(), WalkError> {
+    ) -> Result<(), ValidationError> {
         let Some(count) = count else {
             return if nullable {
                 Ok(())
             } else {
-                Err(WalkError::Null)
+                Err(ValidationError::Null)
             };
         };
         // Every element takes at least a byte, and the decoder reserves for all of them at once.
@@ -238,21 +242,21 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn compact_len(&mut self) -> Result<Option<u64>, WalkError> {
+    fn compact_len(&mut self) -> Result<Option<u64>, ValidationError> {
         Ok(u64::from(self.varint()?).checked_sub(1))
     }
 
-    fn int16_len(&mut self) -> Result<Option<u64>, WalkError> {
+    fn int16_len(&mut self) -> Result<Option<u64>, ValidationError> {
         let bytes = self.take::<2>()?;
         negative_is_null(i16::from_be_bytes(bytes).into())
     }
 
-    fn int32_len(&mut self) -> Result<Option<u64>, WalkError> {
+    fn int32_len(&mut self) -> Result<Option<u64>, ValidationError> {
         let bytes = self.take::<4>()?;
         negative_is_null(i32::from_be_bytes(bytes).into())
     }
 
-    fn varint(&mut self) -> Result<u32, WalkError> {
+    fn varint(&mut self) -> Result<u32, ValidationError> {
         let mut value = 0u32;
         for shift in (0..35).step_by(7) {
             let [byte] = self.take::<1>()?;
@@ -261,45 +265,50 @@ impl Walk<'_> {
                 return Ok(value);
             }
         }
-        Err(WalkError::Varint)
+        Err(ValidationError::Varint)
     }
 
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], WalkError> {
-        let (bytes, rest) = self.rest.split_first_chunk::<N>().ok_or(WalkError::Short {
-            needed: N as u64,
-            left: self.rest.len() as u64,
-        })?;
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], ValidationError> {
+        let (bytes, rest) = self
+            .rest
+            .split_first_chunk::<N>()
+            .ok_or(ValidationError::Short {
+                needed: N as u64,
+                left: self.rest.len() as u64,
+            })?;
         self.rest = rest;
         Ok(*bytes)
     }
 
-    fn skip(&mut self, len: u64) -> Result<(), WalkError> {
+    fn skip(&mut self, len: u64) -> Result<(), ValidationError> {
         self.need(len)?;
         self.rest = &self.rest[len as usize..];
         Ok(())
     }
 
-    fn need(&self, needed: u64) -> Result<(), WalkError> {
+    fn need(&self, needed: u64) -> Result<(), ValidationError> {
         let left = self.rest.len() as u64;
         if needed > left {
-            Err(WalkError::Short { needed, left })
+            Err(ValidationError::Short { needed, left })
         } else {
             Ok(())
         }
     }
 
-    fn charge(&mut self, memory: u64) -> Result<(), WalkError> {
+    fn charge(&mut self, memory: u64) -> Result<(), ValidationError> {
         let left = self.memory_left.checked_sub(memory);
-        self.memory_left = left.ok_or(WalkError::Memory {
+        self.memory_left = left.ok_or(ValidationError::Memory {
             allowed: self.allowed,
         })?;
         Ok(())
     }
 }
 
-fn negative_is_null(len: i64) -> Result<Option<u64>, WalkError> {
+fn negative_is_null(len: i64) -> Result<Option<u64>, ValidationError> {
     match len {
         -1 => Ok(None),
-        len => u64::try_from(len).map(Some).map_err(|_| WalkError::Null),
+        len => u64::try_from(len)
+            .map(Some)
+            .map_err(|_| ValidationError::Null),
     }
 }

@@ -15,15 +15,15 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::AcquireError;
 use tokio::time::{Instant, timeout_at};
 
-use super::budget::{Budget, RequestBudget, STALL_TIMEOUT, Share};
-use super::dispatch;
+use crate::kafka::budget::{Budget, RequestBudget, Reservation, STALL_TIMEOUT};
+use crate::kafka::dispatch;
 
 /// The minimum value of the length prefix: API key, version and correlation id.
 const SMALLEST_FRAME_BYTES: usize = 8;
 /// Size of the length prefix and API key, which determine how much memory a frame gets.
-const ANNOUNCEMENT_BYTES: usize = 6;
+const PREFIX_AND_KEY_BYTES: usize = 6;
 /// Size of the read buffer for small requests; several arrive in one read.
-const INTAKE_BYTES: usize = 4 << 10;
+const READ_BUFFER_BYTES: usize = 4 << 10;
 /// Initial size of a frame's buffer on a connection that has not yet sent a larger frame.
 const FIRST_GROWTH_BYTES: usize = 64 << 10;
 /// Factor by which the buffer grows in each further step.
@@ -45,16 +45,16 @@ pub struct FrameLimits {
     pub slowest_bytes_per_s: u64,
 }
 
-/// One request as it arrived, without its length prefix, and its share of the budget.
+/// One request as it arrived, without its length prefix, and its reservation of the budget.
 #[derive(Debug)]
-pub(super) struct RequestFrame {
-    pub(super) bytes: BytesMut,
-    pub(super) share: Share,
+pub(in crate::kafka) struct RequestFrame {
+    pub(in crate::kafka) bytes: BytesMut,
+    pub(in crate::kafka) reservation: Reservation,
 }
 
 /// Why no more frames can be read from a connection.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FrameError {
+pub(in crate::kafka) enum FrameError {
     #[error("a frame of {announced} bytes was announced, {allowed} are allowed")]
     TooLarge { announced: i64, allowed: usize },
     #[error(
@@ -72,9 +72,9 @@ pub(super) enum FrameError {
 }
 
 /// Splits one connection's byte stream into frames.
-pub(super) struct FrameReader<R> {
+pub(in crate::kafka) struct FrameReader<R> {
     source: R,
-    intake: BytesMut,
+    read_buffer: BytesMut,
     partial: Option<Partial>,
     largest_frame_bytes: usize,
     limits: FrameLimits,
@@ -88,75 +88,75 @@ struct Partial {
     len: usize,
     bytes: BytesMut,
     granted_bytes: usize,
-    share: Option<Share>,
+    reservation: Option<Reservation>,
     /// The frame's place in the budget's queue, which outlives the future of [`FrameReader::next`].
-    acquire: Option<BoxFuture<'static, Result<Share, AcquireError>>>,
-    /// How long the frame may take once it has its share.
+    acquire: Option<BoxFuture<'static, Result<Reservation, AcquireError>>>,
+    /// How long the frame may take once it has its reservation.
     arrival_timeout: Duration,
     deadline: Option<Instant>,
-    /// When the frame got its share or last made [`MIN_PROGRESS_BYTES`] of progress, and how much had arrived by then.
+    /// When the frame got its reservation or last made [`MIN_PROGRESS_BYTES`] of progress, and how much had arrived by then.
     progress: (Instant, usize),
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(super) fn new(source: R, limits: FrameLimits, budget: RequestBudget) -> Self {
+    pub(in crate::kafka) fn new(source: R, limits: FrameLimits, budget: RequestBudget) -> Self {
         FrameReader {
             source,
-            intake: BytesMut::with_capacity(INTAKE_BYTES),
+            read_buffer: BytesMut::with_capacity(READ_BUFFER_BYTES),
             partial: None,
             largest_frame_bytes: FIRST_GROWTH_BYTES,
             limits,
             budget,
-            reserve: Budget::new(INTAKE_BYTES as u64),
+            reserve: Budget::new(READ_BUFFER_BYTES as u64),
         }
     }
 
-    /// When the frame that is arriving must be complete; `None` between frames and until it has its share.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    /// When the frame that is arriving must be complete; `None` between frames and until it has its reservation.
+    pub(in crate::kafka) fn deadline(&self) -> Option<Instant> {
         self.partial.as_ref()?.deadline
     }
 
-    pub(super) fn is_waiting_for_memory(&self) -> bool {
+    pub(in crate::kafka) fn is_waiting_for_memory(&self) -> bool {
         self.partial
             .as_ref()
             .is_some_and(|partial| partial.acquire.is_some())
     }
 
     /// Must be called when [`Self::next`] is no longer polled: the queue would assign memory that is never used.
-    pub(super) fn leave_memory_queue(&mut self) {
+    pub(in crate::kafka) fn leave_memory_queue(&mut self) {
         if let Some(partial) = &mut self.partial {
             partial.acquire = None;
         }
     }
 
     /// Whether the frame that is arriving has stalled while it holds memory that another request waits for.
-    pub(super) fn blocks_others(&self) -> bool {
+    pub(in crate::kafka) fn blocks_others(&self) -> bool {
         self.partial.as_ref().is_some_and(|partial| {
-            partial.share.is_some()
+            partial.reservation.is_some()
                 && partial.progress.0.elapsed() >= STALL_TIMEOUT
                 && self.budget.class_of(partial.len).is_exhausted()
         })
     }
 
     /// The next frame, or `None` when the peer has closed between frames. Nothing is lost when the future is dropped.
-    pub(super) async fn next(&mut self) -> Result<Option<RequestFrame>, FrameError> {
+    pub(in crate::kafka) async fn next(&mut self) -> Result<Option<RequestFrame>, FrameError> {
         loop {
             if self.partial.is_none() {
                 self.partial = self.announced()?;
             }
             if let Some(partial) = &mut self.partial {
-                partial.take_share(&self.budget, &self.reserve).await?;
+                partial.reserve_memory(&self.budget, &self.reserve).await?;
                 partial.grow(self.largest_frame_bytes);
-                partial.fill_from(&mut self.intake);
+                partial.fill_from(&mut self.read_buffer);
                 if partial.is_complete() {
                     return Ok(self.partial.take().map(|partial| self.finish(partial)));
                 }
-                if partial.room_bytes() == 0 {
+                if partial.free_bytes() == 0 {
                     continue;
                 }
             }
             if self.receive().await? == 0 {
-                let between_frames = self.partial.is_none() && self.intake.is_empty();
+                let between_frames = self.partial.is_none() && self.read_buffer.is_empty();
                 return if between_frames {
                     Ok(None)
                 } else {
@@ -190,19 +190,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     async fn read(&mut self) -> io::Result<usize> {
         match &mut self.partial {
-            Some(partial) if partial.room_bytes() >= INTAKE_BYTES => {
-                partial.read(&mut self.source, &mut self.intake).await
+            Some(partial) if partial.free_bytes() >= READ_BUFFER_BYTES => {
+                partial.read(&mut self.source, &mut self.read_buffer).await
             }
             _ => {
-                self.intake.reserve(INTAKE_BYTES - self.intake.len());
-                self.source.read_buf(&mut self.intake).await
+                self.read_buffer
+                    .reserve(READ_BUFFER_BYTES - self.read_buffer.len());
+                self.source.read_buf(&mut self.read_buffer).await
             }
         }
     }
 
     /// Reads the length and API key once both have arrived, because the key determines the maximum frame size.
     fn announced(&mut self) -> Result<Option<Partial>, FrameError> {
-        let Some((prefix, _)) = self.intake.split_first_chunk::<ANNOUNCEMENT_BYTES>() else {
+        let Some((prefix, _)) = self.read_buffer.split_first_chunk::<PREFIX_AND_KEY_BYTES>() else {
             return Ok(None);
         };
         let [a, b, c, d, key @ ..] = *prefix;
@@ -221,16 +222,16 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
         let len = announced as usize;
         // Six bytes alone do not reserve more than this connection has sent before.
-        if len > self.largest_frame_bytes && self.intake.len() < INTAKE_BYTES {
+        if len > self.largest_frame_bytes && self.read_buffer.len() < READ_BUFFER_BYTES {
             return Ok(None);
         }
-        self.intake.advance(4);
+        self.read_buffer.advance(4);
         let arrival = Duration::from_secs(len as u64 / self.limits.slowest_bytes_per_s.max(1));
         Ok(Some(Partial {
             len,
             bytes: BytesMut::new(),
             granted_bytes: 0,
-            share: None,
+            reservation: None,
             acquire: None,
             arrival_timeout: self.limits.arrival_timeout + arrival,
             deadline: None,
@@ -240,12 +241,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     fn finish(&mut self, partial: Partial) -> RequestFrame {
         self.largest_frame_bytes = self.largest_frame_bytes.max(partial.len);
-        let share = partial
-            .share
+        let reservation = partial
+            .reservation
             .expect("a complete frame was granted its bytes");
         RequestFrame {
             bytes: partial.bytes,
-            share,
+            reservation,
         }
     }
 }
@@ -272,24 +273,24 @@ impl Partial {
         self.bytes.len() == self.len
     }
 
-    fn room_bytes(&self) -> usize {
+    fn free_bytes(&self) -> usize {
         self.granted_bytes - self.bytes.len()
     }
 
-    async fn take_share(
+    async fn reserve_memory(
         &mut self,
         shared: &RequestBudget,
         reserve: &Budget,
     ) -> Result<(), FrameError> {
-        if self.share.is_some() {
+        if self.reservation.is_some() {
             return Ok(());
         }
         let shared = shared.class_of(self.len);
         let free = shared
             .try_take(self.len)
             .or_else(|| reserve.try_take(self.len));
-        self.share = Some(match free {
-            Some(share) => share,
+        self.reservation = Some(match free {
+            Some(reservation) => reservation,
             None => {
                 let acquire = self.acquire.get_or_insert_with(|| {
                     let (shared, len) = (shared.clone(), self.len);
@@ -306,34 +307,34 @@ impl Partial {
 
     /// Grows the buffer: immediately to the largest frame that this connection has sent, then in steps.
     fn grow(&mut self, proven_bytes: usize) {
-        if self.room_bytes() > 0 || self.is_complete() {
+        if self.free_bytes() > 0 || self.is_complete() {
             return;
         }
         let target = self
             .len
             .min((self.granted_bytes * GROWTH_FACTOR).max(proven_bytes));
-        self.bytes.reserve_exact_for(target + ANNOUNCEMENT_BYTES);
+        self.bytes.reserve_exact_for(target + PREFIX_AND_KEY_BYTES);
         self.granted_bytes = target;
     }
 
-    /// Reads slightly more than is granted; the excess goes to the empty `intake`. The read that completes a frame thus
+    /// Reads slightly more than is granted; the excess goes to the empty `read_buffer`. The read that completes a frame thus
     /// also yields the length of the next one, or shows that there is none, which saves a read.
     async fn read(
         &mut self,
         source: &mut (impl AsyncRead + Unpin),
-        intake: &mut BytesMut,
+        read_buffer: &mut BytesMut,
     ) -> io::Result<usize> {
-        let room = self.room_bytes() + ANNOUNCEMENT_BYTES;
+        let room = self.free_bytes() + PREFIX_AND_KEY_BYTES;
         let received = source.read_buf(&mut (&mut self.bytes).limit(room)).await?;
-        intake.put_slice(self.bytes.get(self.granted_bytes..).unwrap_or_default());
+        read_buffer.put_slice(self.bytes.get(self.granted_bytes..).unwrap_or_default());
         self.bytes.truncate(self.granted_bytes);
         Ok(received)
     }
 
-    fn fill_from(&mut self, intake: &mut BytesMut) {
-        let count = intake.len().min(self.room_bytes());
-        self.bytes.put_slice(&intake[..count]);
-        intake.advance(count);
+    fn fill_from(&mut self, read_buffer: &mut BytesMut) {
+        let count = read_buffer.len().min(self.free_bytes());
+        self.bytes.put_slice(&read_buffer[..count]);
+        read_buffer.advance(count);
     }
 }
 
@@ -474,19 +475,19 @@ mod tests {
         ] {
             let mut bytes = i32::to_be_bytes(len).to_vec();
             bytes.extend(i16::to_be_bytes(key));
-            let refused = read_all(&bytes[..]).await.unwrap_err();
+            let error = read_all(&bytes[..]).await.unwrap_err();
             assert!(
                 matches!(
-                    refused,
+                    error,
                     FrameError::TooLarge { .. } | FrameError::TooSmall { .. }
                 ),
-                "{refused}"
+                "{error}"
             );
         }
     }
 
     #[tokio::test]
-    async fn a_connection_that_ends_inside_a_frame_is_told_apart() {
+    async fn a_truncated_frame_has_its_own_error() {
         let whole = framed(0, 100);
         for cut in 1..whole.len() {
             assert!(matches!(
@@ -509,15 +510,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_takes_its_whole_share_once_it_really_arrives_and_gives_it_back() {
+    async fn a_frame_reserves_its_whole_length_once_it_arrives_and_releases_it() {
         let budget = budget();
         let _announced = partly_sent(&budget, 10).await;
         assert_eq!(budget.held_bytes(), 0);
-        let (mut reader, mut client) = partly_sent(&budget, INTAKE_BYTES).await;
+        let (mut reader, mut client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
         assert_eq!(budget.held_bytes(), 1 << 20);
         assert!(reader.deadline().is_some());
         client
-            .write_all(&framed(0, 1 << 20)[INTAKE_BYTES..])
+            .write_all(&framed(0, 1 << 20)[READ_BUFFER_BYTES..])
             .await
             .unwrap();
         let frame = reader.next().await.unwrap().unwrap();
@@ -527,12 +528,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_waiting_frame_keeps_its_place_and_its_deadline_starts_with_its_share() {
+    async fn a_waiting_frame_keeps_its_place_and_its_deadline_starts_with_its_reservation() {
         let budget = budget();
-        let holder = partly_sent(&budget, INTAKE_BYTES).await;
-        let _other_holder = partly_sent(&budget, INTAKE_BYTES).await;
-        let (mut first, _client) = partly_sent(&budget, INTAKE_BYTES).await;
-        let (mut second, _client) = partly_sent(&budget, INTAKE_BYTES).await;
+        let holder = partly_sent(&budget, READ_BUFFER_BYTES).await;
+        let _other_holder = partly_sent(&budget, READ_BUFFER_BYTES).await;
+        let (mut first, _client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
+        let (mut second, _client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
         assert!(first.next().now_or_never().is_none());
         assert_eq!(first.deadline(), None);
 
@@ -551,8 +552,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_frame_fails_only_once_another_request_waits() {
         let budget = budget();
-        let (mut stalled, _client) = partly_sent(&budget, INTAKE_BYTES).await;
-        let (mut steady, mut steady_client) = partly_sent(&budget, INTAKE_BYTES).await;
+        let (mut stalled, _client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
+        let (mut steady, mut steady_client) = partly_sent(&budget, READ_BUFFER_BYTES).await;
         timeout(10 * STALL_TIMEOUT, stalled.next())
             .await
             .unwrap_err();
@@ -565,8 +566,8 @@ mod tests {
         let mut small = FrameReader::new(&small[..], limits(), budget.clone());
         assert!(matches!(small.next().now_or_never(), Some(Ok(Some(_)))));
 
-        for part in whole[INTAKE_BYTES..]
-            .chunks(MIN_PROGRESS_BYTES + INTAKE_BYTES)
+        for part in whole[READ_BUFFER_BYTES..]
+            .chunks(MIN_PROGRESS_BYTES + READ_BUFFER_BYTES)
             .take(3)
         {
             steady_client.write_all(part).await.unwrap();

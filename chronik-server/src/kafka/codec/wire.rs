@@ -4,30 +4,30 @@ use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
 
-/// Why hand-decoded bytes were refused.
+/// Why hand-decoded bytes were rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum WireError {
+pub(in crate::kafka) enum WireError {
     #[error("{needed} bytes were announced, {left} are left")]
     Short { needed: usize, left: usize },
     #[error("a length or count is negative")]
     Negative,
     #[error("a variable-length number is too long")]
     Varint,
-    #[error("text is not UTF-8")]
+    #[error("a string is not UTF-8")]
     NotText,
     #[error("a value that must be present is null")]
     Null,
 }
 
 /// Reads big-endian values in either encoding: `flexible` means compact lengths and tagged fields.
-pub(super) struct WireReader<'a> {
+pub(in crate::kafka) struct WireReader<'a> {
     bytes: &'a [u8],
     position: usize,
     flexible: bool,
 }
 
 impl<'a> WireReader<'a> {
-    pub(super) fn new(bytes: &'a [u8], flexible: bool) -> Self {
+    pub(in crate::kafka) fn new(bytes: &'a [u8], flexible: bool) -> Self {
         WireReader {
             bytes,
             position: 0,
@@ -35,35 +35,35 @@ impl<'a> WireReader<'a> {
         }
     }
 
-    pub(super) fn remaining(&self) -> usize {
+    pub(in crate::kafka) fn remaining(&self) -> usize {
         self.bytes.len() - self.position
     }
 
-    pub(super) fn i8(&mut self) -> Result<i8, WireError> {
+    pub(in crate::kafka) fn i8(&mut self) -> Result<i8, WireError> {
         Ok(i8::from_be_bytes(self.array()?))
     }
 
-    pub(super) fn i16(&mut self) -> Result<i16, WireError> {
+    pub(in crate::kafka) fn i16(&mut self) -> Result<i16, WireError> {
         Ok(i16::from_be_bytes(self.array()?))
     }
 
-    pub(super) fn i32(&mut self) -> Result<i32, WireError> {
+    pub(in crate::kafka) fn i32(&mut self) -> Result<i32, WireError> {
         Ok(i32::from_be_bytes(self.array()?))
     }
 
-    pub(super) fn i64(&mut self) -> Result<i64, WireError> {
+    pub(in crate::kafka) fn i64(&mut self) -> Result<i64, WireError> {
         Ok(i64::from_be_bytes(self.array()?))
     }
 
-    pub(super) fn uuid(&mut self) -> Result<[u8; 16], WireError> {
+    pub(in crate::kafka) fn uuid(&mut self) -> Result<[u8; 16], WireError> {
         self.array()
     }
 
-    pub(super) fn text(&mut self) -> Result<&'a str, WireError> {
+    pub(in crate::kafka) fn text(&mut self) -> Result<&'a str, WireError> {
         self.nullable_text()?.ok_or(WireError::Null)
     }
 
-    pub(super) fn nullable_text(&mut self) -> Result<Option<&'a str>, WireError> {
+    pub(in crate::kafka) fn nullable_text(&mut self) -> Result<Option<&'a str>, WireError> {
         let len = if self.flexible {
             self.compact_len()?
         } else {
@@ -77,17 +77,17 @@ impl<'a> WireReader<'a> {
     }
 
     /// Where a byte array lies inside the bytes this reader was made from.
-    pub(super) fn nullable_bytes(&mut self) -> Result<Option<Range<usize>>, WireError> {
+    pub(in crate::kafka) fn nullable_bytes(&mut self) -> Result<Option<Range<usize>>, WireError> {
         match self.int32_len()? {
             Some(len) => self.range(len).map(Some),
             None => Ok(None),
         }
     }
 
-    /// A count of elements that take at least `least_bytes` each: what a caller may safely reserve.
-    pub(super) fn count(&mut self, least_bytes: usize) -> Result<usize, WireError> {
+    /// A count of elements that take at least `min_bytes` each: what a caller may safely reserve.
+    pub(in crate::kafka) fn count(&mut self, min_bytes: usize) -> Result<usize, WireError> {
         let count = self.int32_len()?.ok_or(WireError::Null)?;
-        let needed = count.saturating_mul(least_bytes);
+        let needed = count.saturating_mul(min_bytes);
         if needed > self.remaining() {
             return Err(WireError::Short {
                 needed,
@@ -98,7 +98,10 @@ impl<'a> WireReader<'a> {
     }
 
     /// Hands every tagged field to `each`; does nothing before flexible versions.
-    pub(super) fn tags(&mut self, mut each: impl FnMut(u32, &'a [u8])) -> Result<(), WireError> {
+    pub(in crate::kafka) fn tags(
+        &mut self,
+        mut each: impl FnMut(u32, &'a [u8]),
+    ) -> Result<(), WireError> {
         if !self.flexible {
             return Ok(());
         }
@@ -111,7 +114,7 @@ impl<'a> WireReader<'a> {
         Ok(())
     }
 
-    pub(super) fn skip_tags(&mut self) -> Result<(), WireError> {
+    pub(in crate::kafka) fn skip_tags(&mut self) -> Result<(), WireError> {
         self.tags(|_, _| ())
     }
 
@@ -160,54 +163,54 @@ impl<'a> WireReader<'a> {
 }
 
 /// Writes big-endian values in either encoding.
-pub(super) struct WireWriter {
+pub(in crate::kafka) struct WireWriter {
     bytes: BytesMut,
     flexible: bool,
 }
 
 impl WireWriter {
-    pub(super) fn new(bytes: BytesMut, flexible: bool) -> Self {
+    pub(in crate::kafka) fn new(bytes: BytesMut, flexible: bool) -> Self {
         WireWriter { bytes, flexible }
     }
 
-    pub(super) fn into_bytes(self) -> BytesMut {
+    pub(in crate::kafka) fn into_bytes(self) -> BytesMut {
         self.bytes
     }
 
     /// Takes what has been written so far; later values go to the rest of the same allocation.
-    pub(super) fn split(&mut self) -> BytesMut {
+    pub(in crate::kafka) fn split(&mut self) -> BytesMut {
         self.bytes.split()
     }
 
-    pub(super) fn i16(&mut self, value: i16) -> &mut Self {
+    pub(in crate::kafka) fn i16(&mut self, value: i16) -> &mut Self {
         self.bytes.put_i16(value);
         self
     }
 
-    pub(super) fn i32(&mut self, value: i32) -> &mut Self {
+    pub(in crate::kafka) fn i32(&mut self, value: i32) -> &mut Self {
         self.bytes.put_i32(value);
         self
     }
 
-    pub(super) fn i64(&mut self, value: i64) -> &mut Self {
+    pub(in crate::kafka) fn i64(&mut self, value: i64) -> &mut Self {
         self.bytes.put_i64(value);
         self
     }
 
-    pub(super) fn uuid(&mut self, value: [u8; 16]) -> &mut Self {
+    pub(in crate::kafka) fn uuid(&mut self, value: [u8; 16]) -> &mut Self {
         self.bytes.put_slice(&value);
         self
     }
 
-    pub(super) fn text(&mut self, text: &str) -> &mut Self {
+    pub(in crate::kafka) fn text(&mut self, text: &str) -> &mut Self {
         self.nullable_text(Some(text))
     }
 
-    pub(super) fn nullable_text(&mut self, text: Option<&str>) -> &mut Self {
+    pub(in crate::kafka) fn nullable_text(&mut self, text: Option<&str>) -> &mut Self {
         match (text, self.flexible) {
             (Some(text), true) => self.varint(compact(text.len())),
             (Some(text), false) => {
-                self.i16(i16::try_from(text.len()).expect("texts we answer are short"))
+                self.i16(i16::try_from(text.len()).expect("strings in responses are short"))
             }
             (None, true) => self.varint(0),
             (None, false) => self.i16(-1),
@@ -217,7 +220,7 @@ impl WireWriter {
     }
 
     /// Writes the length prefix of an array or byte string that the caller then appends.
-    pub(super) fn count(&mut self, count: usize) -> &mut Self {
+    pub(in crate::kafka) fn count(&mut self, count: usize) -> &mut Self {
         if self.flexible {
             self.varint(compact(count))
         } else {
@@ -225,7 +228,7 @@ impl WireWriter {
         }
     }
 
-    pub(super) fn null_array(&mut self) -> &mut Self {
+    pub(in crate::kafka) fn null_array(&mut self) -> &mut Self {
         if self.flexible {
             self.varint(0)
         } else {
@@ -234,12 +237,12 @@ impl WireWriter {
     }
 
     /// The end of a structure without tagged fields.
-    pub(super) fn no_tags(&mut self) -> &mut Self {
+    pub(in crate::kafka) fn no_tags(&mut self) -> &mut Self {
         if self.flexible { self.varint(0) } else { self }
     }
 
     /// The end of a structure with the given tagged fields, in ascending order of their tags.
-    pub(super) fn tags(&mut self, tags: &[(u32, &[u8])]) -> &mut Self {
+    pub(in crate::kafka) fn tags(&mut self, tags: &[(u32, &[u8])]) -> &mut Self {
         self.varint(tags.len() as u32);
         for (tag, bytes) in tags {
             self.varint(*tag).varint(bytes.len() as u32);
@@ -248,7 +251,7 @@ impl WireWriter {
         self
     }
 
-    pub(super) fn varint(&mut self, mut value: u32) -> &mut Self {
+    pub(in crate::kafka) fn varint(&mut self, mut value: u32) -> &mut Self {
         while value >= 0x80 {
             self.bytes.put_u8(value as u8 | 0x80);
             value >>= 7;

@@ -13,18 +13,18 @@ pub(crate) struct Header {
 
 /// The three numbers that every version of every request begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Opening {
-    pub(super) key: i16,
-    pub(super) version: i16,
-    pub(super) correlation_id: i32,
+pub(in crate::kafka) struct HeaderPrefix {
+    pub(in crate::kafka) key: i16,
+    pub(in crate::kafka) version: i16,
+    pub(in crate::kafka) correlation_id: i32,
 }
 
-impl Opening {
-    pub(super) const LEN: usize = 8;
+impl HeaderPrefix {
+    pub(in crate::kafka) const LEN: usize = 8;
 
-    pub(super) fn read(frame: &[u8]) -> Result<Opening, WireError> {
+    pub(in crate::kafka) fn read(frame: &[u8]) -> Result<HeaderPrefix, WireError> {
         let mut input = WireReader::new(frame, false);
-        Ok(Opening {
+        Ok(HeaderPrefix {
             key: input.i16()?,
             version: input.i16()?,
             correlation_id: input.i32()?,
@@ -32,18 +32,18 @@ impl Opening {
     }
 
     /// Reads the rest of the header; returns how many bytes it takes altogether.
-    pub(super) fn complete(
+    pub(in crate::kafka) fn complete(
         self,
         frame: &[u8],
         flexible: bool,
     ) -> Result<(Header, usize), WireError> {
-        let rest = &frame[Opening::LEN..];
+        let rest = &frame[HeaderPrefix::LEN..];
         // The client id keeps its old encoding in flexible headers; only tagged fields come after it.
         let mut input = WireReader::new(rest, false);
         let client_id = input.nullable_text()?.map(Box::from);
         let mut tags = WireReader::new(&rest[rest.len() - input.remaining()..], flexible);
         tags.skip_tags()?;
-        let Opening {
+        let HeaderPrefix {
             key,
             version,
             correlation_id,

@@ -1,4 +1,4 @@
-//! Ordering between the requests of one connection. Only one fetch response is built at a time: the turn passes from
+//! Ordering between the requests of one connection. Only one fetch response is built at a time: a permit passes from
 //! fetch to fetch, together with the connection's record of where its client reads. An OffsetFetch sees the offsets
 //! that the same client committed before. No request is read while a produce request is being decompressed.
 
@@ -6,9 +6,9 @@ use tokio::sync::{oneshot, watch};
 
 use crate::broker::ReadSession;
 
-/// The tail of a connection's queue.
+/// The ordering state of one connection.
 #[derive(Debug)]
-pub(super) struct Turns {
+pub(super) struct RequestOrder {
     last: oneshot::Receiver<ReadSession>,
     /// Each channel closes when its offset commit completes.
     commits: Vec<watch::Receiver<()>>,
@@ -18,12 +18,12 @@ pub(super) struct Turns {
 
 /// Held until the fetch response is written, then passed to the next fetch.
 #[derive(Debug)]
-pub(super) struct Turn {
+pub(super) struct FetchPermit {
     pub(super) read_session: ReadSession,
     next: Option<oneshot::Sender<ReadSession>>,
 }
 
-impl Turns {
+impl RequestOrder {
     /// The first fetch does not wait.
     pub(super) fn new() -> Self {
         let (_, last) = oneshot::channel();
@@ -74,11 +74,11 @@ impl Turns {
 
     /// Joins the queue now and resolves when it is this fetch's turn. The caller must await it; otherwise the next
     /// fetch would not wait either.
-    pub(super) fn queue(&mut self) -> impl Future<Output = Turn> + Send + use<> {
+    pub(super) fn queue(&mut self) -> impl Future<Output = FetchPermit> + Send + use<> {
         let (next, last) = oneshot::channel();
         let before = std::mem::replace(&mut self.last, last);
         async move {
-            Turn {
+            FetchPermit {
                 read_session: before.await.unwrap_or_default(),
                 next: Some(next),
             }
@@ -86,7 +86,7 @@ impl Turns {
     }
 }
 
-impl Turn {
+impl FetchPermit {
     /// Called once the response is written. The next fetch waits for its prefetch, or it would read the same data
     /// again.
     pub(super) fn finish(mut self) {
@@ -99,9 +99,9 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for FetchPermit {
     fn drop(&mut self) {
-        let next = self.next.take().expect("a turn ends once");
+        let next = self.next.take().expect("a permit is dropped once");
         // If there is no receiver, the connection has closed.
         let _ = next.send(std::mem::take(&mut self.read_session));
     }
@@ -114,9 +114,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fetch_waits_until_the_answer_before_is_written() {
-        let mut turns = Turns::new();
-        let (first, second) = (turns.queue(), turns.queue());
+    fn a_fetch_waits_until_the_previous_response_is_written() {
+        let mut order = RequestOrder::new();
+        let (first, second) = (order.queue(), order.queue());
         let mut second = Box::pin(second);
         let first = first
             .now_or_never()
@@ -127,11 +127,11 @@ mod tests {
     }
 
     #[test]
-    fn offsets_wait_for_commits_that_came_before() {
-        let mut turns = Turns::new();
-        let (first, second) = (turns.commit(), turns.commit());
-        let mut offsets = Box::pin(turns.committed());
-        let _later = turns.commit();
+    fn an_offset_fetch_waits_for_earlier_commits() {
+        let mut order = RequestOrder::new();
+        let (first, second) = (order.commit(), order.commit());
+        let mut offsets = Box::pin(order.committed());
+        let _later = order.commit();
         drop(first);
         assert!((&mut offsets).now_or_never().is_none());
         drop(second);

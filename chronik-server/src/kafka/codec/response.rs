@@ -3,31 +3,31 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Encodable, HeaderVersion};
 
-use super::budget::Share;
-use super::fetch_order::Turn;
 use super::header::Header;
+use crate::kafka::budget::Reservation;
+use crate::kafka::request_order::FetchPermit;
 
 /// The length prefix and the correlation id.
 const PREFIX_BYTES: usize = 8;
 
 /// The complete response to one request.
 #[derive(Debug, Default)]
-pub(super) struct Response {
-    pub(super) chunks: Vec<Bytes>,
-    pub(super) hold: Option<Hold>,
+pub(in crate::kafka) struct Response {
+    pub(in crate::kafka) chunks: Vec<Bytes>,
+    pub(in crate::kafka) hold: Option<Hold>,
 }
 
-/// What a response with records holds until it is written: its connection's fetch turn, and its memory reservation.
+/// What a response with records holds until it is written: its connection's fetch permit, and its memory reservation.
 #[derive(Debug)]
-pub(super) struct Hold {
-    pub(super) turn: Turn,
-    pub(super) _share: Option<Share>,
+pub(in crate::kafka) struct Hold {
+    pub(in crate::kafka) permit: FetchPermit,
+    pub(in crate::kafka) _reservation: Option<Reservation>,
 }
 
 /// A response that the codec failed to encode, which is a bug in this program.
 #[derive(Debug, thiserror::Error)]
 #[error("API {key} version {version}: {reason}")]
-pub(super) struct Unencodable {
+pub(in crate::kafka) struct Unencodable {
     key: i16,
     version: i16,
     reason: String,
@@ -35,7 +35,7 @@ pub(super) struct Unencodable {
 
 impl Response {
     /// Encodes a response of the generated codec.
-    pub(super) fn encode<T: Encodable + HeaderVersion>(
+    pub(in crate::kafka) fn encode<T: Encodable + HeaderVersion>(
         header: &Header,
         body: &T,
     ) -> Result<Response, Unencodable> {
@@ -58,7 +58,7 @@ impl Response {
     }
 
     /// Completes a response started with [`begin`]; `rest` follows the first chunk unchanged.
-    pub(super) fn finish(mut first: BytesMut, rest: Vec<Bytes>) -> Response {
+    pub(in crate::kafka) fn finish(mut first: BytesMut, rest: Vec<Bytes>) -> Response {
         let len = first.len() - 4 + rest.iter().map(Bytes::len).sum::<usize>();
         let len = i32::try_from(len).expect("responses stay below 2 GiB");
         first[..4].copy_from_slice(&len.to_be_bytes());
@@ -68,13 +68,13 @@ impl Response {
         Response { chunks, hold: None }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::kafka) fn len(&self) -> usize {
         self.chunks.iter().map(Bytes::len).sum()
     }
 }
 
 /// A buffer with room for `body_bytes`, beginning with the length (filled in later) and the response header.
-pub(super) fn begin(header: &Header, flexible: bool, body_bytes: usize) -> BytesMut {
+pub(in crate::kafka) fn begin(header: &Header, flexible: bool, body_bytes: usize) -> BytesMut {
     let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + 1 + body_bytes);
     bytes.put_i32(0);
     bytes.put_i32(header.correlation_id);

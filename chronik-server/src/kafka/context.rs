@@ -1,0 +1,95 @@
+//! The state that all connections of the Kafka listener share.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::Limits;
+use super::budget::{Budget, RequestBudget};
+use super::decompression::Decompression;
+use crate::broker::Broker;
+use crate::coordinator::CoordinatorHandle;
+use crate::telemetry::metrics::Metrics;
+
+pub struct KafkaContext {
+    broker: Broker,
+    coordinator: CoordinatorHandle,
+    /// The node's log directory, whose name is reported to clients.
+    log_dir: PathBuf,
+    limits: Limits,
+    request_budget: RequestBudget,
+    /// Budget for fetched records that wait to be written to possibly slow clients.
+    response_budget: Budget,
+    produce_decompression: Decompression,
+    /// Separate, because one ListOffsets request queues a job for each of its partitions at once.
+    lookup_decompression: Decompression,
+    metrics: Arc<Metrics>,
+}
+
+impl KafkaContext {
+    pub fn new(
+        broker: Broker,
+        coordinator: CoordinatorHandle,
+        log_dir: PathBuf,
+        limits: Limits,
+        metrics: Arc<Metrics>,
+    ) -> KafkaContext {
+        let request_budget = RequestBudget::new(limits.request_bytes, limits.frame.produce_bytes);
+        let response_budget = Budget::new(limits.request_bytes);
+        KafkaContext {
+            broker,
+            coordinator,
+            log_dir,
+            limits,
+            request_budget,
+            response_budget,
+            produce_decompression: Decompression::new(),
+            lookup_decompression: Decompression::new(),
+            metrics,
+        }
+    }
+
+    pub(crate) fn broker(&self) -> &Broker {
+        &self.broker
+    }
+
+    pub(crate) fn coordinator(&self) -> &CoordinatorHandle {
+        &self.coordinator
+    }
+
+    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
+        &self.metrics
+    }
+
+    pub(super) fn log_dir(&self) -> &Path {
+        &self.log_dir
+    }
+
+    pub(super) fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    pub(super) fn request_budget(&self) -> &RequestBudget {
+        &self.request_budget
+    }
+
+    pub(super) fn response_budget(&self) -> &Budget {
+        &self.response_budget
+    }
+
+    pub(super) fn produce_decompression(&self) -> &Decompression {
+        &self.produce_decompression
+    }
+
+    pub(super) fn lookup_decompression(&self) -> &Decompression {
+        &self.lookup_decompression
+    }
+
+    /// Updates the metric of memory currently held by requests.
+    pub(super) fn update_budget_metric(&self) {
+        let held_bytes = self.request_budget.held_bytes();
+        self.metrics
+            .kafka
+            .request_bytes_in_flight
+            .set(held_bytes as i64);
+    }
+}
