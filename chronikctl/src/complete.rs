@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use chronik_admin::client::Bounds;
+use chronik_admin::client::Timeouts;
 use clap::{Arg, CommandFactory, Parser};
 use clap_complete::env::CompleteEnv;
 use clap_complete::{ArgValueCandidates, CompletionCandidate};
@@ -110,7 +110,7 @@ fn names(noun: ArgKind) -> Result<Vec<String>, Failure> {
     let cli = Cli::try_parse_from(line.into_iter().chain(typed));
     let cli = cli.map_err(|error| Failure::usage(error.to_string()))?;
     let mut settings = Settings::new(&cli.global, &environment)?;
-    settings.bounds = Bounds {
+    settings.timeouts = Timeouts {
         connect: MAX_WAIT,
         call: MAX_WAIT,
     };

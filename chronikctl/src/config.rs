@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chronik_admin::client::Bounds;
+use chronik_admin::client::Timeouts;
 
 use crate::args::Global;
 use crate::context::{Context, ContextFile, Kind, Sources};
@@ -47,7 +47,7 @@ pub(crate) struct Environment {
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) printer: Printer,
-    pub(crate) bounds: Bounds,
+    pub(crate) timeouts: Timeouts,
     pub(crate) context: Context,
     /// Where the context's values come from.
     pub(crate) sources: Sources,
@@ -119,7 +119,7 @@ impl Settings {
         let (context, sources) = context(global, environment, &paths.contexts)?;
         Ok(Settings {
             printer: printer(global, environment)?,
-            bounds: Bounds {
+            timeouts: Timeouts {
                 connect: global.connect_timeout,
                 call: global.timeout,
             },

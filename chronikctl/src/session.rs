@@ -43,7 +43,8 @@ impl Session {
                 Failure::usage(message).hint("chronikctl context add NAME --admin HOST:PORT")
             );
         }
-        let response = client::first_answer(&context.admin, self.settings.bounds, request).await;
+        let response =
+            client::first_response(&context.admin, self.settings.timeouts, request).await;
         response.map_err(|errors| combine(errors, &context.admin))
     }
 
@@ -73,14 +74,14 @@ impl Session {
                 let view = |client: Client| async move {
                     let mut cluster = client.cluster();
                     let call = cluster.view(chronik_admin::v1::ClusterViewRequest {});
-                    client.bounded(call).await
+                    client.with_timeout(call).await
                 };
                 let (_, view) = self.query(view).await?;
                 let nodes = view.nodes.into_iter().filter(|node| node.reachable);
                 nodes.map(|node| node.kafka_address).collect()
             }
         };
-        Kafka::connect(&bootstrap, self.settings.bounds).await
+        Kafka::connect(&bootstrap, self.settings.timeouts).await
     }
 
     /// Connects a Kafka client and checks that the cluster is the context's.

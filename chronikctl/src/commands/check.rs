@@ -242,7 +242,7 @@ fn needs_all_groups(metric: Metric) -> bool {
 async fn measure_clock_skew(session: &Session) -> Result<Measurement, Failure> {
     let call = |client: Client| async move {
         let mut node = client.node();
-        client.bounded(node.clock(ClockRequest {})).await
+        client.with_timeout(node.clock(ClockRequest {})).await
     };
     let (_, clocks) = session.query(call).await?;
     session.check_cluster(&clocks.cluster_id)?;
@@ -258,7 +258,9 @@ async fn measure_clock_skew(session: &Session) -> Result<Measurement, Failure> {
 async fn measure_consumer_lag(session: &Session) -> Result<Measurement, Failure> {
     let call = |client: Client| async move {
         let mut groups = client.groups();
-        client.bounded(groups.lag(GroupLagRequest::default())).await
+        client
+            .with_timeout(groups.lag(GroupLagRequest::default()))
+            .await
     };
     let (_, lags) = session.query(call).await?;
     session.check_cluster(&lags.cluster_id)?;

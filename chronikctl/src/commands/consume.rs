@@ -91,7 +91,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Verdict, Failu
         }
         if by_leader.is_empty() {
             let since = *leaderless_since.get_or_insert_with(Instant::now);
-            if !args.follow && since.elapsed() >= session.settings.bounds.call {
+            if !args.follow && since.elapsed() >= session.settings.timeouts.call {
                 for partition in consumer.unfinished() {
                     let (topic, from) = (&args.topic, consumer.next[&partition]);
                     note(&format!(

@@ -117,7 +117,7 @@ pub(crate) async fn open(session: &Session, request: EventsRequest) -> Result<St
     let partial = &RefCell::new(Vec::new());
     let call = |client: Client| async move {
         let own = NodeStatusRequest::default();
-        let status = client.bounded(client.node().status(own)).await?;
+        let status = client.with_timeout(client.node().status(own)).await?;
         if status.uptime_ms >= wanted_ms(&status, request) {
             return Ok(status);
         }
@@ -133,7 +133,9 @@ pub(crate) async fn open(session: &Session, request: EventsRequest) -> Result<St
     let longest = longest.max_by_key(|(_, status): &(Client, NodeStatus)| status.uptime_ms);
     let (client, status) = complete.or_else(|failure| longest.ok_or(failure))?;
     session.check_cluster(&status.cluster_id)?;
-    Ok(client.bounded(client.cluster().events(request)).await?)
+    Ok(client
+        .with_timeout(client.cluster().events(request))
+        .await?)
 }
 
 /// Returns how far back the requested events go, by the node's own clock.

@@ -57,7 +57,7 @@ async fn check_health(session: &Session, args: &Args) -> Result<Report, Failure>
     };
     let health = |client: Client| async move {
         let mut cluster = client.cluster();
-        client.bounded(cluster.health(request)).await
+        client.with_timeout(cluster.health(request)).await
     };
     let (_, mut health) = session.query(health).await?;
     let is_ignored = |code: &str| {

@@ -162,7 +162,7 @@ async fn send(
     batch_number: usize,
     records: &[Record],
 ) -> Result<(i32, i64), Failure> {
-    let deadline = Instant::now() + session.settings.bounds.call;
+    let deadline = Instant::now() + session.settings.timeouts.call;
     let now = i64::try_from(clock::wall_ms()).unwrap_or(i64::MAX);
     let batch = kafka::encode(records, now);
     loop {

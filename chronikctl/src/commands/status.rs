@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_admin::client::{Bounds, Client};
+use chronik_admin::client::{Client, Timeouts};
 use chronik_admin::v1::{
     ClockRequest, Clocks, ClusterView, ClusterViewRequest, NodeRow, NodeStatusRequest, System,
     SystemRequest,
@@ -71,7 +71,9 @@ const COLUMNS: [Column; 13] = [
 pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let view = |client: Client| async move {
         let mut cluster = client.cluster();
-        client.bounded(cluster.view(ClusterViewRequest {})).await
+        client
+            .with_timeout(cluster.view(ClusterViewRequest {}))
+            .await
     };
     let (client, view) = session.query(view).await?;
     session.check_cluster(&view.cluster_id)?;
@@ -91,14 +93,18 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 
 /// Fetches host and clock information; unreachable nodes are omitted.
 async fn fetch_extra(client: &Client, view: &ClusterView) -> Result<Extra, Failure> {
-    let clocks = client.bounded(client.node().clock(ClockRequest {})).await?;
+    let clocks = client
+        .with_timeout(client.node().clock(ClockRequest {}))
+        .await?;
     let reachable = view.nodes.iter().filter(|row| row.reachable);
     let system = |row: &NodeRow| {
         let node_id = Some(row.node_id);
         let client = client.clone();
         async move {
             let mut node = client.node();
-            let system = client.bounded(node.system(SystemRequest { node_id })).await;
+            let system = client
+                .with_timeout(node.system(SystemRequest { node_id }))
+                .await;
             system.ok()
         }
     };
@@ -176,17 +182,20 @@ pub(crate) async fn probe_unreachable_nodes(
     }
     let addresses = session.settings.context.admin.iter();
     let others = addresses.filter(|address| *address != queried.address());
-    let given = session.settings.bounds;
-    let bounds = Bounds {
+    let given = session.settings.timeouts;
+    let timeouts = Timeouts {
         connect: given.connect.min(PROBE_TIMEOUT),
         call: given.call.min(PROBE_TIMEOUT),
     };
     let probe = |address: &String| {
-        let (address, bounds) = (address.clone(), bounds);
+        let (address, timeouts) = (address.clone(), timeouts);
         async move {
-            let client = Client::connect(&address, bounds).await.ok()?;
+            let client = Client::connect(&address, timeouts).await.ok()?;
             let mut node = client.node();
-            client.bounded(node.status(NodeStatusRequest {})).await.ok()
+            client
+                .with_timeout(node.status(NodeStatusRequest {}))
+                .await
+                .ok()
         }
     };
     let responses = futures_util::future::join_all(others.map(probe)).await;

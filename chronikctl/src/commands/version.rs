@@ -38,7 +38,9 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     if args.nodes {
         let view = |client: Client| async move {
             let mut cluster = client.cluster();
-            client.bounded(cluster.view(ClusterViewRequest {})).await
+            client
+                .with_timeout(cluster.view(ClusterViewRequest {}))
+                .await
         };
         let (_, view) = session.query(view).await?;
         session.check_cluster(&view.cluster_id)?;

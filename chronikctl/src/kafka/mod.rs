@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronik_admin::Code;
-use chronik_admin::client::Bounds;
+use chronik_admin::client::Timeouts;
 use chronik_client::{metadata_request, millis};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
@@ -28,7 +28,7 @@ pub(crate) use records::{FetchedRecord, decode, encode};
 
 /// A client for one cluster, using the Kafka protocol.
 pub(crate) struct Kafka {
-    bounds: Bounds,
+    timeouts: Timeouts,
     /// Connection to the broker that responded first.
     any: Connection,
     connections: BTreeMap<i32, Connection>,
@@ -49,15 +49,18 @@ const GRACE: Duration = Duration::from_secs(1);
 
 impl Kafka {
     /// Connects to the broker that responds first.
-    pub(crate) async fn connect(bootstrap: &[String], bounds: Bounds) -> Result<Kafka, Failure> {
+    pub(crate) async fn connect(
+        bootstrap: &[String],
+        timeouts: Timeouts,
+    ) -> Result<Kafka, Failure> {
         let attempt = |(index, address): (usize, &String)| {
             let address = address.clone();
             async move {
                 sleep(STAGGER * u32::try_from(index).unwrap_or(u32::MAX)).await;
-                let mut connection = Connection::open(&address, bounds.connect).await?;
+                let mut connection = Connection::open(&address, timeouts.connect).await?;
                 let no_topics = MetadataRequest::default().with_topics(Some(Vec::new()));
                 let metadata = connection
-                    .call(versions::METADATA, &no_topics, bounds.call)
+                    .call(versions::METADATA, &no_topics, timeouts.call)
                     .await?;
                 Ok::<_, Failure>((connection, metadata))
             }
@@ -68,7 +71,7 @@ impl Kafka {
             match outcome {
                 Ok((any, metadata)) => {
                     let mut kafka = Kafka {
-                        bounds,
+                        timeouts,
                         any,
                         connections: BTreeMap::new(),
                         addresses: BTreeMap::new(),
@@ -125,12 +128,12 @@ impl Kafka {
         version: i16,
         request: &R,
     ) -> Result<R::Response, Failure> {
-        let timeout = self.bounds.call + GRACE;
+        let timeout = self.timeouts.call + GRACE;
         let response = self.any.call(version, request, timeout).await;
         if response.is_err() {
             // Send the next request to a reachable broker, if there is one.
             for address in self.addresses.values() {
-                if let Ok(connection) = Connection::open(address, self.bounds.connect).await {
+                if let Ok(connection) = Connection::open(address, self.timeouts.connect).await {
                     self.any = connection;
                     break;
                 }
@@ -147,7 +150,7 @@ impl Kafka {
         request: &R,
     ) -> Result<R::Response, Failure> {
         self.ensure_connected(node).await?;
-        let timeout = self.bounds.call + GRACE;
+        let timeout = self.timeouts.call + GRACE;
         let connection = self.connections.get_mut(&node).expect("it was just opened");
         let response = connection.call(version, request, timeout).await;
         if response.is_err() {
@@ -183,19 +186,19 @@ impl Kafka {
             let message = format!("broker {node} is not in the cluster's metadata");
             Failure::new(Code::Unreachable, message)
         })?;
-        let connection = Connection::open(address, self.bounds.connect).await?;
+        let connection = Connection::open(address, self.timeouts.connect).await?;
         self.connections.insert(node, connection);
         Ok(())
     }
 
     /// The timeout sent to the broker, in milliseconds.
     pub(crate) fn timeout_ms(&self) -> i32 {
-        millis(self.bounds.call)
+        millis(self.timeouts.call)
     }
 
     /// The request timeout.
     pub(crate) fn timeout(&self) -> Duration {
-        self.bounds.call
+        self.timeouts.call
     }
 
     /// Returns the IDs of all brokers in the metadata.

@@ -104,13 +104,14 @@ pub(super) async fn connect(session: &Session) -> Result<(Client, Data), Failure
 async fn fetch_data(client: &Client) -> Result<Data, AdminError> {
     let (mut cluster, mut raft) = (client.cluster(), client.raft());
     let (mut topics, mut placement) = (client.topics(), client.placement());
-    let view = client.bounded(cluster.view(ClusterViewRequest {}));
-    let status = client.bounded(raft.status(RaftStatusRequest {
+    let view = client.with_timeout(cluster.view(ClusterViewRequest {}));
+    let status = client.with_timeout(raft.status(RaftStatusRequest {
         group: String::new(),
         all: true,
     }));
-    let list = client.bounded(topics.list(TopicListRequest { internal: true }));
-    let operations = client.bounded(placement.operations(OperationsRequest { operation_id: None }));
+    let list = client.with_timeout(topics.list(TopicListRequest { internal: true }));
+    let operations =
+        client.with_timeout(placement.operations(OperationsRequest { operation_id: None }));
     let (view, status, list, operations) = tokio::join!(view, status, list, operations);
     let view: ClusterView = view?;
     Ok(Data {

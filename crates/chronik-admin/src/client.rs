@@ -29,7 +29,7 @@ use crate::v1::topics_client::TopicsClient;
 
 /// Timeouts.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct Timeouts {
     pub connect: Duration,
     /// Timeout of each call, from the first byte of the request to the last byte of the response.
     pub call: Duration,
@@ -40,7 +40,7 @@ pub struct Bounds {
 pub struct Client {
     address: String,
     origin: Uri,
-    bounds: Bounds,
+    timeouts: Timeouts,
     channel: Channel,
 }
 
@@ -87,16 +87,16 @@ services! {
 /// Tries one node after another until one responds; an unresponsive node adds little delay if others are up. Only for
 /// reads, since several nodes may receive the request. An error that every node would return ends the attempt;
 /// otherwise all errors are returned.
-pub async fn first_answer<T, F>(
+pub async fn first_response<T, F>(
     addresses: &[String],
-    bounds: Bounds,
+    timeouts: Timeouts,
     call: impl Fn(Client) -> F,
 ) -> Result<(Client, T), Vec<AdminError>>
 where
     F: Future<Output = Result<T, AdminError>>,
 {
     let attempt = async |address: &String| {
-        let client = Client::connect(address, bounds).await?;
+        let client = Client::connect(address, timeouts).await?;
         let response = call(client.clone()).await?;
         Ok::<_, AdminError>((client, response))
     };
@@ -122,7 +122,7 @@ where
 
 impl Client {
     /// Connects to `HOST:PORT`.
-    pub async fn connect(address: &str, bounds: Bounds) -> Result<Client, AdminError> {
+    pub async fn connect(address: &str, timeouts: Timeouts) -> Result<Client, AdminError> {
         let unreachable = |cause: String| {
             AdminError::new(
                 Code::Unreachable,
@@ -141,9 +141,9 @@ impl Client {
                 .await
                 .map_err(|error| unreachable(error.to_string()))
         };
-        let (sender, connection) = timeout(bounds.connect, dial)
+        let (sender, connection) = timeout(timeouts.connect, dial)
             .await
-            .map_err(|_| unreachable(format!("no connection within {:?}", bounds.connect)))??;
+            .map_err(|_| unreachable(format!("no connection within {:?}", timeouts.connect)))??;
         // The task ends when the last sender is dropped; its error reaches the callers that await a response.
         tokio::spawn(connection);
         let origin = format!("http://{address}").parse().map_err(|_| {
@@ -152,7 +152,7 @@ impl Client {
         Ok(Client {
             address: address.to_owned(),
             origin,
-            bounds,
+            timeouts,
             channel: Channel { sender },
         })
     }
@@ -184,21 +184,21 @@ impl Client {
             let status = response.status().as_u16();
             Ok::<_, hyper::Error>((status, response.into_body().collect().await?.to_bytes()))
         };
-        match timeout(self.bounds.call, attempt).await {
+        match timeout(self.timeouts.call, attempt).await {
             Ok(response) => response.map_err(|error| failed(&error)),
             Err(_) => Err(failed(&format!(
                 "no response within {:?}",
-                self.bounds.call
+                self.timeouts.call
             ))),
         }
     }
 
     /// Awaits a response, subject to the call timeout.
-    pub async fn bounded<T>(
+    pub async fn with_timeout<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, AdminError> {
-        match timeout(self.bounds.call, call).await {
+        match timeout(self.timeouts.call, call).await {
             Ok(response) => Ok(response?.into_inner()),
             Err(_) => Err(self.timed_out()),
         }
@@ -206,32 +206,32 @@ impl Client {
 
     /// Sends a mutating request to the leader: a node forwards it or, if it cannot, names the leader. The request is
     /// resent only after a rejection, because one without a response may have been executed.
-    pub async fn order<T>(
+    pub async fn send_to_leader<T>(
         &self,
-        order: impl AsyncFn(&Client) -> Result<T, AdminError>,
+        command: impl AsyncFn(&Client) -> Result<T, AdminError>,
     ) -> Result<T, AdminError> {
         // Boxed: the future holds a call to each leader, which is too large for the caller's future.
         let follow = Box::pin(async {
             // Reconnect: nodes close old connections, and the operator may have spent a long time reading the plan.
-            let mut leader = Client::connect(&self.address, self.bounds).await?;
+            let mut leader = Client::connect(&self.address, self.timeouts).await?;
             for _ in 0..MAX_HOPS {
-                let rejection = match order(&leader).await {
+                let rejection = match command(&leader).await {
                     Err(rejection) if rejection.leader.is_some() => rejection,
                     outcome => return outcome,
                 };
                 let address = rejection.leader.unwrap_or_default();
-                leader = Client::connect(&address, self.bounds)
+                leader = Client::connect(&address, self.timeouts)
                     .await
                     .map_err(|error| error.hint(rejection.hint))?;
             }
-            order(&leader).await
+            command(&leader).await
         });
-        let outcome = timeout(self.bounds.call, follow).await;
+        let outcome = timeout(self.timeouts.call, follow).await;
         outcome.unwrap_or_else(|_| Err(self.timed_out()))
     }
 
     fn timed_out(&self) -> AdminError {
-        let (address, limit) = (&self.address, self.bounds.call);
+        let (address, limit) = (&self.address, self.timeouts.call);
         let message = format!("{address} did not respond within {limit:?}");
         AdminError::new(Code::Deadline, message)
     }

@@ -144,7 +144,11 @@ impl PlacementService {
                 .set_throttle(limit, expected, PROPOSE_TIMEOUT)
                 .await;
             result.map_err(propose_error)?.map_err(catalog_error)?;
-            info!(request = request.request_id, bytes_per_second = ?limit, "reassignment throttle changed by an operator");
+            info!(
+                request = request.request_id,
+                bytes_per_second = limit,
+                "reassignment throttle changed by an operator"
+            );
             catalog_version = self.broker.view().catalog.version;
         }
         Ok(Throttle {

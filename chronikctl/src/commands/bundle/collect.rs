@@ -122,7 +122,7 @@ async fn collect_node(
     let client = match &node.status {
         None => Err("the node is unreachable".to_owned()),
         Some(status) => {
-            let client = Client::connect(&status.admin_address, session.settings.bounds).await;
+            let client = Client::connect(&status.admin_address, session.settings.timeouts).await;
             client.map_err(|error| error.message)
         }
     };

@@ -56,7 +56,7 @@ async fn by_admin(session: &Session, all: bool) -> Result<ConfigDiff, Failure> {
     let call = |client: Client| async move {
         let mut configs = client.configs();
         client
-            .bounded(configs.diff(ConfigDiffRequest { all }))
+            .with_timeout(configs.diff(ConfigDiffRequest { all }))
             .await
     };
     let (_, diff) = session.query(call).await?;

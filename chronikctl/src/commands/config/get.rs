@@ -116,7 +116,7 @@ async fn node_settings(session: &Session, node: u64) -> Result<(String, Vec<Sett
         let request = NodeConfigRequest {
             node_id: Some(node),
         };
-        client.bounded(client.node().config(request)).await
+        client.with_timeout(client.node().config(request)).await
     };
     let (_, config) = session.query(call).await?;
     Ok((view.cluster_id, config.settings))

@@ -62,9 +62,9 @@ pub(super) async fn run(session: &Session) -> Report {
 
 async fn admin(session: &Session, address: &str) -> Address {
     let probe = async {
-        let client = Client::connect(address, session.settings.bounds).await?;
+        let client = Client::connect(address, session.settings.timeouts).await?;
         client
-            .bounded(client.node().status(NodeStatusRequest {}))
+            .with_timeout(client.node().status(NodeStatusRequest {}))
             .await
     };
     let (cluster_id, error) = match probe.await {
@@ -85,7 +85,7 @@ async fn admin(session: &Session, address: &str) -> Address {
 
 async fn kafka(session: &Session, address: &str) -> Address {
     let addresses = [address.to_owned()];
-    let (cluster_id, error) = match Kafka::connect(&addresses, session.settings.bounds).await {
+    let (cluster_id, error) = match Kafka::connect(&addresses, session.settings.timeouts).await {
         Ok(kafka) => (Some(kafka.cluster_id), None),
         Err(failure) => (None, Some(failure.error.message)),
     };

@@ -102,10 +102,10 @@ async fn act(
 ) -> Result<Report, Failure> {
     let node = request.node_id;
     let remove = async |to: &Client| {
-        to.bounded(to.placement().remove_node(request.clone()))
+        to.with_timeout(to.placement().remove_node(request.clone()))
             .await
     };
-    let removed: NodeRemoved = client.order(remove).await?;
+    let removed: NodeRemoved = client.send_to_leader(remove).await?;
     let mut report = Report::of("NodeRemoved", cluster_id, &removed);
     let is_gone = |view: &ClusterView| view.nodes.iter().all(|row| row.node_id != node);
     let fetch = async || Ok(list::view(session).await?.1);

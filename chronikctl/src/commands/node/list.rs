@@ -42,7 +42,9 @@ pub(crate) fn find(view: &ClusterView, node: u64) -> Result<&NodeRow, Failure> {
 pub(crate) async fn view(session: &Session) -> Result<(Client, ClusterView), Failure> {
     let view = |client: Client| async move {
         let mut cluster = client.cluster();
-        client.bounded(cluster.view(ClusterViewRequest {})).await
+        client
+            .with_timeout(cluster.view(ClusterViewRequest {}))
+            .await
     };
     let (client, view) = session.query(view).await?;
     session.check_cluster(&view.cluster_id)?;

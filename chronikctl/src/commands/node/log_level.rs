@@ -59,7 +59,9 @@ pub(crate) async fn change(
         ..request.clone()
     };
     // An invalid level is rejected before the confirmation prompt.
-    client.bounded(client.node().set_log_level(dry_run)).await?;
+    client
+        .with_timeout(client.node().set_log_level(dry_run))
+        .await?;
     let act = act(&client, request, &view.cluster_id);
     mutate::execute(session, consent, plan, act).await
 }
@@ -69,8 +71,11 @@ async fn act(
     request: SetLogLevelRequest,
     cluster_id: &str,
 ) -> Result<Report, Failure> {
-    let set = async |to: &Client| to.bounded(to.node().set_log_level(request.clone())).await;
-    let changed: LogLevel = client.order(set).await?;
+    let set = async |to: &Client| {
+        to.with_timeout(to.node().set_log_level(request.clone()))
+            .await
+    };
+    let changed: LogLevel = client.send_to_leader(set).await?;
     let mut report = Report::of("LogLevel", cluster_id, &changed);
     let line = format!(
         "node {}: log level {} -> {}",

@@ -253,7 +253,7 @@ async fn leaderless(client: &Client, group: &str, term: Option<u64>) -> Option<u
         ..RaftHistoryRequest::default()
     };
     let mut raft = client.raft();
-    let history = client.bounded(raft.history(request)).await.ok()?;
+    let history = client.with_timeout(raft.history(request)).await.ok()?;
     let mut changes = history.changes.iter();
     let change = changes.find(|change| Some(change.term) == term && change.leader.is_some())?;
     change.leaderless_ms
@@ -290,8 +290,8 @@ async fn send(
                 request_id,
             };
             let step_down =
-                async |to: &Client| to.bounded(to.raft().step_down(request.clone())).await;
-            client.order(step_down).await
+                async |to: &Client| to.with_timeout(to.raft().step_down(request.clone())).await;
+            client.send_to_leader(step_down).await
         }
         Some(to) => {
             let request = TransferRequest {
@@ -302,8 +302,8 @@ async fn send(
                 request_id,
             };
             let transfer =
-                async |to: &Client| to.bounded(to.raft().transfer(request.clone())).await;
-            client.order(transfer).await
+                async |to: &Client| to.with_timeout(to.raft().transfer(request.clone())).await;
+            client.send_to_leader(transfer).await
         }
     };
     Ok(outcome?)

@@ -45,7 +45,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         let request = request.clone();
         async move {
             let mut raft = client.raft();
-            client.bounded(raft.history(request)).await
+            client.with_timeout(raft.history(request)).await
         }
     };
     let (_, history): (_, RaftHistory) = session.query(history).await?;

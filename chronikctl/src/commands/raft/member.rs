@@ -111,8 +111,11 @@ async fn change(session: &Session, verb: &str, args: &Args) -> Result<Report, Fa
 }
 
 async fn send(client: &Client, request: ChangeMemberRequest) -> Result<v1::MemberChange, Failure> {
-    let change = async |to: &Client| to.bounded(to.raft().change_member(request.clone())).await;
-    Ok(client.order(change).await?)
+    let change = async |to: &Client| {
+        to.with_timeout(to.raft().change_member(request.clone()))
+            .await
+    };
+    Ok(client.send_to_leader(change).await?)
 }
 
 async fn act(

@@ -81,7 +81,7 @@ pub(crate) async fn fetch(
         let request = request.clone();
         async move {
             let mut raft = client.raft();
-            client.bounded(raft.status(request)).await
+            client.with_timeout(raft.status(request)).await
         }
     };
     session.query(status).await

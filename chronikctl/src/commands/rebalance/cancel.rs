@@ -26,8 +26,11 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
     }
     let request = operation_request(args.operation, &plan);
     let act = async {
-        let cancel = async |to: &Client| to.bounded(to.placement().cancel(request.clone())).await;
-        let back = client.order(cancel).await?;
+        let cancel = async |to: &Client| {
+            to.with_timeout(to.placement().cancel(request.clone()))
+                .await
+        };
+        let back = client.send_to_leader(cancel).await?;
         execute::wait_for_operation(session, back, &args.max_wait).await
     };
     mutate::execute(session, &args.consent, plan, act).await

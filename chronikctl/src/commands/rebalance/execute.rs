@@ -244,8 +244,8 @@ async fn submit(
         mark: change.mark,
         throttle: change.throttle,
     };
-    let apply = async |to: &Client| to.bounded(to.placement().apply(request.clone())).await;
-    Ok(client.order(apply).await?)
+    let apply = async |to: &Client| to.with_timeout(to.placement().apply(request.clone())).await;
+    Ok(client.send_to_leader(apply).await?)
 }
 
 /// Adds what the operator needs to know before confirming to the plan.

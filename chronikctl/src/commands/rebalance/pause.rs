@@ -76,8 +76,11 @@ async fn submit(
     wanted: TargetState,
 ) -> Result<Operation, Failure> {
     let set = async |to: &Client| match wanted {
-        TargetState::Paused => to.bounded(to.placement().pause(request.clone())).await,
-        TargetState::Running => to.bounded(to.placement().resume(request.clone())).await,
+        TargetState::Paused => to.with_timeout(to.placement().pause(request.clone())).await,
+        TargetState::Running => {
+            to.with_timeout(to.placement().resume(request.clone()))
+                .await
+        }
     };
-    Ok(client.order(set).await?)
+    Ok(client.send_to_leader(set).await?)
 }

@@ -77,7 +77,7 @@ pub(crate) async fn fetch(
         let request = request.clone();
         async move {
             let mut placement = client.placement();
-            client.bounded(placement.plan(request)).await
+            client.with_timeout(placement.plan(request)).await
         }
     };
     let (client, plan) = session.query(plan).await?;

@@ -47,6 +47,9 @@ pub(super) async fn run(session: &Session, args: &RevertArgs) -> Result<Report, 
 }
 
 async fn submit(client: &Client, request: OperationRequest) -> Result<Operation, Failure> {
-    let roll_back = async |to: &Client| to.bounded(to.placement().rollback(request.clone())).await;
-    Ok(client.order(roll_back).await?)
+    let roll_back = async |to: &Client| {
+        to.with_timeout(to.placement().rollback(request.clone()))
+            .await
+    };
+    Ok(client.send_to_leader(roll_back).await?)
 }

@@ -51,7 +51,7 @@ pub(super) async fn fetch(
     let call = |client: Client| async move {
         let mut placement = client.placement();
         let request = OperationsRequest { operation_id };
-        client.bounded(placement.operations(request)).await
+        client.with_timeout(placement.operations(request)).await
     };
     let (client, list) = session.query(call).await?;
     session.check_cluster(&list.cluster_id)?;

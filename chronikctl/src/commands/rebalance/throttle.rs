@@ -67,8 +67,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 }
 
 async fn set(client: &Client, request: ThrottleRequest) -> Result<Throttle, Failure> {
-    let throttle = async |to: &Client| to.bounded(to.placement().throttle(request.clone())).await;
-    Ok(client.order(throttle).await?)
+    let throttle = async |to: &Client| {
+        to.with_timeout(to.placement().throttle(request.clone()))
+            .await
+    };
+    Ok(client.send_to_leader(throttle).await?)
 }
 
 /// Formats a limit for display.

@@ -41,7 +41,7 @@ pub(super) async fn fetch(
         let mut placement = client.placement();
         let reassignments = plan.reassignments.clone();
         client
-            .bounded(placement.verify(VerifyRequest { reassignments }))
+            .with_timeout(placement.verify(VerifyRequest { reassignments }))
             .await
     };
     let (_, found) = session.query(call).await?;

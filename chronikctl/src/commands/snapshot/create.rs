@@ -110,8 +110,11 @@ async fn submit(
     client: &Client,
     request: SnapshotCreateRequest,
 ) -> Result<SnapshotList, chronik_admin::AdminError> {
-    let create = async |to: &Client| to.bounded(to.snapshots().create(request.clone())).await;
-    client.order(create).await
+    let create = async |to: &Client| {
+        to.with_timeout(to.snapshots().create(request.clone()))
+            .await
+    };
+    client.send_to_leader(create).await
 }
 
 async fn act(

@@ -81,6 +81,9 @@ async fn submit(
     client: &Client,
     request: &SnapshotDeleteRequest,
 ) -> Result<SnapshotDeleted, Failure> {
-    let delete = async |to: &Client| to.bounded(to.snapshots().delete(request.clone())).await;
-    Ok(client.order(delete).await?)
+    let delete = async |to: &Client| {
+        to.with_timeout(to.snapshots().delete(request.clone()))
+            .await
+    };
+    Ok(client.send_to_leader(delete).await?)
 }

@@ -85,8 +85,11 @@ async fn copy(session: &Session, stored: &Stored, to: &Path) -> Result<(u64, Str
         snapshot_id: stored.file.snapshot_id,
     };
     let mut snapshots = stored.client.snapshots();
-    let mut chunks = stored.client.bounded(snapshots.download(request)).await?;
-    let bound = session.settings.bounds.call;
+    let mut chunks = stored
+        .client
+        .with_timeout(snapshots.download(request))
+        .await?;
+    let bound = session.settings.timeouts.call;
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
     let mut file = options.open(to).map_err(|error| failed(to, &error))?;

@@ -31,7 +31,10 @@ pub(super) async fn run(session: &Session, args: &SnapshotArgs) -> Result<Report
                 snapshot_id: *id,
             };
             let mut snapshots = stored.client.snapshots();
-            stored.client.bounded(snapshots.inspect(request)).await?
+            stored
+                .client
+                .with_timeout(snapshots.inspect(request))
+                .await?
         }
     };
     Ok(render(&content))

@@ -41,7 +41,7 @@ pub(super) async fn fetch(
     let call = |client: Client| async move {
         let mut snapshots = client.snapshots();
         let request = SnapshotListRequest { node_id };
-        client.bounded(snapshots.list(request)).await
+        client.with_timeout(snapshots.list(request)).await
     };
     let (client, list) = session.query(call).await?;
     session.check_cluster(&list.cluster_id)?;

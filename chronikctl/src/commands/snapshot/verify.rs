@@ -27,7 +27,10 @@ pub(super) async fn run(session: &Session, args: &SnapshotArgs) -> Result<Report
                 snapshot_id: *id,
             };
             let mut snapshots = stored.client.snapshots();
-            let verification = stored.client.bounded(snapshots.verify(request)).await?;
+            let verification = stored
+                .client
+                .with_timeout(snapshots.verify(request))
+                .await?;
             Ok(render(&stored.cluster_id, &stored.name(), &verification))
         }
     }

@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::v1::{NodeStatus, NodeStatusRequest};
 
-const BOUNDS: Bounds = Bounds {
+const TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(1),
     call: Duration::from_secs(1),
 };
@@ -67,9 +67,9 @@ impl Node {
         self.requests.load(Ordering::Relaxed)
     }
 
-    async fn order(&self) -> Result<u64, AdminError> {
-        let client = Client::connect(&self.address, BOUNDS).await?;
-        client.order(node_id).await
+    async fn send_to_leader(&self) -> Result<u64, AdminError> {
+        let client = Client::connect(&self.address, TIMEOUTS).await?;
+        client.send_to_leader(node_id).await
     }
 }
 
@@ -96,14 +96,14 @@ async fn respond(behaviour: Behaviour) -> Result<Response<Full<Bytes>>, Infallib
 
 async fn node_id(client: &Client) -> Result<u64, AdminError> {
     let mut node = client.node();
-    let status = client.bounded(node.status(NodeStatusRequest {}));
+    let status = client.with_timeout(node.status(NodeStatusRequest {}));
     Ok(status.await?.node_id)
 }
 
-async fn query(nodes: &[&Node], bounds: Bounds) -> Result<u64, Vec<AdminError>> {
+async fn query(nodes: &[&Node], timeouts: Timeouts) -> Result<u64, Vec<AdminError>> {
     let addresses: Vec<String> = nodes.iter().map(|node| node.address.clone()).collect();
     let call = |client: Client| async move { node_id(&client).await };
-    let (_, id) = first_answer(&addresses, bounds, call).await?;
+    let (_, id) = first_response(&addresses, timeouts, call).await?;
     Ok(id)
 }
 
@@ -120,15 +120,15 @@ async fn a_query_tries_the_next_node_until_one_responds() {
     let hanging = Node::start(Behaviour::Hang).await;
     let starting = Node::rejecting(Code::NotReady).await;
     let healthy = Node::start(Behaviour::Respond(4)).await;
-    let long = Bounds {
+    let long = Timeouts {
         call: Duration::from_secs(600),
-        ..BOUNDS
+        ..TIMEOUTS
     };
     // This test hangs if the client waits for the unresponsive node.
     let result = query(&[&gone, &hanging, &starting, &healthy], long).await;
     assert_eq!(result, Ok(4));
     assert_eq!((hanging.requests(), starting.requests()), (1, 1));
-    let errors = query(&[&gone, &hanging, &starting], BOUNDS)
+    let errors = query(&[&gone, &hanging, &starting], TIMEOUTS)
         .await
         .unwrap_err();
     let expected = [Code::Unreachable, Code::NotReady, Code::Deadline];
@@ -139,7 +139,7 @@ async fn a_query_tries_the_next_node_until_one_responds() {
 async fn a_non_retryable_error_ends_the_attempt() {
     let rejecting = Node::rejecting(Code::NotFound).await;
     let hanging = Node::start(Behaviour::Hang).await;
-    let errors = query(&[&rejecting, &hanging], BOUNDS).await.unwrap_err();
+    let errors = query(&[&rejecting, &hanging], TIMEOUTS).await.unwrap_err();
     assert_eq!(codes(&errors), [Code::NotFound]);
 }
 
@@ -148,10 +148,10 @@ async fn a_command_follows_two_redirects() {
     let third = Node::start(Behaviour::Respond(3)).await;
     let second = Node::led_by(&third).await;
     let first = Node::led_by(&second).await;
-    assert_eq!(first.order().await, Ok(3));
+    assert_eq!(first.send_to_leader().await, Ok(3));
     assert_eq!([&first, &second, &third].map(Node::requests), [1, 1, 1]);
     let too_far = Node::led_by(&first).await;
-    let error = too_far.order().await.unwrap_err();
+    let error = too_far.send_to_leader().await.unwrap_err();
     assert_eq!(error.code, Code::NotLeader);
     assert_eq!(error.leader.as_ref(), Some(&third.address));
     assert_eq!(third.requests(), 1);
@@ -161,11 +161,14 @@ async fn a_command_follows_two_redirects() {
 async fn a_command_that_may_have_been_executed_is_not_resent() {
     for code in [Code::NoLeader, Code::NotLeader, Code::Overloaded] {
         let node = Node::rejecting(code).await;
-        assert_eq!(node.order().await.unwrap_err().code, code);
+        assert_eq!(node.send_to_leader().await.unwrap_err().code, code);
         assert_eq!(node.requests(), 1, "{code:?}");
     }
     let hanging = Node::start(Behaviour::Hang).await;
     let other = Node::led_by(&hanging).await;
-    assert_eq!(other.order().await.unwrap_err().code, Code::Deadline);
+    assert_eq!(
+        other.send_to_leader().await.unwrap_err().code,
+        Code::Deadline
+    );
     assert_eq!(hanging.requests(), 1);
 }

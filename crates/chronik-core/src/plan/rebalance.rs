@@ -53,7 +53,7 @@ pub enum PlanError {
     #[error("there is no node {0} that could hold replicas")]
     UnknownNode(NodeId),
     #[error(
-        "{partitions} partitions need a replica on node {node}: no other node that answers is free for them"
+        "{partitions} partitions need a replica on node {node}: no other reachable node can take them"
     )]
     NoEligibleNode { node: NodeId, partitions: usize },
     #[error(
