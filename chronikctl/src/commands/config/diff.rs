@@ -136,7 +136,10 @@ fn render(diff: &ConfigDiff, differs: usize) -> Report {
         0 => (Tone::Good, format!("no differences between {nodes}")),
         _ => {
             let settings = plural(differs as u64, "setting");
-            (Tone::Bad, format!("{settings} DIFFER between {nodes}"))
+            (
+                Tone::Bad,
+                format!("{settings} with DIFFERENT values across {nodes}"),
+            )
         }
     };
     let mut report = Report::of("ConfigDiff", &diff.cluster_id, diff);

@@ -77,7 +77,11 @@ fn headline(described: &PartitionDescription) -> (Tone, String) {
         "{}: {leader}{}, ISR {}, offsets {} to {}",
         described.name,
         in_term(described.group.term),
-        in_sync.join(","),
+        if in_sync.is_empty() {
+            "?".to_owned()
+        } else {
+            in_sync.join(",")
+        },
         known(described.start),
         known(described.end),
     );
