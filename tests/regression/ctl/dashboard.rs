@@ -107,7 +107,7 @@ fn the_dashboard_filters_shows_a_failover_and_transfers_leadership() {
     // The returning node has not observed its own outage.
     screen.await_text("a healthy cluster and the failover event", |text| {
         let is_whole = text.contains("nodes 3/3") && !text.contains("UNREACHABLE");
-        let shown = format!("node {leader} did before");
+        let shown = format!("(previously node {leader})");
         is_whole && !text.contains("FROZEN") && text.contains(&shown)
     });
 

@@ -133,7 +133,7 @@ fn a_stalled_reassignment_reports_its_cause_and_is_cancelled() {
     wanted[2] = 4;
     // The tool would reject this, because node 4 is unreachable.
     let moves = serde_json::json!([{ "group": "moving/0", "from": before, "to": wanted }]);
-    let moves = format!("moves={moves}");
+    let moves = format!("reassignments={moves}");
     let begun = four.run(&["api", "post", "placement/apply", &moves, "--yes"]);
     let id = begun.json()["operation_id"].to_string();
     assert_eq!(begun.code, 0, "{begun:?}");
@@ -268,7 +268,7 @@ fn one_of_two_conflicting_plans_is_rejected() {
             let mut to = from.clone();
             to.rotate_left(by);
             let moves = serde_json::json!([{ "group": "moving/0", "from": from, "to": to }]);
-            format!("moves={moves}")
+            format!("reassignments={moves}")
         };
         let (one, other) = (turn(1), turn(2));
         let (three, lines) = (&three, [(1, &one), (2, &other)]);
@@ -357,7 +357,7 @@ fn roll_back_half_done_operation(four: &Three, before: &[u64], wanted: &[u64]) {
         "api",
         "post",
         "placement/apply",
-        &format!("moves={moves}"),
+        &format!("reassignments={moves}"),
         "--yes",
     ]);
     let id = begun.json()["operation_id"].to_string();
@@ -422,7 +422,7 @@ fn start_reassignments(four: &Three, wanted: &[(usize, Vec<u64>, Vec<u64>)]) -> 
     let moves = wanted.iter().map(|(partition, from, to)| {
         serde_json::json!({ "group": format!("{TOPIC}/{partition}"), "from": from, "to": to })
     });
-    let moves = format!("moves={}", moves.collect::<Value>());
+    let moves = format!("reassignments={}", moves.collect::<Value>());
     let begun = four.run(&["api", "post", "placement/apply", &moves, "--yes"]);
     assert_eq!(begun.code, 0, "{begun:?}");
     begun.json()["operation_id"].to_string()

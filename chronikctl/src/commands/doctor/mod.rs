@@ -157,9 +157,7 @@ fn severity(code: &str) -> Severity {
         | "DAMAGED"
         | "LOG_ERRORS"
         | "OFFSET_OUT_OF_RANGE" => Severity::Critical,
-        "DRAINED" | "VERSIONS_DIFFER" | "REASSIGNING" | "NO_ACTIVE_MEMBERS" | "FRAGILE" => {
-            Severity::Note
-        }
+        "DRAINED" | "VERSIONS_DIFFER" | "REASSIGNING" | "NO_ACTIVE_MEMBERS" => Severity::Note,
         _ => Severity::Warning,
     }
 }
