@@ -1,10 +1,10 @@
 //! Snapshots of a node's in-memory state: the catalog, the start and end of each log, its producers, and the offsets of
 //! consumer groups. They do not contain the records, which come from other nodes.
 //!
-//! Only the [`SnapshotTask`] writes and removes files, one at a time. It asks the shard for a few groups at a time and passes
-//! the result to a blocking thread, so that neither the shard's latency nor memory use depends on the total size.
-//! [`Snapshots`] is the handle through which other components request and list snapshots; [`restore`] builds a data
-//! directory from snapshot files.
+//! Only the [`SnapshotTask`] writes and removes files, one at a time. It asks the shard for a few groups at a time and
+//! passes the result to a blocking thread, so that neither the shard's latency nor memory use depends on the total
+//! size. [`Snapshots`] is the handle through which other components request and list snapshots; [`restore`] builds a
+//! data directory from snapshot files.
 
 mod registry;
 pub mod restore;

@@ -291,8 +291,8 @@ impl SnapshotBuilder<'_> {
             self.add(std::mem::take(&mut pending)).await?;
             let meta = self.meta().await?;
             let catalog = Catalog::decode(&meta.install.state).expect("it was encoded just now");
-            let held = groups_of_node(&catalog, self.task.settings.node);
-            pending = held.filter(|group| !self.tried.contains(group)).collect();
+            let hosted = groups_of_node(&catalog, self.task.settings.node);
+            pending = hosted.filter(|group| !self.tried.contains(group)).collect();
             if pending.is_empty() {
                 return self.write(vec![meta]).await;
             }
@@ -387,6 +387,6 @@ impl SnapshotBuilder<'_> {
 /// Returns the groups that a node should hold.
 fn groups_of_node(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = GroupUid> {
     let partitions = catalog.topics.values().flat_map(|topic| &topic.partitions);
-    let held = partitions.filter(move |partition| partition.all_replicas().contains(&node));
-    held.map(|partition| partition.group)
+    let hosted = partitions.filter(move |partition| partition.all_replicas().contains(&node));
+    hosted.map(|partition| partition.group)
 }

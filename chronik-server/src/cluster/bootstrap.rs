@@ -2,8 +2,8 @@
 //! existing one.
 //!
 //! Bootstrap voters take part in their first incarnation, all with the same list of voters, so a node may be one
-//! only if it cannot be mistaken for a wiped node. A bootstrap voter lists the data directories that it saw empty; a node that
-//! is missing from that list waits for the cluster and joins it with its own incarnation number.
+//! only if it cannot be mistaken for a wiped node. A bootstrap voter lists the data directories that it saw empty; a
+//! node that is missing from that list waits for the cluster and joins it with its own incarnation number.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -171,7 +171,7 @@ impl<'a> Bootstrapper<'a> {
                     return Ok(Some(Identity {
                         cluster_id: cluster_id.to_string(),
                         incarnation,
-                        founders: Vec::new(),
+                        bootstrap_voters: Vec::new(),
                         ..identity.clone()
                     }));
                 }
@@ -184,7 +184,7 @@ impl<'a> Bootstrapper<'a> {
 
     fn decide(&self, identity: &Identity, states: &BTreeMap<NodeId, BootstrapState>) -> Decision {
         let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
-        let founders: Vec<&Vec<(NodeId, DirectoryId)>> = states
+        let bootstrapping: Vec<&Vec<(NodeId, DirectoryId)>> = states
             .values()
             .filter_map(|state| match state {
                 BootstrapState::Bootstrapping { seen } => Some(seen),
@@ -194,7 +194,7 @@ impl<'a> Bootstrapper<'a> {
         let is_member = |state: &BootstrapState| matches!(state, BootstrapState::Member { .. });
         if identity.awaits_rejoin()
             || states.values().any(is_member)
-            || founders.iter().any(|seen| !seen.contains(&me))
+            || bootstrapping.iter().any(|seen| !seen.contains(&me))
         {
             return Decision::Wait;
         }
@@ -202,7 +202,7 @@ impl<'a> Bootstrapper<'a> {
         let present = states.len() + 1;
         match present > nodes / 2 {
             // Another node has started the bootstrap and counts on this node.
-            _ if !founders.is_empty() => Decision::Bootstrap,
+            _ if !bootstrapping.is_empty() => Decision::Bootstrap,
             true if present == nodes => Decision::Bootstrap,
             true if self.requires_all_nodes().is_some() => Decision::Wait,
             true => Decision::BootstrapAfterGrace,
@@ -251,18 +251,18 @@ impl<'a> Bootstrapper<'a> {
         }
         self.bootstrap_state
             .send_replace(BootstrapState::Bootstrapping { seen: seen.clone() });
-        let mut founders: Vec<u32> = self
+        let mut bootstrap_voters: Vec<u32> = self
             .config
             .cluster
             .peers
             .iter()
             .map(|peer| peer.id)
             .collect();
-        founders.sort_unstable();
+        bootstrap_voters.sort_unstable();
         Identity {
             cluster_id: String::new(),
             incarnation: 1,
-            founders,
+            bootstrap_voters,
             seen: seen
                 .into_iter()
                 .filter_map(|(node, directory)| Some((u32::try_from(node.0).ok()?, directory)))

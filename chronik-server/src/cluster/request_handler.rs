@@ -121,7 +121,7 @@ impl Inbox for PeerRequestHandler {
         let admin = services.admin.clone();
         async move {
             let reply = match request {
-                Request::Probe { .. } => unreachable!("it is answered above"),
+                Request::Probe { .. } => unreachable!("probes are handled above"),
                 Request::LeaderAndIsr(updates) => {
                     shard.deliver_update(from, NodeUpdate::LeaderAndIsr(updates));
                     Reply::Accepted

@@ -440,15 +440,18 @@ async fn prepare_rejoin(data_dir: Arc<DataDir>) -> Result<Exit, ServerError> {
 
 /// Returns this node's identity in the Raft groups of its cluster.
 fn membership(config: &Config, identity: &Identity) -> Membership {
-    let founders = identity.founders.iter().map(|id| NodeId((*id).into()));
+    let voters = identity
+        .bootstrap_voters
+        .iter()
+        .map(|id| NodeId((*id).into()));
     let known = [Some(&identity.cluster_id), config.cluster.id.as_ref()];
     let cluster_id = known.into_iter().flatten().find(|id| !id.is_empty());
     Membership {
         replica: ReplicaId::new(NodeId(config.node.id.into()), identity.incarnation),
-        meta: match identity.founders.is_empty() {
+        meta: match identity.bootstrap_voters.is_empty() {
             true => MetaBootstrap::Joined,
             false => MetaBootstrap::Founded {
-                founders: founders.collect(),
+                founders: voters.collect(),
                 seen: seen(identity),
             },
         },

@@ -117,7 +117,7 @@ pub struct Rejected<V> {
 impl<V> fmt::Debug for Rejected<V> {
     /// Omits the returned value, which may be megabytes of user data.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Refused")
+        out.debug_struct("Rejected")
             .field("reason", &self.reason)
             .finish_non_exhaustive()
     }

@@ -28,7 +28,8 @@ pub(crate) const LINGER_PAUSE_FRAMES: u32 = 15;
 /// Retry interval while the disk is full.
 pub(crate) const DISK_FULL_RETRY_MS: u64 = 200;
 
-/// The maintenance thread's maximum write size, and its rate limits. Preallocation runs faster while the log itself grows faster.
+/// The maintenance thread's maximum write size, and its rate limits. Preallocation runs faster while the log itself
+/// grows faster.
 pub(crate) const MAINTENANCE_STEP_BYTES: usize = 2 << 20;
 pub(crate) const PREALLOCATION_BYTES_PER_S: u64 = 64 << 20;
 pub(crate) const DEFRAG_BYTES_PER_S: u64 = 20 << 20;

@@ -151,7 +151,7 @@ fn plan_new_cluster(
         identity: Identity {
             cluster_id: cluster.cluster_id.clone(),
             incarnation: 1,
-            founders: vec![config.node.id],
+            bootstrap_voters: vec![config.node.id],
             ..Identity::unjoined(config)
         },
         header: Header {

@@ -69,7 +69,8 @@ fn a_rejoining_node_has_its_cluster_id_and_no_incarnation() {
     assert_eq!(done.cluster_id, "green");
     let identity = identity(&config);
     assert_eq!((identity.incarnation, identity.awaits_rejoin()), (0, true));
-    let restored = Restored::of(&config.node.data_dir, &identity).expect("it says so");
+    let restored =
+        Restored::of(&config.node.data_dir, &identity).expect("the identity names the snapshot");
     let parts = restored.read().unwrap();
     assert_eq!(parts.len(), 2);
     let again = rejection(&config, &request(&[&file]));
@@ -160,7 +161,7 @@ fn a_new_cluster_starts_after_every_known_offset() {
     assert_eq!((done.partitions, done.consumer_groups), (2, 1));
     let identity = identity(&config);
     assert_eq!(
-        (identity.incarnation, identity.founders.as_slice()),
+        (identity.incarnation, identity.bootstrap_voters.as_slice()),
         (1, &[1][..])
     );
     assert!(identity.cluster_id != "green" && identity.cluster_id == done.cluster_id);

@@ -297,10 +297,10 @@ async fn requests_succeed_are_rejected_or_time_out() {
     assert_eq!(call(b"reject", TIMEOUT).await, Err(rejected));
     let late = call(b"never", Duration::from_millis(20)).await;
     assert_eq!(late, Err(CallError::TimedOut));
-    let stranger = one
+    let non_member = one
         .peers
         .call(NodeId(9), "echo".into(), Duration::from_millis(20));
-    assert_eq!(stranger.await, Err(CallError::Unreachable));
+    assert_eq!(non_member.await, Err(CallError::Unreachable));
     let many = (0..500).map(|_| call(b"echo", TIMEOUT));
     let responses = futures_util::future::join_all(many).await;
     assert!(responses.iter().all(Result::is_ok));
@@ -479,18 +479,18 @@ async fn garbage_closes_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_connections_of_strangers_do_not_lock_a_member_out() {
+async fn idle_connections_do_not_lock_a_member_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    // The strangers outlast the test, as if they kept reconnecting.
+    // The idle connections outlast the test, as if they kept reconnecting.
     let limits = Limits {
         connect_timeout: Duration::from_secs(3_600),
         connections: 8,
         ..Limits::default()
     };
     let mut two = Node::start_on(2, Some("c"), listener, limits);
-    let mut strangers = Vec::new();
+    let mut idle_clients = Vec::new();
     for _ in 0..2 * limits.connections {
-        strangers.push(tokio::net::TcpStream::connect(two.address).await.unwrap());
+        idle_clients.push(tokio::net::TcpStream::connect(two.address).await.unwrap());
     }
     let mut one = Node::start(1, Some("c")).await;
     connect_nodes(&one, &two);

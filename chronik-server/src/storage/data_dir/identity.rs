@@ -24,8 +24,8 @@ pub struct Identity {
     pub node_uuid: [u8; 16],
     /// The incarnation of this node in its cluster, from 1; 0 until it belongs to one.
     pub incarnation: u64,
-    /// The nodes that bootstrapped the cluster, if this node was one of them.
-    pub founders: Vec<u32>,
+    /// The nodes that bootstrapped the cluster, if this node was one of them. Stored as `founders`.
+    pub bootstrap_voters: Vec<u32>,
     /// The SHA-256 of the snapshot that the directory was restored from, if it was.
     pub restored: Option<String>,
     /// Nodes that were empty when this one bootstrapped the cluster, with the UUIDs of their directories.
@@ -41,7 +41,7 @@ impl Identity {
             1 => Self {
                 cluster_id: cluster_id.unwrap_or_else(|| Uuid::new_v4().to_string()),
                 incarnation: 1,
-                founders: vec![config.node.id],
+                bootstrap_voters: vec![config.node.id],
                 ..Self::unjoined(config)
             },
             _ => Self::unjoined(config),
@@ -55,7 +55,7 @@ impl Identity {
             node_id: config.node.id,
             node_uuid: Uuid::new_v4().into_bytes(),
             incarnation: 0,
-            founders: Vec::new(),
+            bootstrap_voters: Vec::new(),
             restored: None,
             seen: Vec::new(),
         }
@@ -140,7 +140,7 @@ impl Identity {
             self.node_id,
             Uuid::from_bytes(self.node_uuid),
             self.incarnation,
-            self.founders,
+            self.bootstrap_voters,
             self.restored.as_deref().unwrap_or_default(),
             self.seen.iter().map(seen_text).collect::<Vec<_>>(),
         )
@@ -156,7 +156,7 @@ impl Identity {
                 .map_err(|error| format!("`node_uuid`: {error}"))?
                 .into_bytes(),
             incarnation: fields.number("incarnation")?,
-            founders: fields.numbers("founders")?,
+            bootstrap_voters: fields.numbers("founders")?,
             restored: fields.maybe_text("restored"),
             seen: fields
                 .texts("seen")?

@@ -13,7 +13,8 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 /// Marks a directory that is shared on purpose, like `/tmp`.
 const STICKY: u32 = 0o1000;
 
-/// Restricts the directory and what the server keeps in it. Other files in it, and files of other users, are left alone.
+/// Restricts the directory and what the server keeps in it. Other files in it, and files of other users, are left
+/// alone.
 pub(super) fn restrict(directory: &Path) {
     let own_entries = [
         identity::FILE,

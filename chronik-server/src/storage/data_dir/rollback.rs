@@ -1,7 +1,7 @@
 //! Moves the contents of a rolled-back data directory aside, so that the node rejoins empty and nothing is deleted.
 //!
-//! The move takes several renames. The pending directory records the decision, and the next start completes it: a node must
-//! never run with its old identity and only part of its old data.
+//! The move takes several renames. The pending directory records the decision, and the next start completes it: a node
+//! must never run with its old identity and only part of its old data.
 
 use std::fs;
 use std::io;

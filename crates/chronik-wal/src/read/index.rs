@@ -1,5 +1,5 @@
-//! The location of every live entry: in-memory rows for unsealed (young) segments, one span per group and segment for
-//! sealed ones. It is owned by one thread and has no lock.
+//! The location of every live entry: in-memory rows for unsealed segments, one span per group and segment for sealed
+//! ones. It is owned by one thread and has no lock.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -80,7 +80,7 @@ fn rewrite(log: &mut Log, group: GroupUid) -> Option<u64> {
 fn files_of(dir: &Path) -> Vec<PathBuf> {
     let entries = ["wal", "wal/sorted"]
         .into_iter()
-        .flat_map(|directory| fs::read_dir(dir.join(directory)).expect("a folder of the log"));
+        .flat_map(|directory| fs::read_dir(dir.join(directory)).expect("a directory of the log"));
     let paths = entries.map(|entry| entry.expect("an entry").path());
     let is_final = |path: &PathBuf| {
         path.extension()

@@ -252,8 +252,8 @@ impl<T, S: FnMut(WalEvent<T>)> Appender<T, S> {
         }
     }
 
-    /// Waits while the disk is full. Submissions stay in the queue until it rejects more, and the maintenance thread keeps working.
-    /// Returns `false` if the log is closing; a full queue would keep the close command out.
+    /// Waits while the disk is full. Submissions stay in the queue until it rejects more, and the maintenance thread
+    /// keeps working. Returns `false` if the log is closing; a full queue would keep the close command out.
     fn wait_for_space(&mut self) -> Result<bool, WalError> {
         self.dispatch_jobs();
         if self.state.closing || self.counters.is_closing() {
