@@ -118,7 +118,7 @@ impl LocalNode {
             followers: inspection.groups.len() as u64 - leaders,
             leaderless: count(|view| view.leader.is_none()),
             disk: Some(self.disk()),
-            resident_bytes: self.metrics.process_now().await.resident_bytes,
+            resident_bytes: self.metrics.process_usage().await.resident_bytes,
             log_level: self.log.level(),
             peers: inspection.liveness.iter().map(liveness_to_proto).collect(),
             now_ms: clock::wall_ms().unsigned_abs(),
@@ -147,8 +147,8 @@ impl LocalNode {
             value: setting.text.clone(),
             default: definition.default.to_owned(),
             source: source_name(&setting.origin).to_owned(),
-            change: definition.change.word().to_owned(),
-            description: definition.sentence.to_owned(),
+            change: definition.change.as_str().to_owned(),
+            description: definition.description.to_owned(),
         };
         if definition.path != LOG_LEVEL {
             return configured;
@@ -167,7 +167,7 @@ impl LocalNode {
     }
 
     pub(super) async fn system(&self) -> System {
-        let process = self.metrics.process_now().await;
+        let process = self.metrics.process_usage().await;
         let machine = uname();
         let kernel = [machine.sysname(), machine.release(), machine.machine()];
         let kernel = kernel.map(|part| part.to_string_lossy().into_owned());

@@ -21,7 +21,7 @@ pub struct Definition {
     /// What a change of the value needs to take effect.
     pub change: Mutability,
     /// The description of the key.
-    pub sentence: &'static str,
+    pub description: &'static str,
 }
 
 /// One section of the table.
@@ -30,7 +30,7 @@ pub struct Section {
     /// Its name, the first part of its keys' paths.
     pub name: &'static str,
     /// The description of the section.
-    pub sentence: &'static str,
+    pub description: &'static str,
     /// Its keys, in the order of the table.
     pub definitions: &'static [Definition],
 }
@@ -45,16 +45,16 @@ pub enum Mutability {
 }
 
 impl Mutability {
-    /// The rule as a word.
-    pub fn word(self) -> &'static str {
+    /// The name shown to operators.
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Restart => "restart",
             Self::Immutable => "immutable",
         }
     }
 
-    /// The rule as a sentence.
-    pub fn sentence(self) -> &'static str {
+    /// The explanation shown by `config explain`.
+    pub fn description(self) -> &'static str {
         match self {
             Self::Restart => "A change takes effect at the next start.",
             Self::Immutable => "Fixed when the data is first written.",
@@ -103,10 +103,10 @@ pub(super) trait ReadSection: Sized {
 /// Turns the table into one struct per section, the whole configuration, and the list of definitions.
 macro_rules! config_table {
     ($(
-        $(#[doc = $section_sentence:literal])+
+        $(#[doc = $section_description:literal])+
         $section:ident: $Section:ident {
             $(
-                $(#[doc = $sentence:literal])+
+                $(#[doc = $description:literal])+
                 $key:ident: $type:ty = $default:literal
                     $(, range $low:literal to $high:literal)?, change $change:ident;
             )+
@@ -115,14 +115,14 @@ macro_rules! config_table {
         /// The whole configuration, validated.
         #[derive(Clone, Debug, PartialEq)]
         pub struct Config {
-            $($(#[doc = $section_sentence])+ pub $section: $Section,)+
+            $($(#[doc = $section_description])+ pub $section: $Section,)+
         }
 
         /// Every section with its keys, in the order of the documentation.
         pub const SECTIONS: &[Section] = &[$(
             Section {
                 name: stringify!($section),
-                sentence: concat!($($section_sentence),+).trim_ascii(),
+                description: concat!($($section_description),+).trim_ascii(),
                 definitions: &[$(
                     Definition {
                         path: concat!(stringify!($section), ".", stringify!($key)),
@@ -132,7 +132,7 @@ macro_rules! config_table {
                         default: $default,
                         range: config_table!(@range $($low $high)?),
                         change: Mutability::$change,
-                        sentence: concat!($($sentence),+).trim_ascii(),
+                        description: concat!($($description),+).trim_ascii(),
                     },
                 )+],
             },
@@ -147,10 +147,10 @@ macro_rules! config_table {
         }
 
         $(
-            $(#[doc = $section_sentence])+
+            $(#[doc = $section_description])+
             #[derive(Clone, Debug, PartialEq)]
             pub struct $Section {
-                $($(#[doc = $sentence])+ pub $key: $type,)+
+                $($(#[doc = $description])+ pub $key: $type,)+
             }
 
             impl definition::ReadSection for $Section {

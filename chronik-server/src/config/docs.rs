@@ -12,7 +12,7 @@ use super::value::Literal;
 pub fn reference() -> String {
     let mut text = String::from(REFERENCE_HEAD);
     for section in SECTIONS {
-        let _ = write!(text, "\n## {}\n\n{}\n\n", section.name, section.sentence);
+        let _ = write!(text, "\n## {}\n\n{}\n\n", section.name, section.description);
         text.push_str("| key | type | default | range | meaning |\n|---|---|---|---|---|\n");
         for definition in section.definitions {
             let _ = writeln!(text, "{}", reference_row(definition));
@@ -34,9 +34,9 @@ pub fn reference() -> String {
 pub fn default_file() -> String {
     let mut text = String::from(DEFAULT_FILE_HEAD);
     for section in SECTIONS {
-        let _ = write!(text, "\n# {}\n[{}]\n", section.sentence, section.name);
+        let _ = write!(text, "\n# {}\n[{}]\n", section.description, section.name);
         for definition in section.definitions {
-            let _ = writeln!(text, "# {}", definition.sentence);
+            let _ = writeln!(text, "# {}", definition.description);
             let _ = writeln!(text, "# Takes {}.", describe_type(definition));
             let _ = writeln!(text, "#{}\n", file_line(definition));
         }
@@ -104,7 +104,7 @@ fn reference_row(definition: &Definition) -> String {
         "| `{}` | {} | {default} | {range} | {}{marker} |",
         definition.path,
         type_name(definition),
-        definition.sentence.replace('|', "\\|"),
+        definition.description.replace('|', "\\|"),
     )
 }
 
@@ -113,7 +113,7 @@ fn explain_key(definition: &Definition) -> String {
         format!("range        {low} to {high}\n")
     });
     format!(
-        "{path}\n\n{sentence}\n\n\
+        "{path}\n\n{description}\n\n\
          type         {type_name}\n\
          default      {default}\n\
          {range}\
@@ -122,7 +122,7 @@ fn explain_key(definition: &Definition) -> String {
          flag         --{flag} {placeholder}\n\
          \n{change}\n",
         path = definition.path,
-        sentence = definition.sentence,
+        description = definition.description,
         type_name = type_name(definition),
         default = definition.default_shown(),
         section = definition.section,
@@ -130,7 +130,7 @@ fn explain_key(definition: &Definition) -> String {
         variable = definition.variable(),
         flag = definition.flag(),
         placeholder = definition.kind.placeholder,
-        change = definition.change.sentence(),
+        change = definition.change.description(),
     )
 }
 
@@ -141,13 +141,13 @@ fn explain_section(section: &Section) -> String {
         .map(|definition| definition.path.len())
         .max()
         .unwrap_or_default();
-    let mut text = format!("{}: {}\n\n", section.name, section.sentence);
+    let mut text = format!("{}: {}\n\n", section.name, section.description);
     for definition in section.definitions {
         let (path, default) = (definition.path, definition.default_shown());
         let _ = writeln!(
             text,
             "{path:width$}  {} [default: {default}]",
-            definition.sentence
+            definition.description
         );
     }
     text

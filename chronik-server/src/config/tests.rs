@@ -331,7 +331,7 @@ fn docs_are_deterministic_and_cover_every_key() {
         assert!(docs::reference().contains(&format!("| `{}` |", definition.path)));
         let explanation = docs::explain(definition.path).expect("every key is explained");
         assert!(explanation.contains(&definition.variable()));
-        assert!(definition.sentence.ends_with('.'), "{}", definition.path);
+        assert!(definition.description.ends_with('.'), "{}", definition.path);
     }
     assert!(docs::explain("raft").is_some_and(|text| text.contains("raft.tick")));
     assert!(docs::explain("raft.tock").is_none());

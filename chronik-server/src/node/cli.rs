@@ -137,7 +137,7 @@ fn flag(definition: &'static Definition) -> Arg {
     let flag = Arg::new(definition.path)
         .long(definition.flag())
         .value_name(definition.kind.placeholder)
-        .help(format!("{} [default: {default}]", definition.sentence))
+        .help(format!("{} [default: {default}]", definition.description))
         .help_heading(definition.section)
         // A value is parsed once, by the code that also reads files and variables.
         .allow_hyphen_values(true);

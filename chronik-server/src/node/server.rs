@@ -595,7 +595,7 @@ async fn recover(
         tick: config.raft.tick,
         election_ticks: config.raft.election_ticks as usize,
         heartbeat_ticks: config.raft.heartbeat_ticks as usize,
-        suspect_after: config.peer.failure_timeout,
+        failure_timeout: config.peer.failure_timeout,
         cache_bytes: config.cache.tail_bytes.bytes() as usize,
         retention_interval: config.retention.check_interval,
         producer_id_expiration: config.retention.producer_id_expiration,

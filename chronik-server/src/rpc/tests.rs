@@ -21,7 +21,7 @@ fn requests_and_replies_round_trip() {
             epoch: 4,
             is_leader: true,
             lagging: vec![NodeId(2)],
-            settled: 7,
+            completed_reassignment: 7,
             voters: vec![ReplicaId::new(NodeId(2), 3)],
         }]),
         Request::TransferLeadership(vec![(GroupUid(1030), NodeId(2))]),
@@ -88,7 +88,7 @@ fn requests_and_replies_round_trip() {
             committed: 9,
             members: vec![QuorumMember {
                 node: NodeId(4),
-                votes: false,
+                is_voter: false,
                 matched: 8,
             }],
         }),

@@ -13,7 +13,7 @@ pub(crate) struct LeaderAndIsr {
     /// Nodes that hold a replica and are out of the ISR.
     pub(crate) lagging: Vec<NodeId>,
     /// The catalog version in which the now completed reassignment started; 0 if there is none.
-    pub(crate) settled: u64,
+    pub(crate) completed_reassignment: u64,
     /// The voters during a reassignment, when the catalog does not list them; otherwise empty.
     pub(crate) voters: Vec<ReplicaId>,
 }
@@ -47,7 +47,7 @@ pub struct Quorum {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuorumMember {
     pub node: NodeId,
-    pub votes: bool,
+    pub is_voter: bool,
     /// The highest index at which its log is known to match the leader's.
     pub matched: u64,
 }
@@ -59,7 +59,7 @@ impl LeaderAndIsr {
             epoch,
             is_leader: false,
             lagging: Vec::new(),
-            settled: 0,
+            completed_reassignment: 0,
             voters: Vec::new(),
         }
     }
@@ -70,7 +70,8 @@ impl LeaderAndIsr {
             .u8(self.is_leader.into())
             .count(self.lagging.len());
         self.lagging.iter().for_each(|node| _ = out.u64(node.0));
-        out.u64(self.settled).count(self.voters.len());
+        out.u64(self.completed_reassignment)
+            .count(self.voters.len());
         self.voters.iter().for_each(|voter| _ = out.u64(voter.0));
     }
 
@@ -82,7 +83,7 @@ impl LeaderAndIsr {
             lagging: (0..input.count(8)?)
                 .map(|_| Ok(NodeId(input.u64()?)))
                 .collect::<Result<_, _>>()?,
-            settled: input.u64()?,
+            completed_reassignment: input.u64()?,
             voters: (0..input.count(8)?)
                 .map(|_| Ok(ReplicaId(input.u64()?)))
                 .collect::<Result<_, _>>()?,
@@ -116,7 +117,7 @@ impl Quorum {
             .count(self.members.len());
         for member in &self.members {
             out.u64(member.node.0)
-                .u8(member.votes.into())
+                .u8(member.is_voter.into())
                 .u64(member.matched);
         }
     }
@@ -130,7 +131,7 @@ impl Quorum {
                 .map(|_| {
                     Ok(QuorumMember {
                         node: NodeId(input.u64()?),
-                        votes: input.u8()? != 0,
+                        is_voter: input.u8()? != 0,
                         matched: input.u64()?,
                     })
                 })

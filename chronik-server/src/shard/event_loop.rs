@@ -119,7 +119,7 @@ impl Shard {
             handled += 1;
         }
         self.flush();
-        self.metrics.queue.note(Queue::Shard, handled);
+        self.metrics.queue.record_depth(Queue::Shard, handled);
         let spent = started.elapsed();
         self.metrics.shard.busy.add(spent);
         self.metrics.shard.cycle.observe(spent);

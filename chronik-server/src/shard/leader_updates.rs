@@ -96,7 +96,7 @@ impl UpdateBroadcaster {
         }
         let reassigned = current
             .values()
-            .filter(|update| update.settled != 0)
+            .filter(|update| update.completed_reassignment != 0)
             .cloned()
             .collect();
         self.last_sent = current;
@@ -131,7 +131,7 @@ fn leader_and_isr(replica: &Replica, catalog: &Catalog, damaged: &DamagedReplica
             .copied()
             .filter(|node| !is_in_sync(node))
             .collect(),
-        settled: reassignment
+        completed_reassignment: reassignment
             .filter(|_| membership::has_target_members(replica, catalog))
             .unwrap_or(0),
         voters: voters

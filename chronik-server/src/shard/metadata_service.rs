@@ -177,7 +177,10 @@ impl MetadataService {
         updates: &[LeaderAndIsr],
         replicas: &mut ReplicaTable,
     ) {
-        if updates.iter().all(|update| update.settled == 0) {
+        if updates
+            .iter()
+            .all(|update| update.completed_reassignment == 0)
+        {
             return;
         }
         let Some(metadata) = replicas
@@ -193,11 +196,13 @@ impl MetadataService {
                 let update = updates
                     .iter()
                     .find(|update| update.group == partition.group)?;
-                (update.settled == partition.reassigned_at).then_some(Command::FinishReassignment {
-                    topic: topic.id,
-                    partition: number as u32,
-                    reassigned_at: partition.reassigned_at,
-                })
+                (update.completed_reassignment == partition.reassigned_at).then_some(
+                    Command::FinishReassignment {
+                        topic: topic.id,
+                        partition: number as u32,
+                        reassigned_at: partition.reassigned_at,
+                    },
+                )
             });
         for command in finished.collect::<Vec<_>>() {
             // If this fails, the next metadata leader receives the update again.

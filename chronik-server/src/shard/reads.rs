@@ -117,7 +117,7 @@ pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {
     let members = group.members();
     let member = |peer: Peer| QuorumMember {
         node: ReplicaId(peer.replica).node(),
-        votes: members.is_voter(peer.replica),
+        is_voter: members.is_voter(peer.replica),
         matched: match peer.replica == group.replica() {
             true => group.last_index(),
             false => peer.matched,
@@ -127,7 +127,7 @@ pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {
     let mut members_by_node = BTreeMap::<NodeId, QuorumMember>::new();
     for member in group.peers().into_iter().map(member) {
         let known = members_by_node.entry(member.node).or_insert(member);
-        known.votes |= member.votes;
+        known.is_voter |= member.is_voter;
         known.matched = known.matched.max(member.matched);
     }
     group.is_serving().then(|| Quorum {

@@ -258,7 +258,7 @@ pub struct Usage {
 
 impl Metrics {
     /// Returns the current resource usage of the process.
-    pub async fn process_now(self: &Arc<Self>) -> Usage {
+    pub async fn process_usage(self: &Arc<Self>) -> Usage {
         let metrics = self.clone();
         let read = move || {
             process::refresh(&metrics.process);
@@ -290,7 +290,7 @@ impl Metrics {
 
 impl QueueMetrics {
     /// Records a sample of the queue's depth.
-    pub fn note(&self, queue: Queue, waiting: u64) {
+    pub fn record_depth(&self, queue: Queue, waiting: u64) {
         let depth = i64::try_from(waiting).unwrap_or(i64::MAX);
         self.depth.at(queue).set(depth);
         self.depth_peak.at(queue).observe(waiting);
@@ -299,7 +299,7 @@ impl QueueMetrics {
 
 impl RaftMetrics {
     /// Records a snapshot of `state_bytes` that replaces log entries.
-    pub fn note_snapshot(&self, state_bytes: usize) {
+    pub fn record_snapshot(&self, state_bytes: usize) {
         self.snapshot_count.increment();
         self.snapshot_size.set_len(state_bytes);
     }

@@ -126,7 +126,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
         self.broker
             .metrics()
             .queue
-            .note(Queue::Coordinator, waiting);
+            .record_depth(Queue::Coordinator, waiting);
         self.route_request(first);
         for _ in 1..BURST {
             match self.inbox.try_recv() {

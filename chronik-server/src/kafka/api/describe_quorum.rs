@@ -47,7 +47,7 @@ pub(in crate::kafka) async fn handle(
 
 fn describe(index: i32, quorum: &Quorum) -> PartitionData {
     let (voters, observers): (Vec<&QuorumMember>, Vec<&QuorumMember>) =
-        quorum.members.iter().partition(|member| member.votes);
+        quorum.members.iter().partition(|member| member.is_voter);
     let states = |members: Vec<&QuorumMember>| members.into_iter().map(state).collect();
     PartitionData::default()
         .with_error_message(None)

@@ -50,7 +50,7 @@ pub(crate) struct Start {
     pub(crate) election_ticks: usize,
     pub(crate) heartbeat_ticks: usize,
     /// Failure timeout after which the other nodes suspect this one.
-    pub(crate) suspect_after: Duration,
+    pub(crate) failure_timeout: Duration,
     pub(crate) lag_max: Duration,
     pub(crate) cache_bytes: usize,
     pub(crate) retention_interval: Duration,
@@ -234,7 +234,7 @@ fn settings(start: &Start) -> Settings {
         boot: start.boot,
         election_ticks: start.election_ticks,
         heartbeat_ticks: start.heartbeat_ticks,
-        stall_timeout: (start.tick * start.election_ticks as u32).min(start.suspect_after),
+        stall_timeout: (start.tick * start.election_ticks as u32).min(start.failure_timeout),
         lag_ticks: in_ticks(start.lag_max),
         lag_rejoin_ticks: in_ticks(ISR_REJOIN_AFTER.min(start.lag_max)),
         max_batch_bytes: u32::try_from(start.log.segment_bytes / 2).unwrap_or(u32::MAX),

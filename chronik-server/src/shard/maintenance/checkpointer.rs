@@ -96,7 +96,7 @@ impl Checkpointer {
                 .group()
                 .term_of(index)
                 .expect("an untrimmed entry has a term");
-            metrics.raft.note_snapshot(replica.encode().len());
+            metrics.raft.record_snapshot(replica.encode().len());
             log.write_trim(replica, Trim { index, term }, 0);
         }
     }

@@ -40,7 +40,7 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
     wal.defragmented.follow(stats.defragmented_bytes);
     wal.direct_io.set(stats.direct_io.into());
     wal.disk_full.set(stats.disk_full.into());
-    metrics.queue.note(Queue::Wal, stats.queue);
+    metrics.queue.record_depth(Queue::Wal, stats.queue);
     for (state, count) in [
         (SegmentState::Open, stats.segments_unsealed),
         (SegmentState::Sealed, stats.segments_sealed),

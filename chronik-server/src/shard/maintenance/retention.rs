@@ -179,7 +179,7 @@ pub(crate) fn keep_state(
         warn!(partition = %replicas.name(group), bytes = state.len(), "the coordinator's snapshot exceeds half of `wal.segment_size`; the partition is not trimmed");
         return;
     }
-    metrics.raft.note_snapshot(state.len());
+    metrics.raft.record_snapshot(state.len());
     replicas.propose_control(
         group,
         Ticket::Unawaited,
