@@ -24,9 +24,9 @@ pub(crate) fn run(options: &Options) -> Outcome {
         .env("CHRONIK_SIM_SEEDS", options.seeds.to_string())
         .env("CHRONIK_SIM_FROM", options.from.to_string());
     if options.mutants {
-        simulator.args(["every_planted_fault_is_noticed", "--ignored"]);
+        simulator.args(["every_planted_fault_is_detected", "--ignored"]);
     } else {
-        simulator.arg("every_seed_keeps_every_promise");
+        simulator.arg("all_seeds_keep_the_invariants");
     }
     step::run("simulator", simulator.arg("--nocapture"))
 }

@@ -57,7 +57,7 @@ impl Mutant {
     pub(crate) fn description(self) -> &'static str {
         match self {
             Mutant::FlushLies => "a seccomp filter makes fsync succeed without flushing",
-            Mutant::Inside(fault) => fault.says(),
+            Mutant::Inside(fault) => fault.description(),
         }
     }
 

@@ -2,11 +2,11 @@
 //! check is then resolved at compile time, and none of this code is in the binary.
 
 macro_rules! faults {
-    ($($variant:ident $name:literal $says:literal),+ $(,)?) => {
+    ($($variant:ident $name:literal $description:literal),+ $(,)?) => {
         /// A bug that a replicated log must never have.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Fault {
-            $(#[doc = $says] $variant),+
+            $(#[doc = $description] $variant),+
         }
 
         impl Fault {
@@ -20,9 +20,9 @@ macro_rules! faults {
             }
 
             /// Returns a short phrase that describes what a server with this fault does.
-            pub fn says(self) -> &'static str {
+            pub fn description(self) -> &'static str {
                 match self {
-                    $(Fault::$variant => $says),+
+                    $(Fault::$variant => $description),+
                 }
             }
         }
@@ -31,30 +31,32 @@ macro_rules! faults {
 
 faults! {
     AckBeforeQuorum "ack-before-quorum" "a record is acknowledged once it is durable on its leader alone",
-    SyncSkipped "sync-skipped" "the log is written and never flushed",
-    VoteNotPersisted "vote-not-persisted" "a vote is cast and not written",
-    NoDedup "no-dedup" "a batch that is sent again is appended again",
-    DedupLostOnFailover "dedup-lost-on-failover" "a new leader does not know who wrote what",
-    ServeAboveCommit "serve-above-commit" "readers see records that no majority holds",
-    ReadNotConfirmed "read-not-confirmed" "a leader that was away answers before it knows that it still leads",
-    ReplacedRecordsKept "replaced-records-kept" "entries are replaced, and readers still get the old ones from memory",
+    SyncSkipped "sync-skipped" "the log is written and never fsynced",
+    VoteNotPersisted "vote-not-persisted" "a vote is granted without being persisted",
+    NoDedup "no-dedup" "a retried batch is appended again",
+    DedupLostOnFailover "dedup-lost-on-failover" "a new leader loses the producer state",
+    ServeAboveCommit "serve-above-commit" "consumers see uncommitted records",
+    ReadNotConfirmed "read-not-confirmed" "a leader that was stalled serves reads without confirming its leadership",
+    ReplacedRecordsKept "replaced-records-kept" "truncated entries are still served from the cache",
     NoopTakesOffset "noop-takes-offset" "the entry that begins a term takes an offset",
     CommitAckedEarly "commit-acked-early" "a group's offsets are acknowledged before they are in the log",
-    NoGenerationFencing "no-generation-fencing" "a member that was thrown out of its group may still commit",
-    BatchSkippedAtRoll "batch-skipped-at-roll" "a read that goes on in the next segment leaves out a batch",
-    FullDiskAcked "full-disk-acked" "what a full disk has no room for is acknowledged",
-    SyncErrorIgnored "sync-error-ignored" "errors of the disk are ignored",
-    NotLeaderAfterPropose "not-leader-after-propose" "a leader that gives up denies batches that others may still commit",
-    CatchUpDropsBatch "catch-up-drops-batch" "a replica that is behind is sent its leader's log without the last batch of each read",
-    DedupLostOnRestart "dedup-lost-on-restart" "a restart forgets who wrote what, so a repeated batch is appended a second time",
-    NoPreVote "no-pre-vote" "a node that was away begins an unnecessary election",
-    TimersByWallClock "timers-by-wall-clock" "elections and heartbeats go by the time of day",
-    CoordinatorForgets "coordinator-forgets" "a consumer group's new coordinator begins with nothing",
-    AckBeforeSync "ack-before-sync" "promises leave before what they promise is on disk",
-    StaleTermAccepted "stale-term-accepted" "messages of an older term are taken for messages of this one",
-    TruncationSkipped "truncation-skipped" "entries are replaced, but what they taught about producers stays",
-    StaleTailKept "stale-tail-kept" "a snapshot is installed, and entries above it that it should have killed come back with a restart",
-    DedupWindowLost "dedup-window-lost" "who wrote what is forgotten when a snapshot is installed",
+    NoGenerationFencing "no-generation-fencing" "a member that was removed from its consumer group may still commit offsets",
+    BatchSkippedAtRoll "batch-skipped-at-roll" "a read that continues in the next segment skips a batch",
+    FullDiskAcked "full-disk-acked" "writes are acknowledged although the disk is full",
+    SyncErrorIgnored "sync-error-ignored" "disk errors are ignored",
+    NotLeaderAfterPropose "not-leader-after-propose" "a leader that steps down rejects batches that the next leader may still commit",
+    CatchUpDropsBatch "catch-up-drops-batch" "catch-up reads for a lagging follower omit their last batch",
+    DedupLostOnRestart "dedup-lost-on-restart" "a restart loses the producer state, so a retried batch is appended again",
+    NoPreVote "no-pre-vote" "a node that was partitioned starts an unnecessary election",
+    TimersByWallClock "timers-by-wall-clock" "election and heartbeat timers use the wall clock",
+    CoordinatorForgets "coordinator-forgets" "a consumer group's new coordinator does not load its state",
+    AckBeforeSync "ack-before-sync" "votes and append responses are sent before the fsync",
+    StaleTermAccepted "stale-term-accepted" "messages of an older term are accepted as current",
+    TruncationSkipped "truncation-skipped" "truncating the log does not roll back the producer state",
+    StaleTailKept "stale-tail-kept" "entries that an installed snapshot invalidated reappear after a restart",
+    DedupWindowLost "dedup-window-lost" "installing a snapshot loses the producer state",
+    FailoverNotScheduled "failover-not-scheduled" "no campaign is scheduled when the leader's node is suspected",
+    CampaignNotRetried "campaign-not-retried" "a campaign that gets no votes is not retried",
 }
 
 /// The injected fault: none, unless a test sets one.
@@ -105,7 +107,7 @@ impl std::str::FromStr for Fault {
 
 impl std::fmt::Display for UnknownFault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "`{}` is no fault that can be planted", self.0)
+        write!(f, "unknown fault `{}`", self.0)
     }
 }
 
@@ -116,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_lead_back_to_their_faults() {
+    fn names_parse_to_their_faults() {
         for fault in Fault::ALL {
             assert_eq!(fault.name().parse(), Ok(*fault));
         }

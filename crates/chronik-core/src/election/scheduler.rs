@@ -232,7 +232,9 @@ impl<T: Time> Scheduler<T> {
             if leader != 0 && ReplicaId(leader).node() == node {
                 let cause = Some(Cause::Suspected(node));
                 self.emit(replica, Command::ForgetLeader(leader), cause);
-                self.schedule_by_rank(replica, now);
+                if !self.settings.planted.is(Fault::FailoverNotScheduled) {
+                    self.schedule_by_rank(replica, now);
+                }
             }
         }
         self.notify_leaders(node, Command::PeerDead, host);
@@ -302,7 +304,9 @@ impl<T: Time> Scheduler<T> {
             let timeouts = previous.map_or(0, |previous| previous.timeouts + timed_out);
             self.campaigns.insert(group, Campaign { at: now, timeouts });
         }
-        self.schedule_by_rank(replica, now + self.settings.retry_delay);
+        if !self.settings.planted.is(Fault::CampaignNotRetried) {
+            self.schedule_by_rank(replica, now + self.settings.retry_delay);
+        }
     }
 
     /// Schedules a campaign at `earliest` if this node has the highest priority, and later otherwise.

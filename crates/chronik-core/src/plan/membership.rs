@@ -24,13 +24,13 @@ pub fn next_step(
         let peer = peers.iter().find(|peer| peer.replica == replica);
         // A peer that never responded counts as active at first, and is not far behind in a short log.
         peer.is_some_and(|peer| {
-            peer.is_active && peer.matched > 0 && peer.matched + MOST_BEHIND >= committed
+            peer.is_active && peer.matched > 0 && peer.matched + MAX_PROMOTION_LAG >= committed
         })
     };
-    let learns = |replica: &&u64| members.learners.contains(replica);
+    let is_learner = |replica: &&u64| members.learners.contains(replica);
     let ready = wanted
         .iter()
-        .filter(learns)
+        .filter(is_learner)
         .find(|replica| is_ready(**replica));
     let leaving = members.voters.iter().find(|voter| !wanted.contains(voter));
     // A caught-up learner is promoted without waiting for other learners, which may never catch up.
@@ -53,11 +53,11 @@ pub fn next_step(
         }
         Some(leaving) => Some(vec![Change::Remove(*leaving)]),
         None => {
-            let stray = members
+            let unwanted = members
                 .learners
                 .iter()
                 .find(|learner| !wanted.contains(learner) && !learners.contains(learner));
-            stray.map(|learner| vec![Change::Remove(*learner)])
+            unwanted.map(|learner| vec![Change::Remove(*learner)])
         }
     }
 }
@@ -97,4 +97,4 @@ pub fn without_majority(
 }
 
 /// Entries that a learner may lack when it becomes a voter.
-const MOST_BEHIND: u64 = 64;
+const MAX_PROMOTION_LAG: u64 = 64;

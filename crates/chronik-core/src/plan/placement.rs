@@ -19,11 +19,11 @@ struct Load {
 /// are fewer nodes than replicas.
 pub fn place(
     catalog: &Catalog,
-    is_away: impl Fn(&NodeId) -> bool,
+    is_unreachable: impl Fn(&NodeId) -> bool,
     partitions: usize,
     factor: usize,
 ) -> Option<Vec<Vec<NodeId>>> {
-    Placer::new(catalog).place(is_away, partitions, factor)
+    Placer::new(catalog).place(is_unreachable, partitions, factor)
 }
 
 /// Places the topics of one request: it counts the catalog's load once, and each placed topic adds to the load for the
@@ -45,7 +45,7 @@ impl<'catalog> Placer<'catalog> {
     /// As [`place`].
     pub fn place(
         &mut self,
-        is_away: impl Fn(&NodeId) -> bool,
+        is_unreachable: impl Fn(&NodeId) -> bool,
         partitions: usize,
         factor: usize,
     ) -> Option<Vec<Vec<NodeId>>> {
@@ -53,7 +53,7 @@ impl<'catalog> Placer<'catalog> {
             return None;
         }
         let place_one = |_| {
-            let replicas = choose(self.catalog, &is_away, &self.loads, factor);
+            let replicas = choose(self.catalog, &is_unreachable, &self.loads, factor);
             count(&mut self.loads, &replicas);
             replicas
         };
@@ -78,11 +78,11 @@ fn eligible_nodes(catalog: &Catalog) -> impl Iterator<Item = &NodeId> {
 
 fn choose(
     catalog: &Catalog,
-    is_away: impl Fn(&NodeId) -> bool,
+    is_unreachable: impl Fn(&NodeId) -> bool,
     loads: &BTreeMap<NodeId, Load>,
     factor: usize,
 ) -> Vec<NodeId> {
-    let is_absent = |node: &NodeId| !catalog.nodes.contains_key(node) || is_away(node);
+    let is_absent = |node: &NodeId| !catalog.nodes.contains_key(node) || is_unreachable(node);
     let leader = loads
         .iter()
         .min_by_key(|(node, load)| (is_absent(node), **load, **node));

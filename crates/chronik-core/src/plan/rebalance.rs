@@ -50,15 +50,13 @@ pub struct Change {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
-    #[error("there is no node {0} that could hold replicas")]
+    #[error("node {0} is unknown or cannot hold replicas")]
     UnknownNode(NodeId),
     #[error(
         "{partitions} partitions need a replica on node {node}: no other reachable node can take them"
     )]
     NoEligibleNode { node: NodeId, partitions: usize },
-    #[error(
-        "{partitions} partitions of node {node} move already: they have to arrive or be cancelled first"
-    )]
+    #[error("{partitions} partitions on node {node} are already being reassigned")]
     Reassigning { node: NodeId, partitions: usize },
 }
 
@@ -72,8 +70,8 @@ impl Change {
 
 impl Layout {
     /// Builds the layout from the catalog, with the nodes that may receive replicas.
-    pub fn from_catalog(catalog: &Catalog, may_get: impl Fn(NodeId) -> bool) -> Layout {
-        let nodes = catalog.nodes.values().filter(|node| may_get(node.id));
+    pub fn from_catalog(catalog: &Catalog, is_eligible: impl Fn(NodeId) -> bool) -> Layout {
+        let nodes = catalog.nodes.values().filter(|node| is_eligible(node.id));
         let topics = catalog.topics.values().enumerate();
         let partitions = topics.flat_map(|(topic, known)| {
             known.partitions.iter().map(move |partition| Assignment {
@@ -93,8 +91,8 @@ impl Layout {
     pub fn shares(&self) -> BTreeMap<NodeId, (usize, usize)> {
         let mut shares: BTreeMap<NodeId, (usize, usize)> =
             self.nodes.keys().map(|node| (*node, (0, 0))).collect();
-        for placed in &self.partitions {
-            for (position, node) in placed.replicas.iter().enumerate() {
+        for assignment in &self.partitions {
+            for (position, node) in assignment.replicas.iter().enumerate() {
                 let share = shares.entry(*node).or_default();
                 share.0 += 1;
                 share.1 += usize::from(position == 0);
@@ -111,9 +109,9 @@ impl Layout {
             .map(|change| (change.group, change))
             .collect();
         let mut layout = self.clone();
-        for placed in &mut layout.partitions {
-            if let Some(change) = wanted.get(&placed.group) {
-                placed.replicas = change.to.clone();
+        for assignment in &mut layout.partitions {
+            if let Some(change) = wanted.get(&assignment.group) {
+                assignment.replicas = change.to.clone();
             }
         }
         layout
@@ -126,17 +124,17 @@ pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, PlanError> {
     match goal {
         Goal::Balance => {
             draft.spread_over_racks();
-            draft.even_out(|_| true);
-            draft.even_out_leaders();
+            draft.balance_replicas(|_| true);
+            draft.balance_leaders();
         }
-        Goal::Leaders => draft.even_out_leaders(),
-        Goal::Drain(node) => draft.empty(node)?,
+        Goal::Leaders => draft.balance_leaders(),
+        Goal::Drain(node) => draft.drain(node)?,
         Goal::Fill(node) => {
             if !layout.nodes.contains_key(&node) {
                 return Err(PlanError::UnknownNode(node));
             }
-            draft.even_out(|target| target == node);
-            draft.even_out_leaders();
+            draft.balance_replicas(|target| target == node);
+            draft.balance_leaders();
         }
     }
     Ok(draft.changes(layout))
@@ -159,10 +157,10 @@ impl<'a> Draft<'a> {
             holds: layout.nodes.keys().map(|node| (*node, 0)).collect(),
             of_topic: BTreeMap::new(),
         };
-        for placed in &layout.partitions {
-            for node in &placed.replicas {
+        for assignment in &layout.partitions {
+            for node in &assignment.replicas {
                 *draft.holds.entry(*node).or_default() += 1;
-                *draft.of_topic.entry((placed.topic, *node)).or_default() += 1;
+                *draft.of_topic.entry((assignment.topic, *node)).or_default() += 1;
             }
         }
         draft
@@ -178,24 +176,24 @@ impl<'a> Draft<'a> {
     }
 
     fn rack_repair(&self, at: usize) -> Option<(NodeId, NodeId)> {
-        let placed = &self.partitions[at];
-        if placed.is_reassigning {
+        let assignment = &self.partitions[at];
+        if assignment.is_reassigning {
             return None;
         }
-        let racks = self.racks(&placed.replicas);
-        let holders = placed.replicas.iter().rev();
+        let racks = self.racks(&assignment.replicas);
+        let holders = assignment.replicas.iter().rev();
         let mut shared = holders.filter(|node| {
-            let others: Vec<NodeId> = without(&placed.replicas, **node);
-            self.is_there(**node) && self.racks(&others) == racks
+            let others: Vec<NodeId> = without(&assignment.replicas, **node);
+            self.is_eligible(**node) && self.racks(&others) == racks
         });
         let source = shared.next()?;
         let better = |target: &NodeId| {
-            let mut replicas = without(&placed.replicas, *source);
+            let mut replicas = without(&assignment.replicas, *source);
             replicas.push(*target);
             self.racks(&replicas) > racks
         };
         let target = self
-            .free(at)
+            .candidates(at)
             .filter(better)
             .min_by_key(|node| self.load(*node))?;
         Some((*source, target))
@@ -203,13 +201,16 @@ impl<'a> Draft<'a> {
 
     /// Moves replicas from the fullest node to the emptiest, until no node holds two more than another that could take
     /// one.
-    fn even_out(&mut self, is_target: impl Fn(NodeId) -> bool) {
-        while let Some((at, source, target)) = self.next_even(&is_target) {
+    fn balance_replicas(&mut self, is_target: impl Fn(NodeId) -> bool) {
+        while let Some((at, source, target)) = self.next_balancing_move(&is_target) {
             self.replace(at, source, target);
         }
     }
 
-    fn next_even(&self, is_target: &impl Fn(NodeId) -> bool) -> Option<(usize, NodeId, NodeId)> {
+    fn next_balancing_move(
+        &self,
+        is_target: &impl Fn(NodeId) -> bool,
+    ) -> Option<(usize, NodeId, NodeId)> {
         let mut targets: Vec<NodeId> = self.nodes.keys().copied().collect();
         targets.retain(|node| is_target(*node));
         targets.sort_by_key(|node| self.load(*node));
@@ -234,30 +235,31 @@ impl<'a> Draft<'a> {
     /// Returns the best partition to move between two nodes: one whose topic is most concentrated on the source, and
     /// whose leader stays.
     fn best_to_move(&self, source: NodeId, target: NodeId) -> Option<usize> {
-        let crowds = |topic: usize, node: NodeId| {
+        let topic_replicas = |topic: usize, node: NodeId| {
             let count = self.of_topic.get(&(topic, node)).copied().unwrap_or(0);
             i64::try_from(count).unwrap_or(i64::MAX)
         };
-        let may_move = |placed: &Assignment| {
-            let replicas = &placed.replicas;
+        let may_move = |assignment: &Assignment| {
+            let replicas = &assignment.replicas;
             let mut after = without(replicas, source);
             after.push(target);
-            !placed.is_reassigning
+            !assignment.is_reassigning
                 && replicas.contains(&source)
                 && !replicas.contains(&target)
                 && self.racks(&after) >= self.racks(replicas)
         };
         let movable = self.partitions.iter().enumerate();
-        let movable = movable.filter(|(_, placed)| may_move(placed));
-        let best = movable.min_by_key(|(at, placed)| {
-            let relief = crowds(placed.topic, source) - crowds(placed.topic, target);
-            (-relief, placed.replicas[0] == source, *at)
+        let movable = movable.filter(|(_, assignment)| may_move(assignment));
+        let best = movable.min_by_key(|(at, assignment)| {
+            let imbalance =
+                topic_replicas(assignment.topic, source) - topic_replicas(assignment.topic, target);
+            (-imbalance, assignment.replicas[0] == source, *at)
         });
         best.map(|(at, _)| at)
     }
 
-    fn empty(&mut self, node: NodeId) -> Result<(), PlanError> {
-        let holds = |placed: &Assignment| placed.replicas.contains(&node);
+    fn drain(&mut self, node: NodeId) -> Result<(), PlanError> {
+        let holds = |assignment: &Assignment| assignment.replicas.contains(&node);
         let held: Vec<usize> = (0..self.partitions.len())
             .filter(|at| holds(&self.partitions[*at]))
             .collect();
@@ -271,33 +273,33 @@ impl<'a> Draft<'a> {
                 partitions: moving,
             });
         }
-        let mut homeless = 0;
+        let mut unplaced = 0;
         for at in held {
-            match self.new_home(at, node) {
+            match self.drain_target(at, node) {
                 Some(target) => self.replace(at, node, target),
-                None => homeless += 1,
+                None => unplaced += 1,
             }
         }
-        match homeless {
+        match unplaced {
             0 => Ok(()),
             partitions => Err(PlanError::NoEligibleNode { node, partitions }),
         }
     }
 
-    fn new_home(&self, at: usize, leaves: NodeId) -> Option<NodeId> {
-        let placed = &self.partitions[at];
+    fn drain_target(&self, at: usize, leaves: NodeId) -> Option<NodeId> {
+        let assignment = &self.partitions[at];
         let racks_with = |target: NodeId| {
-            let mut replicas = without(&placed.replicas, leaves);
+            let mut replicas = without(&assignment.replicas, leaves);
             replicas.push(target);
             self.racks(&replicas)
         };
-        let free = self.free(at).filter(|target| *target != leaves);
+        let free = self.candidates(at).filter(|target| *target != leaves);
         free.min_by_key(|target| (usize::MAX - racks_with(*target), self.load(*target)))
     }
 
     /// Moves leaderships from the node with the most to one with at least two fewer, through intermediate nodes if
     /// necessary.
-    fn even_out_leaders(&mut self) {
+    fn balance_leaders(&mut self) {
         while let Some(path) = self.leader_path() {
             for (at, next) in path {
                 let replicas = &mut self.partitions[at].replicas;
@@ -309,8 +311,12 @@ impl<'a> Draft<'a> {
 
     fn leader_path(&self) -> Option<Vec<(usize, NodeId)>> {
         let mut leads: BTreeMap<NodeId, usize> = self.nodes.keys().map(|node| (*node, 0)).collect();
-        for placed in &self.partitions {
-            if let Some(count) = placed.replicas.first().and_then(|node| leads.get_mut(node)) {
+        for assignment in &self.partitions {
+            if let Some(count) = assignment
+                .replicas
+                .first()
+                .and_then(|node| leads.get_mut(node))
+            {
                 *count += 1;
             }
         }
@@ -319,19 +325,19 @@ impl<'a> Draft<'a> {
         let edges = self.leader_edges();
         sources.into_iter().find_map(|source| {
             let is_end = |node: NodeId| leads[&node] + 2 <= leads[&source];
-            shortest(&edges, source, is_end)
+            shortest_path(&edges, source, is_end)
         })
     }
 
     /// For each pair of a leader node and a node that could take over, returns one partition that allows it.
     fn leader_edges(&self) -> BTreeMap<NodeId, BTreeMap<NodeId, usize>> {
         let mut edges: BTreeMap<NodeId, BTreeMap<NodeId, usize>> = BTreeMap::new();
-        for (at, placed) in self.partitions.iter().enumerate() {
-            let Some((leader, others)) = placed.replicas.split_first() else {
+        for (at, assignment) in self.partitions.iter().enumerate() {
+            let Some((leader, others)) = assignment.replicas.split_first() else {
                 continue;
             };
-            let others = others.iter().filter(|node| self.is_there(**node));
-            for other in others.filter(|_| !placed.is_reassigning) {
+            let others = others.iter().filter(|node| self.is_eligible(**node));
+            for other in others.filter(|_| !assignment.is_reassigning) {
                 let from = edges.entry(*leader).or_default();
                 from.entry(*other).or_insert(at);
             }
@@ -340,10 +346,10 @@ impl<'a> Draft<'a> {
     }
 
     fn replace(&mut self, at: usize, source: NodeId, target: NodeId) {
-        let placed = &mut self.partitions[at];
-        let position = placed.replicas.iter().position(|node| *node == source);
-        placed.replicas[position.expect("it holds a replica")] = target;
-        let topic = placed.topic;
+        let assignment = &mut self.partitions[at];
+        let position = assignment.replicas.iter().position(|node| *node == source);
+        assignment.replicas[position.expect("it holds a replica")] = target;
+        let topic = assignment.topic;
         *self.holds.entry(source).or_default() -= 1;
         *self.holds.entry(target).or_default() += 1;
         *self.of_topic.entry((topic, source)).or_default() -= 1;
@@ -351,7 +357,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Nodes that could take a replica of a partition.
-    fn free(&self, at: usize) -> impl Iterator<Item = NodeId> + '_ {
+    fn candidates(&self, at: usize) -> impl Iterator<Item = NodeId> + '_ {
         let replicas = &self.partitions[at].replicas;
         let nodes = self.nodes.keys().copied();
         nodes.filter(|node| !replicas.contains(node))
@@ -361,7 +367,7 @@ impl<'a> Draft<'a> {
         (self.holds.get(&node).copied().unwrap_or(0), node)
     }
 
-    fn is_there(&self, node: NodeId) -> bool {
+    fn is_eligible(&self, node: NodeId) -> bool {
         self.nodes.contains_key(&node)
     }
 
@@ -393,7 +399,7 @@ impl<'a> Draft<'a> {
 
 /// Returns the partitions whose leaders change, with their new leaders, on the shortest path from `source` to an end
 /// node.
-fn shortest(
+fn shortest_path(
     edges: &BTreeMap<NodeId, BTreeMap<NodeId, usize>>,
     source: NodeId,
     is_end: impl Fn(NodeId) -> bool,

@@ -11,22 +11,24 @@ use super::{MAX_IN_FLIGHT, RaftAction, RaftGroup};
 
 #[derive(Default)]
 pub(super) struct CatchUp {
-    paced: BTreeSet<u64>,
+    throttled: BTreeSet<u64>,
     /// In the order in which they were created.
     waiting: VecDeque<Message>,
 }
 
 /// Maximum in-flight messages to a throttled learner.
-const PACED_IN_FLIGHT: usize = 1;
+const THROTTLED_IN_FLIGHT: usize = 1;
 
 impl RaftGroup {
     /// Throttles these peers while they are learners: their catch-up messages wait for [`RaftGroup::release_throttled`].
     pub fn throttle_learners(&mut self, peers: &[u64]) {
-        let is_same = peers.len() == self.catch_up.paced.len()
-            && peers.iter().all(|peer| self.catch_up.paced.contains(peer));
+        let is_same = peers.len() == self.catch_up.throttled.len()
+            && peers
+                .iter()
+                .all(|peer| self.catch_up.throttled.contains(peer));
         if !is_same {
-            self.catch_up.paced = peers.iter().copied().collect();
-            self.fit_windows();
+            self.catch_up.throttled = peers.iter().copied().collect();
+            self.update_inflight_limits();
         }
     }
 
@@ -54,68 +56,71 @@ impl RaftGroup {
 
     /// Emits a send action for the messages that are not throttled, and queues the rest.
     pub(super) fn send(&mut self, messages: Vec<Message>, out: &mut Vec<RaftAction>) {
-        let mut at_once = messages;
-        if !self.catch_up.paced.is_empty() {
-            let waits = |message: &mut Message| is_catch_up(message) && self.is_paced(message.to);
-            let waiting: Vec<Message> = at_once.extract_if(.., waits).collect();
+        let mut immediate = messages;
+        if !self.catch_up.throttled.is_empty() {
+            let waits =
+                |message: &mut Message| is_catch_up(message) && self.is_throttled(message.to);
+            let waiting: Vec<Message> = immediate.extract_if(.., waits).collect();
             self.catch_up.waiting.extend(waiting);
         }
-        if !at_once.is_empty() {
-            out.push(RaftAction::Send(at_once));
+        if !immediate.is_empty() {
+            out.push(RaftAction::Send(immediate));
         }
     }
 
     /// Sends the queued messages of peers that are no longer throttled.
-    pub(super) fn send_freed(&mut self, out: &mut Vec<RaftAction>) {
+    pub(super) fn send_unthrottled(&mut self, out: &mut Vec<RaftAction>) {
         if !self.has_throttled_messages() {
             return;
         }
         let waiting = std::mem::take(&mut self.catch_up.waiting).into_iter();
-        let (waiting, freed) = waiting.partition(|message| self.is_paced(message.to));
+        let (waiting, unthrottled) = waiting.partition(|message| self.is_throttled(message.to));
         self.catch_up.waiting = waiting;
-        self.send(freed.into(), out);
+        self.send(unthrottled.into(), out);
     }
 
     /// Drops the queued messages, which are obsolete after a change of leader or term.
-    pub(super) fn forget_waiting(&mut self) {
+    pub(super) fn drop_throttled(&mut self) {
         self.catch_up.waiting.clear();
-        self.fit_windows();
+        self.update_inflight_limits();
     }
 
     /// Sets each peer's in-flight message limit according to whether it is throttled.
-    pub(super) fn fit_windows(&mut self) {
+    pub(super) fn update_inflight_limits(&mut self) {
         if !self.is_leader() {
             return;
         }
         let peers: Vec<u64> = self.node.raft.prs().iter().map(|(peer, _)| *peer).collect();
         for peer in peers {
-            let most = match self.is_paced(peer) {
-                true => PACED_IN_FLIGHT,
+            let limit = match self.is_throttled(peer) {
+                true => THROTTLED_IN_FLIGHT,
                 false => MAX_IN_FLIGHT,
             };
-            self.node.raft.adjust_max_inflight_msgs(peer, most);
+            self.node.raft.adjust_max_inflight_msgs(peer, limit);
         }
     }
 
     /// Returns whether a message could only trigger another message for a peer that already has one queued. It still
     /// marks the peer as active.
-    pub(super) fn is_early(&mut self, message: &Message) -> bool {
-        let asks_for_more = match message.get_msg_type() {
+    pub(super) fn is_redundant_response(&mut self, message: &Message) -> bool {
+        let triggers_append = match message.get_msg_type() {
             MessageType::MsgHeartbeatResponse => true,
             MessageType::MsgAppendResponse => message.reject,
             _ => false,
         };
-        let is_early = asks_for_more
+        let is_redundant_response = triggers_append
             && message.term == self.term()
             && self.has_throttled_message_for(message.from);
-        if is_early && let Some(progress) = self.node.raft.mut_prs().get_mut(message.from) {
+        if is_redundant_response
+            && let Some(progress) = self.node.raft.mut_prs().get_mut(message.from)
+        {
             progress.recent_active = true;
         }
-        is_early
+        is_redundant_response
     }
 
-    fn is_paced(&self, peer: u64) -> bool {
-        self.catch_up.paced.contains(&peer) && self.is_learner(peer)
+    fn is_throttled(&self, peer: u64) -> bool {
+        self.catch_up.throttled.contains(&peer) && self.is_learner(peer)
     }
 }
 

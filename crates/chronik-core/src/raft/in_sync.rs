@@ -23,15 +23,15 @@ pub(super) struct InSync {
     term: u64,
     tick: u64,
     /// Samples of the last index, oldest first.
-    past: VecDeque<(u64, u64)>,
-    peers: BTreeMap<u64, Watched>,
+    samples: VecDeque<(u64, u64)>,
+    peers: BTreeMap<u64, Follower>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Watched {
-    heard_at: u64,
+struct Follower {
+    last_response: u64,
     is_in_sync: bool,
-    keeps_up_since: u64,
+    caught_up_since: u64,
 }
 
 /// Number of last-index samples kept, regardless of the time that they cover.
@@ -43,7 +43,7 @@ impl InSync {
             lag,
             term: 0,
             tick: 0,
-            past: VecDeque::new(),
+            samples: VecDeque::new(),
             peers: BTreeMap::new(),
         }
     }
@@ -59,7 +59,7 @@ impl InSync {
         self.tick += 1;
         self.sample(last_index);
         let (tick, lag) = (self.tick, self.lag);
-        let (since, floor) = *self.past.front().expect("a sample was just taken");
+        let (since, floor) = *self.samples.front().expect("a sample was just taken");
         // Until that much time has passed, no sample is old enough to lag behind.
         let floor = if tick - since < lag.max_ticks {
             0
@@ -68,22 +68,23 @@ impl InSync {
         };
         let mut peers = BTreeMap::new();
         for peer in voters {
-            let fresh = Watched {
-                heard_at: tick,
+            let fresh = Follower {
+                last_response: tick,
                 is_in_sync: true,
-                keeps_up_since: tick,
+                caught_up_since: tick,
             };
-            let mut watched = self.peers.get(&peer.replica).copied().unwrap_or(fresh);
+            let mut follower = self.peers.get(&peer.replica).copied().unwrap_or(fresh);
             if peer.is_active {
-                watched.heard_at = tick;
+                follower.last_response = tick;
             }
-            let keeps_up = tick - watched.heard_at < lag.max_ticks && peer.matched >= floor;
-            if !keeps_up {
-                watched.keeps_up_since = tick;
-                watched.is_in_sync = false;
+            let is_caught_up =
+                tick - follower.last_response < lag.max_ticks && peer.matched >= floor;
+            if !is_caught_up {
+                follower.caught_up_since = tick;
+                follower.is_in_sync = false;
             }
-            watched.is_in_sync |= tick - watched.keeps_up_since >= lag.rejoin_ticks;
-            peers.insert(peer.replica, watched);
+            follower.is_in_sync |= tick - follower.caught_up_since >= lag.rejoin_ticks;
+            peers.insert(peer.replica, follower);
         }
         self.peers = peers;
     }
@@ -106,18 +107,18 @@ impl InSync {
     }
 
     fn sample(&mut self, last_index: u64) {
-        let pace = (self.lag.max_ticks / SAMPLES).max(1);
-        let newest = self.past.back().map_or(0, |(tick, _)| *tick);
-        if self.past.is_empty() || self.tick - newest >= pace {
-            self.past.push_back((self.tick, last_index));
+        let interval = (self.lag.max_ticks / SAMPLES).max(1);
+        let newest = self.samples.back().map_or(0, |(tick, _)| *tick);
+        if self.samples.is_empty() || self.tick - newest >= interval {
+            self.samples.push_back((self.tick, last_index));
         }
         // The front is the newest sample that is old enough.
         while self
-            .past
+            .samples
             .get(1)
             .is_some_and(|(tick, _)| self.tick - tick >= self.lag.max_ticks)
         {
-            self.past.pop_front();
+            self.samples.pop_front();
         }
     }
 }

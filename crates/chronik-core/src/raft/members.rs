@@ -28,13 +28,13 @@ pub enum Change {
 /// Why a change of members was not proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRejected {
-    #[error("this replica does not lead the group")]
+    #[error("this replica is not the leader")]
     NotLeader,
-    #[error("leadership is being handed over")]
+    #[error("a leadership transfer is in progress")]
     Transferring,
-    #[error("an earlier change is not finished")]
+    #[error("an earlier membership change is still in progress")]
     Unfinished,
-    #[error("a group without voters could not decide anything")]
+    #[error("the change would leave the Raft group without voters")]
     NoVoters,
     #[error("there is nothing to change")]
     Nothing,
@@ -62,11 +62,11 @@ impl Members {
 
     /// Returns whether the voters for which `has` holds are a majority, of both sets in a joint state.
     pub fn is_majority(&self, has: impl Fn(u64) -> bool) -> bool {
-        let most = |voters: &[u64]| {
+        let has_majority = |voters: &[u64]| {
             let count = voters.iter().filter(|voter| has(**voter)).count();
             voters.is_empty() || count > voters.len() / 2
         };
-        !self.voters.is_empty() && most(&self.voters) && most(&self.voters_outgoing)
+        !self.voters.is_empty() && has_majority(&self.voters) && has_majority(&self.voters_outgoing)
     }
 
     /// Whether membership changes could have produced these lists.

@@ -37,7 +37,7 @@ pub use install::Install;
 pub use members::{Change, ChangeRejected, Members};
 pub use raft::eraftpb;
 use reads::Reads;
-use storage::View;
+use storage::RaftStorage;
 pub use storage::{TermStart, Trim};
 pub use stored::{HardState, Stored, changes_members};
 pub use transfer::TransferRejected;
@@ -127,23 +127,23 @@ pub struct Peer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeRejected {
-    #[error("this replica does not lead the group")]
+    #[error("this replica is not the leader")]
     NotLeader,
-    #[error("this replica leads, but its term has no committed entry yet")]
+    #[error("the leader has not committed an entry in its term yet")]
     NotReady,
-    #[error("leadership is being handed over: the proposal may wait until that has ended")]
+    #[error("a leadership transfer is in progress; retry when it has finished")]
     Transferring,
 }
 
 /// One replica of one Raft group.
 pub struct RaftGroup {
     uid: GroupUid,
-    node: RawNode<View>,
+    node: RawNode<RaftStorage>,
     applies_entries: bool,
     leadership: Leadership,
     committed: u64,
     /// The commit index last broadcast to all peers.
-    told: u64,
+    announced_commit: u64,
     /// Membership changes up to this index are in effect.
     members_as_of: u64,
     /// Readies that are being written, with the messages that wait for them.
@@ -196,9 +196,9 @@ impl RaftGroup {
             ..Config::default()
         };
         let members_as_of = stored.members_as_of;
-        let view = View::new(stored, commit, settings.applies_entries);
+        let storage = RaftStorage::new(stored, commit, settings.applies_entries);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let node = RawNode::new(&config, view, &logger)
+        let node = RawNode::new(&config, storage, &logger)
             .expect("the configuration is valid by construction");
         let term = node.raft.term;
         RaftGroup {
@@ -207,7 +207,7 @@ impl RaftGroup {
             applies_entries: settings.applies_entries,
             leadership: Leadership { term, leader: 0 },
             committed: commit,
-            told: 0,
+            announced_commit: 0,
             members_as_of,
             unpersisted: VecDeque::new(),
             unwritten: None,
@@ -293,7 +293,7 @@ impl RaftGroup {
     /// Returns whether this replica is the only member and voter; such a group needs no ticks and has a leader as soon
     /// as it exists.
     pub fn is_sole_member(&self) -> bool {
-        self.wins_alone() && self.node.raft.prs().iter().count() == 1
+        self.is_sole_voter() && self.node.raft.prs().iter().count() == 1
     }
 
     /// Returns each peer's progress, sorted by replica; empty unless this replica is the leader.
@@ -394,24 +394,24 @@ impl RaftGroup {
         self.node
             .raft
             .step(message)
-            .expect("a ready leader takes proposals of any size");
-        self.told = self.node.raft.raft_log.committed;
+            .expect("a ready leader accepts proposals of any size");
+        self.announced_commit = self.node.raft.raft_log.committed;
         Ok(first)
     }
 
     /// Returns the commit index, if this replica is the leader and has not broadcast it yet.
     pub fn unannounced_commit(&self) -> Option<u64> {
         let committed = self.node.raft.raft_log.committed;
-        let tells = self.is_leader() && !self.applies_entries && !self.is_sole_member();
-        (tells && committed > self.told).then_some(committed)
+        let announces = self.is_leader() && !self.applies_entries && !self.is_sole_member();
+        (announces && committed > self.announced_commit).then_some(committed)
     }
 
     /// Broadcasts the commit index, unless a proposal already carried this index.
     pub fn announce_commit(&mut self, index: u64) {
-        if self.told < index
+        if self.announced_commit < index
             && let Some(committed) = self.unannounced_commit()
         {
-            self.told = committed;
+            self.announced_commit = committed;
             self.node.raft.bcast_append();
         }
     }
@@ -436,7 +436,7 @@ impl RaftGroup {
         }
         self.node
             .propose_conf_change(Vec::new(), members::proposal(changes))
-            .expect("a ready leader takes changes of any size");
+            .expect("a ready leader accepts changes of any size");
         Ok(())
     }
 
@@ -449,7 +449,10 @@ impl RaftGroup {
         self.validate(&message)?;
         let cannot_take_over =
             message.get_msg_type() == MessageType::MsgTimeoutNow && !self.may_campaign();
-        if cannot_take_over || self.is_early(&message) || self.is_stale_rejection(&message) {
+        if cannot_take_over
+            || self.is_redundant_response(&message)
+            || self.is_stale_rejection(&message)
+        {
             return Ok(());
         }
         if self.planted.is(Fault::StaleTermAccepted) && message.term != 0 {
@@ -486,30 +489,30 @@ impl RaftGroup {
             raft.leader_id = 0;
         }
         if self.is_leader() {
-            self.watch_peers();
+            self.update_isr();
         }
     }
 
     /// Returns whether the group is quiescent: it is idle and the failure detector reports its peers alive. That is a
     /// leader whose members all have every entry, or a follower that has a leader. It may then be ticked less often.
-    pub fn is_quiescent(&self, is_there: impl Fn(u64) -> bool) -> bool {
+    pub fn is_quiescent(&self, is_alive: impl Fn(u64) -> bool) -> bool {
         let raft = &self.node.raft;
-        if !self.reads.are_done() {
+        if !self.reads.is_idle() {
             return false;
         }
         match raft.state {
             StateRole::Leader => {
                 let last_index = self.last_index();
-                let has_all = |(replica, progress): (&u64, &Progress)| {
-                    let is_heard = progress.recent_active && is_there(*replica);
-                    progress.matched == last_index && (is_heard || *replica == raft.id)
+                let is_caught_up = |(replica, progress): (&u64, &Progress)| {
+                    let is_responsive = progress.recent_active && is_alive(*replica);
+                    progress.matched == last_index && (is_responsive || *replica == raft.id)
                 };
                 raft.raft_log.committed == last_index
                     && raft.lead_transferee.is_none()
                     && self.in_sync.is_complete()
-                    && raft.prs().iter().all(has_all)
+                    && raft.prs().iter().all(is_caught_up)
             }
-            StateRole::Follower => raft.leader_id != 0 && is_there(raft.leader_id),
+            StateRole::Follower => raft.leader_id != 0 && is_alive(raft.leader_id),
             StateRole::Candidate | StateRole::PreCandidate => false,
         }
     }
@@ -532,15 +535,15 @@ impl RaftGroup {
     /// Steps down because the failure detector sees too few live peers to commit anything. Waiting requests learn it
     /// now instead of at Raft's next quorum check.
     pub fn step_down_without_quorum(&mut self) {
-        if self.is_leader() && !self.wins_alone() {
+        if self.is_leader() && !self.is_sole_voter() {
             let term = self.term();
             self.node.raft.become_follower(term, 0);
         }
     }
 
-    /// Asks for a linearizable read; [`RaftAction::ReadConfirmed`] of this round or a later one answers it.
+    /// Requests a linearizable read; [`RaftAction::ReadConfirmed`] of this round or a later one completes it.
     pub fn read_index(&mut self) -> u64 {
-        self.reads.want()
+        self.reads.request()
     }
 
     /// Messages to this peer may have been lost.
@@ -588,7 +591,7 @@ impl RaftGroup {
             return None;
         }
         let applied = self.node.raft.raft_log.applied;
-        assert!(index <= applied, "what is not applied is in no snapshot");
+        assert!(index <= applied, "a snapshot covers only applied entries");
         let term = self.term_of(index).filter(|_| index >= self.trim().index)?;
         let trim = Trim { index, term };
         Some(Install {
@@ -618,13 +621,13 @@ impl RaftGroup {
 
     /// The entries of a [`Fetch`], from its lowest index on; none if they could not be read.
     pub fn fetched(&mut self, id: u64, entries: Vec<Entry>) {
-        let Some(contexts) = self.node.mut_store().lend(id, entries) else {
+        let Some(contexts) = self.node.mut_store().provide_fetched(id, entries) else {
             return;
         };
         contexts
             .into_iter()
             .for_each(|context| self.node.on_entries_fetched(context));
-        self.node.mut_store().end_loan();
+        self.node.mut_store().clear_fetched();
     }
 
     /// The owner reports that entries are applied, so that they need not be kept in memory.
@@ -673,21 +676,21 @@ impl RaftGroup {
 
     /// Returns everything that storage must remember, as of all actions emitted so far.
     pub fn stored(&self) -> Stored {
-        let view = self.node.store();
+        let storage = self.node.store();
         let tail = match self.applies_entries {
             true => self.unapplied().cloned().collect(),
             false => Vec::new(),
         };
         Stored {
-            hard_state: view.hard_state(),
+            hard_state: storage.hard_state(),
             members: self.members(),
             members_as_of: self.members_as_of,
-            trim: view.trim(),
-            last_index: view.stored_last_index(),
-            terms: view.terms().to_vec(),
+            trim: storage.trim(),
+            last_index: storage.stored_last_index(),
+            terms: storage.terms().to_vec(),
             applied: self.node.raft.raft_log.applied,
             tail,
-            changes: view.changes_after(self.members_as_of).cloned().collect(),
+            changes: storage.changes_after(self.members_as_of).cloned().collect(),
         }
     }
 
@@ -718,7 +721,7 @@ impl RaftGroup {
             .collect()
     }
 
-    fn watch_peers(&mut self) {
+    fn update_isr(&mut self) {
         let (me, last_index, term) = (self.replica(), self.last_index(), self.term());
         let progress = self.node.raft.prs();
         let voters = progress.conf().voters().ids();
@@ -737,7 +740,7 @@ impl RaftGroup {
     }
 
     /// Returns whether this replica's own vote is a majority.
-    fn wins_alone(&self) -> bool {
+    fn is_sole_voter(&self) -> bool {
         let voters = self.node.raft.prs().conf().voters();
         voters.contains(self.replica()) && voters.ids().iter().all(|voter| voter == self.replica())
     }
@@ -746,7 +749,7 @@ impl RaftGroup {
     /// it also reads the log below a snapshot that is still being written to disk.
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
-        self.installing.is_none() && (!self.wins_alone() || log.persisted == log.last_index())
+        self.installing.is_none() && (!self.is_sole_voter() || log.persisted == log.last_index())
     }
 
     /// A follower rejects an entry that it has acknowledged: the message was delayed, or the follower lost data. Sending

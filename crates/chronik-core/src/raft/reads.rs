@@ -12,15 +12,15 @@ pub(super) struct Reads {
     boot: u64,
     /// The round that a read requested now belongs to.
     next_round: u64,
-    is_wanted: bool,
-    asked: Option<Asked>,
+    is_requested: bool,
+    in_flight: Option<InFlight>,
     contexts: u64,
     /// A round and the commit index that it waits for.
     confirmed: Option<(u64, u64)>,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct InFlight {
     round: u64,
     /// An answer to this attempt or any later one confirms the round, so a slow leader is not outrun by retries.
     first_context: u64,
@@ -36,38 +36,38 @@ impl Reads {
         Reads {
             boot,
             next_round: 1,
-            is_wanted: false,
-            asked: None,
+            is_requested: false,
+            in_flight: None,
             contexts: 0,
             confirmed: None,
         }
     }
 
-    pub(super) fn want(&mut self) -> u64 {
-        self.is_wanted = true;
+    pub(super) fn request(&mut self) -> u64 {
+        self.is_requested = true;
         self.next_round
     }
 
     /// Returns whether a round should be started or retried now.
-    pub(super) fn are_due(&self) -> bool {
-        match &self.asked {
-            Some(asked) => asked.is_lost,
-            None => self.is_wanted && self.confirmed.is_none(),
+    pub(super) fn is_round_due(&self) -> bool {
+        match &self.in_flight {
+            Some(in_flight) => in_flight.is_lost,
+            None => self.is_requested && self.confirmed.is_none(),
         }
     }
 
     /// Returns the context for the ReadIndex request to raft-rs.
-    pub(super) fn ask(&mut self) -> Vec<u8> {
+    pub(super) fn start_round(&mut self) -> Vec<u8> {
         self.contexts += 1;
         let context = self.contexts;
-        let lost = self.asked.take();
-        let lost = lost.map(|asked| (asked.round, asked.first_context));
+        let lost = self.in_flight.take();
+        let lost = lost.map(|in_flight| (in_flight.round, in_flight.first_context));
         let (round, first_context) = lost.unwrap_or_else(|| {
-            self.is_wanted = false;
+            self.is_requested = false;
             self.next_round += 1;
             (self.next_round - 1, context)
         });
-        self.asked = Some(Asked {
+        self.in_flight = Some(InFlight {
             round,
             first_context,
             ticks: 0,
@@ -79,22 +79,22 @@ impl Reads {
     }
 
     /// The leader changed or is unknown, so the round in flight is lost.
-    pub(super) fn forgotten(&mut self) {
-        if let Some(asked) = &mut self.asked {
-            asked.is_lost = true;
+    pub(super) fn mark_lost(&mut self) {
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.is_lost = true;
         }
     }
 
     pub(super) fn tick(&mut self) {
-        if let Some(asked) = &mut self.asked {
-            asked.ticks += 1;
-            asked.is_lost |= asked.ticks >= LOST_AFTER_TICKS;
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.ticks += 1;
+            in_flight.is_lost |= in_flight.ticks >= LOST_AFTER_TICKS;
         }
     }
 
     /// Returns whether there is no round in flight that might need a retry.
-    pub(super) fn are_done(&self) -> bool {
-        self.asked.is_none()
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_none()
     }
 
     pub(super) fn confirm(&mut self, context: &[u8], index: u64) {
@@ -102,14 +102,15 @@ impl Reads {
         let (Ok(boot), Ok(context)) = (input.u64(), input.u64()) else {
             return;
         };
-        let current = |asked: &mut Asked| boot == self.boot && context >= asked.first_context;
-        if let Some(asked) = self.asked.take_if(current) {
-            self.confirmed = Some((asked.round, index));
+        let current =
+            |in_flight: &mut InFlight| boot == self.boot && context >= in_flight.first_context;
+        if let Some(in_flight) = self.in_flight.take_if(current) {
+            self.confirmed = Some((in_flight.round, index));
         }
     }
 
     /// Returns the confirmed round and its index, once `committed` has reached that index.
-    pub(super) fn answered(&mut self, committed: u64) -> Option<(u64, u64)> {
+    pub(super) fn take_confirmed(&mut self, committed: u64) -> Option<(u64, u64)> {
         self.confirmed.take_if(|(_, index)| *index <= committed)
     }
 }

@@ -35,17 +35,17 @@ impl RaftGroup {
             }
             self.accept_ready(out);
         }
-        self.send_freed(out);
-        self.note_commit(out);
-        let view = self.node.mut_store();
-        out.extend(view.take_fetches().into_iter().map(RaftAction::Fetch));
-        if view.take_snapshot_want() {
+        self.send_unthrottled(out);
+        self.emit_commit(out);
+        let storage = self.node.mut_store();
+        out.extend(storage.take_fetches().into_iter().map(RaftAction::Fetch));
+        if storage.take_snapshot_request() {
             out.push(RaftAction::SnapshotWanted);
         }
         if self.confirmed_commit.is_none() && self.is_serving() {
             self.confirmed_commit = Some(self.committed);
         }
-        if let Some((round, index)) = self.reads.answered(self.committed) {
+        if let Some((round, index)) = self.reads.take_confirmed(self.committed) {
             self.confirmed_commit.get_or_insert(index);
             out.push(RaftAction::ReadConfirmed { round, index });
         }
@@ -54,8 +54,8 @@ impl RaftGroup {
     /// Starts a ReadIndex round. A leader that has not yet committed in its term drops such requests, so rounds wait
     /// here until it has.
     fn confirm_reads(&mut self) {
-        if self.reads.are_due() && self.node.raft.commit_to_current_term() {
-            self.node.read_index(self.reads.ask());
+        if self.reads.is_round_due() && self.node.raft.commit_to_current_term() {
+            self.node.read_index(self.reads.start_round());
         }
     }
 
@@ -64,8 +64,8 @@ impl RaftGroup {
         let mut ready = self.node.ready();
         let number = ready.number();
         let hard_state = ready.hs().map(HardState::from_raft);
-        let turns_term = ready.hs().is_some_and(|hs| self.turns_term(hs));
-        let mut at_once = ready.take_messages();
+        let changes_term_or_vote = ready.hs().is_some_and(|hs| self.changes_term_or_vote(hs));
+        let mut immediate = ready.take_messages();
         let mut after_persist = ready.take_persisted_messages();
         let install = self.accept_snapshot(&ready);
         let entries = ready.take_entries();
@@ -79,15 +79,15 @@ impl RaftGroup {
             self.node.mut_store().set_hard_state(hard_state);
             self.unwritten = Some(hard_state);
         }
-        self.note_leadership(out);
-        if turns_term {
+        self.emit_leadership(out);
+        if changes_term_or_vote {
             // A single voter with learners wins inside `campaign`: its appends wait until its term is durable.
-            after_persist.splice(0..0, at_once.drain(..));
+            after_persist.splice(0..0, immediate.drain(..));
         }
         if self.planted.is(Fault::AckBeforeSync) {
-            at_once.append(&mut after_persist);
+            immediate.append(&mut after_persist);
         }
-        self.send(at_once, out);
+        self.send(immediate, out);
 
         let writes = ready.must_sync();
         let waits = writes || !self.unpersisted.is_empty();
@@ -99,11 +99,13 @@ impl RaftGroup {
                 number,
                 messages: after_persist,
             });
-            let hard_state =
-                match turns_term || install.is_some() || entries.iter().any(changes_members) {
-                    true => self.hard_state_to_write(),
-                    false => None,
-                };
+            let hard_state = match changes_term_or_vote
+                || install.is_some()
+                || entries.iter().any(changes_members)
+            {
+                true => self.hard_state_to_write(),
+                false => None,
+            };
             out.push(RaftAction::Persist(Persist {
                 number,
                 install,
@@ -121,7 +123,7 @@ impl RaftGroup {
         if !waits {
             self.node.on_persist_ready(number);
         }
-        self.hand_out_committed(committed, out);
+        self.apply_committed(committed, out);
     }
 
     fn accept_snapshot(&mut self, ready: &raft::Ready) -> Option<Install> {
@@ -147,12 +149,12 @@ impl RaftGroup {
         hard_state
     }
 
-    fn hand_out_committed(&mut self, mut committed: Vec<Entry>, out: &mut Vec<RaftAction>) {
+    fn apply_committed(&mut self, mut committed: Vec<Entry>, out: &mut Vec<RaftAction>) {
         let Some(last) = committed.last().map(|entry| entry.index) else {
             return;
         };
         for entry in committed.iter_mut().filter(|entry| changes_members(entry)) {
-            self.change_committed(entry, out);
+            self.apply_membership_change(entry, out);
             // The owner of a state group sees it as an empty entry.
             *entry = Entry {
                 index: entry.index,
@@ -165,10 +167,10 @@ impl RaftGroup {
         } else {
             self.node.advance_apply_to(last);
         }
-        self.leave_if_removed();
+        self.step_down_if_removed();
     }
 
-    fn change_committed(&mut self, entry: &Entry, out: &mut Vec<RaftAction>) {
+    fn apply_membership_change(&mut self, entry: &Entry, out: &mut Vec<RaftAction>) {
         if entry.index <= self.members_as_of {
             return;
         }
@@ -182,7 +184,7 @@ impl RaftGroup {
         };
         let members = Members::from_raft(&conf_state);
         self.node.mut_store().set_conf_state(members.to_raft());
-        self.fit_windows();
+        self.update_inflight_limits();
         out.push(RaftAction::Members {
             as_of: entry.index,
             members,
@@ -191,36 +193,39 @@ impl RaftGroup {
 
     /// Steps down if this leader is no longer a voter: it would otherwise lead forever, and raft-rs 0.7 panics at its
     /// next commit.
-    fn leave_if_removed(&mut self) {
+    fn step_down_if_removed(&mut self) {
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Leader && !raft.promotable() {
             raft.become_follower(raft.term, 0);
         }
     }
 
-    fn turns_term(&self, hard_state: &eraftpb::HardState) -> bool {
+    fn changes_term_or_vote(&self, hard_state: &eraftpb::HardState) -> bool {
         let stored = self.node.store().hard_state();
         hard_state.term != stored.term || hard_state.vote != stored.vote
     }
 
-    fn note_leadership(&mut self, out: &mut Vec<RaftAction>) {
+    fn emit_leadership(&mut self, out: &mut Vec<RaftAction>) {
         let known = Leadership {
             term: self.node.raft.term,
             leader: self.node.raft.leader_id,
         };
-        assert!(known.term >= self.leadership.term, "a term never falls");
+        assert!(known.term >= self.leadership.term, "a term never decreases");
         if known != self.leadership {
             self.leadership = known;
-            self.node.mut_store().forget_wants();
-            self.reads.forgotten();
-            self.forget_waiting();
+            self.node.mut_store().clear_requests();
+            self.reads.mark_lost();
+            self.drop_throttled();
             out.push(RaftAction::Leadership(known));
         }
     }
 
-    fn note_commit(&mut self, out: &mut Vec<RaftAction>) {
+    fn emit_commit(&mut self, out: &mut Vec<RaftAction>) {
         let committed = self.node.raft.raft_log.committed;
-        assert!(committed >= self.committed, "a commit index never falls");
+        assert!(
+            committed >= self.committed,
+            "a commit index never decreases"
+        );
         if committed > self.committed {
             self.committed = committed;
             out.push(RaftAction::Committed { index: committed });

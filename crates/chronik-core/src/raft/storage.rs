@@ -1,7 +1,7 @@
 //! The storage that raft-rs sees: the boundaries and terms of the log, and its newest entries.
 //!
-//! Raft's records are on disk and stay there. A data group's older entries are returned *light* (index and term, no
-//! payload), because they are never applied; a state group keeps every entry that is not applied. Entries that a
+//! Raft's records are on disk and stay there. A data group's older entries are returned with index and term
+//! only, because they are never applied; a state group keeps every entry that is not applied. Entries that a
 //! follower needs and that are no longer in memory are requested from the owner, and Raft retries once they arrive.
 
 use std::cell::RefCell;
@@ -27,7 +27,7 @@ pub struct TermStart {
     pub term: u64,
 }
 
-pub(super) struct View {
+pub(super) struct RaftStorage {
     hard_state: HardState,
     conf_state: ConfState,
     trim: Trim,
@@ -37,25 +37,25 @@ pub(super) struct View {
     tail: VecDeque<Entry>,
     /// A data group's membership change entries: the only ones whose payload is requested out of order.
     changes: BTreeMap<u64, Entry>,
-    serves_light_entries: bool,
+    omits_payloads: bool,
     /// Raft reads through a shared reference, so its misses are recorded with interior mutability.
-    wants: RefCell<Wants>,
+    requests: RefCell<Requests>,
     /// Fetched entries, held only while Raft retries its read.
     fetched: Vec<Entry>,
 }
 
 #[derive(Default)]
-struct Wants {
-    fetches: Vec<Wanted>,
-    fetches_made: u64,
+struct Requests {
+    fetches: Vec<PendingFetch>,
+    last_fetch_id: u64,
     snapshot: bool,
     offered: Option<Install>,
 }
 
 /// Entries that are being fetched, and the requests that wait for them.
-struct Wanted {
+struct PendingFetch {
     fetch: Fetch,
-    is_ordered: bool,
+    is_emitted: bool,
     contexts: Vec<GetEntriesContext>,
 }
 
@@ -64,8 +64,8 @@ const MAX_WAITING_FOR_A_FETCH: usize = 8;
 /// Maximum number of log positions that are fetched for peers at once.
 const MAX_FETCHES: usize = 8;
 
-impl View {
-    pub(super) fn new(stored: Stored, commit: u64, applies_entries: bool) -> View {
+impl RaftStorage {
+    pub(super) fn new(stored: Stored, commit: u64, applies_entries: bool) -> RaftStorage {
         let follows =
             |entry: &Entry| entry.index + stored.tail.len() as u64 == stored.last_index + 1;
         assert!(
@@ -73,7 +73,7 @@ impl View {
             "the tail ends with the last entry"
         );
         let changes = stored.changes.into_iter().map(|entry| (entry.index, entry));
-        let mut view = View {
+        let mut storage = RaftStorage {
             hard_state: HardState {
                 commit,
                 ..stored.hard_state
@@ -84,12 +84,12 @@ impl View {
             terms: stored.terms,
             tail: stored.tail.into(),
             changes: changes.collect(),
-            serves_light_entries: !applies_entries,
-            wants: RefCell::default(),
+            omits_payloads: !applies_entries,
+            requests: RefCell::default(),
             fetched: Vec::new(),
         };
-        view.forget_terms();
-        view
+        storage.trim_terms();
+        storage
     }
 
     pub(super) fn conf_state(&self) -> &ConfState {
@@ -98,7 +98,7 @@ impl View {
 
     pub(super) fn set_conf_state(&mut self, conf_state: ConfState) {
         self.conf_state = conf_state;
-        self.wants.get_mut().offered = None;
+        self.requests.get_mut().offered = None;
     }
 
     /// Returns the membership change entries above `index`.
@@ -114,26 +114,33 @@ impl View {
         self.tail.clear();
         self.changes.clear();
         self.set_conf_state(install.members.to_raft());
-        self.forget_wants();
+        self.clear_requests();
     }
 
     /// Returns the fetches that Raft has requested since the last call.
     pub(super) fn take_fetches(&mut self) -> Vec<Fetch> {
-        let wants = self.wants.get_mut();
-        let new = wants.fetches.iter_mut().filter(|wanted| !wanted.is_ordered);
-        new.map(|wanted| {
-            wanted.is_ordered = true;
-            wanted.fetch
+        let requests = self.requests.get_mut();
+        let new = requests
+            .fetches
+            .iter_mut()
+            .filter(|pending| !pending.is_emitted);
+        new.map(|pending| {
+            pending.is_emitted = true;
+            pending.fetch
         })
         .collect()
     }
 
-    /// Lends fetched entries to Raft; returns the contexts to call it back with. None if no request waits any more, or
+    /// Makes fetched entries readable for Raft; returns the contexts to call it back with. None if no request waits any more, or
     /// nothing could be read: then the peer's next heartbeat response makes Raft retry.
-    pub(super) fn lend(&mut self, id: u64, entries: Vec<Entry>) -> Option<Vec<GetEntriesContext>> {
-        let fetches = &mut self.wants.get_mut().fetches;
-        let at = fetches.iter().position(|wanted| wanted.fetch.id == id)?;
-        let wanted = fetches.swap_remove(at);
+    pub(super) fn provide_fetched(
+        &mut self,
+        id: u64,
+        entries: Vec<Entry>,
+    ) -> Option<Vec<GetEntriesContext>> {
+        let fetches = &mut self.requests.get_mut().fetches;
+        let at = fetches.iter().position(|pending| pending.fetch.id == id)?;
+        let pending = fetches.swap_remove(at);
         // Raft would retry at once, and an unreadable disk would cause a busy loop.
         if entries.is_empty() {
             return None;
@@ -141,31 +148,31 @@ impl View {
         let is_current = |(index, entry): (u64, &Entry)| {
             entry.index == index && self.term(index).ok() == Some(entry.term)
         };
-        if (wanted.fetch.low..).zip(&entries).all(is_current) {
+        if (pending.fetch.low..).zip(&entries).all(is_current) {
             self.fetched = entries;
         }
-        Some(wanted.contexts)
+        Some(pending.contexts)
     }
 
-    pub(super) fn end_loan(&mut self) {
+    pub(super) fn clear_fetched(&mut self) {
         self.fetched = Vec::new();
     }
 
     /// Drops pending fetches and snapshots, which are obsolete after a change of leader or log.
-    pub(super) fn forget_wants(&mut self) {
-        let wants = self.wants.get_mut();
-        wants.fetches.clear();
-        wants.snapshot = false;
-        wants.offered = None;
+    pub(super) fn clear_requests(&mut self) {
+        let requests = self.requests.get_mut();
+        requests.fetches.clear();
+        requests.snapshot = false;
+        requests.offered = None;
     }
 
     /// Whether a peer needs a snapshot and none is offered.
-    pub(super) fn take_snapshot_want(&mut self) -> bool {
-        std::mem::take(&mut self.wants.get_mut().snapshot)
+    pub(super) fn take_snapshot_request(&mut self) -> bool {
+        std::mem::take(&mut self.requests.get_mut().snapshot)
     }
 
     pub(super) fn offer(&mut self, install: Install) {
-        self.wants.get_mut().offered = Some(install);
+        self.requests.get_mut().offered = Some(install);
     }
 
     pub(super) fn hard_state(&self) -> HardState {
@@ -187,7 +194,7 @@ impl View {
     pub(super) fn set_hard_state(&mut self, hard_state: HardState) {
         assert!(
             hard_state.term >= self.hard_state.term,
-            "a term never falls"
+            "a term never decreases"
         );
         self.hard_state = hard_state;
     }
@@ -209,7 +216,7 @@ impl View {
         self.terms.retain(|start| start.index < first.index);
         self.changes.retain(|index, _| *index < first.index);
         for entry in entries {
-            if self.serves_light_entries && changes_members(entry) {
+            if self.omits_payloads && changes_members(entry) {
                 self.changes.insert(entry.index, entry.clone());
             }
             if self
@@ -248,13 +255,13 @@ impl View {
         assert!(trim.index <= self.last_index, "a trim point is in the log");
         self.trim = trim;
         self.evict(trim.index);
-        self.forget_terms();
+        self.trim_terms();
         self.changes.retain(|index, _| *index > trim.index);
-        self.wants.get_mut().offered = None;
+        self.requests.get_mut().offered = None;
     }
 
     /// Keeps the term of the trim point itself, which Raft asks for.
-    fn forget_terms(&mut self) {
+    fn trim_terms(&mut self) {
         let kept_from = self
             .terms
             .partition_point(|start| start.index <= self.trim.index);
@@ -262,33 +269,33 @@ impl View {
         self.terms.insert(0, self.trim.as_term_start());
     }
 
-    fn want_entries(&self, low: u64, high: u64, max_bytes: u64, context: GetEntriesContext) {
-        let mut wants = self.wants.borrow_mut();
-        let same = |wanted: &&mut Wanted| wanted.fetch.low == low;
-        if let Some(wanted) = wants.fetches.iter_mut().find(same) {
-            if wanted.contexts.len() < MAX_WAITING_FOR_A_FETCH {
-                wanted.contexts.push(context);
+    fn request_entries(&self, low: u64, high: u64, max_bytes: u64, context: GetEntriesContext) {
+        let mut requests = self.requests.borrow_mut();
+        let same = |pending: &&mut PendingFetch| pending.fetch.low == low;
+        if let Some(pending) = requests.fetches.iter_mut().find(same) {
+            if pending.contexts.len() < MAX_WAITING_FOR_A_FETCH {
+                pending.contexts.push(context);
             }
             return;
         }
-        if wants.fetches.len() == MAX_FETCHES {
+        if requests.fetches.len() == MAX_FETCHES {
             return;
         }
-        wants.fetches_made += 1;
+        requests.last_fetch_id += 1;
         let fetch = Fetch {
-            id: wants.fetches_made,
+            id: requests.last_fetch_id,
             low,
             high,
             max_bytes,
         };
-        wants.fetches.push(Wanted {
+        requests.fetches.push(PendingFetch {
             fetch,
-            is_ordered: false,
+            is_emitted: false,
             contexts: vec![context],
         });
     }
 
-    fn lent(&self, low: u64, high: u64) -> Option<Vec<Entry>> {
+    fn fetched_range(&self, low: u64, high: u64) -> Option<Vec<Entry>> {
         let first = self.fetched.first()?.index;
         let skipped = low.checked_sub(first)? as usize;
         let entries = self.fetched.get(skipped..)?;
@@ -296,7 +303,7 @@ impl View {
         (count > 0).then(|| entries[..count].to_vec())
     }
 
-    fn light(&self, index: u64) -> Entry {
+    fn entry_without_payload(&self, index: u64) -> Entry {
         if let Some(change) = self.changes.get(&index) {
             return change.clone();
         }
@@ -309,7 +316,7 @@ impl View {
     }
 }
 
-impl Storage for View {
+impl Storage for RaftStorage {
     fn initial_state(&self) -> Result<RaftState> {
         Ok(RaftState {
             hard_state: self.hard_state.to_raft(),
@@ -329,22 +336,23 @@ impl Storage for View {
         }
         assert!(
             high <= self.last_index + 1,
-            "entries beyond the last are never asked for"
+            "entries beyond the last are never requested"
         );
         let cached_from = self
             .tail
             .front()
             .map_or(self.last_index + 1, |entry| entry.index);
         let max_size = max_size.into();
-        if low < cached_from && (context.can_async() || !self.serves_light_entries) {
-            if let Some(mut entries) = self.lent(low, high) {
+        if low < cached_from && (context.can_async() || !self.omits_payloads) {
+            if let Some(mut entries) = self.fetched_range(low, high) {
                 raft::util::limit_size(&mut entries, max_size);
                 return Ok(entries);
             }
-            self.want_entries(low, high, max_size.unwrap_or(u64::MAX), context);
+            self.request_entries(low, high, max_size.unwrap_or(u64::MAX), context);
             return Err(Error::Store(StorageError::LogTemporarilyUnavailable));
         }
-        let light = (low..high.min(cached_from)).map(|index| self.light(index));
+        let entry_without_payload =
+            (low..high.min(cached_from)).map(|index| self.entry_without_payload(index));
         let skipped = low.saturating_sub(cached_from) as usize;
         let cached = self
             .tail
@@ -352,7 +360,7 @@ impl Storage for View {
             .skip(skipped)
             .take(high.saturating_sub(cached_from.max(low)) as usize)
             .cloned();
-        let mut entries: Vec<Entry> = light.chain(cached).collect();
+        let mut entries: Vec<Entry> = entry_without_payload.chain(cached).collect();
         raft::util::limit_size(&mut entries, max_size);
         Ok(entries)
     }
@@ -377,11 +385,11 @@ impl Storage for View {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> Result<Snapshot> {
-        let mut wants = self.wants.borrow_mut();
-        match wants.offered.take() {
+        let mut requests = self.requests.borrow_mut();
+        match requests.offered.take() {
             Some(install) => Ok(install.to_raft()),
             None => {
-                wants.snapshot = true;
+                requests.snapshot = true;
                 Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
             }
         }

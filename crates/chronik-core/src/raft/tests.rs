@@ -31,7 +31,7 @@ fn execute(group: &mut RaftGroup, stored: &mut Stored) -> Vec<String> {
             match action {
                 RaftAction::Persist(persist) => {
                     trace.push(format!("persist {} entries", persist.entries.len()));
-                    remember(stored, &persist);
+                    store(stored, &persist);
                     let mut out = Vec::new();
                     group.persisted(persist.number, &mut out);
                     assert!(out.is_empty(), "there is no peer to send to");
@@ -55,7 +55,7 @@ fn execute(group: &mut RaftGroup, stored: &mut Stored) -> Vec<String> {
     }
 }
 
-fn remember(stored: &mut Stored, persist: &Persist) {
+fn store(stored: &mut Stored, persist: &Persist) {
     if let Some(hard_state) = persist.hard_state {
         stored.hard_state = hard_state;
     }
@@ -89,7 +89,7 @@ fn a_single_voter_leads_after_its_own_sync_and_not_before() {
 }
 
 #[test]
-fn a_read_that_comes_before_the_first_commit_waits_for_that_and_no_longer() {
+fn a_read_before_the_first_commit_waits_only_for_that_commit() {
     let mut stored = Stored::new(vec![1]);
     let mut group = RaftGroup::new(&SETTINGS, stored.clone());
     group.campaign();
@@ -106,35 +106,42 @@ fn a_read_that_comes_before_the_first_commit_waits_for_that_and_no_longer() {
 }
 
 #[test]
-fn a_round_of_reads_is_asked_again_when_its_leader_has_gone_and_when_time_has_passed() {
+fn a_read_round_is_retried_after_a_leader_change_or_a_timeout() {
     let mut reads = Reads::new(7);
-    assert!(!reads.are_due());
-    assert_eq!((reads.want(), reads.want()), (1, 1));
-    let lost = reads.ask();
-    assert!(!reads.are_due());
-    assert_eq!(reads.want(), 2, "it comes too late for the first round");
-    reads.forgotten();
-    assert!(reads.are_due());
-    let late = reads.ask();
+    assert!(!reads.is_round_due());
+    assert_eq!((reads.request(), reads.request()), (1, 1));
+    let lost = reads.start_round();
+    assert!(!reads.is_round_due());
+    assert_eq!(reads.request(), 2, "it comes too late for the first round");
+    reads.mark_lost();
+    assert!(reads.is_round_due());
+    let late = reads.start_round();
     reads.tick();
-    assert!(!reads.are_due());
+    assert!(!reads.is_round_due());
     reads.tick();
-    assert!(reads.are_due());
-    let newest = reads.ask();
+    assert!(reads.is_round_due());
+    let newest = reads.start_round();
     reads.confirm(&late, 9);
-    assert_eq!(reads.answered(8), None, "entry 9 is not here yet");
-    assert!(!reads.are_due(), "the second round waits for the first");
-    assert_eq!(reads.answered(9), Some((1, 9)));
-    assert!(reads.are_due());
-    reads.ask();
+    assert_eq!(reads.take_confirmed(8), None, "entry 9 is not here yet");
+    assert!(
+        !reads.is_round_due(),
+        "the second round waits for the first"
+    );
+    assert_eq!(reads.take_confirmed(9), Some((1, 9)));
+    assert!(reads.is_round_due());
+    reads.start_round();
     for context in [&lost, &newest] {
         reads.confirm(context, 3);
-        assert_eq!(reads.answered(9), None, "it was asked before round 2");
+        assert_eq!(
+            reads.take_confirmed(9),
+            None,
+            "it was requested before round 2"
+        );
     }
 }
 
 #[test]
-fn elections_go_on_after_the_largest_plausible_term() {
+fn elections_continue_after_the_largest_plausible_term() {
     const TERM: u64 = 1 << 30;
     let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
     let mut heartbeat = |from, term| group.step(message(MessageType::MsgHeartbeat, from, term));
@@ -144,7 +151,7 @@ fn elections_go_on_after_the_largest_plausible_term() {
 }
 
 #[test]
-fn a_leader_serves_once_its_owner_was_told_what_is_committed() {
+fn a_leader_serves_once_its_commit_index_is_emitted() {
     let mut stored = Stored::new(vec![1]);
     let mut group = RaftGroup::new(&SETTINGS, stored.clone());
     group.campaign();
@@ -236,7 +243,7 @@ fn a_restart_raises_the_term_and_keeps_the_log() {
 }
 
 #[test]
-fn a_state_group_applies_what_it_had_not() {
+fn a_state_group_applies_unapplied_entries_after_a_restart() {
     let mut stored = Stored::new(vec![1]);
     let settings = Settings {
         applies_entries: true,
@@ -266,7 +273,7 @@ fn a_state_group_applies_what_it_had_not() {
 }
 
 #[test]
-fn a_follower_believes_its_leader_that_it_wants_to_be_elected_again() {
+fn the_lease_does_not_block_a_vote_request_of_the_leader_itself() {
     let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
     group
         .step(message(MessageType::MsgHeartbeat, 2, 5))
@@ -281,7 +288,10 @@ fn a_follower_believes_its_leader_that_it_wants_to_be_elected_again() {
     group
         .step(message(MessageType::MsgRequestPreVote, 2, 5))
         .unwrap();
-    assert_eq!(group.node.raft.leader_id, 2, "it asked before it led");
+    assert_eq!(
+        group.node.raft.leader_id, 2,
+        "the request is from before its term"
+    );
     sent(&mut group);
     group
         .step(message(MessageType::MsgRequestPreVote, 2, 6))
@@ -290,18 +300,18 @@ fn a_follower_believes_its_leader_that_it_wants_to_be_elected_again() {
 }
 
 #[test]
-fn a_candidate_that_lacks_entries_is_told_from_others() {
+fn a_stale_candidate_is_recognized() {
     let group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
-    let mut question = message(MessageType::MsgRequestPreVote, 2, 6);
-    assert!(!group.is_stale_candidate(&question));
-    question.index = 0;
-    assert!(group.is_stale_candidate(&question));
-    question.set_msg_type(MessageType::MsgHeartbeat);
-    assert!(!group.is_stale_candidate(&question));
+    let mut request = message(MessageType::MsgRequestPreVote, 2, 6);
+    assert!(!group.is_stale_candidate(&request));
+    request.index = 0;
+    assert!(group.is_stale_candidate(&request));
+    request.set_msg_type(MessageType::MsgHeartbeat);
+    assert!(!group.is_stale_candidate(&request));
 }
 
 #[test]
-fn a_follower_rests_while_its_leader_is_there() {
+fn a_follower_is_quiescent_while_its_leader_is_alive() {
     let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
     assert!(!group.is_quiescent(|_| true), "no leader");
     group
@@ -323,14 +333,11 @@ fn a_follower_rests_while_its_leader_is_there() {
     group.step(first).unwrap();
     let answers = [MessageType::MsgAppendResponse, MessageType::MsgReadIndex];
     assert_eq!(sent(&mut group), answers);
-    assert!(
-        !group.is_quiescent(|_| true),
-        "it may have to ask again what it reads"
-    );
+    assert!(!group.is_quiescent(|_| true), "a read may need a retry");
 }
 
 #[test]
-fn who_is_there_again_gets_at_once_what_it_lacks() {
+fn a_restarted_peer_gets_missing_entries_immediately() {
     let mut group = RaftGroup::new(&SETTINGS, Stored::new(vec![1, 2, 3]));
     group.campaign();
     sent(&mut group);
@@ -344,22 +351,22 @@ fn who_is_there_again_gets_at_once_what_it_lacks() {
     assert_eq!(sent(&mut group), [MessageType::MsgAppend; 2]);
     group
         .propose([payload("lost")])
-        .expect_err("no peer answered");
+        .expect_err("no peer responded");
     assert_eq!(sent(&mut group), []);
     group.on_peer_restart(3);
     assert_eq!(sent(&mut group), [MessageType::MsgAppend]);
 }
 
 #[test]
-fn an_heir_leads_without_a_question() {
-    let born = |replica| {
+fn the_initial_leader_needs_no_votes() {
+    let create = |replica| {
         let settings = Settings {
             replica,
             ..SETTINGS
         };
         RaftGroup::new(&settings, Stored::new(vec![1, 2, 3]))
     };
-    let [mut initial_leader, mut follower] = [1, 2].map(born);
+    let [mut initial_leader, mut follower] = [1, 2].map(create);
     initial_leader.assume_initial_leadership();
     let mut actions = Vec::new();
     initial_leader.drain(&mut actions);
@@ -371,7 +378,7 @@ fn an_heir_leads_without_a_question() {
         .iter()
         .find(|action| matches!(action, RaftAction::Send(_)))
     else {
-        panic!("it says so before anything is durable: {actions:?}")
+        panic!("it announces itself before anything is durable: {actions:?}")
     };
     assert!(messages.iter().all(announces_initial_leader));
     let first = messages.iter().find(|message| message.to == 2);

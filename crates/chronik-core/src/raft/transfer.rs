@@ -5,13 +5,13 @@ use super::RaftGroup;
 /// Why a leadership transfer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferRejected {
-    #[error("this replica does not lead the group")]
+    #[error("this replica is not the leader")]
     NotLeader,
-    #[error("replica {0} leads already")]
+    #[error("replica {0} is already the leader")]
     AlreadyLeader(u64),
-    #[error("replica {0} is no voter of the group")]
+    #[error("replica {0} is not a voter")]
     NotVoter(u64),
-    #[error("leadership is on its way to replica {0}")]
+    #[error("a leadership transfer to replica {0} is in progress")]
     InProgress(u64),
 }
 

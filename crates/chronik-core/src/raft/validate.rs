@@ -31,7 +31,7 @@ pub enum InvalidMessage {
     /// Either the message is false, or this replica has lost entries that it acknowledged.
     #[error("the leader reports entry {commit} as acknowledged, but the log ends at {last_index}")]
     CommitBeyondLog { commit: u64, last_index: u64 },
-    #[error("it answers a vote request that was not sent yet")]
+    #[error("it responds to a vote request that was not sent yet")]
     Vote,
     #[error("it refers to an entry that was never sent")]
     Index,

@@ -10,8 +10,8 @@ use chronik_records::batch::{self, BatchHeader, HEADER_LEN};
 pub(crate) type Ticket = u64;
 
 use crate::coverage::Coverage;
+use crate::history::BatchName;
 use crate::rng::Rng;
-use crate::truth::BatchName;
 
 /// A producer of one partition.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(crate) struct Client {
     /// Negative for a non-idempotent producer.
     producer: i64,
     acks: Acks,
-    most_in_flight: usize,
+    max_in_flight: usize,
     is_known: bool,
     next_sequence: i32,
     /// The batches from the oldest unacknowledged one on.
@@ -28,7 +28,7 @@ pub(crate) struct Client {
     /// The node that the client believes to be the leader.
     target: usize,
     /// When in-flight requests time out.
-    patience_ends: u64,
+    request_deadline: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -58,21 +58,21 @@ pub(crate) struct Clients {
     /// The client and batch that each response belongs to.
     tickets: BTreeMap<Ticket, (usize, BatchName)>,
     /// Number of replicas required to hold each in-flight batch.
-    pub(crate) asked: BTreeMap<Ticket, usize>,
+    pub(crate) required_replicas: BTreeMap<Ticket, usize>,
     next_ticket: Ticket,
     next_payload: u64,
     /// Clients create no new batches and only resend unacknowledged ones.
     pub(crate) is_closing: bool,
 }
 
-const PATIENCE_US: u64 = 400_000;
+const REQUEST_TIMEOUT_US: u64 = 400_000;
 
 impl Clients {
     pub(crate) fn add(
         &mut self,
         group: usize,
         is_idempotent: bool,
-        most_in_flight: usize,
+        max_in_flight: usize,
         acks: Acks,
     ) {
         let producer = match is_idempotent {
@@ -83,12 +83,12 @@ impl Clients {
             group,
             producer,
             acks,
-            most_in_flight,
+            max_in_flight,
             is_known: false,
             next_sequence: 0,
             window: VecDeque::new(),
             target: 0,
-            patience_ends: 0,
+            request_deadline: 0,
         });
     }
 
@@ -108,27 +108,27 @@ impl Clients {
     ) -> Vec<Sent> {
         let writes = !self.is_closing && rng.per_mille(700);
         let payload = self.next_payload;
-        let who = &mut self.all[client];
-        if who.patience_ends < now
-            && who
+        let state = &mut self.all[client];
+        if state.request_deadline < now
+            && state
                 .window
                 .iter()
                 .any(|batch| batch.is_sent && !batch.is_acknowledged)
         {
-            who.lose_patience(nodes, rng);
+            state.on_timeout(nodes, rng);
         }
-        if writes && who.window.len() < who.room() {
+        if writes && state.window.len() < state.window_size() {
             self.next_payload += 1;
-            who.write(payload, rng);
+            state.write(payload, rng);
         }
         let mut sent = Vec::new();
-        for batch in who.window.iter_mut().filter(|batch| !batch.is_sent) {
+        for batch in state.window.iter_mut().filter(|batch| !batch.is_sent) {
             batch.is_sent = true;
             batch.attempts += 1;
             coverage.batches_repeated += u64::from(batch.attempts > 1);
-            who.patience_ends = now + PATIENCE_US;
+            state.request_deadline = now + REQUEST_TIMEOUT_US;
             self.next_ticket += 1;
-            let name = match who.producer {
+            let name = match state.producer {
                 ..0 => BatchName::Plain {
                     payload: batch.payload,
                 },
@@ -138,25 +138,25 @@ impl Clients {
                 },
             };
             self.tickets.insert(self.next_ticket, (client, name));
-            let (header, bytes) = encode(who.producer, batch);
+            let (header, bytes) = encode(state.producer, batch);
             sent.push(Sent {
                 ticket: self.next_ticket,
-                group: who.group,
-                target: who.target,
+                group: state.group,
+                target: state.target,
                 header,
                 bytes,
-                acks: who.acks,
+                acks: state.acks,
             });
         }
-        if who.producer < 0 {
+        if state.producer < 0 {
             // It never retries, whatever happened to the batch.
-            who.window.clear();
+            state.window.clear();
         }
         sent
     }
 
     /// Creates a single-record batch that is sent manually, from the only producer.
-    pub(crate) fn by_hand(&mut self, target: usize, sequence: i32) -> Sent {
+    pub(crate) fn manual_batch(&mut self, target: usize, sequence: i32) -> Sent {
         if self.all.is_empty() {
             self.add(0, true, 0, Acks::All { least_replicas: 1 });
         }
@@ -195,10 +195,13 @@ impl Clients {
     pub(crate) fn least_replicas(&self, ticket: Ticket) -> Option<usize> {
         let (client, name) = self.tickets.get(&ticket)?;
         let is_first = self.all[*client].attempts(*name) == 1;
-        self.asked.get(&ticket).copied().filter(|_| is_first)
+        self.required_replicas
+            .get(&ticket)
+            .copied()
+            .filter(|_| is_first)
     }
 
-    pub(crate) fn answered(
+    pub(crate) fn on_response(
         &mut self,
         ticket: Ticket,
         answer: Answer,
@@ -207,30 +210,30 @@ impl Clients {
         rng: &mut Rng,
         coverage: &mut Coverage,
     ) {
-        self.asked.remove(&ticket);
+        self.required_replicas.remove(&ticket);
         let Some((client, name)) = self.tickets.remove(&ticket) else {
             return;
         };
-        let who = &mut self.all[client];
+        let state = &mut self.all[client];
         match answer {
-            Answer::Appended { .. } => who.acknowledged(name, coverage),
+            Answer::Appended { .. } => state.acknowledged(name, coverage),
             Answer::Written { .. } => coverage.batches_written += 1,
-            Answer::Done => unreachable!("a client gives no actions"),
+            Answer::Done => unreachable!("clients send no control entries"),
             Answer::NotEnoughReplicas => {
-                coverage.replicas_missed += 1;
-                who.send_again();
+                coverage.not_enough_replicas += 1;
+                state.send_again();
             }
             Answer::Refused(_) => {
-                coverage.sequences_refused += 1;
-                who.send_again();
+                coverage.sequences_rejected += 1;
+                state.send_again();
             }
             Answer::NotLeader(_) => {
-                who.target = leader.unwrap_or(rng.below(nodes as u64) as usize);
-                who.send_again();
+                state.target = leader.unwrap_or(rng.below(nodes as u64) as usize);
+                state.send_again();
             }
             Answer::Unknown => {
-                coverage.fates_unknown += 1;
-                who.send_again();
+                coverage.outcomes_unknown += 1;
+                state.send_again();
             }
         }
     }
@@ -238,9 +241,9 @@ impl Clients {
 
 impl Client {
     /// A partition that does not know the producer accepts any first sequence, so no batch may overtake the first one.
-    fn room(&self) -> usize {
+    fn window_size(&self) -> usize {
         match self.is_known {
-            true => self.most_in_flight,
+            true => self.max_in_flight,
             false => 1,
         }
     }
@@ -266,7 +269,7 @@ impl Client {
         batch.map_or(0, |batch| batch.attempts)
     }
 
-    fn lose_patience(&mut self, nodes: usize, rng: &mut Rng) {
+    fn on_timeout(&mut self, nodes: usize, rng: &mut Rng) {
         self.target = rng.below(nodes as u64) as usize;
         self.send_again();
     }
@@ -286,7 +289,7 @@ impl Client {
         if let Some(batch) = self.window.iter_mut().find(of_name) {
             coverage.batches_acknowledged += 1;
             self.is_known = true;
-            coverage.duplicates_answered += u64::from(batch.attempts > 1);
+            coverage.duplicates_acknowledged += u64::from(batch.attempts > 1);
             batch.is_acknowledged = true;
             batch.is_sent = true;
         }

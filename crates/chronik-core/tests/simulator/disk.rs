@@ -8,7 +8,7 @@ use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{HardState, Install, Members, Trim};
 
 use crate::coverage::Coverage;
-use crate::machine::Restoring;
+use crate::machine::Recovering;
 use crate::mutants::Mutant;
 use crate::rng::Rng;
 
@@ -18,11 +18,11 @@ pub(crate) struct Record {
     pub(crate) group: usize,
     /// The replica's incarnation: records of an earlier one are obsolete.
     pub(crate) replica: u64,
-    pub(crate) what: What,
+    pub(crate) payload: Payload,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum What {
+pub(crate) enum Payload {
     /// An empty voter list means that the replica joins an existing group.
     Create(Vec<u64>),
     Destroy,
@@ -35,7 +35,7 @@ pub(crate) enum What {
 
 /// The notification to deliver once a frame is durable.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Notice {
+pub(crate) enum Completion {
     Ready {
         group: usize,
         replica: u64,
@@ -94,8 +94,8 @@ pub(crate) struct Disk {
     segments: VecDeque<Vec<Frame>>,
     frames_per_segment: usize,
     queued: Vec<Record>,
-    queued_notices: Vec<Notice>,
-    in_flight: Option<(Frame, Vec<Notice>)>,
+    queued_completions: Vec<Completion>,
+    in_flight: Option<(Frame, Vec<Completion>)>,
     /// LSN of the frame that will hold the currently queued records.
     next_lsn: u64,
     durable_lsn: u64,
@@ -130,18 +130,20 @@ impl Disk {
     pub(crate) fn submit(
         &mut self,
         records: impl IntoIterator<Item = Record>,
-        notice: Option<Notice>,
+        completion: Option<Completion>,
     ) {
         for record in records {
             self.note(&record, self.next_lsn);
             self.queued.push(record);
         }
-        self.queued_notices.extend(notice);
+        self.queued_completions.extend(completion);
     }
 
     /// Starts writing the queued records; returns whether it did.
     pub(crate) fn start(&mut self) -> bool {
-        if self.in_flight.is_some() || (self.queued.is_empty() && self.queued_notices.is_empty()) {
+        if self.in_flight.is_some()
+            || (self.queued.is_empty() && self.queued_completions.is_empty())
+        {
             return false;
         }
         let frame = Frame {
@@ -150,7 +152,7 @@ impl Disk {
             is_durable: false,
         };
         self.next_lsn += 1;
-        self.in_flight = Some((frame, std::mem::take(&mut self.queued_notices)));
+        self.in_flight = Some((frame, std::mem::take(&mut self.queued_completions)));
         true
     }
 
@@ -163,8 +165,8 @@ impl Disk {
         &mut self,
         mutant: Option<Mutant>,
         coverage: &mut Coverage,
-    ) -> Vec<Notice> {
-        let (mut frame, notices) = self.in_flight.take().expect("a frame is on its way");
+    ) -> Vec<Completion> {
+        let (mut frame, completions) = self.in_flight.take().expect("a frame is in flight");
         frame.is_durable = true;
         self.durable_lsn = frame.lsn;
         for record in &frame.records {
@@ -179,7 +181,7 @@ impl Disk {
             coverage.checkpoints += 1;
         }
         self.recycle(mutant, coverage);
-        notices
+        completions
     }
 
     /// Whether the submitted records end at a frame boundary, as a checkpoint requires.
@@ -206,7 +208,7 @@ impl Disk {
 
     pub(crate) fn crash(&mut self, how: Crash, rng: &mut Rng, coverage: &mut Coverage) {
         self.queued.clear();
-        self.queued_notices.clear();
+        self.queued_completions.clear();
         self.checkpoint_pending = None;
         self.stalled_until = 0;
         if let Some((frame, _)) = self.in_flight.take() {
@@ -237,7 +239,7 @@ impl Disk {
     }
 
     /// Returns the state recovered at restart. First syncs the frames that it is going to trust.
-    pub(crate) fn recover(&mut self, mutant: Option<Mutant>) -> BTreeMap<usize, (u64, Restoring)> {
+    pub(crate) fn recover(&mut self, mutant: Option<Mutant>) -> BTreeMap<usize, (u64, Recovering)> {
         if mutant != Some(Mutant::UnsyncedFrameTrusted) {
             let frames = self.segments.iter_mut().flatten();
             frames.for_each(|frame| frame.is_durable = true);
@@ -308,8 +310,8 @@ impl Disk {
     }
 
     fn note(&mut self, record: &Record, lsn: u64) {
-        match &record.what {
-            What::Create(voters) => {
+        match &record.payload {
+            Payload::Create(voters) => {
                 let trim = match voters.is_empty() {
                     true => Trim::default(),
                     false => Trim { index: 1, term: 1 },
@@ -321,7 +323,7 @@ impl Disk {
                 };
                 self.rows.insert(record.group, rows);
             }
-            What::Destroy => _ = self.rows.remove(&record.group),
+            Payload::Destroy => _ = self.rows.remove(&record.group),
             _ => {
                 let rows = self.rows.get_mut(&record.group);
                 rows.expect("a replica is created before it writes")
@@ -382,7 +384,7 @@ impl Disk {
         for frame in after {
             for record in &frame.records {
                 let is_known = disk.rows.contains_key(&record.group);
-                if is_known || matches!(record.what, What::Create(_)) {
+                if is_known || matches!(record.payload, Payload::Create(_)) {
                     disk.note(record, frame.lsn);
                 }
                 if let Some(rows) = disk.rows.get_mut(&record.group) {
@@ -396,14 +398,14 @@ impl Disk {
 
 impl Record {
     fn is_vote(&self) -> bool {
-        matches!(self.what, What::HardState(_))
+        matches!(self.payload, Payload::HardState(_))
     }
 }
 
 impl Checkpoint {
     /// Whether a row was live as of this checkpoint.
     fn needs(&self, record: &Record, lsn: u64) -> bool {
-        let What::Entry(entry) = &record.what else {
+        let Payload::Entry(entry) = &record.payload else {
             return false;
         };
         let of_replica =
@@ -418,8 +420,8 @@ impl Checkpoint {
 }
 
 impl State {
-    fn restore(&self) -> Restoring {
-        let mut restore = Restoring::decode(self.group, &self.bytes);
+    fn restore(&self) -> Recovering {
+        let mut restore = Recovering::decode(self.group, &self.bytes);
         let (trim, offset) = self.trim;
         if trim.index > restore.stored().trim.index {
             restore.trim(trim, offset);
@@ -430,11 +432,11 @@ impl State {
 
 impl Rows {
     /// Returns a few durable entries from `low` on.
-    pub(crate) fn read(&self, low: u64, high: u64, most: usize) -> Vec<Entry> {
+    pub(crate) fn read(&self, low: u64, high: u64, max_entries: usize) -> Vec<Entry> {
         let Some(skipped) = low.checked_sub(self.trim.index + 1) else {
             return Vec::new();
         };
-        let wanted = most.min((high - low) as usize);
+        let wanted = max_entries.min((high - low) as usize);
         let rows = self.entries.iter().skip(skipped as usize).take(wanted);
         rows.map(|(entry, _)| entry.clone()).collect()
     }
@@ -464,12 +466,12 @@ impl Rows {
         }
     }
 
-    fn holds(&self, index: u64, durable_lsn: u64, is_meant: impl Fn(&Entry) -> bool) -> bool {
+    fn holds(&self, index: u64, durable_lsn: u64, matches: impl Fn(&Entry) -> bool) -> bool {
         let row = self
             .row(index)
             .or_else(|| self.replaced.as_ref()?.row(index));
         index <= self.durable_trim
-            || row.is_some_and(|(entry, lsn)| is_meant(entry) && *lsn <= durable_lsn)
+            || row.is_some_and(|(entry, lsn)| matches(entry) && *lsn <= durable_lsn)
     }
 
     fn live(&self) -> (u64, Vec<u64>) {
@@ -485,8 +487,8 @@ impl Rows {
     }
 
     fn note(&mut self, record: &Record, lsn: u64) {
-        match &record.what {
-            What::Entry(entry) => {
+        match &record.payload {
+            Payload::Entry(entry) => {
                 if entry.index <= self.trim.index {
                     return;
                 }
@@ -501,7 +503,7 @@ impl Rows {
                 self.entries.truncate(kept);
                 self.entries.push_back((entry.clone(), lsn));
             }
-            What::Install(install) => {
+            Payload::Install(install) => {
                 let replaced = Rows {
                     trim: self.trim,
                     entries: std::mem::take(&mut self.entries),
@@ -510,7 +512,7 @@ impl Rows {
                 self.replaced.get_or_insert_with(|| Box::new(replaced));
                 self.trim = install.trim;
             }
-            What::Trim(trim, offset) => self.trim_submitted = (*trim, *offset),
+            Payload::Trim(trim, offset) => self.trim_submitted = (*trim, *offset),
             _ => {}
         }
     }
@@ -519,13 +521,13 @@ impl Rows {
         if record.replica != self.replica {
             return;
         }
-        match &record.what {
-            What::HardState(hard_state) => self.hard_state = *hard_state,
-            What::Install(install) => {
+        match &record.payload {
+            Payload::HardState(hard_state) => self.hard_state = *hard_state,
+            Payload::Install(install) => {
                 self.durable_trim = install.trim.index;
                 self.replaced = None;
             }
-            What::Trim(trim, _) => {
+            Payload::Trim(trim, _) => {
                 self.durable_trim = self.durable_trim.max(trim.index);
                 self.trim_to(*trim);
             }
@@ -545,12 +547,12 @@ fn covered_entries(
     for frame in frames {
         let own = |record: &&Record| record.group == group && record.replica == replica;
         for record in frame.records.iter().filter(own) {
-            match &record.what {
-                What::Entry(entry) => {
+            match &record.payload {
+                Payload::Entry(entry) => {
                     rows.split_off(&entry.index);
                     rows.insert(entry.index, (entry.clone(), frame.lsn));
                 }
-                What::Install(_) => rows.clear(),
+                Payload::Install(_) => rows.clear(),
                 _ => {}
             }
         }
@@ -566,17 +568,17 @@ fn covered_entries(
 
 fn replay(
     record: &Record,
-    restored: &mut BTreeMap<usize, (u64, Restoring)>,
+    restored: &mut BTreeMap<usize, (u64, Recovering)>,
     mutant: Option<Mutant>,
 ) {
-    match &record.what {
-        What::Create(voters) => {
-            let mut restore = Restoring::born(record.group, voters.clone());
+    match &record.payload {
+        Payload::Create(voters) => {
+            let mut restore = Recovering::created(record.group, voters.clone());
             plant(&mut restore, mutant);
             restored.insert(record.group, (record.replica, restore));
             return;
         }
-        What::Destroy => {
+        Payload::Destroy => {
             restored.remove(&record.group);
             return;
         }
@@ -585,17 +587,17 @@ fn replay(
     let Some((_, restore)) = restored.get_mut(&record.group) else {
         return;
     };
-    match &record.what {
-        What::HardState(hard_state) => restore.hard_state(*hard_state),
-        What::Entry(entry) => restore.entry(entry),
-        What::Members(as_of, members) => restore.members(*as_of, members.clone()),
-        What::Install(install) => restore.install(install),
-        What::Trim(trim, offset) => restore.trim(*trim, *offset),
-        What::Create(_) | What::Destroy => {}
+    match &record.payload {
+        Payload::HardState(hard_state) => restore.hard_state(*hard_state),
+        Payload::Entry(entry) => restore.entry(entry),
+        Payload::Members(as_of, members) => restore.members(*as_of, members.clone()),
+        Payload::Install(install) => restore.install(install),
+        Payload::Trim(trim, offset) => restore.trim(*trim, *offset),
+        Payload::Create(_) | Payload::Destroy => {}
     }
 }
 
-fn plant(restore: &mut Restoring, mutant: Option<Mutant>) {
+fn plant(restore: &mut Recovering, mutant: Option<Mutant>) {
     if let Some(mutant) = mutant {
         restore.plant(mutant.planted());
     }

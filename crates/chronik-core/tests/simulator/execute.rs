@@ -1,18 +1,20 @@
 //! Executes the replicas' actions in order, and checks every guarantee at the moment it is given.
 
+use chronik_core::election::GroupEvent;
+use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_core::partition::{Action, Answer, Log};
 use chronik_core::raft::eraftpb::{Message, MessageType};
 use chronik_core::raft::{Leadership, Persist, RaftAction};
 
 use crate::clients::Ticket;
 
-use crate::disk::{Notice, Record, What};
+use crate::disk::{Completion, Payload, Record};
 use crate::machine::{Machine, STATE_GROUP};
 use crate::nemesis::OPERATOR;
-use crate::world::{Event, World, slot};
+use crate::world::{Event, World, node_of};
 
 /// How long the server waits for a proposal to carry the commit index.
-const TELL_AFTER_US: u64 = 5_000;
+const ANNOUNCE_AFTER_US: u64 = 5_000;
 
 impl World {
     /// Executes all actions that result from a replica's inputs.
@@ -22,55 +24,57 @@ impl World {
         };
         let mut actions = Vec::new();
         hosted.replica.drain(&mut actions);
-        self.coverage.catch_ups_held += u64::from(hosted.replica.group().has_throttled_messages());
+        self.coverage.catch_ups_throttled +=
+            u64::from(hosted.replica.group().has_throttled_messages());
         self.execute(node, group, actions);
         self.evict(node, group);
-        self.note_untold(node, group);
+        self.schedule_commit_announcement(node, group);
     }
 
     /// Schedules sending the commit index to followers, in case no proposal carries it in time.
-    fn note_untold(&mut self, node: usize, group: usize) {
-        let life = self.nodes[node].life;
+    fn schedule_commit_announcement(&mut self, node: usize, group: usize) {
+        let boot = self.nodes[node].boot;
         let Some(hosted) = self.nodes[node].hosted.get_mut(&group) else {
             return;
         };
-        if !hosted.tells
+        if !hosted.is_announce_scheduled
             && let Some(index) = hosted.replica.group().unannounced_commit()
         {
-            hosted.tells = true;
-            let tell = Event::Tell {
+            hosted.is_announce_scheduled = true;
+            let event = Event::AnnounceCommit {
                 node,
-                life,
+                boot,
                 group,
                 index,
             };
-            self.after(TELL_AFTER_US, tell);
+            self.after(ANNOUNCE_AFTER_US, event);
         }
     }
 
-    pub(crate) fn tell(&mut self, node: usize, life: u64, group: usize, index: u64) {
-        if self.nodes[node].life == life
+    pub(crate) fn announce_commit(&mut self, node: usize, boot: u64, group: usize, index: u64) {
+        if self.nodes[node].boot == boot
             && let Some(hosted) = self.nodes[node].hosted.get_mut(&group)
         {
-            hosted.tells = false;
+            hosted.is_announce_scheduled = false;
         }
-        self.with(node, life, group, |replica| replica.announce_commit(index));
+        self.with(node, boot, group, |replica| {
+            replica.group_mut().announce_commit(index)
+        });
     }
 
-    pub(crate) fn notice(&mut self, node: usize, notice: Notice) {
-        let (group, id) = match notice {
-            Notice::Ready { group, replica, .. } | Notice::Trimmed { group, replica, .. } => {
-                (group, replica)
-            }
+    pub(crate) fn on_completion(&mut self, node: usize, completion: Completion) {
+        let (group, id) = match completion {
+            Completion::Ready { group, replica, .. }
+            | Completion::Trimmed { group, replica, .. } => (group, replica),
         };
         let hosted = self.nodes[node].hosted.get_mut(&group);
         let Some(hosted) = hosted.filter(|hosted| hosted.id == id) else {
             return;
         };
         let mut actions = Vec::new();
-        match notice {
-            Notice::Ready { number, .. } => hosted.replica.persisted(number, &mut actions),
-            Notice::Trimmed { trim, offset, .. } => {
+        match completion {
+            Completion::Ready { number, .. } => hosted.replica.persisted(number, &mut actions),
+            Completion::Trimmed { trim, offset, .. } => {
                 if trim.index > hosted.replica.group().trim().index {
                     self.coverage.trims += 1;
                     hosted.replica.trimmed(trim, offset);
@@ -83,12 +87,12 @@ impl World {
 
     fn execute(&mut self, node: usize, group: usize, actions: Vec<Action<Ticket>>) {
         let mut answers = Vec::new();
-        for order in actions {
-            match order {
+        for action in actions {
+            match action {
                 Action::Raft(action) => self.execute_group(node, group, action),
                 Action::Answer(ticket, answer) => answers.push((ticket, answer)),
                 Action::HighWatermark(offset) => self.high_watermark(node, group, offset),
-                Action::LogStart(_) => self.coverage.logs_shortened += 1,
+                Action::LogStart(_) => self.coverage.log_starts_advanced += 1,
             }
         }
         self.check_commit(node, group);
@@ -102,7 +106,7 @@ impl World {
             RaftAction::Leadership(leadership) => self.leadership(node, group, leadership),
             RaftAction::Send(messages) => {
                 for message in messages {
-                    self.check_promise(node, group, &message);
+                    self.check_message_is_durable(node, group, &message);
                     self.send(node, group, message);
                 }
             }
@@ -110,35 +114,37 @@ impl World {
             RaftAction::Members { as_of, members } => {
                 self.trace
                     .step("members", [node as u64, group as u64, as_of, 0]);
-                self.trace.tell(|| describe_members(node, as_of, &members));
+                self.trace
+                    .output(|| describe_members(node, as_of, &members));
                 self.coverage.member_changes += 1;
                 self.coverage.joint_states += u64::from(members.is_joint());
-                self.truths[group].members_changed(as_of, &members);
+                self.histories[group].members_changed(as_of, &members);
+                self.update_assignment(group);
                 let hosted = self.nodes[node].hosted.get_mut(&group);
-                let hosted = hosted.expect("only hosted replicas order");
+                let hosted = hosted.expect("only hosted replicas emit actions");
                 let before = std::mem::replace(&mut hosted.members, members.clone());
                 hosted.members_before.push(before);
                 let replica = hosted.id;
-                let what = What::Members(as_of, members);
+                let payload = Payload::Members(as_of, members);
                 self.write(
                     node,
                     [Record {
                         group,
                         replica,
-                        what,
+                        payload,
                     }],
                     None,
                 );
             }
             RaftAction::Fetch(fetch) => {
                 self.coverage.fetches += 1;
-                let life = self.nodes[node].life;
+                let boot = self.nodes[node].boot;
                 let delay = self.rng.within(100, 4000);
                 self.after(
                     delay,
                     Event::Fetched {
                         node,
-                        life,
+                        boot,
                         group,
                         fetch,
                     },
@@ -153,20 +159,42 @@ impl World {
         }
     }
 
+    /// Makes the assignment follow the committed voters; those that remain keep their order.
+    fn update_assignment(&mut self, group: usize) {
+        let voters = self.histories[group].members.1.voters.iter();
+        let mut nodes: Vec<NodeId> = voters.map(|voter| ReplicaId(*voter).node()).collect();
+        let previous = &self.assignments[group];
+        nodes.sort_by_key(|node| {
+            previous
+                .iter()
+                .position(|other| other == node)
+                .unwrap_or(usize::MAX)
+        });
+        self.assignments[group] = nodes;
+    }
+
     fn leadership(&mut self, node: usize, group: usize, leadership: Leadership) {
         let Leadership { term, leader } = leadership;
         self.trace
             .step("leadership", [node as u64, group as u64, term, leader]);
-        let hosted = &self.nodes[node].hosted[&group];
-        if leader != hosted.id {
+        let hosted = self.nodes[node].hosted.get_mut(&group);
+        let hosted = hosted.expect("only hosted replicas emit actions");
+        let is_new_term = std::mem::replace(&mut hosted.term, term) < term;
+        let is_local = leader == hosted.id;
+        let event = match leader {
+            0 => GroupEvent::LeaderUnknown { is_new_term },
+            _ => GroupEvent::LeaderElected(ReplicaId(leader).node()),
+        };
+        self.step_group_election(node, group, event);
+        if !is_local {
             return;
         }
         self.coverage.elections += 1;
         self.trace
-            .tell(|| format!("{} leads in term {term}", node + 1));
+            .output(|| format!("{} leads in term {term}", node + 1));
         let rows = &self.nodes[node].disk.rows[&group];
         let last_index = rows.last_index();
-        self.truths[group].leads(term, leader, last_index, |index| rows.term(index));
+        self.histories[group].leads(term, leader, last_index, |index| rows.term(index));
     }
 
     fn persist(&mut self, node: usize, group: usize, persist: Persist) {
@@ -183,57 +211,60 @@ impl World {
             [node as u64, number, first, entries.len() as u64],
         );
         let mut records = Vec::with_capacity(entries.len() + 2);
-        let mut record = |what| {
+        let mut record = |payload| {
             records.push(Record {
                 group,
                 replica,
-                what,
+                payload,
             })
         };
         if let Some(install) = install {
-            self.tempt(node);
+            self.maybe_crash_soon(node);
             self.coverage.snapshots_installed += 1;
             self.coverage.states_installed += u64::from(group == STATE_GROUP);
             let trim = install.trim;
             let hosted = self.nodes[node].hosted.get_mut(&group);
-            let hosted = hosted.expect("only hosted replicas order");
+            let hosted = hosted.expect("only hosted replicas emit actions");
             let own = hosted.replica.snapshot();
-            assert!(own.is_none(), "a snapshot of one that is not durable yet");
+            assert!(
+                own.is_none(),
+                "no snapshot is taken while one is being installed"
+            );
             hosted.members = install.members.clone();
             self.trace
-                .tell(|| format!("{} installs a snapshot at {}", node + 1, trim.index));
-            record(What::Install(install));
+                .output(|| format!("{} installs a snapshot at {}", node + 1, trim.index));
+            record(Payload::Install(install));
         }
         let last = self.nodes[node].disk.rows[&group].last_index();
         if first != 0 && first <= last {
             self.coverage.truncations += 1;
             self.trace
-                .tell(|| format!("{} replaces its entries from {first} on", node + 1));
+                .output(|| format!("{} replaces its entries from {first} on", node + 1));
         }
         if let Some(hard_state) = hard_state {
-            record(What::HardState(hard_state));
+            record(Payload::HardState(hard_state));
         }
         for entry in entries {
-            record(What::Entry(entry));
+            record(Payload::Entry(entry));
         }
         self.check_appended(node, group, &records);
-        let notice = Notice::Ready {
+        let completion = Completion::Ready {
             group,
             replica,
             number,
         };
-        self.write(node, records, Some(notice));
+        self.write(node, records, Some(completion));
     }
 
     fn check_appended(&mut self, node: usize, group: usize, records: &[Record]) {
         let rows = &self.nodes[node].disk.rows[&group];
         let mut previous = None;
         for record in records {
-            match &record.what {
-                What::Install(install) => previous = Some(install.trim.term),
-                What::Entry(entry) => {
+            match &record.payload {
+                Payload::Install(install) => previous = Some(install.trim.term),
+                Payload::Entry(entry) => {
                     let term = previous.or_else(|| rows.term(entry.index - 1));
-                    self.truths[group].appended(entry, term.expect("a log has no gap"));
+                    self.histories[group].appended(entry, term.expect("a log has no gap"));
                     previous = Some(entry.term);
                 }
                 _ => {}
@@ -242,7 +273,7 @@ impl World {
     }
 
     /// Checks that what an outgoing message claims is already durable.
-    fn check_promise(&mut self, node: usize, group: usize, message: &Message) {
+    fn check_message_is_durable(&mut self, node: usize, group: usize, message: &Message) {
         let disk = &self.nodes[node].disk;
         let rows = &disk.rows[&group];
         let term = self.nodes[node].hosted[&group].replica.group().term();
@@ -257,35 +288,35 @@ impl World {
                 );
             }
             MessageType::MsgRequestVoteResponse if !message.reject => {
-                let cast = (rows.hard_state.term, rows.hard_state.vote);
+                let stored_vote = (rows.hard_state.term, rows.hard_state.vote);
                 assert!(
-                    cast == (message.term, message.to) || cast.0 > message.term,
+                    stored_vote == (message.term, message.to) || stored_vote.0 > message.term,
                     "a vote is durable: {} votes for {} in term {}",
                     message.from,
                     message.to,
                     message.term
                 );
-                self.truths[group].voted(message.from, message.term, message.to);
+                self.histories[group].voted(message.from, message.term, message.to);
             }
             MessageType::MsgRequestVote => {
-                let cast = (rows.hard_state.term, rows.hard_state.vote);
+                let stored_vote = (rows.hard_state.term, rows.hard_state.vote);
                 assert!(
-                    cast == (message.term, message.from) || cast.0 > message.term,
-                    "a vote is durable: {} stands in term {}",
+                    stored_vote == (message.term, message.from) || stored_vote.0 > message.term,
+                    "a vote is durable: {} campaigns in term {}",
                     message.from,
                     message.term
                 );
-                self.truths[group].voted(message.from, message.term, message.from);
+                self.histories[group].voted(message.from, message.term, message.from);
             }
             _ => {}
         }
     }
 
     pub(crate) fn send(&mut self, node: usize, group: usize, message: Message) {
-        let way = (node, slot(message.to));
+        let link = (node, node_of(message.to));
         let (rng, coverage) = (&mut self.rng, &mut self.coverage);
-        let arrivals = self.network.send(self.now, way, &message, rng, coverage);
-        let life = self.nodes[node].life;
+        let arrivals = self.network.send(self.now, link, &message, rng, coverage);
+        let boot = self.nodes[node].boot;
         let peer = message.to;
         if message.get_msg_type() == MessageType::MsgSnapshot {
             self.coverage.snapshots_sent += 1;
@@ -293,7 +324,7 @@ impl World {
             let delay = self.rng.within(2000, 20_000);
             let report = Event::SnapshotSent {
                 node,
-                life,
+                boot,
                 group,
                 peer,
                 has_arrived,
@@ -304,7 +335,7 @@ impl World {
                 1000,
                 Event::Unreachable {
                     node,
-                    life,
+                    boot,
                     group,
                     peer,
                 },
@@ -321,10 +352,10 @@ impl World {
 
     fn high_watermark(&mut self, node: usize, group: usize, offset: i64) {
         let hosted = self.nodes[node].hosted.get_mut(&group);
-        let hosted = hosted.expect("only hosted replicas order");
+        let hosted = hosted.expect("only hosted replicas emit actions");
         assert!(
             offset >= hosted.high_watermark,
-            "the high watermark never falls"
+            "the high watermark never decreases"
         );
         hosted.high_watermark = offset;
     }
@@ -344,36 +375,37 @@ impl World {
         if committed == hosted.seen_commit {
             return;
         }
-        let truth = &mut self.truths[group];
+        let history = &mut self.histories[group];
         let term = hosted.replica.group().term();
         let mut new = Vec::new();
         for index in hosted.seen_commit + 1..=committed {
             let Some(entry) = rows.entry(index) else {
                 assert!(
-                    index <= rows.trim.index && index <= truth.committed(),
+                    index <= rows.trim.index && index <= history.committed(),
                     "replica {} knows entry {index} to be committed and does not have it",
                     hosted.id
                 );
                 continue;
             };
-            if truth.commits(entry, term) {
+            if history.commits(entry, term) {
                 new.push((index, entry.term));
             }
         }
         hosted.seen_commit = committed;
         if let Machine::State(state) = &mut hosted.replica {
-            let news = std::mem::take(&mut state.news);
-            news.into_iter()
-                .for_each(|(index, state)| truth.applied(index, state));
+            let newly_applied = std::mem::take(&mut state.newly_applied);
+            newly_applied
+                .into_iter()
+                .for_each(|(index, state)| history.applied(index, state));
         }
         assert_eq!(
             hosted.replica.log().map_or(0, Log::high_watermark),
-            truth.end_offset(committed),
+            history.end_offset(committed),
             "offsets are the same everywhere: replica {} at entry {committed}",
             hosted.id
         );
         self.trace
-            .tell(|| format!("{} commits {committed}", node + 1));
+            .output(|| format!("{} commits {committed}", node + 1));
         self.check_durable(node, group, &new);
     }
 
@@ -383,7 +415,7 @@ impl World {
             self.coverage.commits += 1;
             self.trace.step("commit", [group as u64, index, term, 0]);
             let holds = |replica: u64| {
-                let disk = &self.nodes[slot(replica)].disk;
+                let disk = &self.nodes[node_of(replica)].disk;
                 disk.holds(group, replica, index, term)
             };
             // A membership change committed in the same step applies to the entries after it.
@@ -410,17 +442,22 @@ impl World {
         let leader = match answer {
             Answer::Appended { base_offset } => {
                 let name = self.clients.name(ticket);
-                self.truths[group].acknowledged(name, base_offset);
-                self.check_held(group, ticket, base_offset);
+                self.histories[group].acknowledged(name, base_offset);
+                self.check_replication(group, ticket, base_offset);
                 None
             }
             Answer::NotLeader(leadership) if leadership.leader != 0 => {
-                Some(slot(leadership.leader))
+                Some(node_of(leadership.leader))
             }
             _ => None,
         };
-        self.trace
-            .tell(|| format!("{} answers {ticket}: {}", node + 1, in_words(answer)));
+        self.trace.output(|| {
+            format!(
+                "{} responds to {ticket}: {}",
+                node + 1,
+                describe_answer(answer)
+            )
+        });
         if !self.rng.per_mille(self.plan.client_loss) {
             let delay = self.rng.within(300, 3000);
             self.after(delay, Event::Reply(ticket, answer, leader));
@@ -429,26 +466,29 @@ impl World {
 
     fn read_confirmed(&mut self, node: usize, group: usize, round: u64, index: u64) {
         let hosted = self.nodes[node].hosted.get_mut(&group);
-        let hosted = hosted.expect("only hosted replicas order");
-        while let Some((_, floor)) = hosted.reads.pop_front_if(|(asked, _)| *asked <= round) {
+        let hosted = hosted.expect("only hosted replicas emit actions");
+        while let Some((_, floor)) = hosted
+            .reads
+            .pop_front_if(|(required_replicas, _)| *required_replicas <= round)
+        {
             self.coverage.reads_confirmed += 1;
             assert!(index >= floor, "a read sees what was committed before it");
         }
         self.trace
-            .tell(|| format!("{} may read as of {index}", node + 1));
+            .output(|| format!("{} may read as of {index}", node + 1));
     }
 
     /// Checks against the disks that as many replicas hold the batch as the client required.
-    fn check_held(&self, group: usize, ticket: Ticket, base_offset: i64) {
+    fn check_replication(&self, group: usize, ticket: Ticket, base_offset: i64) {
         let Some(least) = self.clients.least_replicas(ticket) else {
             return;
         };
-        let truth = &self.truths[group];
-        let Some((index, term)) = truth.place_of(base_offset) else {
+        let history = &self.histories[group];
+        let Some((index, term)) = history.place_of(base_offset) else {
             return;
         };
         // A replica that was a member when the batch was written may have been removed since.
-        if truth.members.0 > index {
+        if history.members.0 > index {
             return;
         }
         let holds = |node: &&crate::world::Node| {
@@ -462,7 +502,7 @@ impl World {
         let down = self.nodes.len() - known.clone().count();
         assert!(
             known.filter(holds).count() + down >= least,
-            "acknowledged is held by as many as asked for: entry {index}"
+            "an acknowledged batch has the required replicas: entry {index}"
         );
     }
 
@@ -471,37 +511,45 @@ impl World {
             let committed = hosted.replica.group().committed();
             hosted
                 .replica
+                .group_mut()
                 .evict(committed.saturating_sub(self.plan.cached_entries));
         }
     }
 }
 
 fn describe_members(node: usize, as_of: u64, members: &chronik_core::raft::Members) -> String {
-    let mut line = format!("{} has voters {:?}", node + 1, members.voters);
+    // The hundreds are the incarnation: 104 is the first replica that joined on node 4.
+    let labels = |replicas: &[u64]| -> Vec<u64> {
+        let replicas = replicas.iter().copied().map(ReplicaId);
+        replicas
+            .map(|id| 100 * id.incarnation() + id.node().0)
+            .collect()
+    };
+    let mut line = format!("{} has voters {:?}", node + 1, labels(&members.voters));
     if members.is_joint() {
-        line += &format!(" and {:?}", members.voters_outgoing);
+        line += &format!(" and {:?}", labels(&members.voters_outgoing));
     }
     if !members.learners.is_empty() {
-        line += &format!(", learners {:?}", members.learners);
+        line += &format!(", learners {:?}", labels(&members.learners));
     }
     line + &format!(" as of {as_of}")
 }
 
-fn in_words(answer: Answer) -> String {
+fn describe_answer(answer: Answer) -> String {
     match answer {
-        Answer::Appended { base_offset } => format!("it is at offset {base_offset}"),
-        Answer::Written { base_offset } => format!("it is written at offset {base_offset}"),
-        Answer::Done => "it is carried out".to_owned(),
-        Answer::NotEnoughReplicas => "too few replicas keep up".to_owned(),
-        Answer::Refused(refused) => refused.to_string(),
+        Answer::Appended { base_offset } => format!("appended at offset {base_offset}"),
+        Answer::Written { base_offset } => format!("written at offset {base_offset}"),
+        Answer::Done => "done".to_owned(),
+        Answer::NotEnoughReplicas => "not enough replicas".to_owned(),
+        Answer::Refused(rejected) => rejected.to_string(),
         Answer::NotLeader(Leadership { leader: 0, .. }) => "no leader".to_owned(),
         Answer::NotLeader(leadership) => {
             format!(
                 "{} leads in term {}",
-                slot(leadership.leader) + 1,
+                node_of(leadership.leader) + 1,
                 leadership.term
             )
         }
-        Answer::Unknown => "its fate is unknown".to_owned(),
+        Answer::Unknown => "outcome unknown".to_owned(),
     }
 }

@@ -6,8 +6,7 @@ use bytes::{Bytes, BytesMut};
 use chronik_core::partition::{Acks, Action, Answer, Control, Log, Replica, Restore};
 use chronik_core::raft::eraftpb::{Entry, Message};
 use chronik_core::raft::{
-    Change, ChangeRejected, Fetch, HardState, Install, Members, ProposeRejected, RaftAction,
-    RaftGroup, Settings, Stored, TransferRejected, Trim,
+    HardState, Install, Members, ProposeRejected, RaftAction, RaftGroup, Settings, Stored, Trim,
 };
 use chronik_core::wire::{Reader, Writer};
 use chronik_fault::Planted;
@@ -32,11 +31,11 @@ pub(crate) struct State {
     arrived: Vec<(Ticket, Bytes)>,
     waiting: VecDeque<(u64, Ticket)>,
     /// What was applied since the last check.
-    pub(crate) news: Vec<(u64, u64)>,
+    pub(crate) newly_applied: Vec<(u64, u64)>,
 }
 
 /// A replica that is being recovered from its disk.
-pub(crate) enum Restoring {
+pub(crate) enum Recovering {
     Records(Box<Restore>),
     State {
         stored: Box<Stored>,
@@ -50,6 +49,13 @@ impl Machine {
         match self {
             Machine::Records(replica) => replica.group(),
             Machine::State(state) => &state.group,
+        }
+    }
+
+    pub(crate) fn group_mut(&mut self) -> &mut RaftGroup {
+        match self {
+            Machine::Records(replica) => replica.group_mut(),
+            Machine::State(state) => &mut state.group,
         }
     }
 
@@ -99,123 +105,11 @@ impl Machine {
         assert_eq!(stepped, Ok(()), "a correct replica sent an invalid message");
     }
 
-    pub(crate) fn tick(&mut self) {
-        match self {
-            Machine::Records(replica) => replica.tick(),
-            Machine::State(state) => state.group.tick(),
-        }
-    }
-
-    pub(crate) fn campaign(&mut self) {
-        match self {
-            Machine::Records(replica) => replica.campaign(),
-            Machine::State(state) => state.group.campaign(),
-        }
-    }
-
-    pub(crate) fn assume_initial_leadership(&mut self) {
-        match self {
-            Machine::Records(replica) => replica.assume_initial_leadership(),
-            Machine::State(state) => state.group.assume_initial_leadership(),
-        }
-    }
-
-    pub(crate) fn forget_leader(&mut self, leader: u64) {
-        match self {
-            Machine::Records(replica) => replica.forget_leader(leader),
-            Machine::State(state) => state.group.forget_leader(leader),
-        }
-    }
-
-    pub(crate) fn step_down_without_quorum(&mut self) {
-        match self {
-            Machine::Records(replica) => replica.step_down_without_quorum(),
-            Machine::State(state) => state.group.step_down_without_quorum(),
-        }
-    }
-
-    pub(crate) fn transfer_leadership(&mut self, to: u64) -> Result<(), TransferRejected> {
-        match self {
-            Machine::Records(replica) => replica.transfer_leadership(to),
-            Machine::State(state) => state.group.transfer_leadership(to),
-        }
-    }
-
-    pub(crate) fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRejected> {
-        match self {
-            Machine::Records(replica) => replica.change_members(changes),
-            Machine::State(state) => state.group.change_members(changes),
-        }
-    }
-
-    pub(crate) fn read_index(&mut self) -> u64 {
-        match self {
-            Machine::Records(replica) => replica.read_index(),
-            Machine::State(state) => state.group.read_index(),
-        }
-    }
-
-    pub(crate) fn announce_commit(&mut self, index: u64) {
-        match self {
-            Machine::Records(replica) => replica.announce_commit(index),
-            Machine::State(state) => state.group.announce_commit(index),
-        }
-    }
-
-    pub(crate) fn on_peer_dead(&mut self, peer: u64) {
-        match self {
-            Machine::Records(replica) => replica.on_peer_dead(peer),
-            Machine::State(state) => state.group.on_peer_dead(peer),
-        }
-    }
-
-    pub(crate) fn report_unreachable(&mut self, peer: u64) {
-        match self {
-            Machine::Records(replica) => replica.report_unreachable(peer),
-            Machine::State(state) => state.group.report_unreachable(peer),
-        }
-    }
-
-    pub(crate) fn snapshot_sent(&mut self, peer: u64, has_arrived: bool) {
-        match self {
-            Machine::Records(replica) => replica.snapshot_sent(peer, has_arrived),
-            Machine::State(state) => state.group.snapshot_sent(peer, has_arrived),
-        }
-    }
-
     /// Takes a snapshot, which an operator may request at any time.
     pub(crate) fn snapshot(&self) -> Option<Install> {
         match self {
             Machine::Records(replica) => replica.snapshot(),
             Machine::State(state) => state.group.snapshot(state.applied, Bytes::new()),
-        }
-    }
-
-    pub(crate) fn fetched(&mut self, fetch: Fetch, entries: Vec<Entry>) {
-        match self {
-            Machine::Records(replica) => replica.fetched(fetch, entries),
-            Machine::State(state) => state.group.fetched(fetch.id, entries),
-        }
-    }
-
-    pub(crate) fn throttle_learners(&mut self, peers: &[u64]) {
-        match self {
-            Machine::Records(replica) => replica.throttle_learners(peers),
-            Machine::State(state) => state.group.throttle_learners(peers),
-        }
-    }
-
-    pub(crate) fn release_throttled(&mut self) -> Option<Message> {
-        match self {
-            Machine::Records(replica) => replica.release_throttled(),
-            Machine::State(state) => state.group.release_throttled(),
-        }
-    }
-
-    pub(crate) fn evict(&mut self, index: u64) {
-        match self {
-            Machine::Records(replica) => replica.evict(index),
-            Machine::State(state) => state.group.evict(index),
         }
     }
 
@@ -232,7 +126,7 @@ impl Machine {
             Machine::State(state) => {
                 let mut actions = Vec::new();
                 state.group.persisted(number, &mut actions);
-                state.carry_out(actions, out);
+                state.execute(actions, out);
             }
         }
     }
@@ -266,7 +160,7 @@ impl State {
             if actions.is_empty() {
                 return;
             }
-            self.carry_out(actions, out);
+            self.execute(actions, out);
         }
     }
 
@@ -277,9 +171,9 @@ impl State {
         match self.group.check_can_propose() {
             Err(ProposeRejected::Transferring) => {}
             Err(ProposeRejected::NotLeader | ProposeRejected::NotReady) => {
-                let refused = Answer::NotLeader(self.group.leadership());
+                let rejected = Answer::NotLeader(self.group.leadership());
                 let tickets = self.arrived.drain(..).map(|(ticket, _)| ticket);
-                out.extend(tickets.map(|ticket| Action::Answer(ticket, refused)));
+                out.extend(tickets.map(|ticket| Action::Answer(ticket, rejected)));
             }
             Ok(()) => {
                 let (tickets, commands): (Vec<_>, Vec<_>) = self.arrived.drain(..).unzip();
@@ -289,7 +183,7 @@ impl State {
         }
     }
 
-    fn carry_out(&mut self, actions: Vec<RaftAction>, out: &mut Vec<Action<Ticket>>) {
+    fn execute(&mut self, actions: Vec<RaftAction>, out: &mut Vec<Action<Ticket>>) {
         for action in actions {
             match action {
                 RaftAction::Committed { .. } => {}
@@ -308,7 +202,7 @@ impl State {
                     if let Some(install) = &persist.install {
                         self.applied = install.trim.index;
                         self.hash = state_of(install);
-                        self.news.push((self.applied, self.hash));
+                        self.newly_applied.push((self.applied, self.hash));
                     }
                     out.push(Action::Raft(RaftAction::Persist(persist)));
                 }
@@ -328,7 +222,7 @@ impl State {
             for byte in &entry.data {
                 self.hash = (self.hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
             }
-            self.news.push((self.applied, self.hash));
+            self.newly_applied.push((self.applied, self.hash));
             if let Some((index, ticket)) = self.waiting.pop_front_if(|(at, _)| *at == entry.index) {
                 let base_offset = index as i64;
                 out.push(Action::Answer(ticket, Answer::Appended { base_offset }));
@@ -338,33 +232,33 @@ impl State {
     }
 }
 
-impl Restoring {
-    pub(crate) fn born(group: usize, voters: Vec<u64>) -> Restoring {
+impl Recovering {
+    pub(crate) fn created(group: usize, voters: Vec<u64>) -> Recovering {
         let joins = voters.is_empty();
         if group == STATE_GROUP {
             let stored = match joins {
                 true => Stored::empty(),
                 false => Stored::new(voters),
             };
-            return Restoring::State {
+            return Recovering::State {
                 applied: stored.applied,
                 stored: Box::new(stored),
                 hash: 0,
             };
         }
-        Restoring::Records(Box::new(match joins {
+        Recovering::Records(Box::new(match joins {
             true => Restore::joining(),
             false => Restore::born(voters),
         }))
     }
 
-    pub(crate) fn decode(group: usize, bytes: &[u8]) -> Restoring {
+    pub(crate) fn decode(group: usize, bytes: &[u8]) -> Recovering {
         if group != STATE_GROUP {
             let restore = Restore::decode(bytes).expect("a checkpoint can be read");
-            return Restoring::Records(Box::new(restore));
+            return Recovering::Records(Box::new(restore));
         }
         let mut input = Reader::new(bytes);
-        Restoring::State {
+        Recovering::State {
             applied: input.u64().expect("a checkpoint can be read"),
             hash: input.u64().expect("a checkpoint can be read"),
             stored: Box::new(Stored::decode(&mut input).expect("a checkpoint can be read")),
@@ -372,45 +266,45 @@ impl Restoring {
     }
 
     pub(crate) fn plant(&mut self, fault: Planted) {
-        if let Restoring::Records(restore) = self {
+        if let Recovering::Records(restore) = self {
             restore.plant(fault);
         }
     }
 
     pub(crate) fn stored(&self) -> &Stored {
         match self {
-            Restoring::Records(restore) => restore.stored(),
-            Restoring::State { stored, .. } => stored,
+            Recovering::Records(restore) => restore.stored(),
+            Recovering::State { stored, .. } => stored,
         }
     }
 
     pub(crate) fn hard_state(&mut self, hard_state: HardState) {
         match self {
-            Restoring::Records(restore) => restore.hard_state(hard_state),
-            Restoring::State { stored, .. } => stored.hard_state = hard_state,
+            Recovering::Records(restore) => restore.hard_state(hard_state),
+            Recovering::State { stored, .. } => stored.hard_state = hard_state,
         }
     }
 
     pub(crate) fn entry(&mut self, entry: &Entry) {
         match self {
-            Restoring::Records(restore) => restore.entry(entry),
-            Restoring::State { stored, .. } => stored.unapplied_entry(entry),
+            Recovering::Records(restore) => restore.entry(entry),
+            Recovering::State { stored, .. } => stored.unapplied_entry(entry),
         }
     }
 
     pub(crate) fn members(&mut self, as_of: u64, members: Members) {
         match self {
-            Restoring::Records(restore) => restore.members(as_of, members),
-            Restoring::State { stored, .. } => stored.members(as_of, members),
+            Recovering::Records(restore) => restore.members(as_of, members),
+            Recovering::State { stored, .. } => stored.members(as_of, members),
         }
     }
 
     pub(crate) fn install(&mut self, install: &Install) {
         match self {
-            Restoring::Records(restore) => restore
+            Recovering::Records(restore) => restore
                 .install(install)
                 .expect("it was read before it was written"),
-            Restoring::State {
+            Recovering::State {
                 stored,
                 applied,
                 hash,
@@ -423,8 +317,8 @@ impl Restoring {
 
     pub(crate) fn trim(&mut self, trim: Trim, offset: i64) {
         match self {
-            Restoring::Records(restore) => restore.trim(trim, offset),
-            Restoring::State {
+            Recovering::Records(restore) => restore.trim(trim, offset),
+            Recovering::State {
                 stored, applied, ..
             } => {
                 assert!(
@@ -438,10 +332,10 @@ impl Restoring {
 
     pub(crate) fn into_machine(self, settings: &Settings) -> Machine {
         match self {
-            Restoring::Records(restore) => {
+            Recovering::Records(restore) => {
                 Machine::Records(Box::new(restore.into_replica(settings)))
             }
-            Restoring::State {
+            Recovering::State {
                 stored,
                 applied,
                 hash,
@@ -451,7 +345,7 @@ impl Restoring {
                 hash,
                 arrived: Vec::new(),
                 waiting: VecDeque::new(),
-                news: vec![(applied, hash)],
+                newly_applied: vec![(applied, hash)],
             })),
         }
     }

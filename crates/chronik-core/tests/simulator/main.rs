@@ -6,7 +6,9 @@
 mod clients;
 mod coverage;
 mod disk;
+mod elections;
 mod execute;
+mod history;
 mod machine;
 mod mutants;
 mod nemesis;
@@ -16,9 +18,9 @@ mod run;
 mod script;
 mod seeds;
 mod trace;
-mod truth;
 mod world;
 
+use chronik_fault::Fault;
 use mutants::Mutant;
 use trace::Trace;
 
@@ -26,7 +28,7 @@ use trace::Trace;
 const SEEDS: u64 = 24;
 
 #[test]
-fn every_seed_keeps_every_promise() {
+fn all_seeds_keep_the_invariants() {
     let from = setting("CHRONIK_SIM_FROM", 1);
     let count = setting("CHRONIK_SIM_SEEDS", SEEDS);
     let outcome = run::run_all(from..from + count, None, false);
@@ -50,67 +52,90 @@ fn every_seed_keeps_every_promise() {
 }
 
 #[test]
-fn the_same_seed_tells_the_same_story() {
+fn a_seed_is_deterministic() {
     for seed in [1, 7] {
-        let story = || {
+        let trace = || {
             run::run(seed, Trace::verbatim(), None)
-                .expect("this seed is sound")
+                .expect("this seed passes")
                 .trace
         };
-        let (first, second) = (story(), story());
+        let (first, second) = (trace(), trace());
         assert_eq!(first.hash(), second.hash());
         assert!(first.text() == second.text() && !first.text().is_empty());
     }
 }
 
 /// Each script is one scenario; its indented lines are the expected output.
-macro_rules! stories {
+macro_rules! scripts {
     ($($name:ident),* $(,)?) => {
         $(#[test] fn $name() { script::check(include_str!(concat!("scripts/", stringify!($name), ".txt"))); })*
     };
 }
 
-stories![
+scripts![
     a_leader_is_elected_and_acknowledges,
-    an_heir_leads_at_once,
-    step_down_under_partition,
+    the_initial_leader_needs_no_election,
+    a_transfer_across_a_partition_times_out,
     an_isolated_leader_acknowledges_nothing,
     a_stalled_disk_acknowledges_nothing,
     a_trimmed_leader_sends_a_snapshot,
-    a_replica_moves,
-    a_paced_learner_waits,
+    a_replica_is_reassigned,
+    a_throttled_learner_waits,
     a_leader_removes_itself,
-    one_way_cut,
-    a_leader_that_hears_nobody_abdicates,
-    a_leader_that_nobody_hears_abdicates,
-    a_leader_whose_links_come_and_go,
-    a_hand_over_to_a_dead_node_ends,
+    pre_vote_keeps_the_term_in_a_one_way_partition,
+    a_leader_that_cannot_receive_steps_down,
+    a_leader_that_cannot_send_steps_down,
+    flapping_links_cause_no_election,
+    a_transfer_to_a_dead_node_is_aborted,
+    the_scheduler_fails_over_and_back,
+    the_scheduler_replaces_a_stale_candidate,
+    the_scheduler_steps_down_without_quorum,
+    the_scheduler_transfers_before_shutdown,
+    the_scheduler_transfers_from_a_stalled_disk,
+    the_scheduler_keeps_a_pinned_leader,
 ];
 
 /// Seeds that once found a bug.
 #[test]
-fn pinned_seeds_stay_sound() {
-    for (seed, found) in seeds::PINNED {
+fn pinned_seeds_pass() {
+    for (seed, bug) in seeds::PINNED {
         if let Err(failure) = run::run(*seed, Trace::default(), None) {
-            panic!("seed {seed}, which found \"{found}\", fails again: {failure:?}");
+            panic!("seed {seed}, which found \"{bug}\", fails again: {failure:?}");
         }
+    }
+}
+
+/// The first seeds, which pass without a fault, must detect a bug in the production scheduler.
+#[test]
+fn faults_in_the_election_scheduler_are_detected() {
+    for fault in [Fault::FailoverNotScheduled, Fault::CampaignNotRetried] {
+        let report = find_detecting_seed(Mutant::Core(fault), SEEDS);
+        assert!(
+            report.contains("a dead leader is replaced promptly"),
+            "{report}"
+        );
     }
 }
 
 /// Every injected bug must be detected. This is slow without optimization: `cargo xtask sim --mutants` runs it.
 #[test]
 #[ignore = "minutes without optimization"]
-fn every_planted_fault_is_noticed() {
+fn every_planted_fault_is_detected() {
     let count = setting("CHRONIK_SIM_SEEDS", 2000);
     for mutant in mutants::ALL {
-        println!("{}", who_notices(mutant, count));
+        println!("{}", find_detecting_seed(mutant, count));
     }
 }
 
-fn who_notices(mutant: Mutant, count: u64) -> String {
+fn find_detecting_seed(mutant: Mutant, count: u64) -> String {
     let outcome = run::run_all(1..=count, Some(mutant), true);
     let failure = outcome.failures.first();
     let failure = failure.unwrap_or_else(|| panic!("{mutant:?} survives {count} seeds"));
+    let control = run::run(failure.seed, Trace::default(), None).err();
+    assert!(
+        control.is_none(),
+        "the seed also fails without {mutant:?}: {control:?}"
+    );
     let reason = failure.reason.lines().next().unwrap_or_default();
     format!(
         "{mutant:?}: caught by seed {} at step {}, after {} seeds: {reason}",
@@ -120,7 +145,7 @@ fn who_notices(mutant: Mutant, count: u64) -> String {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "a test has no other way to be told how long to run"
+    reason = "a test has no other source of settings"
 )]
 fn setting(name: &str, default: u64) -> u64 {
     match std::env::var(name) {

@@ -9,7 +9,7 @@ pub(crate) enum Mutant {
     /// A segment is recycled although it holds the newest vote of an idle group.
     NewestVoteRecycled,
     /// A replica whose creation was not durable assumes initial leadership again without an election.
-    InheritsTwice,
+    InitialLeaderTwice,
     /// A frame that was written and never synced is trusted after a restart.
     UnsyncedFrameTrusted,
 }
@@ -19,21 +19,23 @@ impl Mutant {
     pub(crate) fn planted(self) -> Planted {
         match self {
             Mutant::Core(fault) => Planted::new(fault),
-            Mutant::NewestVoteRecycled | Mutant::InheritsTwice | Mutant::UnsyncedFrameTrusted => {
-                Planted::NOTHING
-            }
+            Mutant::NewestVoteRecycled
+            | Mutant::InitialLeaderTwice
+            | Mutant::UnsyncedFrameTrusted => Planted::NOTHING,
         }
     }
 }
 
-pub(crate) const ALL: [Mutant; 9] = [
+pub(crate) const ALL: [Mutant; 11] = [
     Mutant::Core(Fault::AckBeforeSync),
     Mutant::Core(Fault::VoteNotPersisted),
     Mutant::Core(Fault::TruncationSkipped),
     Mutant::Core(Fault::StaleTailKept),
     Mutant::NewestVoteRecycled,
-    Mutant::InheritsTwice,
+    Mutant::InitialLeaderTwice,
     Mutant::UnsyncedFrameTrusted,
     Mutant::Core(Fault::StaleTermAccepted),
     Mutant::Core(Fault::DedupWindowLost),
+    Mutant::Core(Fault::FailoverNotScheduled),
+    Mutant::Core(Fault::CampaignNotRetried),
 ];

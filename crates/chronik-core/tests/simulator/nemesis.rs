@@ -1,15 +1,18 @@
 //! Everything a seed determines: the cluster's configuration, the injected faults, and concurrent operator actions.
 
+use chronik_core::election::{self, GroupEvent};
+use chronik_core::ids::ReplicaId;
 use chronik_core::partition::{Acks, Control};
-use chronik_core::raft::{Change, Members};
+use chronik_core::raft::{Change, Members, RaftGroup};
 
 use crate::clients::Ticket;
 
 use crate::disk::Crash;
-use crate::machine::{Machine, STATE_GROUP};
-use crate::network::Weather;
+use crate::elections::MAX_STALL;
+use crate::machine::STATE_GROUP;
+use crate::network::NetworkProfile;
 use crate::rng::Rng;
-use crate::world::{Event, World, slot};
+use crate::world::{Event, World, node_id, node_of};
 
 /// Ticket for operator commands, whose responses are ignored.
 pub(crate) const OPERATOR: Ticket = 0;
@@ -23,7 +26,7 @@ pub(crate) struct Plan {
     pub(crate) groups: usize,
     pub(crate) tick_us: u64,
     pub(crate) sync_us: (u64, u64),
-    pub(crate) weather: Weather,
+    pub(crate) profile: NetworkProfile,
     pub(crate) frames_per_segment: usize,
     /// Entries behind the commit index that stay in memory.
     pub(crate) cached_entries: u64,
@@ -33,54 +36,61 @@ pub(crate) struct Plan {
     pub(crate) least_replicas: usize,
     pub(crate) nemesis_us: (u64, u64),
     /// Enables fault injection and operator actions.
-    pub(crate) is_rough: bool,
+    pub(crate) has_faults: bool,
     /// Operators also throttle learners.
-    pub(crate) is_paced: bool,
+    pub(crate) has_throttling: bool,
     /// Groups start with an initial leader, without an election.
     pub(crate) has_initial_leaders: bool,
+    /// Without the election scheduler only Raft's own timeouts, its fallback, start elections.
+    pub(crate) has_scheduler: bool,
+    /// A node that is silent or stalled for this long is suspected. With a long timeout an isolated leader keeps
+    /// appending entries that are later replaced.
+    pub(crate) failure_timeout_us: u64,
 }
 
 impl Plan {
     /// Every seed gives a different cluster under different network conditions.
     pub(crate) fn random(seed: u64) -> Plan {
         let mut rng = Rng::new(seed.wrapping_mul(0x517c_c1b7_2722_0a95));
-        let weathers = [
+        let profiles = [
             (0, 0, 0, 300, 2_000),
             (10, 5, 5, 300, 4_000),
             (50, 20, 20, 500, 8_000),
             (5, 50, 100, 200, 20_000),
         ];
-        let (lost, duplicated, overtaken, least_delay_us, most_delay_us) =
-            *rng.pick(&weathers).expect("there are weathers");
+        let (lost, duplicated, reordered, min_delay_us, max_delay_us) =
+            *rng.pick(&profiles).expect("not empty");
         Plan {
             seed,
             nodes: 5,
-            voters: *rng.pick(&[1, 3, 3, 3, 3, 5]).expect("there are sizes"),
+            voters: *rng.pick(&[1, 3, 3, 3, 3, 5]).expect("not empty"),
             groups: 3,
             tick_us: 10_000,
             sync_us: *rng
                 .pick(&[(100, 500), (500, 5_000), (3_000, 20_000)])
-                .expect("there are disks"),
-            weather: Weather {
+                .expect("not empty"),
+            profile: NetworkProfile {
                 lost,
                 duplicated,
-                overtaken,
-                least_delay_us,
-                most_delay_us,
+                reordered,
+                min_delay_us,
+                max_delay_us,
             },
             frames_per_segment: rng.within(1, 12) as usize,
-            cached_entries: *rng.pick(&[0, 2, 10, 1000]).expect("there are caches"),
+            cached_entries: *rng.pick(&[0, 2, 10, 1000]).expect("not empty"),
             client_us: *rng
                 .pick(&[(3_000, 20_000), (10_000, 60_000)])
-                .expect("there are clients"),
-            client_loss: *rng.pick(&[0, 20, 100]).expect("there are losses"),
+                .expect("not empty"),
+            client_loss: *rng.pick(&[0, 20, 100]).expect("not empty"),
             least_replicas: 1 + (seed % 3) as usize,
             nemesis_us: *rng
                 .pick(&[(20_000, 200_000), (100_000, 600_000)])
-                .expect("there are paces"),
-            is_rough: true,
-            is_paced: seed % 2 == 1,
+                .expect("not empty"),
+            has_faults: true,
+            has_throttling: seed % 2 == 1,
             has_initial_leaders: seed % 4 == 1,
+            has_scheduler: true,
+            failure_timeout_us: *rng.pick(&[40_000, 1_000_000]).expect("not empty"),
         }
     }
 
@@ -93,10 +103,10 @@ impl Plan {
             groups: 1,
             tick_us: 10_000,
             sync_us: (500, 500),
-            weather: Weather {
-                least_delay_us: 1000,
-                most_delay_us: 1000,
-                ..Weather::default()
+            profile: NetworkProfile {
+                min_delay_us: 1000,
+                max_delay_us: 1000,
+                ..NetworkProfile::default()
             },
             frames_per_segment: 4,
             cached_entries: 2,
@@ -104,14 +114,16 @@ impl Plan {
             client_loss: 0,
             least_replicas: 1,
             nemesis_us: (1, 1),
-            is_rough: false,
-            is_paced: false,
+            has_faults: false,
+            has_throttling: false,
             has_initial_leaders: false,
+            has_scheduler: false,
+            failure_timeout_us: 40_000,
         }
     }
 
     /// Returns a group's initial replicas.
-    pub(crate) fn founders(&self) -> Vec<u64> {
+    pub(crate) fn initial_voters(&self) -> Vec<u64> {
         (1..=self.voters as u64).collect()
     }
 
@@ -122,8 +134,8 @@ impl Plan {
 }
 
 impl World {
-    pub(crate) fn invite_clients(&mut self) {
-        if !self.plan.is_rough {
+    pub(crate) fn start_clients(&mut self) {
+        if !self.plan.has_faults {
             return;
         }
         let all = Acks::All {
@@ -146,11 +158,11 @@ impl World {
 
     /// The initial leader may lose power before it has written anything, while the followers continue with what it
     /// sent.
-    pub(crate) fn endanger_an_heir(&mut self) {
-        let mut fate = Rng::new(self.plan.seed);
+    pub(crate) fn schedule_initial_leader_crash(&mut self) {
+        let mut rng = Rng::new(self.plan.seed);
         let initial_leader = self.plan.initial_leader(0);
-        let crash = fate.within(1_000, 60_000);
-        if fate.within(0, 1) == 0 {
+        let crash = rng.within(1_000, 60_000);
+        if rng.within(0, 1) == 0 {
             self.nodes[initial_leader].disk.stalled_until = crash + 1;
         }
         self.at(crash, Event::Crash(initial_leader, Crash::PowerCut));
@@ -158,7 +170,7 @@ impl World {
 
     /// Injects a random fault.
     pub(crate) fn nemesis(&mut self) {
-        if !self.plan.is_rough {
+        if !self.plan.has_faults {
             return;
         }
         let (low, high) = self.plan.nemesis_us;
@@ -166,13 +178,13 @@ impl World {
         self.after(pause, Event::Nemesis);
         let nodes = self.nodes.len();
         let victim = self.victim();
-        let kind = self.rng.below(15);
+        let kind = self.rng.below(16);
         self.trace
             .step("nemesis", [kind, victim as u64, self.now, 0]);
         match kind {
-            0 | 1 => self.crash_for_a_while(victim, Crash::Kill),
-            2 | 3 => self.crash_for_a_while(victim, Crash::PowerCut),
-            4 => self.split(),
+            0 | 1 => self.crash_temporarily(victim, Crash::Kill),
+            2 | 3 => self.crash_temporarily(victim, Crash::PowerCut),
+            4 => self.partition_network(),
             5 => {
                 let other = (victim + self.rng.within(1, nodes as u64 - 1) as usize) % nodes;
                 self.coverage.one_way_cuts += 1;
@@ -187,7 +199,7 @@ impl World {
             }
             7..=9 => {
                 self.network.heal();
-                self.network.weather = self.plan.weather;
+                self.network.profile = self.plan.profile;
             }
             10 => {
                 self.coverage.disk_stalls += 1;
@@ -204,14 +216,15 @@ impl World {
                 self.nodes[victim].tick_us = self.rng.within(6_000, 16_000);
             }
             13 => {
-                self.network.weather.lost = 300;
-                self.network.weather.duplicated = 100;
+                self.network.profile.lost = 300;
+                self.network.profile.duplicated = 100;
             }
+            14 => self.shut_down(victim),
             _ => {
                 // All at once, as in a data center power failure.
                 for node in 0..nodes {
                     if self.rng.below(3) > 0 {
-                        self.crash_for_a_while(node, Crash::PowerCut);
+                        self.crash_temporarily(node, Crash::PowerCut);
                     }
                 }
             }
@@ -219,8 +232,8 @@ impl World {
     }
 
     /// May schedule a crash while a snapshot replaces a log, which is a critical moment.
-    pub(crate) fn tempt(&mut self, node: usize) {
-        if self.plan.is_rough && self.rng.below(6) == 0 {
+    pub(crate) fn maybe_crash_soon(&mut self, node: usize) {
+        if self.plan.has_faults && self.rng.below(6) == 0 {
             let how = match self.rng.below(2) {
                 0 => Crash::Kill,
                 _ => Crash::PowerCut,
@@ -231,8 +244,8 @@ impl World {
     }
 
     /// Performs a random action of an operator, retention or the node's own monitoring.
-    pub(crate) fn operate(&mut self) {
-        if !self.plan.is_rough {
+    pub(crate) fn step_operator(&mut self) {
+        if !self.plan.has_faults {
             return;
         }
         let pause = self.rng.within(2_000, 40_000);
@@ -249,19 +262,20 @@ impl World {
             return;
         }
         match kind {
-            0..=2 => self.retain(node, group),
+            0..=2 => self.apply_retention(node, group),
             3..=4 => self.checkpoint(node),
             5..=8 => self.read(node, group),
-            9 => self.forget_leader(node, group),
+            9 => self.disturb_elections(node, group),
             10 => {
-                self.with_now(node, group, Machine::campaign);
+                // Safety must not depend on the policy.
+                self.with_raft(node, group, RaftGroup::campaign);
             }
-            11 => self.hand_over(group),
+            11 => self.request_transfer(group),
             12..=14 => self.change(group),
-            15 | 16 => self.shorten(group),
-            _ => self.sweep(group),
+            15 | 16 => self.trim_records(group),
+            _ => self.destroy_removed_replicas(group),
         }
-        if self.plan.is_paced && self.rng.below(4) == 0 {
+        if self.plan.has_throttling && self.rng.below(4) == 0 {
             self.throttle_learners(group);
         }
     }
@@ -269,22 +283,22 @@ impl World {
     /// Changes the reassignment throttle, pauses catch-up, or lifts either.
     fn throttle_learners(&mut self, group: usize) {
         let limits = [None, Some(0), Some(200), Some(20_000)];
-        let limit = *self.rng.pick(&limits).expect("there are limits");
+        let limit = *self.rng.pick(&limits).expect("not empty");
         let all_nodes = self.nodes.iter().filter_map(|node| node.hosted.get(&group));
         let all_nodes: Vec<u64> = all_nodes.map(|hosted| hosted.id).collect();
-        let paced: &[u64] = match limit {
+        let throttled: &[u64] = match limit {
             Some(_) => &all_nodes,
             None => &[],
         };
         for node in 0..self.nodes.len() {
             let now_ms = self.now / 1000;
             self.nodes[node].throttle.limit(now_ms, limit);
-            self.with_now(node, group, |replica| replica.throttle_learners(paced));
+            self.with_raft(node, group, |raft| raft.throttle_learners(throttled));
         }
     }
 
     /// Trims the log, as retention does, or as a component does whose state replaces old records.
-    fn shorten(&mut self, group: usize) {
+    fn trim_records(&mut self, group: usize) {
         let Some(leader) = self.leader(group) else {
             return;
         };
@@ -312,7 +326,7 @@ impl World {
         }
     }
 
-    pub(crate) fn crash_for_a_while(&mut self, node: usize, how: Crash) {
+    pub(crate) fn crash_temporarily(&mut self, node: usize, how: Crash) {
         if !self.nodes[node].is_up {
             // Power fails while the process is down: the page cache is lost.
             if how == Crash::PowerCut {
@@ -325,7 +339,7 @@ impl World {
         self.after(pause, Event::Restart(node));
     }
 
-    fn split(&mut self) {
+    fn partition_network(&mut self) {
         self.coverage.cuts += 1;
         let sides = self.rng.next();
         let nodes = self.nodes.len();
@@ -336,59 +350,54 @@ impl World {
         }
     }
 
-    fn retain(&mut self, node: usize, group: usize) {
+    fn apply_retention(&mut self, node: usize, group: usize) {
         let Some(hosted) = self.nodes[node].hosted.get(&group) else {
             return;
         };
         let newest = hosted.replica.group().trimmable();
-        let kept = *self.rng.pick(&[0, 3, 30]).expect("there are choices");
+        let kept = *self.rng.pick(&[0, 3, 30]).expect("not empty");
         self.trim(node, group, newest.saturating_sub(kept));
     }
 
-    fn forget_leader(&mut self, node: usize, group: usize) {
-        let Some(hosted) = self.nodes[node].hosted.get(&group) else {
-            return;
-        };
-        let leader = hosted.replica.group().leadership().leader;
-        if hosted.replica.group().is_leader() {
-            self.abdicate_if_alone(node, group);
-            return;
-        }
-        if leader == 0 || self.nodes[slot(leader)].is_up && self.rng.below(4) > 0 {
-            return;
-        }
-        self.coverage.suspicions += 1;
-        self.with_now(node, group, |replica| {
-            replica.forget_leader(leader);
-            replica.campaign();
-        });
-    }
-
-    /// A leader whose node cannot reach a majority steps down; occasionally one does so by mistake.
-    fn abdicate_if_alone(&mut self, node: usize, group: usize) {
-        let members = self.nodes[node].hosted[&group].replica.group().members();
-        let answers = |replica: u64| {
-            let other = slot(replica);
-            let is_there = other == node || self.nodes[other].is_up;
-            is_there && !self.network.is_cut(node, other) && !self.network.is_cut(other, node)
-        };
-        if members.is_majority(answers) && self.rng.below(8) > 0 {
-            return;
-        }
-        self.coverage.abdications += 1;
-        self.with_now(node, group, Machine::step_down_without_quorum);
-    }
-
-    fn hand_over(&mut self, group: usize) {
+    /// Reports a failure that did not happen: a dead leader, a lost connection, or a stall of the event loop.
+    fn disturb_elections(&mut self, node: usize, group: usize) {
         let Some(leader) = self.leader(group) else {
             return;
         };
-        let members = self.nodes[leader].hosted[&group].replica.group().members();
-        let Some(to) = self.rng.pick(&members.voters).copied() else {
+        if node == leader {
+            if self.rng.below(8) == 0 {
+                self.step_scheduler(node, election::Event::TickDelayed(MAX_STALL));
+            }
+        } else if self.rng.below(4) == 0 {
+            self.suspect_falsely(node, leader);
+        } else {
+            self.step_scheduler(leader, election::Event::ConnectionLost(node_id(node)));
+        }
+    }
+
+    /// Gives the leader one of the reasons to transfer its leadership.
+    fn request_transfer(&mut self, group: usize) {
+        let Some(leader) = self.leader(group) else {
             return;
         };
-        let begun = self.with_now(leader, group, |replica| replica.transfer_leadership(to));
-        self.coverage.transfers += u64::from(begun.is_some_and(|begun| begun.is_ok()));
+        let raft = self.nodes[leader].hosted[&group].replica.group();
+        let Some(to) = self
+            .rng
+            .pick(&raft.members().voters)
+            .copied()
+            .map(ReplicaId)
+        else {
+            return;
+        };
+        let event = match self.rng.below(8) {
+            0 => GroupEvent::Leaving,
+            1 => GroupEvent::Damaged {
+                index: raft.committed(),
+            },
+            2 => GroupEvent::LeaderRequested(to.node()),
+            _ => GroupEvent::TransferRequested(to),
+        };
+        self.step_group_election(leader, group, event);
     }
 
     /// Makes a membership change, as a reassignment would.
@@ -419,23 +428,24 @@ impl World {
                 vec![Change::Voter(ready.replica), Change::Learner(voter)]
             }
             (6, _, Some(learner), _) => vec![Change::Remove(learner)],
-            _ => match self.newcomer(group, &members) {
-                Some(newcomer) => vec![Change::Learner(newcomer)],
+            _ => match self.new_member(group, &members) {
+                Some(new_member) => vec![Change::Learner(new_member)],
                 None => return,
             },
         };
         self.trace
             .step("change", [group as u64, changes.len() as u64, self.now, 0]);
-        self.with_now(leader, group, |replica| replica.change_members(&changes));
+        self.with_raft(leader, group, |raft| raft.change_members(&changes));
     }
 
     /// Returns a replica that is not yet a member; if there is none, creates one for next time.
-    fn newcomer(&mut self, group: usize, members: &Members) -> Option<u64> {
+    fn new_member(&mut self, group: usize, members: &Members) -> Option<u64> {
         for node in 0..self.nodes.len() {
             match self.nodes[node].hosted.get(&group) {
                 Some(hosted) => {
                     let id = hosted.id;
-                    let is_new = !members.contains(id) && !self.truths[group].removed.contains(&id);
+                    let is_new =
+                        !members.contains(id) && !self.histories[group].removed.contains(&id);
                     // A replica must be durable before it becomes a member.
                     if is_new && self.nodes[node].disk.is_idle() {
                         return Some(id);
@@ -452,10 +462,10 @@ impl World {
     }
 
     /// Destroys removed replicas once the removal is durable on every member.
-    fn sweep(&mut self, group: usize) {
-        let (_, members) = self.truths[group].members.clone();
+    pub(crate) fn destroy_removed_replicas(&mut self, group: usize) {
+        let (_, members) = self.histories[group].members.clone();
         let knows = |replica: &u64| {
-            let node = &self.nodes[slot(*replica)];
+            let node = &self.nodes[node_of(*replica)];
             let hosted = node
                 .hosted
                 .get(&group)
@@ -468,7 +478,7 @@ impl World {
         }
         for node in 0..self.nodes.len() {
             let hosted = self.nodes[node].hosted.get(&group);
-            if hosted.is_some_and(|hosted| self.truths[group].removed.contains(&hosted.id)) {
+            if hosted.is_some_and(|hosted| self.histories[group].removed.contains(&hosted.id)) {
                 self.destroy(node, group);
             }
         }

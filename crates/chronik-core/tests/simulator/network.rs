@@ -9,13 +9,13 @@ use crate::rng::Rng;
 
 /// Network fault rates, per thousand messages.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Weather {
+pub(crate) struct NetworkProfile {
     pub(crate) lost: u64,
     pub(crate) duplicated: u64,
     /// A stream is reopened while the old one still has messages in flight, which then arrive late.
-    pub(crate) overtaken: u64,
-    pub(crate) least_delay_us: u64,
-    pub(crate) most_delay_us: u64,
+    pub(crate) reordered: u64,
+    pub(crate) min_delay_us: u64,
+    pub(crate) max_delay_us: u64,
 }
 
 /// Separate streams, so that a large append never delays a heartbeat.
@@ -27,7 +27,7 @@ enum Lane {
 
 #[derive(Debug, Default)]
 pub(crate) struct Network {
-    pub(crate) weather: Weather,
+    pub(crate) profile: NetworkProfile,
     /// Directions in which all messages are dropped.
     cuts: BTreeSet<(usize, usize)>,
     /// When the newest message of a lane arrives.
@@ -35,9 +35,9 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn new(weather: Weather) -> Network {
+    pub(crate) fn new(profile: NetworkProfile) -> Network {
         Network {
-            weather,
+            profile,
             ..Network::default()
         }
     }
@@ -51,8 +51,8 @@ impl Network {
         rng: &mut Rng,
         coverage: &mut Coverage,
     ) -> Vec<u64> {
-        let weather = self.weather;
-        if self.is_cut(from, to) || rng.per_mille(weather.lost) {
+        let profile = self.profile;
+        if self.is_cut(from, to) || rng.per_mille(profile.lost) {
             coverage.messages_lost += 1;
             return Vec::new();
         }
@@ -60,18 +60,18 @@ impl Network {
             MessageType::MsgAppend | MessageType::MsgSnapshot => Lane::Bulk,
             _ => Lane::Control,
         };
-        let mut arrives = now + rng.within(weather.least_delay_us, weather.most_delay_us);
+        let mut arrives = now + rng.within(profile.min_delay_us, profile.max_delay_us);
         let last = self.last_arrival.entry((from, to, lane)).or_default();
-        if rng.per_mille(weather.overtaken) {
-            arrives += rng.within(3, 40) * weather.most_delay_us;
-            coverage.messages_overtaken += 1;
+        if rng.per_mille(profile.reordered) {
+            arrives += rng.within(3, 40) * profile.max_delay_us;
+            coverage.messages_reordered += 1;
         } else {
             arrives = arrives.max(*last);
             *last = arrives;
         }
         let mut arrivals = vec![arrives];
-        if rng.per_mille(weather.duplicated) {
-            arrivals.push(arrives + rng.within(0, 2 * weather.most_delay_us));
+        if rng.per_mille(profile.duplicated) {
+            arrivals.push(arrives + rng.within(0, 2 * profile.max_delay_us));
             coverage.messages_duplicated += 1;
         }
         arrivals

@@ -9,15 +9,23 @@ use chronik_core::partition::Log;
 use chronik_core::throttle::Throttle;
 
 use crate::coverage::Coverage;
+use crate::disk::Crash;
 use crate::mutants::Mutant;
 use crate::nemesis::Plan;
 use crate::trace::Trace;
-use crate::world::World;
+use crate::world::{World, node_id};
 
 /// Number of events in a run before faults are healed.
 pub(crate) const STEPS: u64 = 20_000;
 /// Maximum number of events that a fault-free cluster may take to converge.
 const STEPS_TO_HEAL: u64 = 60_000;
+/// Longer than any message is delayed and any crashed node stays down.
+const DRAIN_US: u64 = 900_000;
+/// Maximum time until the preferred leader leads again: its node must first count as stable.
+const BALANCE_BOUND_US: u64 = 3_000_000;
+/// Maximum time from the death of a leader's process to a new leader. That is less than the scheduler's delay for the
+/// second candidate, and less than Raft's own election timeout.
+const FAILOVER_BOUND_US: u64 = 35_000;
 
 /// A seed that violated an invariant.
 #[derive(Debug)]
@@ -38,10 +46,12 @@ pub(crate) struct Outcome {
 /// Runs one seed; a panic is reported as a failure.
 pub(crate) fn run(seed: u64, trace: Trace, mutant: Option<Mutant>) -> Result<World, Failure> {
     let mut world = None;
-    let ran = quietly(|| {
+    let ran = catch_panic(|| {
         let world = world.insert(World::new(Plan::random(seed), trace, mutant));
         (0..STEPS).for_each(|_| world.step());
         world.heal();
+        world.check_leader_balancing();
+        world.check_failover();
     });
     let step = world.as_ref().map_or(0, |world| world.coverage.steps);
     match (ran, world) {
@@ -87,16 +97,19 @@ pub(crate) fn run_all(
 impl World {
     /// Heals all faults; all replicas must then converge and every producer must learn its outcomes.
     fn heal(&mut self) {
-        self.plan.is_rough = false;
+        self.plan.has_faults = false;
         self.plan.client_loss = 0;
         self.clients.is_closing = true;
         self.network.heal();
-        self.network.weather.lost = 0;
+        self.network.profile.lost = 0;
         for node in 0..self.nodes.len() {
             self.nodes[node].disk.stalled_until = self.now;
             self.nodes[node].disk.full_until = self.now;
             self.nodes[node].tick_us = self.plan.tick_us;
             self.nodes[node].throttle = Throttle::default();
+            if self.nodes[node].elections.is_shutting_down() {
+                self.crash(node, Crash::Kill);
+            }
             self.restart(node);
         }
         for step in 0..STEPS_TO_HEAL {
@@ -106,20 +119,59 @@ impl World {
                 return;
             }
         }
-        panic!("a cluster without faults agrees: {}", self.describe());
+        panic!("a healed cluster converges: {}", self.describe());
+    }
+
+    /// On a fast network and fast disks, leadership must return to the preferred leader.
+    fn check_leader_balancing(&mut self) {
+        let quiet = Plan::quiet(self.plan.nodes, self.plan.voters);
+        (self.network.profile, self.plan.sync_us) = (quiet.profile, quiet.sync_us);
+        self.run_until(self.now + DRAIN_US);
+        let deadline = self.now + BALANCE_BOUND_US;
+        loop {
+            // A removed replica that still campaigns would disturb the failover that is checked next.
+            self.destroy_removed_replicas(0);
+            if self.has_converged(0) && self.leader(0).map(node_id) == Some(self.assignments[0][0])
+            {
+                return;
+            }
+            assert!(
+                self.now < deadline,
+                "leadership returns to the preferred leader: {}",
+                self.describe()
+            );
+            self.run_until(self.now + self.plan.tick_us);
+        }
+    }
+
+    /// Kills the leader: the scheduler must elect another well before Raft's own timeouts would.
+    fn check_failover(&mut self) {
+        // Campaigns that earlier vote requests scheduled must expire first: they could split the vote.
+        self.run_until(self.now + 20 * self.plan.tick_us);
+        let Some(leader) = self.leader(0).filter(|_| self.assignments[0].len() >= 3) else {
+            return;
+        };
+        self.coverage.failovers_checked += 1;
+        self.crash(leader, Crash::Kill);
+        self.run_until(self.now + FAILOVER_BOUND_US);
+        assert!(
+            self.leader(0).is_some(),
+            "a dead leader is replaced promptly: {}",
+            self.describe()
+        );
     }
 
     fn has_healed(&self) -> bool {
-        self.clients.is_settled() && (0..self.plan.groups).all(|group| self.agrees(group))
+        self.clients.is_settled() && (0..self.plan.groups).all(|group| self.has_converged(group))
     }
 
-    fn agrees(&self, group: usize) -> bool {
+    fn has_converged(&self, group: usize) -> bool {
         if self.leader(group).is_none() {
             return false;
         }
-        let members = &self.truths[group].members.1;
-        let committed = self.truths[group].committed();
-        let is_there = |id: u64| {
+        let members = &self.histories[group].members.1;
+        let committed = self.histories[group].committed();
+        let is_caught_up = |id: u64| {
             let mut hosted = self.nodes.iter().filter_map(|node| node.hosted.get(&group));
             hosted.any(|hosted| {
                 let group = hosted.replica.group();
@@ -129,14 +181,14 @@ impl World {
                     && group.members() == *members
             })
         };
-        let everyone = members.voters.iter().chain(&members.learners);
-        !members.is_joint() && everyone.copied().all(is_there)
+        let all_members = members.voters.iter().chain(&members.learners);
+        !members.is_joint() && all_members.copied().all(is_caught_up)
     }
 
     /// Checks that all replicas built the same log from the same entries.
     fn compare(&self) {
         for group in 0..self.plan.groups {
-            let members = &self.truths[group].members.1;
+            let members = &self.histories[group].members.1;
             let logs: Vec<&Log> = self
                 .nodes
                 .iter()
@@ -148,19 +200,19 @@ impl World {
                 assert_eq!(
                     log.end_offset(),
                     logs[0].end_offset(),
-                    "logs end alike: {}",
+                    "all logs have the same end offset: {}",
                     self.describe()
                 );
                 assert_eq!(
                     log.producers(),
                     logs[0].producers(),
-                    "all replicas know the same of producers"
+                    "all replicas have the same producer state"
                 );
-                let truth = &self.truths[group];
-                assert_eq!(log.kept(), truth.kept.as_ref(), "all keep the same state");
+                let history = &self.histories[group];
+                assert_eq!(log.kept(), history.kept.as_ref(), "all keep the same state");
                 assert!(
-                    log.start_offset() >= truth.start_offset,
-                    "what is gone by order is gone everywhere"
+                    log.start_offset() >= history.start_offset,
+                    "trimmed records are gone on every replica"
                 );
             }
         }
@@ -171,7 +223,7 @@ impl World {
         for group in 0..self.plan.groups {
             text += &format!(
                 "\ngroup {group}: committed {}",
-                self.truths[group].committed()
+                self.histories[group].committed()
             );
             for (number, node) in self.nodes.iter().enumerate() {
                 let Some(hosted) = node.hosted.get(&group) else {
@@ -196,20 +248,20 @@ impl World {
 
 thread_local! {
     static IS_QUIET: Cell<bool> = const { Cell::new(false) };
-    static PLACE: Cell<String> = const { Cell::new(String::new()) };
+    static PANIC_LOCATION: Cell<String> = const { Cell::new(String::new()) };
 }
 
 /// Runs a closure and returns its panic as an error instead of printing it.
-fn quietly(act: impl FnOnce()) -> Result<(), String> {
+fn catch_panic(act: impl FnOnce()) -> Result<(), String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let loud = std::panic::take_hook();
+        let default_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| match IS_QUIET.get() {
-            true => PLACE.set(
+            true => PANIC_LOCATION.set(
                 info.location()
                     .map_or_else(String::new, ToString::to_string),
             ),
-            false => loud(info),
+            false => default_hook(info),
         }));
     });
     IS_QUIET.set(true);
@@ -219,7 +271,7 @@ fn quietly(act: impl FnOnce()) -> Result<(), String> {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text
             .or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
-            .unwrap_or_else(|| "a panic without words".to_owned());
-        format!("{text} ({})", PLACE.take())
+            .unwrap_or_else(|| "a panic without a message".to_owned());
+        format!("{text} ({})", PANIC_LOCATION.take())
     })
 }

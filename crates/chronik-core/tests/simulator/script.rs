@@ -1,46 +1,50 @@
 //! Runs a script: one command per line, with the expected output in the indented lines below it.
 //!
 //! Nodes are numbered from 1. Nothing happens spontaneously: messages take 1 ms, a sync 0.5 ms, a tick 10 ms.
+//! The first command is `nodes COUNT [VOTERS] [with-scheduler] [with-initial-leader]`. Without the election scheduler,
+//! a script gives its commands by hand, and Raft's own timeouts apply.
 
 use std::fmt::Write as _;
 
+use chronik_core::election::{self, Command};
 use chronik_core::raft::Change;
 
 use crate::disk::Crash;
-use crate::machine::Machine;
 use crate::nemesis::Plan;
 use crate::trace::Trace;
-use crate::world::{Event, World};
+use crate::world::{Event, World, group_uid};
 
 pub(crate) fn check(script: &str) {
     let mut world = None;
-    let mut played = String::new();
+    let mut actual = String::new();
     for line in script.lines().filter(|line| !line.starts_with("  ")) {
-        writeln!(played, "{line}").expect("a string takes everything");
-        let mut words = line.split_whitespace();
-        match words.next() {
+        writeln!(actual, "{line}").expect("writing to a string cannot fail");
+        let mut args = line.split_whitespace();
+        match args.next() {
             None | Some("#") => continue,
-            Some(founds @ ("nodes" | "initial-leader-of")) => {
-                let nodes = number(words.next());
-                let voters = words.next().map_or(nodes, |word| number(Some(word)));
+            Some("nodes") => {
+                let (counts, options): (Vec<&str>, Vec<&str>) =
+                    args.partition(|arg| arg.parse::<usize>().is_ok());
+                let (nodes, voters) = (counts.first().copied(), counts.last().copied());
                 let plan = Plan {
-                    has_initial_leaders: founds == "initial-leader-of",
-                    ..Plan::quiet(nodes, voters)
+                    has_scheduler: options.contains(&"with-scheduler"),
+                    has_initial_leaders: options.contains(&"with-initial-leader"),
+                    ..Plan::quiet(number(nodes), number(voters))
                 };
-                world = Some(World::new(plan, Trace::telling(), None));
+                world = Some(World::new(plan, Trace::with_output(), None));
             }
             Some(verb) => {
                 let world = world.as_mut().expect("a script begins with its nodes");
-                play(world, verb, &words.collect::<Vec<_>>());
-                played.push_str(&world.trace.take_told());
+                run_command(world, verb, &args.collect::<Vec<_>>());
+                actual.push_str(&world.trace.take_output());
             }
         }
     }
-    assert!(played == script, "it went otherwise:\n{played}");
+    assert!(actual == script, "the output differs:\n{actual}");
 }
 
-fn play(world: &mut World, verb: &str, words: &[&str]) {
-    let first = words.first().copied();
+fn run_command(world: &mut World, verb: &str, args: &[&str]) {
+    let first = args.first().copied();
     match verb {
         "run" => {
             let ticks = number(first) as u64;
@@ -52,33 +56,31 @@ fn play(world: &mut World, verb: &str, words: &[&str]) {
         "power-cut" => world.crash(node(first), Crash::PowerCut),
         "restart" => world.restart(node(first)),
         "stall" => world.nodes[node(first)].disk.stalled_until = u64::MAX,
-        "flow" => flow(world, node(first)),
+        "resume" => resume_disk(world, node(first)),
         "produce" => {
-            let sequence = number(words.get(1).copied()) as i32;
-            let sent = world.clients.by_hand(node(first), sequence);
+            let sequence = number(args.get(1).copied()) as i32;
+            let sent = world.clients.manual_batch(node(first), sequence);
             world.after(0, Event::Produce(Box::new(sent)));
             world.run_until(world.now);
         }
-        "step-down" => step_down(world, node(first), words.get(1).copied()),
-        "campaign" => told(world.with_now(node(first), 0, Machine::campaign)),
-        "suspect" => {
-            let leader = replica_on(world, node(words.get(1).copied()));
-            told(world.with_now(node(first), 0, |replica| {
-                replica.forget_leader(leader);
-                replica.campaign();
-            }));
+        "transfer" => transfer_leadership(world, node(first), args.get(1).copied()),
+        "campaign" => apply(world, first, Command::Campaign),
+        "forget-leader" => {
+            let leader = replica_on(world, node(args.get(1).copied()));
+            apply(world, first, Command::ForgetLeader(leader));
         }
-        // The leader learns that a node is dead.
-        "bury" => {
-            let peer = replica_on(world, node(words.get(1).copied()));
-            told(world.with_now(node(first), 0, |replica| replica.on_peer_dead(peer)));
+        "peer-dead" => {
+            let peer = replica_on(world, node(args.get(1).copied()));
+            apply(world, first, Command::PeerDead(peer));
         }
-        "abdicate" => told(world.with_now(node(first), 0, Machine::step_down_without_quorum)),
+        "step-down" => apply(world, first, Command::StepDown),
+        "shut-down" => world.shut_down(node(first)),
+        "pin" => world.step_scheduler(node(first), election::Event::LeaderPinned(group_uid(0))),
         "join" => _ = world.create(node(first), 0, Vec::new()),
-        "change" => change(world, words),
-        "pace" => throttle_learners(world, words),
+        "change" => change(world, args),
+        "throttle" => throttle_learners(world, args),
         "release" => _ = world.release_throttled(node(first), 0),
-        "trim" => world.trim(node(first), 0, number(words.get(1).copied()) as u64),
+        "trim" => world.trim(node(first), 0, number(args.get(1).copied()) as u64),
         "checkpoint" => world.checkpoint(node(first)),
         "read" => world.read(node(first), 0),
         other => panic!("there is no command {other}"),
@@ -94,25 +96,25 @@ fn cut(world: &mut World, what: &str) {
         world.network.cut(one, other);
         world.network.cut(other, one);
     } else {
-        let lonely = node(Some(what));
-        for other in (0..world.nodes.len()).filter(|other| *other != lonely) {
-            world.network.cut(lonely, other);
-            world.network.cut(other, lonely);
+        let isolated = node(Some(what));
+        for other in (0..world.nodes.len()).filter(|other| *other != isolated) {
+            world.network.cut(isolated, other);
+            world.network.cut(other, isolated);
         }
     }
 }
 
 /// Resumes a stalled disk.
-fn flow(world: &mut World, node: usize) {
+fn resume_disk(world: &mut World, node: usize) {
     world.nodes[node].disk.stalled_until = 0;
-    let life = world.nodes[node].life;
+    let boot = world.nodes[node].boot;
     if !world.nodes[node].disk.is_idle() {
-        world.after(500, Event::Synced { node, life });
+        world.after(500, Event::Synced { node, boot });
     }
 }
 
 /// Transfers leadership to the named node, or to the next one.
-fn step_down(world: &mut World, leader: usize, to: Option<&str>) {
+fn transfer_leadership(world: &mut World, leader: usize, to: Option<&str>) {
     let members = world.nodes[leader].hosted[&0].replica.group().members();
     let me = replica_on(world, leader);
     let to = match to {
@@ -122,40 +124,40 @@ fn step_down(world: &mut World, leader: usize, to: Option<&str>) {
             *other.expect("another voter could lead")
         }
     };
-    let begun = world.with_now(leader, 0, |replica| replica.transfer_leadership(to));
-    if let Some(Err(refused)) = begun {
-        world.trace.tell(|| format!("refused: {refused}"));
+    let begun = world.with_raft(leader, 0, |raft| raft.transfer_leadership(to));
+    if let Some(Err(rejected)) = begun {
+        world.trace.output(|| format!("rejected: {rejected}"));
     }
 }
 
 /// `change 1 voter 4 remove 2`: node 1 proposes.
-fn change(world: &mut World, words: &[&str]) {
-    let wishes = words[1..].chunks_exact(2).map(|wish| {
-        let replica = replica_on(world, node(Some(wish[1])));
-        match wish[0] {
+fn change(world: &mut World, args: &[&str]) {
+    let changes = args[1..].chunks_exact(2).map(|pair| {
+        let replica = replica_on(world, node(Some(pair[1])));
+        match pair[0] {
             "voter" => Change::Voter(replica),
             "learner" => Change::Learner(replica),
             "remove" => Change::Remove(replica),
             other => panic!("there is no change {other}"),
         }
     });
-    let wishes: Vec<Change> = wishes.collect();
-    let leader = node(words.first().copied());
-    if let Some(Err(refused)) = world.with_now(leader, 0, |replica| replica.change_members(&wishes))
-    {
-        world.trace.tell(|| format!("refused: {refused}"));
+    let changes: Vec<Change> = changes.collect();
+    let leader = node(args.first().copied());
+    if let Some(Err(rejected)) = world.with_raft(leader, 0, |raft| raft.change_members(&changes)) {
+        world.trace.output(|| format!("rejected: {rejected}"));
     }
 }
 
-/// `pace 1 4`: node 1 holds back the entries that node 4 lacks until they are released. `pace 1`: no replica is
+/// `throttle 1 4`: node 1 holds back the entries that node 4 lacks until they are released. `throttle 1`: no replica is
 /// throttled.
-fn throttle_learners(world: &mut World, words: &[&str]) {
-    let paced = words[1..].iter().map(|word| node(Some(word)));
-    let paced: Vec<u64> = paced.map(|node| replica_on(world, node)).collect();
-    let leader = node(words.first().copied());
+fn throttle_learners(world: &mut World, args: &[&str]) {
+    let throttled = args[1..].iter().map(|arg| node(Some(arg)));
+    let throttled: Vec<u64> = throttled.map(|node| replica_on(world, node)).collect();
+    let leader = node(args.first().copied());
     let now_ms = world.now / 1000;
     world.nodes[leader].throttle.limit(now_ms, Some(0));
-    told(world.with_now(leader, 0, |replica| replica.throttle_learners(&paced)));
+    let done = world.with_raft(leader, 0, |raft| raft.throttle_learners(&throttled));
+    done.expect("the node is up");
 }
 
 fn replica_on(world: &World, node: usize) -> u64 {
@@ -163,15 +165,17 @@ fn replica_on(world: &World, node: usize) -> u64 {
     hosted.map_or(node as u64 + 1, |hosted| hosted.id)
 }
 
-fn node(word: Option<&str>) -> usize {
-    number(word) - 1
+fn node(arg: Option<&str>) -> usize {
+    number(arg) - 1
 }
 
-fn number(word: Option<&str>) -> usize {
-    let word = word.expect("a number belongs here");
-    word.parse().expect("a number belongs here")
+fn number(arg: Option<&str>) -> usize {
+    let arg = arg.expect("expected a number");
+    arg.parse().expect("expected a number")
 }
 
-fn told(done: Option<()>) {
+/// Executes a command of the scheduler by hand.
+fn apply(world: &mut World, arg: Option<&str>, command: Command) {
+    let done = world.with_raft(node(arg), 0, |raft| command.apply(raft));
     done.expect("the node is up");
 }

@@ -1,19 +1,20 @@
-//! Seeds that found a bug, and what it was. They run with every test run.
+//! Seeds that detect a bug that the code once had. They run with every test run.
 //!
-//! Changing what seeds decide changes the run of each; a scenario worth keeping permanently belongs in a script.
+//! Changing what seeds decide changes the run of each: reintroduce each bug and find a new seed for it. A scenario worth
+//! keeping permanently belongs in a script.
 
-/// The seed, and the invariant that it saw violated.
+/// The seed, the invariant that the bug violates, and the bug.
 pub(crate) const PINNED: &[(u64, &str)] = &[
     (
-        158,
-        "a cluster without faults agrees: a removed leader forgot with its restart that its removal was committed",
+        214,
+        "a healed cluster converges: `Stored::commit` ignored `members_as_of`, so a removed leader forgot on restart that its removal was committed",
     ),
     (
-        1376,
-        "all replicas know the same members: a leader whose disk is slow applies later than its followers",
+        79,
+        "all replicas have the same members: the convergence check did not wait for a leader with a slow disk, which applies later than its followers",
     ),
     (
-        1886,
-        "acknowledged is held by as many as asked for: a voter more made a majority of before look like one of now",
+        2,
+        "an acknowledged batch has the required replicas: `replicated_index` trusted the commit index, although a voter was added since",
     ),
 ];

@@ -8,7 +8,7 @@ pub(crate) struct Trace {
     hash: u64,
     text: Option<String>,
     /// Only the human-readable lines shown in a script.
-    told: Option<String>,
+    output: Option<String>,
 }
 
 impl Trace {
@@ -20,10 +20,10 @@ impl Trace {
         }
     }
 
-    /// Keeps the lines passed to [`Trace::tell`].
-    pub(crate) fn telling() -> Trace {
+    /// Keeps the lines passed to [`Trace::output`].
+    pub(crate) fn with_output() -> Trace {
         Trace {
-            told: Some(String::new()),
+            output: Some(String::new()),
             ..Trace::default()
         }
     }
@@ -46,18 +46,18 @@ impl Trace {
         self.hash = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         if let Some(text) = &mut self.text {
             let [a, b, c, d] = numbers;
-            writeln!(text, "{what} {a} {b} {c} {d}").expect("a string takes everything");
+            writeln!(text, "{what} {a} {b} {c} {d}").expect("writing to a string cannot fail");
         }
     }
 
     /// Records a line of script output.
-    pub(crate) fn tell(&mut self, line: impl FnOnce() -> String) {
-        if let Some(told) = &mut self.told {
-            writeln!(told, "  {}", line()).expect("a string takes everything");
+    pub(crate) fn output(&mut self, line: impl FnOnce() -> String) {
+        if let Some(output) = &mut self.output {
+            writeln!(output, "  {}", line()).expect("writing to a string cannot fail");
         }
     }
 
-    pub(crate) fn take_told(&mut self) -> String {
-        self.told.as_mut().map(std::mem::take).unwrap_or_default()
+    pub(crate) fn take_output(&mut self) -> String {
+        self.output.as_mut().map(std::mem::take).unwrap_or_default()
     }
 }

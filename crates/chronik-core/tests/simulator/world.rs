@@ -3,23 +3,27 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
-use chronik_core::ids::GroupUid;
+use chronik_core::election::{self, GroupEvent};
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::{Acks, Answer, Log};
 use chronik_core::raft::eraftpb::Message;
-use chronik_core::raft::{Fetch, Lag, Members, Settings, payload_bytes};
+use chronik_core::raft::{
+    Fetch, Lag, Members, RaftGroup, Settings, is_vote_request, payload_bytes,
+};
 use chronik_core::throttle::Throttle;
 use chronik_fault::Planted;
 
 use crate::clients::{Clients, Sent, Ticket};
 use crate::coverage::Coverage;
-use crate::disk::{Crash, Disk, Notice, Record, What};
-use crate::machine::{Machine, Restoring, STATE_GROUP};
+use crate::disk::{Completion, Crash, Disk, Payload, Record};
+use crate::elections::Elections;
+use crate::history::History;
+use crate::machine::{Machine, Recovering, STATE_GROUP};
 use crate::mutants::Mutant;
 use crate::nemesis::Plan;
 use crate::network::Network;
 use crate::rng::Rng;
 use crate::trace::Trace;
-use crate::truth::Truth;
 
 pub(crate) struct World {
     pub(crate) plan: Plan,
@@ -33,7 +37,9 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
     pub(crate) clients: Clients,
-    pub(crate) truths: Vec<Truth>,
+    pub(crate) histories: Vec<History>,
+    /// The nodes assigned to each group, preferred leader first, as the catalog would record them.
+    pub(crate) assignments: Vec<Vec<NodeId>>,
     pub(crate) trace: Trace,
     pub(crate) coverage: Coverage,
     pub(crate) mutant: Option<Mutant>,
@@ -41,13 +47,15 @@ pub(crate) struct World {
 
 pub(crate) struct Node {
     pub(crate) is_up: bool,
+    pub(crate) crashed_at: u64,
     /// Incarnation of the process, incremented on restart.
-    pub(crate) life: u64,
+    pub(crate) boot: u64,
     pub(crate) tick_us: u64,
     pub(crate) disk: Disk,
+    pub(crate) elections: Elections,
     /// Limits catch-up traffic from this node to throttled learners.
     pub(crate) throttle: Throttle,
-    pub(crate) hosted: BTreeMap<usize, Hosted>,
+    pub(crate) hosted: BTreeMap<usize, HostedReplica>,
     /// Number of replicas ever created on this node, used to number the next incarnation.
     pub(crate) incarnations: u64,
     /// Groups whose replicas were destroyed on this node, as the catalog would record.
@@ -55,9 +63,11 @@ pub(crate) struct Node {
 }
 
 /// A replica in a running process.
-pub(crate) struct Hosted {
+pub(crate) struct HostedReplica {
     pub(crate) id: u64,
     pub(crate) replica: Machine,
+    /// The term of the last leadership change.
+    pub(crate) term: u64,
     /// Its commits have been checked against the shared history up to this index.
     pub(crate) seen_commit: u64,
     pub(crate) high_watermark: i64,
@@ -67,38 +77,39 @@ pub(crate) struct Hosted {
     /// Pending read rounds, each with the lowest index that it may be answered with.
     pub(crate) reads: VecDeque<(u64, u64)>,
     /// A commit notification to its followers is scheduled.
-    pub(crate) tells: bool,
+    pub(crate) is_announce_scheduled: bool,
 }
 
 pub(crate) enum Event {
     Tick(usize),
+    ElectionTimer(usize),
     Deliver(usize, Message),
     Synced {
         node: usize,
-        life: u64,
+        boot: u64,
     },
     Fetched {
         node: usize,
-        life: u64,
+        boot: u64,
         group: usize,
         fetch: Fetch,
     },
     SnapshotSent {
         node: usize,
-        life: u64,
+        boot: u64,
         group: usize,
         peer: u64,
         has_arrived: bool,
     },
     Unreachable {
         node: usize,
-        life: u64,
+        boot: u64,
         group: usize,
         peer: u64,
     },
-    Tell {
+    AnnounceCommit {
         node: usize,
-        life: u64,
+        boot: u64,
         group: usize,
         index: u64,
     },
@@ -111,12 +122,21 @@ pub(crate) enum Event {
     Operator,
 }
 
-/// Distance between the ids of successive replicas on one node.
-const INCARNATION: u64 = 100;
-
 /// Returns the node that hosts a replica.
-pub(crate) fn slot(replica: u64) -> usize {
-    ((replica - 1) % INCARNATION) as usize
+pub(crate) fn node_of(replica: u64) -> usize {
+    ReplicaId(replica).node().0 as usize - 1
+}
+
+pub(crate) fn node_id(node: usize) -> NodeId {
+    NodeId(node as u64 + 1)
+}
+
+pub(crate) fn group_uid(group: usize) -> GroupUid {
+    GroupUid(GroupUid::FIRST_PARTITION.0 + group as u64)
+}
+
+pub(crate) fn group_index(group: GroupUid) -> usize {
+    (group.0 - GroupUid::FIRST_PARTITION.0) as usize
 }
 
 impl World {
@@ -129,15 +149,16 @@ impl World {
             free: Vec::new(),
             scheduled: 0,
             nodes: Vec::new(),
-            network: Network::new(plan.weather),
+            network: Network::new(plan.profile),
             clients: Clients::default(),
-            truths: Vec::new(),
+            histories: Vec::new(),
+            assignments: Vec::new(),
             trace,
             coverage: Coverage::default(),
             mutant,
             plan,
         };
-        world.found();
+        world.bootstrap();
         world
     }
 
@@ -149,53 +170,54 @@ impl World {
         self.free.push(place);
         match self.events[place].take().expect("an event happens once") {
             Event::Tick(node) => self.tick(node),
+            Event::ElectionTimer(node) => self.on_election_timer(node),
             Event::Deliver(group, message) => self.deliver(group, message),
-            Event::Synced { node, life } => self.synced(node, life),
+            Event::Synced { node, boot } => self.synced(node, boot),
             Event::Fetched {
                 node,
-                life,
+                boot,
                 group,
                 fetch,
-            } => self.fetched(node, life, group, fetch),
+            } => self.fetched(node, boot, group, fetch),
             Event::SnapshotSent {
                 node,
-                life,
+                boot,
                 group,
                 peer,
                 has_arrived,
             } => {
-                self.with(node, life, group, |replica| {
-                    replica.snapshot_sent(peer, has_arrived)
+                self.with(node, boot, group, |replica| {
+                    replica.group_mut().snapshot_sent(peer, has_arrived)
                 });
             }
             Event::Unreachable {
                 node,
-                life,
+                boot,
                 group,
                 peer,
             } => {
-                self.with(node, life, group, |replica| {
-                    replica.report_unreachable(peer)
+                self.with(node, boot, group, |replica| {
+                    replica.group_mut().report_unreachable(peer)
                 });
             }
-            Event::Tell {
+            Event::AnnounceCommit {
                 node,
-                life,
+                boot,
                 group,
                 index,
-            } => self.tell(node, life, group, index),
-            Event::Client(client) => self.client_acts(client),
+            } => self.announce_commit(node, boot, group, index),
+            Event::Client(client) => self.step_client(client),
             Event::Produce(sent) => self.produce(*sent),
             Event::Reply(ticket, answer, leader) => {
                 let nodes = self.nodes.len();
                 let (rng, coverage) = (&mut self.rng, &mut self.coverage);
                 self.clients
-                    .answered(ticket, answer, leader, nodes, rng, coverage);
+                    .on_response(ticket, answer, leader, nodes, rng, coverage);
             }
-            Event::Crash(node, how) => self.crash_for_a_while(node, how),
+            Event::Crash(node, how) => self.crash_temporarily(node, how),
             Event::Restart(node) => self.restart(node),
             Event::Nemesis => self.nemesis(),
-            Event::Operator => self.operate(),
+            Event::Operator => self.step_operator(),
         }
     }
 
@@ -234,11 +256,11 @@ impl World {
     pub(crate) fn with<T>(
         &mut self,
         node: usize,
-        life: u64,
+        boot: u64,
         group: usize,
         act: impl FnOnce(&mut Machine) -> T,
     ) -> Option<T> {
-        let alive = self.nodes[node].is_up && self.nodes[node].life == life;
+        let alive = self.nodes[node].is_up && self.nodes[node].boot == boot;
         let hosted = self.nodes[node].hosted.get_mut(&group).filter(|_| alive)?;
         let result = act(&mut hosted.replica);
         self.settle(node, group);
@@ -252,7 +274,17 @@ impl World {
         group: usize,
         act: impl FnOnce(&mut Machine) -> T,
     ) -> Option<T> {
-        self.with(node, self.nodes[node].life, group, act)
+        self.with(node, self.nodes[node].boot, group, act)
+    }
+
+    /// The same, on the replica's Raft group.
+    pub(crate) fn with_raft<T>(
+        &mut self,
+        node: usize,
+        group: usize,
+        act: impl FnOnce(&mut RaftGroup) -> T,
+    ) -> Option<T> {
+        self.with_now(node, group, |replica| act(replica.group_mut()))
     }
 
     pub(crate) fn crash(&mut self, node: usize, how: Crash) {
@@ -266,7 +298,9 @@ impl World {
         let node = &mut self.nodes[node];
         node.disk.crash(how, rng, coverage);
         node.hosted.clear();
-        node.is_up = false;
+        if std::mem::take(&mut node.is_up) {
+            node.crashed_at = self.now;
+        }
     }
 
     pub(crate) fn restart(&mut self, node: usize) {
@@ -277,7 +311,8 @@ impl World {
         self.trace.step("restart", [node as u64, self.now, 0, 0]);
         let mutant = self.mutant;
         self.nodes[node].is_up = true;
-        self.nodes[node].life += 1;
+        self.nodes[node].boot += 1;
+        self.nodes[node].elections = Elections::new(node, self.planted());
         let restored = self.nodes[node].disk.recover(mutant);
         for (group, (id, restore)) in restored {
             let settings = self.settings(node, group, id);
@@ -285,21 +320,23 @@ impl World {
             self.host(node, group, id, replica);
             self.settle(node, group);
         }
-        self.bear_again(node);
+        self.step_scheduler(node, election::Event::Started);
+        self.detect_failures(node);
+        self.recreate_lost_replicas(node);
     }
 
     /// Recreates initial replicas whose creation did not reach the disk, as the catalog would.
-    fn bear_again(&mut self, node: usize) {
-        let is_founder = node < self.plan.voters;
-        for group in (0..self.plan.groups).filter(|_| is_founder) {
+    fn recreate_lost_replicas(&mut self, node: usize) {
+        let is_initial_voter = node < self.plan.voters;
+        for group in (0..self.plan.groups).filter(|_| is_initial_voter) {
             let here = &self.nodes[node];
             if here.hosted.contains_key(&group) || here.left.contains(&group) {
                 continue;
             }
-            self.coverage.births_lost += 1;
-            self.create(node, group, self.plan.founders());
-            if self.mutant == Some(Mutant::InheritsTwice) {
-                self.assume_initial_leadership(node, group);
+            self.coverage.creations_lost += 1;
+            self.create(node, group, self.plan.initial_voters());
+            if self.mutant == Some(Mutant::InitialLeaderTwice) {
+                self.step_group_election(node, group, GroupEvent::CreatedAsInitialLeader);
             }
         }
     }
@@ -307,18 +344,19 @@ impl World {
     /// Creates a replica of a group on a node that has none.
     pub(crate) fn create(&mut self, node: usize, group: usize, voters: Vec<u64>) -> u64 {
         let joins = u64::from(voters.is_empty());
-        self.coverage.replicas_born += joins;
+        self.coverage.replicas_joined += joins;
         self.nodes[node].incarnations += joins;
-        let id = node as u64 + 1 + INCARNATION * self.nodes[node].incarnations;
+        let id = self.nodes[node].incarnations << 32 | node_id(node).0;
         let record = Record {
             group,
             replica: id,
-            what: What::Create(voters.clone()),
+            payload: Payload::Create(voters.clone()),
         };
-        let restore = Restoring::born(group, voters);
+        let restore = Recovering::created(group, voters);
         self.write(node, [record], None);
         let replica = restore.into_machine(&self.settings(node, group, id));
         self.host(node, group, id, replica);
+        self.step_group_election(node, group, GroupEvent::Created);
         id
     }
 
@@ -329,13 +367,13 @@ impl World {
         self.coverage.replicas_destroyed += 1;
         self.trace
             .step("destroy", [node as u64, group as u64, replica, 0]);
-        let what = What::Destroy;
+        let payload = Payload::Destroy;
         self.write(
             node,
             [Record {
                 group,
                 replica,
-                what,
+                payload,
             }],
             None,
         );
@@ -345,21 +383,21 @@ impl World {
         &mut self,
         node: usize,
         records: impl IntoIterator<Item = Record>,
-        notice: Option<Notice>,
+        completion: Option<Completion>,
     ) {
-        self.nodes[node].disk.submit(records, notice);
+        self.nodes[node].disk.submit(records, completion);
         self.start_write(node);
     }
 
     pub(crate) fn start_write(&mut self, node: usize) {
         let (low, high) = self.plan.sync_us;
         let latency = self.rng.within(low, high);
-        let Node { disk, life, .. } = &mut self.nodes[node];
+        let Node { disk, boot, .. } = &mut self.nodes[node];
         let begins = self.now.max(disk.full_until);
         if disk.start() {
             let ends = (begins + latency).max(disk.stalled_until);
-            let life = *life;
-            self.at(ends, Event::Synced { node, life });
+            let boot = *boot;
+            self.at(ends, Event::Synced { node, boot });
         }
     }
 
@@ -381,24 +419,24 @@ impl World {
         let term = group_state.term_of(index).expect("a kept entry has a term");
         let trim = chronik_core::raft::Trim { index, term };
         let replica = hosted.id;
-        let offset = self.truths[group].end_offset(index);
+        let offset = self.histories[group].end_offset(index);
         self.trace
             .step("trim", [node as u64, group as u64, index, 0]);
-        let notice = Notice::Trimmed {
+        let completion = Completion::Trimmed {
             group,
             replica,
             trim,
             offset,
         };
-        let what = What::Trim(trim, offset);
+        let payload = Payload::Trim(trim, offset);
         self.write(
             node,
             [Record {
                 group,
                 replica,
-                what,
+                payload,
             }],
-            Some(notice),
+            Some(completion),
         );
     }
 
@@ -416,11 +454,11 @@ impl World {
 
     /// Requests a linearizable read: it must see everything that is committed now.
     pub(crate) fn read(&mut self, node: usize, group: usize) {
-        let floor = self.truths[group].committed();
+        let floor = self.histories[group].committed();
         let Some(hosted) = self.nodes[node].hosted.get_mut(&group) else {
             return;
         };
-        let round = hosted.replica.read_index();
+        let round = hosted.replica.group_mut().read_index();
         hosted.reads.push_back((round, floor));
         self.settle(node, group);
     }
@@ -441,13 +479,15 @@ impl World {
             .position(|node| std::ptr::eq(node, newest))
     }
 
-    fn found(&mut self) {
+    fn bootstrap(&mut self) {
         for node in 0..self.plan.nodes {
             self.nodes.push(Node {
                 is_up: true,
-                life: 1,
+                crashed_at: 0,
+                boot: 1,
                 tick_us: self.plan.tick_us,
                 disk: Disk::new(self.plan.frames_per_segment),
+                elections: Elections::new(node, self.planted()),
                 throttle: Throttle::default(),
                 hosted: BTreeMap::new(),
                 incarnations: 0,
@@ -456,52 +496,58 @@ impl World {
             let first = self.rng.within(1, self.plan.tick_us);
             self.at(first, Event::Tick(node));
         }
-        if self.plan.has_initial_leaders && self.plan.is_rough {
-            self.endanger_an_heir();
+        (0..self.plan.nodes).for_each(|node| self.detect_failures(node));
+        if self.plan.has_initial_leaders && self.plan.has_faults {
+            self.schedule_initial_leader_crash();
         }
-        let voters = self.plan.founders();
+        let voters = self.plan.initial_voters();
         for group in 0..self.plan.groups {
-            self.truths
-                .push(Truth::new(voters.clone(), group == STATE_GROUP));
+            self.histories
+                .push(History::new(voters.clone(), group == STATE_GROUP));
+            let mut assignment: Vec<NodeId> = (0..self.plan.voters).map(node_id).collect();
+            assignment.rotate_left(self.plan.initial_leader(group));
+            self.assignments.push(assignment);
             for node in 0..self.plan.voters {
                 self.create(node, group, voters.clone());
             }
             if self.plan.has_initial_leaders {
-                self.assume_initial_leadership(self.plan.initial_leader(group), group);
+                let node = self.plan.initial_leader(group);
+                self.step_group_election(node, group, GroupEvent::CreatedAsInitialLeader);
             }
         }
-        self.invite_clients();
-        if self.plan.is_rough {
+        self.start_clients();
+        if self.plan.has_faults {
             self.after(50_000, Event::Nemesis);
             self.after(60_000, Event::Operator);
         }
     }
 
-    fn assume_initial_leadership(&mut self, node: usize, group: usize) {
-        self.with_now(node, group, Machine::assume_initial_leadership);
+    fn planted(&self) -> Planted {
+        self.mutant.map_or(Planted::NOTHING, Mutant::planted)
     }
 
     fn host(&mut self, node: usize, group: usize, id: u64, replica: Machine) {
-        let hosted = Hosted {
+        let hosted = HostedReplica {
             id,
+            term: replica.group().term(),
             seen_commit: replica.group().trim().index,
             members: replica.group().members(),
             members_before: Vec::new(),
             high_watermark: replica.log().map_or(0, Log::high_watermark),
             replica,
             reads: VecDeque::new(),
-            tells: false,
+            is_announce_scheduled: false,
         };
         self.nodes[node].hosted.insert(group, hosted);
     }
 
     fn settings(&self, node: usize, group: usize, replica: u64) -> Settings {
-        let slots = self.plan.nodes as u64;
-        let rank = (node as u64 + self.plan.seed + group as u64) % slots;
+        let nodes = self.plan.nodes as u64;
+        let rank = (node as u64 + self.plan.seed + group as u64) % nodes;
         Settings {
-            uid: GroupUid(1024 + group as u64),
+            uid: group_uid(group),
             replica,
-            boot: self.nodes[node].life,
+            boot: self.nodes[node].boot,
             election_ticks: 10 + 3 * rank as usize,
             heartbeat_ticks: 3,
             applies_entries: group == STATE_GROUP,
@@ -509,7 +555,7 @@ impl World {
                 max_ticks: 30,
                 rejoin_ticks: 10,
             },
-            planted: self.mutant.map_or(Planted::NOTHING, Mutant::planted),
+            planted: self.planted(),
         }
     }
 
@@ -521,11 +567,12 @@ impl World {
             return;
         }
         for group in 0..self.plan.groups {
-            self.with_now(node, group, Machine::tick);
+            self.with_raft(node, group, RaftGroup::tick);
             let now_ms = self.now / 1000;
             while self.nodes[node].throttle.is_open(now_ms) && self.release_throttled(node, group) {
             }
         }
+        self.tick_elections(node);
     }
 
     /// Sends the longest-waiting message to a throttled learner; returns whether there was one.
@@ -534,7 +581,9 @@ impl World {
             hosted, throttle, ..
         } = &mut self.nodes[node];
         let hosted = hosted.get_mut(&group);
-        let Some(message) = hosted.and_then(|hosted| hosted.replica.release_throttled()) else {
+        let Some(message) =
+            hosted.and_then(|hosted| hosted.replica.group_mut().release_throttled())
+        else {
             return false;
         };
         throttle.spend(payload_bytes(&message));
@@ -546,7 +595,7 @@ impl World {
     }
 
     fn deliver(&mut self, group: usize, message: Message) {
-        let node = slot(message.to);
+        let node = node_of(message.to);
         let described = [
             message.get_msg_type() as u64,
             message.from,
@@ -554,42 +603,52 @@ impl World {
             message.index,
         ];
         self.trace.step("deliver", described);
-        let life = self.nodes[node].life;
         let addressed = self.nodes[node].hosted.get(&group);
-        if addressed.is_some_and(|hosted| hosted.id == message.to) {
-            self.with(node, life, group, |replica| replica.step(message));
+        let Some(hosted) = addressed.filter(|hosted| hosted.id == message.to) else {
+            return;
+        };
+        let is_stale_candidate = hosted.replica.group().is_stale_candidate(&message);
+        if is_vote_request(message.get_msg_type()) {
+            self.step_group_election(node, group, GroupEvent::VoteRequested);
+        }
+        self.with_now(node, group, |replica| replica.step(message));
+        if is_stale_candidate {
+            self.coverage.stale_candidates += 1;
+            self.step_group_election(node, group, GroupEvent::StaleCandidate);
         }
     }
 
-    fn synced(&mut self, node: usize, life: u64) {
-        if self.nodes[node].life != life || !self.nodes[node].is_up {
+    fn synced(&mut self, node: usize, boot: u64) {
+        if self.nodes[node].boot != boot || !self.nodes[node].is_up {
             return;
         }
         let stalled_until = self.nodes[node].disk.stalled_until;
         if stalled_until > self.now {
-            self.at(stalled_until, Event::Synced { node, life });
+            self.at(stalled_until, Event::Synced { node, boot });
             return;
         }
         self.trace.step("synced", [node as u64, self.now, 0, 0]);
-        let notices = self.nodes[node]
+        let completions = self.nodes[node]
             .disk
             .synced(self.mutant, &mut self.coverage);
-        for notice in notices {
-            self.notice(node, notice);
+        for completion in completions {
+            self.on_completion(node, completion);
         }
         self.start_write(node);
     }
 
-    fn fetched(&mut self, node: usize, life: u64, group: usize, fetch: Fetch) {
-        let most = self.rng.within(1, 40) as usize;
+    fn fetched(&mut self, node: usize, boot: u64, group: usize, fetch: Fetch) {
+        let max_entries = self.rng.within(1, 40) as usize;
         let Some(rows) = self.nodes[node].disk.rows.get(&group) else {
             return;
         };
-        let entries = rows.read(fetch.low, fetch.high, most);
-        self.with(node, life, group, |replica| replica.fetched(fetch, entries));
+        let entries = rows.read(fetch.low, fetch.high, max_entries);
+        self.with(node, boot, group, |replica| {
+            replica.group_mut().fetched(fetch.id, entries)
+        });
     }
 
-    fn client_acts(&mut self, client: usize) {
+    fn step_client(&mut self, client: usize) {
         let nodes = self.nodes.len();
         let (rng, coverage) = (&mut self.rng, &mut self.coverage);
         let sent = self.clients.act(client, self.now, nodes, rng, coverage);
@@ -629,7 +688,9 @@ impl World {
             // Clients never require more replicas than exist.
             Acks::All { least_replicas } => {
                 let least_replicas = least_replicas.min(voters);
-                self.clients.asked.insert(ticket, least_replicas);
+                self.clients
+                    .required_replicas
+                    .insert(ticket, least_replicas);
                 Acks::All { least_replicas }
             }
         };

@@ -1,6 +1,6 @@
 //! Tests that plans are balanced and reach their goal.
 
-mod moves;
+mod reassignments;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,34 +29,34 @@ fn cluster(nodes: u64, racks: u64) -> Catalog {
     catalog
 }
 
-fn none_away(_: &NodeId) -> bool {
+fn all_reachable(_: &NodeId) -> bool {
     false
 }
 
-/// Returns how many groups each node leads when the nodes in `gone` are down and the others campaign in priority order.
-fn leaders_without(gone: &[NodeId], placed: &[Vec<NodeId>]) -> Vec<usize> {
+/// Returns how many groups each node leads when the nodes in `dead` are down and the others campaign in priority order.
+fn leaders_without(dead: &[NodeId], placed: &[Vec<NodeId>]) -> Vec<usize> {
     let mut leads = BTreeMap::new();
     for (number, replicas) in (0..).zip(placed) {
         let group = GroupUid(GroupUid::FIRST_PARTITION.0 + number);
         let mut order = election_priority(group, replicas).into_iter();
-        let next = order.find(|node| !gone.contains(node));
+        let next = order.find(|node| !dead.contains(node));
         *leads.entry(next.expect("a survivor")).or_insert(0) += 1;
     }
     leads.into_values().collect()
 }
 
 #[test]
-fn what_dead_nodes_led_is_shared_by_those_that_are_left() {
-    let three = placement::place(&cluster(3, 0), none_away, 1500, 3).unwrap();
+fn survivors_share_the_leaderships_of_dead_nodes() {
+    let three = placement::place(&cluster(3, 0), all_reachable, 1500, 3).unwrap();
     assert_eq!(leaders_without(&[], &three), [500, 500, 500]);
-    for gone in [1, 2, 3].map(NodeId) {
-        let leads = leaders_without(&[gone], &three);
+    for dead in [1, 2, 3].map(NodeId) {
+        let leads = leaders_without(&[dead], &three);
         assert!(
             leads.iter().all(|leads| leads.abs_diff(750) <= 5),
             "{leads:?}"
         );
     }
-    let five = placement::place(&cluster(5, 0), none_away, 1500, 5).unwrap();
+    let five = placement::place(&cluster(5, 0), all_reachable, 1500, 5).unwrap();
     let leads = leaders_without(&[NodeId(1), NodeId(4)], &five);
     assert!(
         leads.iter().all(|leads| leads.abs_diff(500) <= 10),
@@ -68,7 +68,7 @@ proptest! {
     #[test]
     fn replicas_and_leaders_are_spread(nodes in 1u64..8, partitions in 1usize..60, factor in 1usize..6) {
         let catalog = cluster(nodes, 0);
-        let placed = placement::place(&catalog, none_away, partitions, factor);
+        let placed = placement::place(&catalog, all_reachable, partitions, factor);
         prop_assert_eq!(placed.is_some(), factor as u64 <= nodes);
         let mut leads = BTreeMap::new();
         let mut holds = BTreeMap::new();
@@ -91,7 +91,7 @@ proptest! {
         let mut catalog = cluster(nodes, 2);
         catalog.drained.insert(NodeId(drained));
         let rest = nodes - u64::from(drained <= nodes);
-        let placed = placement::place(&catalog, none_away, 9, factor);
+        let placed = placement::place(&catalog, all_reachable, 9, factor);
         prop_assert_eq!(placed.is_some(), factor as u64 <= rest);
         prop_assert!(placed.into_iter().flatten().flatten().all(|node| node != NodeId(drained)));
     }
@@ -99,7 +99,7 @@ proptest! {
     #[test]
     fn racks_are_shared_only_if_there_are_too_few(partitions in 1usize..30) {
         let catalog = cluster(6, 3);
-        for replicas in placement::place(&catalog, none_away, partitions, 3).expect("there are enough nodes") {
+        for replicas in placement::place(&catalog, all_reachable, partitions, 3).expect("there are enough nodes") {
             let mut racks: Vec<u64> = replicas.iter().map(|node| node.0 % 3).collect();
             racks.sort_unstable();
             prop_assert_eq!(racks, [0, 1, 2]);
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn every_plan_of_members_arrives(
+    fn every_membership_plan_reaches_its_target(
         from in prop::collection::btree_set(1u64..9, 1..5),
         wanted in prop::collection::btree_set(1u64..9, 1..5),
     ) {
@@ -117,7 +117,7 @@ proptest! {
             let all = members.voters.iter().chain(&members.learners);
             let peers: Vec<Peer> = all.map(|replica| Peer { replica: *replica, matched: 9, is_active: true }).collect();
             let Some(changes) = membership::next_step(&members, &wanted, &[], &peers, 9) else { break };
-            make(&mut members, &changes);
+            apply_changes(&mut members, &changes);
             prop_assert!(!members.voters.is_empty());
         }
         members.voters.sort_unstable();
@@ -127,7 +127,7 @@ proptest! {
 }
 
 /// Applies all changes at once, skipping the joint configuration.
-fn make(members: &mut Members, changes: &[Change]) {
+fn apply_changes(members: &mut Members, changes: &[Change]) {
     for change in changes {
         let (Change::Voter(replica) | Change::Learner(replica) | Change::Remove(replica)) = *change;
         members.voters.retain(|other| *other != replica);
@@ -141,7 +141,7 @@ fn make(members: &mut Members, changes: &[Change]) {
 }
 
 #[test]
-fn what_stands_still_keeps_its_members_and_takes_a_wiped_one_back() {
+fn a_paused_reassignment_keeps_its_members_and_replaces_a_wiped_one() {
     let mut members = Members::of_voters(vec![1, 2, 3]);
     members.learners = vec![4];
     assert_eq!(
@@ -165,28 +165,28 @@ fn what_stands_still_keeps_its_members_and_takes_a_wiped_one_back() {
 }
 
 #[test]
-fn who_is_missing_holds_only_what_others_cannot() {
+fn an_absent_node_gets_replicas_only_if_there_are_too_few_others() {
     let mut founded = cluster(2, 0);
     founded.meta_voters = vec![NodeId(1), NodeId(2), NodeId(3)];
     let is_dead = |node: &NodeId| *node == NodeId(3);
     let place = |partitions, factor| {
-        let placed = placement::place(&founded, none_away, partitions, factor);
+        let placed = placement::place(&founded, all_reachable, partitions, factor);
         let without = placement::place(&cluster(3, 0), is_dead, partitions, factor);
         assert_eq!(placed, without, "never seen and dead are the same");
         placed
     };
-    for replicas in place(4, 3).expect("three are to come") {
+    for replicas in place(4, 3).expect("three voters are configured") {
         assert_ne!(replicas[0], NodeId(3));
         assert_eq!(replicas[2], NodeId(3));
     }
-    for replicas in place(4, 2).expect("two are there") {
+    for replicas in place(4, 2).expect("two nodes are registered") {
         assert!(!replicas.contains(&NodeId(3)));
     }
     assert_eq!(place(1, 4), None);
 }
 
 #[test]
-fn a_learner_that_lags_does_not_vote_yet() {
+fn a_lagging_learner_is_not_promoted() {
     let mut members = Members::of_voters(vec![1, 2, 3]);
     members.learners = vec![4];
     let lagging = Peer {
@@ -209,7 +209,7 @@ fn a_learner_that_lags_does_not_vote_yet() {
 }
 
 #[test]
-fn a_learner_that_never_answered_does_not_vote_however_short_the_log_is() {
+fn a_learner_that_never_responded_is_not_promoted_however_short_the_log_is() {
     let mut members = Members::of_voters(vec![1, 2, 3]);
     members.learners = vec![4];
     let silent = Peer {
@@ -264,7 +264,7 @@ mod rebalance {
         })
     }
 
-    fn check_sound(layout: &Layout, changes: &[Change]) {
+    fn check_valid(layout: &Layout, changes: &[Change]) {
         let after = layout.after(changes);
         for (before, after) in layout.partitions.iter().zip(&after.partitions) {
             let distinct: BTreeSet<&NodeId> = after.replicas.iter().collect();
@@ -296,7 +296,7 @@ mod rebalance {
         fn balance_is_reached_with_the_fewest_copies(layout in layouts()) {
             let layout = Layout { nodes: nodes(layout.nodes.len() as u64, 0), ..layout };
             let changes = plan(&layout, Goal::Balance).unwrap();
-            check_sound(&layout, &changes);
+            check_valid(&layout, &changes);
             let before: Vec<usize> = layout.shares().values().map(|share| share.0).collect();
             let total: usize = before.iter().sum();
             let (least, most) = (total / before.len(), total.div_ceil(before.len()));
@@ -315,7 +315,7 @@ mod rebalance {
         fn no_plan_puts_replicas_into_fewer_racks(layout in layouts(), leaves in 1u64..4) {
             for goal in [Goal::Balance, Goal::Fill(NodeId(1)), Goal::Leaders] {
                 let changes = plan(&layout, goal).unwrap();
-                check_sound(&layout, &changes);
+                check_valid(&layout, &changes);
                 for change in &changes {
                     prop_assert!(domains(&layout, &change.to) >= domains(&layout, &change.from));
                 }
@@ -324,20 +324,20 @@ mod rebalance {
             let node = NodeId(leaves);
             match plan(&layout, Goal::Drain(node)) {
                 Ok(changes) => {
-                    check_sound(&layout, &changes);
+                    check_valid(&layout, &changes);
                     let held = layout.shares()[&node].0;
                     prop_assert_eq!(copies(&changes), held);
                     prop_assert_eq!(layout.after(&changes).shares()[&node].0, 0);
                 }
-                Err(refused) => {
-                    let is_full = matches!(refused, PlanError::NoEligibleNode { .. });
-                    prop_assert!(is_full, "{refused}");
+                Err(error) => {
+                    let is_full = matches!(error, PlanError::NoEligibleNode { .. });
+                    prop_assert!(is_full, "{error}");
                 }
             }
         }
 
         #[test]
-        fn leaders_are_evened_out_without_a_copy(layout in layouts()) {
+        fn leaders_are_balanced_without_copying(layout in layouts()) {
             let layout = Layout {
                 partitions: layout.partitions.into_iter().map(|mut placed| {
                     // Every node may lead every partition, so nothing prevents an even share.
@@ -356,7 +356,7 @@ mod rebalance {
         }
     }
 
-    fn three_of_each(partitions: u64, nodes_there: u64) -> Layout {
+    fn three_of_each(partitions: u64, initial_nodes: u64) -> Layout {
         let placed = |number: u64| Assignment {
             group: GroupUid(1024 + number),
             topic: 0,
@@ -366,7 +366,7 @@ mod rebalance {
             is_reassigning: false,
         };
         Layout {
-            nodes: nodes(nodes_there, 0),
+            nodes: nodes(initial_nodes, 0),
             partitions: (0..partitions).map(placed).collect(),
         }
     }
@@ -383,17 +383,17 @@ mod rebalance {
     }
 
     #[test]
-    fn what_has_nowhere_to_go_or_moves_already_stays() {
+    fn a_drain_fails_without_a_target_or_during_a_reassignment() {
         let layout = three_of_each(6, 3);
-        let refused = plan(&layout, Goal::Drain(NodeId(2))).unwrap_err();
+        let error = plan(&layout, Goal::Drain(NodeId(2))).unwrap_err();
         let node = NodeId(2);
         let partitions = 6;
-        assert_eq!(refused, PlanError::NoEligibleNode { node, partitions });
+        assert_eq!(error, PlanError::NoEligibleNode { node, partitions });
         let mut layout = three_of_each(6, 4);
         layout.partitions[0].is_reassigning = true;
-        let refused = plan(&layout, Goal::Drain(node)).unwrap_err();
+        let error = plan(&layout, Goal::Drain(node)).unwrap_err();
         let partitions = 1;
-        assert_eq!(refused, PlanError::Reassigning { node, partitions });
+        assert_eq!(error, PlanError::Reassigning { node, partitions });
         let changes = plan(&layout, Goal::Balance).unwrap();
         assert!(changes.iter().all(|change| change.group != GroupUid(1024)));
         let unknown = plan(&layout, Goal::Fill(NodeId(9))).unwrap_err();
@@ -405,6 +405,6 @@ mod rebalance {
 fn the_topics_of_one_request_get_different_leaders() {
     let catalog = cluster(3, 0);
     let mut placer = placement::Placer::new(&catalog);
-    let leaders = [(); 3].map(|()| placer.place(none_away, 1, 3).unwrap()[0][0]);
+    let leaders = [(); 3].map(|()| placer.place(all_reachable, 1, 3).unwrap()[0][0]);
     assert!(leaders[0] != leaders[1] && leaders[1] != leaders[2] && leaders[0] != leaders[2]);
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::{cluster, make};
+use super::{apply_changes, cluster};
 use crate::catalog::{
     Catalog, Command, Destination, NewTopic, Outcome, Partition, Precondition, Reassignment,
     ReassignmentPlan,
@@ -20,7 +20,7 @@ const PARTITIONS: usize = 3;
 /// Number of entries in every log; logs do not grow.
 const ENTRIES: u64 = 1000;
 /// Maximum lag of a learner when it is promoted to voter.
-const MOST_BEHIND: u64 = 64;
+const MAX_PROMOTION_LAG: u64 = 64;
 
 /// An operator command, or a step that the cluster takes by itself.
 #[derive(Clone, Debug)]
@@ -141,7 +141,7 @@ impl World {
             Step::Copy(at, entries) => self.copy(at, entries),
             Step::Finish => (0..PARTITIONS).for_each(|at| self.finish(at)),
         }
-        self.check_frozen();
+        self.check_paused();
     }
 
     /// Rolls every partition of an operation back to its previous assignment, whether in progress or complete.
@@ -188,7 +188,7 @@ impl World {
             })
             .collect();
         let step = membership::next_step(members, &voters, &learners, &peers, ENTRIES);
-        make(members, &step.unwrap_or_default());
+        apply_changes(members, &step.unwrap_or_default());
         members
             .learners
             .iter()
@@ -196,7 +196,7 @@ impl World {
         has.retain(|node, _| members.contains(*node));
         for voter in &members.voters {
             assert!(
-                has[voter] + MOST_BEHIND >= ENTRIES,
+                has[voter] + MAX_PROMOTION_LAG >= ENTRIES,
                 "{voter} votes too early"
             );
         }
@@ -214,7 +214,7 @@ impl World {
         }
     }
 
-    fn has_arrived(&self, at: usize) -> bool {
+    fn is_complete(&self, at: usize) -> bool {
         let mut voters = self.groups[at].members.voters.clone();
         let wanted = self.partition(at).replicas.iter();
         let mut wanted: Vec<u64> = wanted.map(|node| node.0).collect();
@@ -224,7 +224,7 @@ impl World {
     }
 
     fn finish(&mut self, at: usize) {
-        if !self.partition(at).is_reassigning() || !self.has_arrived(at) {
+        if !self.partition(at).is_reassigning() || !self.is_complete(at) {
             return;
         }
         self.catalog.apply(Command::FinishReassignment {
@@ -237,13 +237,13 @@ impl World {
     }
 
     /// Checks that a paused group has not changed since it was paused.
-    fn check_frozen(&mut self) {
+    fn check_paused(&mut self) {
         for at in 0..PARTITIONS {
             match self.catalog.is_paused(self.partition(at)) {
                 true => {
                     let group = &self.groups[at];
                     let before = self.frozen.entry(at).or_insert_with(|| group.clone());
-                    assert_eq!(before, group, "a paused move goes on");
+                    assert_eq!(before, group, "a paused reassignment made progress");
                 }
                 false => _ = self.frozen.remove(&at),
             }
@@ -263,10 +263,10 @@ impl World {
         assert_eq!(
             self.catalog.reassigning().count(),
             0,
-            "something never arrives"
+            "a reassignment never completes"
         );
         assert!(self.catalog.paused.is_empty());
-        assert!((0..PARTITIONS).all(|at| self.has_arrived(at)));
+        assert!((0..PARTITIONS).all(|at| self.is_complete(at)));
     }
 }
 
@@ -286,7 +286,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn moves_arrive_or_go_back_whatever_is_ordered(steps in prop::collection::vec(step(), 1..120)) {
+    fn reassignments_complete_or_roll_back_under_any_commands(steps in prop::collection::vec(step(), 1..120)) {
         let mut world = World::new();
         steps.into_iter().for_each(|step| world.take(step));
         world.settle();

@@ -11,7 +11,7 @@ use chronik_records::batch;
 
 /// The history of one group.
 #[derive(Debug, Default)]
-pub(crate) struct Truth {
+pub(crate) struct History {
     /// Committed entries, from index 2 on: a group begins as if index 1 were trimmed.
     committed: Vec<Committed>,
     /// Its entries are commands and not records.
@@ -52,12 +52,12 @@ pub(crate) enum BatchName {
     Plain { payload: u64 },
 }
 
-impl Truth {
-    pub(crate) fn new(voters: Vec<u64>, is_state: bool) -> Truth {
-        Truth {
+impl History {
+    pub(crate) fn new(voters: Vec<u64>, is_state: bool) -> History {
+        History {
             is_state,
             members: (1, Members::of_voters(voters)),
-            ..Truth::default()
+            ..History::default()
         }
     }
 
@@ -152,10 +152,10 @@ impl Truth {
         } else if !self.is_state && !changes_members(entry) {
             end_offset = match Control::is(&entry.data) {
                 true => {
-                    self.commits_order(&entry.data);
+                    self.commit_control(&entry.data);
                     end_offset
                 }
-                false => self.commits_batches(entry, end_offset),
+                false => self.commit_batches(entry, end_offset),
             };
         }
         self.committed.push(Committed {
@@ -178,7 +178,7 @@ impl Truth {
         };
         assert_eq!(
             offset, base_offset,
-            "acknowledged where it is: {name:?} is at {offset}"
+            "the acknowledged offset is the stored one: {name:?} is at {offset}"
         );
     }
 
@@ -195,14 +195,14 @@ impl Truth {
         if as_of <= self.members.0 {
             return;
         }
-        let everyone = |members: &Members| {
+        let all_members = |members: &Members| {
             let sets = [&members.voters, &members.learners, &members.voters_outgoing];
             sets.into_iter().flatten().copied().collect::<Vec<u64>>()
         };
-        let gone = everyone(&self.members.1)
+        let removed = all_members(&self.members.1)
             .into_iter()
             .filter(|replica| !members.contains(*replica));
-        for replica in gone {
+        for replica in removed {
             if !self.removed.contains(&replica) {
                 self.removed.push(replica);
             }
@@ -210,8 +210,8 @@ impl Truth {
         self.members = (as_of, members.clone());
     }
 
-    fn commits_order(&mut self, data: &[u8]) {
-        let control = Control::decode(data).expect("a committed order can be read");
+    fn commit_control(&mut self, data: &[u8]) {
+        let control = Control::decode(data).expect("a committed control entry can be decoded");
         self.start_offset = self.start_offset.max(control.offset());
         if let Control::Keep { offset, state } = control
             && self.kept.as_ref().is_none_or(|(kept, _)| *kept <= offset)
@@ -220,7 +220,7 @@ impl Truth {
         }
     }
 
-    fn commits_batches(&mut self, entry: &Entry, mut next_offset: i64) -> i64 {
+    fn commit_batches(&mut self, entry: &Entry, mut next_offset: i64) -> i64 {
         for batch in batch::each(&entry.data) {
             let (header, bytes) = batch.expect("a committed batch can be read");
             assert_eq!(header.base_offset, next_offset, "offsets have no gap");

@@ -1,0 +1,292 @@
+//! Runs the production election scheduler on every node, fed by a model of the failure detector.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chronik_core::election::{
+    self, Cause, Command, GroupEvent, Host, LocalReplica, Scheduler, Settings,
+};
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_fault::Planted;
+
+use crate::disk::Crash;
+use crate::world::{Event, HostedReplica, World, group_index, group_uid, node_id};
+
+/// The simulated tick and heartbeat are about this much shorter than the server's. The scheduler's clock runs faster by
+/// the same factor, so that it keeps its production settings.
+const TIME_SCALE: u64 = 10;
+/// Time until connections to a dead process are found to be refused. On a fast network its last messages arrive sooner.
+const REFUSED_AFTER_US: u64 = 2_000;
+/// A node that is shutting down exits after this long, even if it still leads.
+const SHUTDOWN_TIMEOUT_US: u64 = 150_000;
+const RETRY_TRANSFERS_TICKS: u64 = 5;
+const BALANCE_TICKS: u64 = 20;
+/// An event loop that is this late makes its node step down.
+pub(crate) const MAX_STALL: Duration = Duration::from_secs(1);
+
+/// The election state of one process.
+pub(crate) struct Elections {
+    scheduler: Scheduler<Duration>,
+    /// The time of the earliest pending timer event.
+    timer_at: Option<u64>,
+    peers: BTreeMap<usize, PeerState>,
+    ticks: u64,
+    shutdown_deadline: Option<u64>,
+}
+
+/// What the failure detector knows of another node.
+struct PeerState {
+    observed: Status,
+    observed_since: u64,
+    reported: Option<Status>,
+    reported_eligible: Option<bool>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Status {
+    Alive { boot: u64 },
+    Stalled,
+    Silent,
+    Refused,
+}
+
+struct NodeHost<'a> {
+    hosted: &'a BTreeMap<usize, HostedReplica>,
+    assignments: &'a [Vec<NodeId>],
+    is_disk_full: bool,
+}
+
+impl Elections {
+    pub(crate) fn new(node: usize, planted: Planted) -> Elections {
+        Elections {
+            scheduler: Scheduler::new(Settings::new(node_id(node), MAX_STALL, planted)),
+            timer_at: None,
+            peers: BTreeMap::new(),
+            ticks: 0,
+            shutdown_deadline: None,
+        }
+    }
+
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.scheduler.is_shutting_down()
+    }
+}
+
+impl Host for NodeHost<'_> {
+    fn replica(&self, group: GroupUid) -> Option<LocalReplica<'_>> {
+        let group = group_index(group);
+        Some(LocalReplica {
+            raft: self.hosted.get(&group)?.replica.group(),
+            assignment: &self.assignments[group],
+        })
+    }
+
+    fn replicas(&self) -> impl Iterator<Item = LocalReplica<'_>> {
+        let groups = self.hosted.keys();
+        groups.filter_map(|group| self.replica(group_uid(*group)))
+    }
+
+    fn is_current_incarnation(&self, _: ReplicaId) -> bool {
+        true
+    }
+
+    fn is_damaged_on(&self, _: NodeId, _: GroupUid) -> bool {
+        false
+    }
+
+    fn is_disk_full(&self) -> bool {
+        self.is_disk_full
+    }
+}
+
+impl World {
+    /// Passes an event to a node's scheduler and executes its actions.
+    pub(crate) fn step_scheduler(&mut self, node: usize, event: election::Event) {
+        let state = &mut self.nodes[node];
+        if !self.plan.has_scheduler || !state.is_up {
+            return;
+        }
+        let host = NodeHost {
+            hosted: &state.hosted,
+            assignments: &self.assignments,
+            is_disk_full: state.disk.full_until > self.now,
+        };
+        let now = Duration::from_micros(self.now * TIME_SCALE);
+        for action in state.elections.scheduler.step(now, event, &host) {
+            let group = group_index(action.group);
+            self.record_action(node, action);
+            self.with_raft(node, group, |raft| action.command.apply(raft));
+        }
+        self.arm_timer(node);
+    }
+
+    pub(crate) fn step_group_election(&mut self, node: usize, group: usize, event: GroupEvent) {
+        self.step_scheduler(node, election::Event::Group(group_uid(group), event));
+    }
+
+    pub(crate) fn on_election_timer(&mut self, node: usize) {
+        let timer_at = &mut self.nodes[node].elections.timer_at;
+        if timer_at.take_if(|at| *at <= self.now).is_some() {
+            self.step_scheduler(node, election::Event::Timer);
+        }
+    }
+
+    /// Raises the events that the server's maintenance timer raises.
+    pub(crate) fn tick_elections(&mut self, node: usize) {
+        self.detect_failures(node);
+        let state = &mut self.nodes[node];
+        state.elections.ticks += 1;
+        let (ticks, shutdown_deadline) = (state.elections.ticks, state.elections.shutdown_deadline);
+        if ticks.is_multiple_of(RETRY_TRANSFERS_TICKS) {
+            if state.disk.full_until.max(state.disk.stalled_until) > self.now {
+                self.step_scheduler(node, election::Event::StorageUnwritable);
+            }
+            if shutdown_deadline.is_some() {
+                self.step_scheduler(node, election::Event::ShuttingDown);
+            }
+        }
+        if ticks.is_multiple_of(BALANCE_TICKS) {
+            self.step_scheduler(node, election::Event::BalanceLeaders);
+        }
+        if shutdown_deadline.is_some_and(|at| at <= self.now || self.has_handed_off(node)) {
+            self.trace.output(|| format!("{} exits", node + 1));
+            match self.plan.has_faults {
+                true => self.crash_temporarily(node, Crash::Kill),
+                false => self.crash(node, Crash::Kill),
+            }
+        }
+    }
+
+    /// Starts a graceful shutdown: the process exits once it has transferred its leadership.
+    pub(crate) fn shut_down(&mut self, node: usize) {
+        let deadline = &mut self.nodes[node].elections.shutdown_deadline;
+        deadline.get_or_insert(self.now + SHUTDOWN_TIMEOUT_US);
+        self.step_scheduler(node, election::Event::ShuttingDown);
+    }
+
+    /// Reports a node as failed whatever its state; the next tick corrects the mistake.
+    pub(crate) fn suspect_falsely(&mut self, node: usize, other: usize) {
+        if let Some(peer) = self.nodes[node].elections.peers.get_mut(&other) {
+            peer.reported = Some(Status::Silent);
+            self.step_scheduler(node, liveness_event(other, Status::Silent));
+        }
+    }
+
+    /// Reports the changes in the other nodes' liveness and eligibility to a node's scheduler.
+    pub(crate) fn detect_failures(&mut self, node: usize) {
+        let now = self.now;
+        for other in (0..self.nodes.len()).filter(|other| *other != node) {
+            let status = self.observe(node, other);
+            let remote = &self.nodes[other];
+            let is_eligible = remote.disk.full_until <= now && !remote.elections.is_shutting_down();
+            let peers = &mut self.nodes[node].elections.peers;
+            let peer = peers.entry(other).or_insert(PeerState {
+                observed: status,
+                observed_since: now,
+                reported: None,
+                reported_eligible: None,
+            });
+            if peer.observed != status {
+                (peer.observed, peer.observed_since) = (status, now);
+            }
+            let is_certain = matches!(status, Status::Alive { .. } | Status::Refused)
+                || now >= peer.observed_since + self.plan.failure_timeout_us;
+            let has_changed = is_certain && peer.reported.replace(status) != Some(status);
+            let sends_eligibility = matches!(status, Status::Alive { .. })
+                && (peer.reported_eligible.replace(is_eligible) != Some(is_eligible)
+                    || has_changed);
+            if has_changed {
+                self.step_scheduler(node, liveness_event(other, status));
+            }
+            if sends_eligibility {
+                let event = election::Event::NodeEligibility {
+                    node: node_id(other),
+                    is_eligible,
+                };
+                self.step_scheduler(node, event);
+            }
+        }
+    }
+
+    /// Returns the result of a node heartbeat, which needs both directions of the link.
+    fn observe(&self, node: usize, other: usize) -> Status {
+        let remote = &self.nodes[other];
+        if self.network.is_cut(node, other) || self.network.is_cut(other, node) {
+            Status::Silent
+        } else if !remote.is_up && self.now >= remote.crashed_at + REFUSED_AFTER_US {
+            Status::Refused
+        } else if remote.disk.stalled_until > self.now {
+            Status::Stalled
+        } else {
+            Status::Alive { boot: remote.boot }
+        }
+    }
+
+    fn has_handed_off(&self, node: usize) -> bool {
+        let state = &self.nodes[node];
+        let host = NodeHost {
+            hosted: &state.hosted,
+            assignments: &self.assignments,
+            is_disk_full: state.disk.full_until > self.now,
+        };
+        !state.elections.scheduler.has_transferable_leadership(&host)
+    }
+
+    fn arm_timer(&mut self, node: usize) {
+        let elections = &mut self.nodes[node].elections;
+        let Some(deadline) = elections.scheduler.next_deadline() else {
+            return;
+        };
+        let at = (deadline.as_micros() as u64).div_ceil(TIME_SCALE);
+        let at = at.max(self.now);
+        if elections.timer_at.is_none_or(|armed| at < armed) {
+            elections.timer_at = Some(at);
+            self.at(at, Event::ElectionTimer(node));
+        }
+    }
+
+    fn record_action(&mut self, node: usize, action: election::Action) {
+        let coverage = &mut self.coverage;
+        let (name, counter) = match (action.command, action.cause) {
+            (Command::Campaign, _) => ("campaigns", &mut coverage.campaigns),
+            (Command::AssumeInitialLeadership, _) => {
+                ("is the initial leader", &mut coverage.initial_leaders)
+            }
+            (Command::ForgetLeader(_), _) => ("suspects its leader", &mut coverage.suspicions),
+            (Command::StepDown, _) => ("steps down", &mut coverage.step_downs),
+            (Command::TransferLeadership(_), Some(Cause::Preferred)) => (
+                "transfers to the preferred leader",
+                &mut coverage.transfers_to_preferred,
+            ),
+            (Command::TransferLeadership(_), Some(Cause::Stopping)) => (
+                "transfers for its shutdown",
+                &mut coverage.transfers_for_shutdown,
+            ),
+            (Command::TransferLeadership(_), Some(Cause::Storage)) => (
+                "transfers because of its storage",
+                &mut coverage.transfers_for_storage,
+            ),
+            (Command::TransferLeadership(_), _) => {
+                ("transfers on request", &mut coverage.transfers_requested)
+            }
+            (Command::PeerDead(_) | Command::PeerUnreachable(_) | Command::PeerRestarted(_), _) => {
+                return;
+            }
+        };
+        *counter += 1;
+        self.trace
+            .step(name, [node as u64, action.group.0, self.now, 0]);
+        self.trace.output(|| format!("{} {name}", node + 1));
+    }
+}
+
+fn liveness_event(node: usize, status: Status) -> election::Event {
+    let node = node_id(node);
+    match status {
+        Status::Alive { boot } => election::Event::NodeAlive { node, boot },
+        _ => election::Event::NodeSuspected {
+            node,
+            is_stalled: status == Status::Stalled,
+        },
+    }
+}
