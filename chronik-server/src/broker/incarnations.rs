@@ -128,7 +128,7 @@ impl Incarnations {
             peer.replica.node() == node && peer.replica.incarnation() == incarnation
         });
         // After a reassignment away and back the leader may still list the destroyed replica.
-        let newest = of_node.max_by_key(|peer| peer.replica.times())?;
+        let newest = of_node.max_by_key(|peer| peer.replica.removal_count())?;
         Some(newest.matched.min(view.commit))
     }
 
@@ -157,9 +157,9 @@ impl Incarnations {
     }
 
     async fn is_suspected(&self, node: NodeId) -> bool {
-        let sights = self.shard.node_liveness().await.unwrap_or_default();
-        sights
+        let liveness = self.shard.node_liveness().await.unwrap_or_default();
+        liveness
             .iter()
-            .any(|sight| sight.node == node && !sight.is_alive)
+            .any(|peer| peer.node == node && !peer.is_alive)
     }
 }

@@ -90,9 +90,9 @@ impl FetchPermit {
     /// Called once the response is written. The next fetch waits for its prefetch, or it would read the same data
     /// again.
     pub(super) fn finish(mut self) {
-        if let Some(ahead) = self.read_session.take_prefetch() {
+        if let Some(prefetch) = self.read_session.take_prefetch() {
             tokio::task::spawn_blocking(move || {
-                ahead.run();
+                prefetch.run();
                 drop(self);
             });
         }

@@ -172,7 +172,7 @@ fn a_recreated_replica_inherits_nothing_from_its_predecessor() {
     let creation = ReplicaCreation {
         topic: TopicId([3; 16]),
         partition: 1,
-        replica: ME.again(1),
+        replica: ME.with_removal_count(1),
         voters: Vec::new(),
     };
     let new = RecoveredGroup {

@@ -32,8 +32,8 @@ impl GroupUid {
 /// Layout of a replica id, from the lowest bit: the node, its incarnation, the number of times that it rejoined the
 /// group.
 const INCARNATION_BITS: u32 = 20;
-const TIMES_BITS: u32 = 11;
-const _: () = assert!(32 + INCARNATION_BITS + TIMES_BITS < 64);
+const REMOVAL_COUNT_BITS: u32 = 11;
+const _: () = assert!(32 + INCARNATION_BITS + REMOVAL_COUNT_BITS < 64);
 
 impl ReplicaId {
     /// Incarnations start at 1, so no replica id is 0, which Raft uses for "none".
@@ -48,12 +48,12 @@ impl ReplicaId {
     /// Returns the replica id after the node's replica of this group was destroyed the given number of times: a
     /// recreated replica has none of the state that the previous one acknowledged.
     #[must_use]
-    pub fn again(self, times: u32) -> ReplicaId {
+    pub fn with_removal_count(self, removal_count: u32) -> ReplicaId {
         assert!(
-            times < 1 << TIMES_BITS,
+            removal_count < 1 << REMOVAL_COUNT_BITS,
             "the removal count does not fit into a replica id"
         );
-        ReplicaId(u64::from(times) << (32 + INCARNATION_BITS) | self.0)
+        ReplicaId(u64::from(removal_count) << (32 + INCARNATION_BITS) | self.0)
     }
 
     pub fn node(self) -> NodeId {
@@ -67,7 +67,7 @@ impl ReplicaId {
 
 impl ReplicaId {
     /// How often a replica of its node was destroyed before this one.
-    pub fn times(self) -> u32 {
+    pub fn removal_count(self) -> u32 {
         (self.0 >> (32 + INCARNATION_BITS)) as u32
     }
 }

@@ -190,7 +190,7 @@ impl PlacementService {
                 &view.catalog,
                 id,
                 &running.reassignments,
-                &Destination::Back,
+                &Destination::Cancel,
             )?,
             ..ReassignmentPlan::default()
         };
@@ -217,7 +217,7 @@ impl PlacementService {
         let reassignments = revert::plan_rollback(catalog, id)?;
         let mark = revert::node_to_undrain(catalog, &reassignments)?;
         let order = ReassignmentPlan {
-            moves: revert::redirect(catalog, id, &reassignments, &Destination::Home)?,
+            moves: revert::redirect(catalog, id, &reassignments, &Destination::Rollback)?,
             mark,
             ..ReassignmentPlan::default()
         };

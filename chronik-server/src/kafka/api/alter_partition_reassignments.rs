@@ -73,7 +73,7 @@ fn wanted(
 ) -> Option<Reassignment> {
     let to = match requested.replicas {
         Some(nodes) => Destination::Nodes(nodes.into_iter().map(node_id).collect()),
-        None => Destination::Back,
+        None => Destination::Cancel,
     };
     Some(Reassignment {
         topic: view.catalog.topic(topic)?.id,

@@ -50,7 +50,7 @@ pub(in crate::kafka) async fn handle(
         .topics
         .filter(|topics| context.version() >= NONE_FROM || !topics.is_empty())
         .map(|topics| deduplicate(topics, |topic| (topic.topic_id, topic.name.clone())));
-    let error = match &topics {
+    let creation_errors = match &topics {
         Some(requested) if may_create(context, request.allow_auto_topic_creation) => {
             create_missing(context, requested).await
         }
@@ -71,7 +71,7 @@ pub(in crate::kafka) async fn handle(
             .collect(),
         Some(requested) => requested
             .iter()
-            .map(|requested| builder.requested(requested, &error))
+            .map(|requested| builder.requested(requested, &creation_errors))
             .collect(),
     };
     let own = context.broker().settings().node;
@@ -210,7 +210,7 @@ impl ResponseBuilder<'_> {
     fn requested(
         &self,
         requested: &MetadataRequestTopic,
-        error: &BTreeMap<StrBytes, ErrorCode>,
+        creation_errors: &BTreeMap<StrBytes, ErrorCode>,
     ) -> MetadataResponseTopic {
         let id = topic_id(requested.topic_id);
         let name = match &requested.name {
@@ -222,7 +222,7 @@ impl ResponseBuilder<'_> {
             Some(topic) => self.known(topic),
             None if name::check(name).is_err() => self.unknown(Some(name), ErrorCode::InvalidTopic),
             None => {
-                let error = error
+                let error = creation_errors
                     .get(name)
                     .copied()
                     .unwrap_or(ErrorCode::UnknownTopicOrPartition);

@@ -30,7 +30,7 @@ pub(in crate::kafka) async fn handle(
         topics: known,
     };
     let result = context.coordinator().commit_offsets(commit).await;
-    OffsetCommitResponse::default().with_topics(response(requested, result))
+    OffsetCommitResponse::default().with_topics(topic_responses(requested, result))
 }
 
 /// Filters the commit down to the partitions that exist.
@@ -75,7 +75,7 @@ fn committed(partition: &OffsetCommitRequestPartition) -> CommittedPartition {
 
 /// Returns a result for every requested partition, in request order; those that were not passed to the coordinator do
 /// not exist.
-fn response(
+fn topic_responses(
     requested: Vec<OffsetCommitRequestTopic>,
     result: Result<Vec<TopicOutcome>, GroupError>,
 ) -> Vec<OffsetCommitResponseTopic> {

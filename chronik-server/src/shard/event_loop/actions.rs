@@ -343,7 +343,8 @@ impl Shard {
             // A replica that left the group must no longer take part in it. This catalog may be older than the replica,
             // as after a restart, so a replica is destroyed only if the catalog records that it left.
             let has_left = |replica: &Replica| {
-                ReplicaId(replica.group().replica()).times() < partition.removal_count(me.node())
+                ReplicaId(replica.group().replica()).removal_count()
+                    < partition.removal_count(me.node())
             };
             if self.replicas.get(group).is_some_and(has_left) {
                 info!(

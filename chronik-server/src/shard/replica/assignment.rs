@@ -85,7 +85,7 @@ impl Assignment {
     pub(crate) fn replica_on(&self, node: NodeId, catalog: &Catalog) -> ReplicaId {
         let removals = self.removals.iter().find(|(other, _)| *other == node);
         let times = removals.map_or(0, |(_, times)| *times);
-        catalog.replica_on(node).again(times)
+        catalog.replica_on(node).with_removal_count(times)
     }
 }
 

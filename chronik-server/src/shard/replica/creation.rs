@@ -42,7 +42,7 @@ impl ReplicaCreation {
         is_restored: bool,
     ) -> Option<ReplicaCreation> {
         let partition = &topic.partitions[number];
-        let replica = me.again(partition.removal_count(me.node()));
+        let replica = me.with_removal_count(partition.removal_count(me.node()));
         let is_initial_voter = partition.initial_voters.contains(&replica);
         let is_hosted =
             partition.replicas.contains(&me.node()) || (is_initial_voter && is_restored);

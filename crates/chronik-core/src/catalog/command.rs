@@ -99,9 +99,9 @@ pub enum Destination {
     /// The target replicas; the first is the preferred leader.
     Nodes(Vec<NodeId>),
     /// The last stable assignment, before the reassignment in progress.
-    Back,
+    Cancel,
     /// The same, even if the latest reassignment has finished.
-    Home,
+    Rollback,
 }
 
 /// The precondition for a reassignment to start.
@@ -446,9 +446,9 @@ fn read_optional_limit(input: &mut Reader<'_>) -> Result<Option<Option<u64>>, Wi
 fn write_reassignment(out: &mut Writer, wanted: &Reassignment) {
     out.raw(&wanted.topic.0).u32(wanted.partition);
     match &wanted.to {
-        Destination::Back => _ = out.u8(0),
+        Destination::Cancel => _ = out.u8(0),
         Destination::Nodes(nodes) => write_replicas(out.u8(1), nodes),
-        Destination::Home => _ = out.u8(2),
+        Destination::Rollback => _ = out.u8(2),
     }
     match &wanted.expected {
         Precondition::Anything => _ = out.u8(0),
@@ -486,9 +486,9 @@ fn read_bare_reassignment(input: &mut Reader<'_>) -> Result<Reassignment, WireEr
         topic: TopicId(input.array()?),
         partition: input.u32()?,
         to: match input.u8()? {
-            0 => Destination::Back,
+            0 => Destination::Cancel,
             1 => Destination::Nodes(read_replicas(input)?),
-            2 => Destination::Home,
+            2 => Destination::Rollback,
             other => return Err(input.unknown("destination", other.into())),
         },
         expected: Precondition::Anything,

@@ -289,7 +289,8 @@ impl Catalog {
 
     /// Returns the current replica id of a partition on a node.
     pub fn replica_in(&self, partition: &Partition, node: NodeId) -> ReplicaId {
-        self.replica_on(node).again(partition.removal_count(node))
+        self.replica_on(node)
+            .with_removal_count(partition.removal_count(node))
     }
 
     /// Returns the learners of the metadata group: admitted nodes that are not voters.

@@ -282,17 +282,17 @@ impl Catalog {
         let replicas = match (wanted.to, partition.is_reassigning()) {
             (Destination::Nodes(nodes), _) => nodes,
             // Revert to the previous assignment, regardless of the current state of its nodes.
-            (Destination::Back | Destination::Home, true) => {
+            (Destination::Cancel | Destination::Rollback, true) => {
                 return Ok(partition.rollback_replicas().to_vec());
             }
-            (Destination::Back, false) => return Err(CatalogError::NotReassigning),
-            (Destination::Home, false) if partition.stable_replicas.is_empty() => {
+            (Destination::Cancel, false) => return Err(CatalogError::NotReassigning),
+            (Destination::Rollback, false) if partition.stable_replicas.is_empty() => {
                 return Err(CatalogError::NoPreviousAssignment {
                     topic: name,
                     partition: number,
                 });
             }
-            (Destination::Home, false) => partition.stable_replicas.clone(),
+            (Destination::Rollback, false) => partition.stable_replicas.clone(),
         };
         if !self.is_valid_assignment(&replicas) {
             return Err(CatalogError::Placement);

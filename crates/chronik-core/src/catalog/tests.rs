@@ -182,12 +182,15 @@ fn a_recreated_replica_has_a_new_id() {
 fn a_cancelled_reassignment_restores_the_original_replicas() {
     let mut catalog = four_nodes();
     reassign_to(&mut catalog, &[4, 2, 3]);
-    begin(&mut catalog, Destination::Back);
+    begin(&mut catalog, Destination::Cancel);
     let partition = catalog.topic("moved").unwrap().partitions[0].clone();
     assert_eq!(partition.replicas, [1, 2, 3].map(NodeId));
     assert_eq!(partition.removing(), [NodeId(4)]);
     finish(&mut catalog);
-    let error = catalog.apply(unmarked(vec![reassignment_to(&catalog, Destination::Back)]));
+    let error = catalog.apply(unmarked(vec![reassignment_to(
+        &catalog,
+        Destination::Cancel,
+    )]));
     assert_eq!(
         error,
         Outcome::Topics(vec![TopicOutcome::Rejected(CatalogError::NotReassigning)])
@@ -241,7 +244,7 @@ fn only_one_of_two_conflicting_plans_is_applied() {
     );
     assert_eq!(catalog.topic("alone"), between.topic("alone"));
     // A reassignment in progress belongs to the operation that requested it last.
-    let mut back = reassignment_to(&catalog, Destination::Back);
+    let mut back = reassignment_to(&catalog, Destination::Cancel);
     reassign_to(&mut catalog, &[1, 2, 3]);
     let since = catalog.version;
     reassign_to(&mut catalog, &[1, 2, 4]);
@@ -297,7 +300,7 @@ fn a_drained_node_gets_no_replicas_until_it_is_undrained() {
     assert!(catalog.drained.is_empty());
     // A replica that is moving off a drained node may revert to it.
     catalog.apply(mark(1, true));
-    begin(&mut catalog, Destination::Back);
+    begin(&mut catalog, Destination::Cancel);
     finish(&mut catalog);
     assert_eq!(
         catalog.apply(mark(9, true)),
@@ -316,8 +319,8 @@ fn checkpoints_and_logs_of_earlier_versions_are_read() {
         .iter()
         .map(|(key, value)| 8 + key.len() + value.len())
         .sum();
-    let behind_home = (8 + 4) + (4 + configs) + 4 + (1 + 4);
-    let stable_replicas = old.len() - behind_home - 4;
+    let trailing_bytes = (8 + 4) + (4 + configs) + 4 + (1 + 4);
+    let stable_replicas = old.len() - trailing_bytes - 4;
     old.drain(stable_replicas..stable_replicas + 4);
     old.truncate(old.len() - 5);
     old[0] = SNAPSHOT_WITHOUT_STABLE_REPLICAS;
@@ -346,11 +349,11 @@ fn checkpoints_and_logs_of_earlier_versions_are_read() {
     };
     assert_eq!(
         log(9, &[0]),
-        homeless(Destination::Back, Precondition::Anything)
+        homeless(Destination::Cancel, Precondition::Anything)
     );
     assert_eq!(
         log(12, &[0, 2, 9, 0, 0, 0, 0, 0, 0, 0, 0]),
-        homeless(Destination::Back, Precondition::Reassigning { since: 9 })
+        homeless(Destination::Cancel, Precondition::Reassigning { since: 9 })
     );
 }
 
@@ -370,10 +373,10 @@ fn a_legacy_reassignment_has_no_stable_replicas_but_can_be_cancelled() {
     let command = old(&catalog, &[1, 2, 3]);
     catalog.apply(command);
     let mut cancelled = catalog.clone();
-    begin(&mut cancelled, Destination::Back);
+    begin(&mut cancelled, Destination::Cancel);
     assert_eq!(replicas(&cancelled), [4, 2, 3]);
     finish(&mut catalog);
-    let stable_replicas = reassignment_to(&catalog, Destination::Home);
+    let stable_replicas = reassignment_to(&catalog, Destination::Rollback);
     let error = CatalogError::NoPreviousAssignment {
         topic: "moved".into(),
         partition: 0,
@@ -391,14 +394,14 @@ fn a_rollback_restores_the_last_stable_assignment() {
     // The reassignment is redirected while in progress, so the partition never reached the first target.
     reassign_to(&mut catalog, &[1, 4, 3]);
     let mut given_up = catalog.clone();
-    begin(&mut given_up, Destination::Back);
+    begin(&mut given_up, Destination::Cancel);
     assert_eq!(replicas(&given_up), [1, 2, 3]);
     assert_eq!(partition(&given_up).removing(), [NodeId(4)]);
     finish(&mut catalog);
     let since = partition(&catalog).reassigned_at;
     let back = Reassignment {
         expected: Precondition::Reassigning { since },
-        ..reassignment_to(&catalog, Destination::Home)
+        ..reassignment_to(&catalog, Destination::Rollback)
     };
     let arrived = catalog.clone();
     assert!(matches!(
@@ -408,7 +411,7 @@ fn a_rollback_restores_the_last_stable_assignment() {
     assert_eq!(replicas(&catalog), [1, 2, 3]);
     finish(&mut catalog);
     // A revert is an ordinary reassignment and can itself be reverted.
-    begin(&mut catalog, Destination::Home);
+    begin(&mut catalog, Destination::Rollback);
     assert_eq!(replicas(&catalog), [1, 4, 3]);
     assert_eq!(
         catalog.apply(unmarked(vec![back.clone()])),
@@ -453,7 +456,7 @@ fn a_pause_ends_with_its_operation() {
     let mut deleted = catalog.clone();
     let topic = deleted.topic("moved").unwrap().id;
     deleted.apply(Command::DeleteTopics(vec![topic]));
-    begin(&mut catalog, Destination::Back);
+    begin(&mut catalog, Destination::Cancel);
     for ended in [finished, deleted, catalog] {
         assert!(ended.paused.is_empty());
         assert_eq!(
@@ -661,8 +664,8 @@ proptest! {
             Command::Reassign(ReassignmentPlan {
                 moves: vec![
                     Reassignment { topic: TopicId([1; 16]), partition: 3, to: Destination::Nodes(vec![NodeId(4)]), expected: Precondition::Anything },
-                    Reassignment { topic: TopicId([1; 16]), partition: 0, to: Destination::Back, expected: Precondition::Reassigning { since: 7 } },
-                    Reassignment { topic: TopicId([1; 16]), partition: 1, to: Destination::Home, expected: Precondition::At(vec![NodeId(2)]) },
+                    Reassignment { topic: TopicId([1; 16]), partition: 0, to: Destination::Cancel, expected: Precondition::Reassigning { since: 7 } },
+                    Reassignment { topic: TopicId([1; 16]), partition: 1, to: Destination::Rollback, expected: Precondition::At(vec![NodeId(2)]) },
                 ],
                 mark: Some(DrainMark { node: NodeId(4), is_drained: true }),
                 throttle: Some(Some(77)),
@@ -751,7 +754,7 @@ fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
 #[test]
 fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
     let mut catalog = Catalog::default();
-    let mut refusals = |command: Command| {
+    let mut rejections = |command: Command| {
         let Outcome::Topics(outcomes) = catalog.apply(Command::decode(&command.encode()).unwrap())
         else {
             panic!("topics were changed");
@@ -781,15 +784,15 @@ fn the_partition_cap_of_the_command_decides_and_spares_internal_topics() {
         max_partitions,
     };
     assert_eq!(
-        refusals(Command::CreateTopics {
+        rejections(Command::CreateTopics {
             topics,
             max_partitions: 5
         }),
         [None, too_many(3, 3), None, None]
     );
-    assert_eq!(refusals(extend(5)), [too_many(5, 1)]);
-    assert_eq!(refusals(extend(6)), [None]);
-    refusals(Command::DeleteTopics(vec![topic("a", 0).id]));
+    assert_eq!(rejections(extend(5)), [too_many(5, 1)]);
+    assert_eq!(rejections(extend(6)), [None]);
+    rejections(Command::DeleteTopics(vec![topic("a", 0).id]));
     assert_eq!(
         catalog.check_partition_cap(false, 4, 5).err(),
         too_many(2, 4)

@@ -87,7 +87,7 @@ impl ConsumerGroup {
     fn join(&mut self, context: &mut Context<'_>, ticket: Ticket, request: JoinRequest) {
         let rejection = if matches!(self.phase, Phase::Deleting) {
             Some(GroupError::CoordinatorNotAvailable)
-        } else if !self.has_room_for(&request, context.config.group_size_max) {
+        } else if !self.has_capacity_for(&request, context.config.group_size_max) {
             Some(GroupError::GroupMaxSizeReached)
         } else if !self.accepts_protocols(&request.protocol_type, &request.protocols) {
             Some(GroupError::InconsistentGroupProtocol)
@@ -101,7 +101,7 @@ impl ConsumerGroup {
         }
     }
 
-    fn has_room_for(&self, request: &JoinRequest, group_size_max: usize) -> bool {
+    fn has_capacity_for(&self, request: &JoinRequest, group_size_max: usize) -> bool {
         let is_known = self.members.contains_key(&request.member_id)
             || self.pending_members.contains_key(&request.member_id)
             || request

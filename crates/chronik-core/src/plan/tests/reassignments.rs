@@ -96,7 +96,7 @@ impl World {
     /// Sends all partitions whose latest reassignment is `operation` to the given destination.
     fn send(&mut self, operation: u64, to: &Destination) -> Outcome {
         let part = |at: &usize| self.operation(*at) == operation;
-        let is_cancel = *to == Destination::Back;
+        let is_cancel = *to == Destination::Cancel;
         let wanted = (0..PARTITIONS).filter(part);
         let wanted = wanted.filter(|at| !is_cancel || self.partition(*at).is_reassigning());
         let moves = wanted.map(|at| Reassignment {
@@ -135,7 +135,7 @@ impl World {
                     is_paused,
                 });
             }
-            Step::Cancel(at) => _ = self.send(self.operation(at), &Destination::Back),
+            Step::Cancel(at) => _ = self.send(self.operation(at), &Destination::Cancel),
             Step::RollBack(at) => self.roll_back(self.operation(at)),
             Step::Reconcile(at) => self.reconcile(at),
             Step::Copy(at, entries) => self.copy(at, entries),
@@ -161,7 +161,7 @@ impl World {
                 (at, stood[back].clone())
             })
             .collect();
-        let outcome = self.send(operation, &Destination::Home);
+        let outcome = self.send(operation, &Destination::Rollback);
         assert!(matches!(outcome, Outcome::Topics(_)), "{outcome:?}");
         for (at, place) in wanted {
             assert_eq!(self.partition(at).replicas, place);
@@ -331,6 +331,6 @@ fn half_an_operation_is_rolled_back_as_a_whole() {
         assert_eq!(world.partition(at).replicas, *place);
     }
     // Nothing of that operation is left to roll back.
-    let again = world.send(operation, &Destination::Home);
+    let again = world.send(operation, &Destination::Rollback);
     assert_eq!(again, Outcome::Topics(Vec::new()));
 }
