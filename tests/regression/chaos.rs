@@ -23,7 +23,7 @@ expect = { acked_max_during = { cut = 3 } }
 "#;
 
 /// The commands in this scenario's target file only record that they ran, so the node is frozen all the time.
-const THEIRS: &str = r#"
+const EXTERNAL_NODES_SCENARIO: &str = r#"
 name = "theirs"
 duration = "10m"
 cluster = { nodes = 1, partitions = 1, rf = 1, min_isr = 1 }
@@ -51,19 +51,19 @@ const INCONCLUSIVE: i32 = 4;
 const SAFETY: i32 = 5;
 
 #[test]
-fn nothing_acknowledged_is_lost_by_kills() {
+fn kills_lose_no_acknowledged_record() {
     passes(&["run", "kill-random", "--duration", "14s"]);
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_by_power_cuts() {
-    if can_break_disks() {
+fn power_cuts_lose_no_acknowledged_record() {
+    if can_inject_disk_faults() {
         passes(&["run", "power-loss-all", "--duration", "18s"]);
     }
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_every_node_is_wiped_at_readiness() {
+fn wiping_each_node_at_readiness_loses_no_acknowledged_record() {
     passes(&["run", "wipe-at-readiness", "--duration", "8s"]);
 }
 
@@ -75,13 +75,13 @@ fn a_healthy_cluster_that_cannot_return_an_acknowledged_record_is_reported() {
     let mut tool = Command::new(chaos());
     tool.arg("run").arg(&file).arg("--server").arg(server());
     let output = tool.arg("--out").arg(dir.path()).output().unwrap();
-    let said = said(&output);
-    assert_eq!(output.status.code(), Some(SAFETY), "{said}");
-    assert!(said.contains("healthy-but-unreadable"), "{said}");
+    let printed = printed(&output);
+    assert_eq!(output.status.code(), Some(SAFETY), "{printed}");
+    assert!(printed.contains("healthy-but-unreadable"), "{printed}");
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_on_a_bad_network() {
+fn network_faults_lose_no_acknowledged_record() {
     if has_hosts() {
         let dir = test_dir();
         let file = dir.path().join("network.toml");
@@ -91,7 +91,7 @@ fn nothing_acknowledged_is_lost_on_a_bad_network() {
 }
 
 #[test]
-fn what_is_sent_again_is_not_appended_again() {
+fn retried_batches_are_not_duplicated() {
     if has_hosts() {
         passes(&["run", "lost-responses", "--duration", "19s"]);
     }
@@ -99,13 +99,13 @@ fn what_is_sent_again_is_not_appended_again() {
 
 #[test]
 fn a_killed_tool_leaves_nothing_behind() {
-    if can_break_disks() {
+    if can_inject_disk_faults() {
         passes(&["selftest", "--killed", "power_loss,slow_disk,partition"]);
     }
 }
 
 #[test]
-fn somebody_elses_nodes_go_on_when_the_tool_is_killed() {
+fn external_nodes_resume_when_the_tool_is_killed() {
     let dir = test_dir();
     let mut cluster = ChronikOptions::new(server(), dir.path())
         .cluster(1)
@@ -122,7 +122,7 @@ fn somebody_elses_nodes_go_on_when_the_tool_is_killed() {
     );
     fs::write(&target, how).unwrap();
     let scenario = dir.path().join("theirs.toml");
-    fs::write(&scenario, THEIRS).unwrap();
+    fs::write(&scenario, EXTERNAL_NODES_SCENARIO).unwrap();
     let mut tool = Command::new(chaos())
         .arg("run")
         .arg(&scenario)
@@ -151,13 +151,13 @@ fn somebody_elses_nodes_go_on_when_the_tool_is_killed() {
 
 /// Without privileges the tool creates its own user namespace.
 #[test]
-fn nobody_needs_to_be_root() {
+fn the_tool_runs_without_root() {
     if has_hosts() {
         let dir = test_dir();
         let mut unshare = Command::new("unshare");
         unshare.args(["--user", "--map-root-user"]).arg(chaos());
         let scenario = ["run", "isolate-leader", "--duration", "12s"];
-        ends_well(unshare.args(scenario), dir.path());
+        assert_success(unshare.args(scenario), dir.path());
     }
 }
 
@@ -168,12 +168,12 @@ fn readers_may_leave() {
     drop(reader);
     let mut list = Command::new(chaos());
     let output = list.arg("list").stdout(writer).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", printed(&output));
 }
 
 /// A server built like a release contains no deliberately injectable bugs.
 #[test]
-fn a_server_for_clients_cannot_be_broken_on_purpose() {
+fn a_production_build_has_no_fault_injection() {
     let program = fs::read(server()).unwrap();
     let program = String::from_utf8_lossy(&program);
     let has = |text: &str| program.contains(text);
@@ -185,20 +185,24 @@ fn a_server_for_clients_cannot_be_broken_on_purpose() {
 
 fn passes(arguments: &[&str]) {
     let dir = test_dir();
-    ends_well(Command::new(chaos()).args(arguments), dir.path());
+    assert_success(Command::new(chaos()).args(arguments), dir.path());
 }
 
 /// Runs the tool with this checkout's server, writing its runs to a temporary directory.
-fn ends_well(command: &mut Command, dir: &Path) {
+fn assert_success(command: &mut Command, dir: &Path) {
     command.arg("--server").arg(server());
     command.arg("--out").arg(dir.join("runs"));
     let output = command.output().unwrap();
-    let is_excused = output.status.code() == Some(INCONCLUSIVE) && had_no_time(&dir.join("runs"));
-    assert!(output.status.success() || is_excused, "{}", said(&output));
+    let is_excused = output.status.code() == Some(INCONCLUSIVE) && was_stalled(&dir.join("runs"));
+    assert!(
+        output.status.success() || is_excused,
+        "{}",
+        printed(&output)
+    );
 }
 
 /// Whether the single run's only problem is that the machine stalled the tool itself.
-fn had_no_time(runs: &Path) -> bool {
+fn was_stalled(runs: &Path) -> bool {
     let folders = fs::read_dir(runs).unwrap().flatten();
     let results = folders.filter_map(|run| fs::read(run.path().join("result.json")).ok());
     let results: Vec<Value> = results
@@ -211,7 +215,7 @@ fn had_no_time(runs: &Path) -> bool {
     doubts.all(|doubt| doubt.to_string().contains("itself was stalled"))
 }
 
-fn said(output: &Output) -> String {
+fn printed(output: &Output) -> String {
     let (out, err) = (&output.stdout, &output.stderr);
     format!(
         "{}\n{}",
@@ -226,6 +230,6 @@ fn has_hosts() -> bool {
 }
 
 /// Loop devices and disk limits require root.
-pub(crate) fn can_break_disks() -> bool {
+pub(crate) fn can_inject_disk_faults() -> bool {
     rustix::process::getuid().is_root() && Path::new("/dev/loop-control").exists()
 }

@@ -12,12 +12,12 @@ const RECORDS: &str = "3000";
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
 #[test]
-fn java_of_the_old_line_is_served() {
+fn java_3_client_is_served() {
     java_is_served(JAVA_CLIENTS[0]);
 }
 
 #[test]
-fn java_of_the_current_line_is_served() {
+fn java_4_client_is_served() {
     java_is_served(JAVA_CLIENTS[1]);
 }
 

@@ -40,7 +40,7 @@ fn a_cold_start_in_every_order_serves_on_every_node() {
         [3, 1, 2],
         [3, 2, 1],
     ] {
-        let mut three = Three::new();
+        let mut three = ThreeNodes::new();
         three.spawn(&order).expect("processes");
         three.await_listening(&ALL).unwrap();
         three.await_ready(&ALL).unwrap();
@@ -49,18 +49,18 @@ fn a_cold_start_in_every_order_serves_on_every_node() {
             three.produce(id, 0, "a record");
         }
         three.await_records(0, &["a record"; ALL.len()]);
-        three.agree();
+        three.assert_replicas_agree();
         three.finish();
     }
 }
 
 /// Topic creation does not wait for an election. After its initial leader, a partition only gets elected leaders.
 #[test]
-fn new_partitions_are_led_from_birth_and_in_no_other_life() {
+fn the_initial_leader_skips_the_election_only_at_creation() {
     if is_kafka_the_target() {
         return;
     }
-    let mut three = Three::new();
+    let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
     assert_eq!(three.epochs(1), [1; PARTITIONS]);
@@ -75,8 +75,8 @@ fn new_partitions_are_led_from_birth_and_in_no_other_life() {
 }
 
 #[test]
-fn a_cluster_comes_back_with_its_records_in_another_order() {
-    let mut three = Three::new();
+fn a_cluster_restarted_in_another_order_keeps_its_records() {
+    let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
     three.produce(1, 1, "before");
@@ -87,13 +87,13 @@ fn a_cluster_comes_back_with_its_records_in_another_order() {
     three.await_ready(&ALL).unwrap();
     three.produce(2, 1, "after");
     three.await_records(1, &["before", "after"]);
-    three.agree();
+    three.assert_replicas_agree();
     three.finish();
 }
 
 #[test]
-fn two_nodes_serve_and_the_third_one_may_come_later() {
-    let mut three = Three::new();
+fn two_nodes_serve_and_the_third_can_join_later() {
+    let mut three = ThreeNodes::new();
     three.spawn(&[3, 1]).unwrap();
     three.await_ready(&[1, 3]).unwrap();
     three.produce_with_two_replicas(1);
@@ -102,14 +102,14 @@ fn two_nodes_serve_and_the_third_one_may_come_later() {
     three.create_topic(2);
     three.produce(2, 2, "with all");
     three.await_records(2, &["with all"]);
-    three.agree();
+    three.assert_replicas_agree();
     three.finish();
 }
 
 /// Once a node is ready, the operator may stop the next one.
 #[test]
-fn a_node_that_came_late_and_is_ready_makes_up_for_the_loss_of_another() {
-    let mut three = Three::new();
+fn a_late_node_counts_for_quorum_once_it_is_ready() {
+    let mut three = ThreeNodes::new();
     three.spawn(&[1, 2]).unwrap();
     three.await_ready(&[1, 2]).unwrap();
     three.spawn(&[3]).unwrap();
@@ -121,11 +121,11 @@ fn a_node_that_came_late_and_is_ready_makes_up_for_the_loss_of_another() {
 }
 
 #[test]
-fn one_node_of_three_refuses_and_says_why() {
+fn one_node_of_three_reports_no_quorum() {
     if is_kafka_the_target() {
         return;
     }
-    let mut three = Three::new();
+    let mut three = ThreeNodes::new();
     three.spawn(&[2]).unwrap();
     three.await_listening(&[2]).unwrap();
     let waits_for_others = |text: &str| text.contains('1') && text.contains('3');
@@ -156,11 +156,11 @@ fn one_node_of_three_refuses_and_says_why() {
 
 /// Other nodes may be leaders by now. librdkafka queries the node that it used last, and would stay with this one.
 #[test]
-fn who_asks_a_node_without_a_majority_once_more_is_sent_elsewhere() {
+fn a_node_without_quorum_disconnects_clients_that_repeat_metadata_requests() {
     if is_kafka_the_target() {
         return;
     }
-    let mut three = Three::new();
+    let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
     let mut client = Wire::connect_to(three.node(1).kafka_address());
@@ -172,14 +172,14 @@ fn who_asks_a_node_without_a_majority_once_more_is_sent_elsewhere() {
         (!client.gets_response(9, &everything)).then_some(())
     })
     .unwrap();
-    let told = three.await_metadata(1, "no leaders", |metadata| !metadata.all_have_leaders());
-    told.expect("who connects anew is answered");
+    let reported = three.await_metadata(1, "no leaders", |metadata| !metadata.all_have_leaders());
+    reported.expect("a new connection gets a response");
     three.finish();
 }
 
 #[test]
 fn the_loss_of_a_leader_loses_no_record() {
-    let mut three = Three::new();
+    let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
     for number in 0..10 {
@@ -207,17 +207,17 @@ fn the_loss_of_a_leader_loses_no_record() {
         ],
     );
     three.node_mut(leader).start().unwrap();
-    three.agree();
+    three.assert_replicas_agree();
     three.finish();
 }
 
 /// A frozen leader would keep its connections open without responding, and clients would wait until their own timeouts.
 #[test]
-fn a_frozen_leader_is_left_out_and_its_clients_are_hung_up_on() {
+fn a_frozen_leader_leaves_the_metadata_and_its_clients_are_disconnected() {
     if is_kafka_the_target() {
         return;
     }
-    let mut three = Three::new();
+    let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
     three.produce(1, 0, "before");
@@ -238,14 +238,14 @@ fn a_frozen_leader_is_left_out_and_its_clients_are_hung_up_on() {
     three.produce(rest[1], 0, "without it");
     three.node(leader).resume().unwrap();
     three.await_records(0, &["before", "without it"]);
-    three.agree();
+    three.assert_replicas_agree();
     three.produce(leader, 0, "with it");
     three.finish();
 }
 
 #[test]
-fn nodes_that_stop_in_order_one_after_the_other_lose_nothing() {
-    let mut three = Three::new();
+fn a_rolling_restart_loses_no_record() {
+    let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
     for id in ALL {
@@ -255,17 +255,17 @@ fn nodes_that_stop_in_order_one_after_the_other_lose_nothing() {
         three.node_mut(id).start().unwrap();
     }
     three.await_records(0, &["without 1", "without 2", "without 3"]);
-    three.agree();
+    three.assert_replicas_agree();
     three.finish();
 }
 
 /// A client that loses all its connections at once, as in a quick rolling restart, bootstraps again, which is slow.
 #[test]
-fn a_node_that_stops_tells_its_clients_who_leads_before_it_hangs_up() {
+fn graceful_shutdown_reports_the_new_leaders_before_disconnecting() {
     if is_kafka_the_target() {
         return;
     }
-    let mut three = Three::new();
+    let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(1);
     let leader = three.await_leader(1, TOPIC, 0, &ALL).unwrap();
@@ -273,14 +273,15 @@ fn a_node_that_stops_tells_its_clients_who_leads_before_it_hangs_up() {
     three.node(leader).request_stop().unwrap();
     let everything = MetadataRequest::default().with_topics(None);
     wait::until(
-        "another leader, told on the same connection",
+        "a new leader in the metadata on the same connection",
         CHANGE_BOUND,
         || {
-            let told = client.call(9, &everything).topics;
-            let partitions = told.iter().flat_map(|topic| &topic.partitions);
+            let reported = client.call(9, &everything).topics;
+            let partitions = reported.iter().flat_map(|topic| &topic.partitions);
             let leaders: Vec<i32> = partitions.map(|known| known.leader_id.0).collect();
             let others = ALL.map(|id| i32::try_from(id).unwrap());
-            let is_other = |told: &i32| others.contains(told) && *told != others[leader - 1];
+            let is_other =
+                |reported: &i32| others.contains(reported) && *reported != others[leader - 1];
             leaders.iter().all(is_other).then_some(())
         },
     )
@@ -290,12 +291,12 @@ fn a_node_that_stops_tells_its_clients_who_leads_before_it_hangs_up() {
 }
 
 #[test]
-fn a_wiped_node_comes_back_with_everything() {
+fn a_wiped_node_recovers_all_its_replicas() {
     if is_kafka_the_target() {
         // Kafka's data directory would have to be formatted again.
         return;
     }
-    let mut three = Three::new();
+    let mut three = ThreeNodes::new();
     three.start().unwrap();
     three.create_topic(3);
     three.produce(1, 0, "before");
@@ -311,13 +312,13 @@ fn a_wiped_node_comes_back_with_everything() {
     three.produce(1, 0, "after");
     three.await_records(0, &["before", "after"]);
     three.node_mut(3).start().unwrap();
-    three.agree();
+    three.assert_replicas_agree();
     three.finish();
 }
 
 #[test]
-fn topics_with_fewer_replicas_are_created_on_any_node_and_served_by_their_holders() {
-    let mut three = Three::new();
+fn topics_with_fewer_replicas_are_created_on_any_node_and_served_by_their_replicas() {
+    let mut three = ThreeNodes::new();
     three.start().unwrap();
     for (asked, replicas) in [(1, 1), (2, 2), (3, 3)] {
         let topic = format!("replicas-{replicas}");
@@ -335,12 +336,12 @@ fn topics_with_fewer_replicas_are_created_on_any_node_and_served_by_their_holder
 }
 
 /// Three nodes in a folder of their own, killed when the test ends.
-struct Three {
+struct ThreeNodes {
     cluster: Cluster,
     _dir: TestDir,
 }
 
-impl Three {
+impl ThreeNodes {
     /// Does not start the nodes.
     fn new() -> Self {
         let dir = test_dir();
@@ -362,7 +363,7 @@ impl Three {
     fn create_topic(&self, id: usize) {
         let mut wire = Wire::connect_to(self.node(id).kafka_address());
         assert_eq!(try_create(&mut wire, TOPIC, ALL.len()), 0);
-        self.await_all_led(id);
+        self.await_all_leaders(id);
     }
 
     /// Returns the leader epoch of each partition, according to this node.
@@ -402,7 +403,7 @@ impl Three {
             match try_append(&mut wire, topic, partition, batch.clone()) {
                 0 => Some(()),
                 error if RETRIABLE.contains(&error) => None,
-                error => panic!("the record was refused with {error}"),
+                error => panic!("the record was rejected with {error}"),
             }
         })
         .unwrap();
@@ -426,7 +427,7 @@ impl Three {
     }
 
     /// Waits until every node reports the same brokers, topics and leaders.
-    fn agree(&self) {
+    fn assert_replicas_agree(&self) {
         wait::until("nodes that agree", CHANGE_BOUND, || {
             let views: Option<Vec<Metadata>> = ALL
                 .into_iter()
@@ -472,7 +473,7 @@ impl Three {
         );
     }
 
-    fn await_all_led(&self, id: usize) {
+    fn await_all_leaders(&self, id: usize) {
         self.await_metadata(id, "leaders of all partitions", |metadata| {
             let partitions = metadata.partitions(TOPIC);
             partitions.len() == PARTITIONS && partitions.iter().all(|known| known.leader.is_some())
@@ -519,7 +520,7 @@ impl Three {
     }
 }
 
-impl std::ops::Deref for Three {
+impl std::ops::Deref for ThreeNodes {
     type Target = Cluster;
 
     fn deref(&self) -> &Cluster {
@@ -527,7 +528,7 @@ impl std::ops::Deref for Three {
     }
 }
 
-impl std::ops::DerefMut for Three {
+impl std::ops::DerefMut for ThreeNodes {
     fn deref_mut(&mut self) -> &mut Cluster {
         &mut self.cluster
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chronik_local::{ChronikOptions, Cluster, wait};
 
-use crate::moves::{await_settled, finish, reassign_of};
+use crate::reassignment::{await_settled, finish, reassign_of};
 use crate::support::{drive, is_kafka_the_target, python, server, test_dir};
 
 const TOPIC: &str = "compacted";

@@ -12,7 +12,7 @@ use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{ApiVersionsRequest, BrokerId, FetchRequest, TopicName};
 
 use crate::cluster::{try_create, try_produce};
-use crate::hostile::{allow_files, framed, request};
+use crate::hostile_clients::{allow_files, framed, request};
 use crate::support::{Broker, counter, server, test_dir};
 use crate::wire::Wire;
 

@@ -29,7 +29,7 @@ use kafka_protocol::records::RecordBatchDecoder;
 
 use crate::ctl::{self, Ended};
 use crate::pipelining::batch;
-use crate::support::{TestDir, counter, drive, patient, server, test_dir};
+use crate::support::{TestDir, counter, drive, server, test_dir, tolerant_options};
 use crate::wire::Wire;
 
 const TOPIC: &str = "stored";
@@ -175,7 +175,7 @@ fn leadership_leaves_a_damaged_replica_and_does_not_come_back() {
 }
 
 #[test]
-fn a_follower_that_catches_up_gets_its_entries_from_a_sound_replica() {
+fn a_follower_catches_up_from_an_undamaged_replica() {
     let dir = test_dir();
     let (mut cluster, damaged) = three_replicas(&dir);
     restart_with(cluster.node_mut(damaged), flip_payload);
@@ -307,7 +307,7 @@ fn server_after(dir: &TestDir, command: &str) -> PathBuf {
 }
 
 fn small_segments(dir: &TestDir) -> ChronikOptions {
-    patient(dir).with("wal.segment_size", "8MiB")
+    tolerant_options(dir).with("wal.segment_size", "8MiB")
 }
 
 /// Starts three nodes with the records in a sealed segment. Also returns the preferred leader of their partition.

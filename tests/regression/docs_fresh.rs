@@ -9,12 +9,12 @@ use chronik_local::workspace_dir;
 use crate::support::server;
 
 #[test]
-fn the_reference_of_the_configuration_is_fresh() {
+fn the_configuration_reference_is_fresh() {
     assert_fresh("config", "docs/config.md");
 }
 
 #[test]
-fn the_reference_of_the_metrics_is_fresh() {
+fn the_metrics_reference_is_fresh() {
     assert_fresh("metrics", "docs/metrics.md");
 }
 

@@ -11,13 +11,13 @@ use chronik_local::{Cluster, probe, wait};
 
 use crate::ctl::{command, run};
 use crate::storage::load_into;
-use crate::support::{TestDir, counter, drive, patient, test_dir};
+use crate::support::{TestDir, counter, drive, test_dir, tolerant_options};
 
 const ALL: [usize; 3] = [1, 2, 3];
 const FULL: &str = "chronik_wal_disk_full";
 const BOUND: Duration = Duration::from_secs(120);
 /// How long a producer retries while its requests are rejected.
-const REFUSAL_MS: u32 = 3_000;
+const REJECTION_MS: u32 = 3_000;
 /// Number of 1 KiB records per MiB.
 const MIB: usize = 1024;
 
@@ -94,7 +94,7 @@ struct Nodes {
 impl Nodes {
     fn with_small_disks(small: &[usize]) -> Nodes {
         let dir = test_dir();
-        let options = patient(&dir)
+        let options = tolerant_options(&dir)
             .with("wal.segment_size", "8MiB")
             .with("wal.preallocated_segments", "1")
             .with("replica.lag_max_time", "2s");
@@ -118,7 +118,7 @@ impl Nodes {
         let mut acknowledged = vec![0; portions.len()];
         let filled = wait::until("full disks", BOUND, || {
             for ((topic, records), sum) in portions.iter().zip(&mut acknowledged) {
-                *sum += self.try_produce(topic, *records, REFUSAL_MS).unwrap_or(0);
+                *sum += self.try_produce(topic, *records, REJECTION_MS).unwrap_or(0);
             }
             (self.full_nodes() >= count).then_some(())
         });
@@ -220,8 +220,8 @@ impl SmallDisk {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = BufReader::new(holder.stdout.take().unwrap()).lines();
-        assert_eq!(said.next().unwrap().unwrap(), "mounted");
+        let mut printed = BufReader::new(holder.stdout.take().unwrap()).lines();
+        assert_eq!(printed.next().unwrap().unwrap(), "mounted");
         let root = format!("/proc/{}/root{}", holder.id(), mount_point.display());
         let root = PathBuf::from(root);
         fs::create_dir(root.join("data")).unwrap();

@@ -8,7 +8,7 @@ use chronik_local::{Cluster, KafkaOptions, wait};
 
 use crate::cluster::try_append;
 use crate::connect::Worker;
-use crate::support::{is_kafka_the_target, patient, test_dir};
+use crate::support::{is_kafka_the_target, test_dir, tolerant_options};
 use crate::topic_configs::{alter, create, describe, fetch_records, new_topic};
 use crate::validation::{batch, now_ms, record};
 use crate::wire::Wire;
@@ -36,7 +36,7 @@ fn mirror_maker_copies_a_compacted_lz4_topic_with_its_configs_and_the_copy_survi
     // MirrorMaker's defaults ask for three replicas of its internal topics on the source, too.
     let mut kafka = KafkaOptions::new(kafka_dir.path()).cluster(3).unwrap();
     kafka.start().unwrap();
-    let mut chronik = patient(&dir).cluster(3).unwrap();
+    let mut chronik = tolerant_options(&dir).cluster(3).unwrap();
     chronik.start().unwrap();
     create(
         &mut connect(&kafka, 1),

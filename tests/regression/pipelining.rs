@@ -13,13 +13,13 @@ const PRODUCE: i16 = 0;
 const FETCH: i16 = 1;
 const API_VERSIONS: i16 = 18;
 /// Upper bound for any response, even on a busy machine.
-const ANSWER_BOUND: Duration = Duration::from_secs(60);
+const RESPONSE_BOUND: Duration = Duration::from_secs(60);
 const TOPIC: &str = "wire";
 /// Position of the error code in a version 4 Fetch response for one partition.
 const ERROR_OF_FETCH: usize = 4 + 4 + 2 + TOPIC.len() + 4 + 4;
 
 #[test]
-fn answers_leave_in_the_order_of_requests() {
+fn responses_are_sent_in_request_order() {
     let broker = started();
     let mut client = Client::connect(&broker);
     // The fetch waits for a record at the end of the log; all later requests complete long before it.
@@ -52,7 +52,7 @@ fn answers_leave_in_the_order_of_requests() {
 }
 
 #[test]
-fn a_produce_without_acknowledgement_is_not_answered_and_closes_when_it_fails() {
+fn acks_0_gets_no_response_and_closes_the_connection_on_error() {
     let broker = started();
     let mut client = Client::connect(&broker);
     client.send(PRODUCE, 3, 1, &produce(0, &batch(b"unanswered")));
@@ -66,7 +66,7 @@ fn a_produce_without_acknowledgement_is_not_answered_and_closes_when_it_fails() 
 }
 
 #[test]
-fn a_client_from_the_future_learns_what_is_spoken() {
+fn an_unsupported_api_versions_request_gets_the_supported_versions() {
     let broker = started();
     let mut client = Client::connect(&broker);
     client.send(API_VERSIONS, 99, 1, b"an unknown request body");
@@ -82,7 +82,7 @@ fn a_client_from_the_future_learns_what_is_spoken() {
 }
 
 #[test]
-fn refusals_carry_kafkas_numbers() {
+fn errors_use_kafka_error_codes() {
     let broker = started();
     let mut client = Client::connect(&broker);
     let good = batch(b"value");
@@ -115,7 +115,7 @@ fn refusals_carry_kafkas_numbers() {
     assert_eq!(
         produced(&client.receive().1),
         Ok(0),
-        "refused batches take no offsets"
+        "rejected batches take no offsets"
     );
     broker.finish();
 }
@@ -128,7 +128,7 @@ impl Client {
     fn connect(broker: &Broker) -> Client {
         let stream = TcpStream::connect(broker.kafka_address()).expect("the node accepts");
         stream
-            .set_read_timeout(Some(ANSWER_BOUND))
+            .set_read_timeout(Some(RESPONSE_BOUND))
             .expect("a socket option");
         stream.set_nodelay(true).expect("a socket option");
         Client { stream }
@@ -143,14 +143,16 @@ impl Client {
         frame.extend(body);
         self.stream
             .write_all(&frame)
-            .expect("the node takes requests");
+            .expect("the node accepts requests");
     }
 
     fn receive(&mut self) -> (i32, Vec<u8>) {
         let mut len = [0; 4];
         self.stream.read_exact(&mut len).expect("an answer");
         let mut answer = vec![0; u32::from_be_bytes(len) as usize];
-        self.stream.read_exact(&mut answer).expect("a whole answer");
+        self.stream
+            .read_exact(&mut answer)
+            .expect("a complete response");
         let body = answer.split_off(4);
         (
             i32::from_be_bytes(answer.try_into().expect("four bytes")),
@@ -180,7 +182,7 @@ fn started() -> Broker {
     run("kcat -L", &mut kcat).unwrap_or_else(|failed| panic!("{failed}"));
     // kcat exits once the metadata lists the topic, which may be before it has a leader.
     let mut client = Client::connect(&broker);
-    wait::until("a partition that is served", ANSWER_BOUND, || {
+    wait::until("a partition that is served", RESPONSE_BOUND, || {
         client.send(FETCH, 4, 0, &fetch(0, 0));
         let error = &client.receive().1[ERROR_OF_FETCH..][..2];
         (error == [0, 0]).then_some(())

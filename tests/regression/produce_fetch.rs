@@ -8,7 +8,7 @@ use chronik_local::foreign::{require, run};
 use crate::support::Broker;
 
 #[test]
-fn a_consumer_at_the_end_gets_records_as_they_come() {
+fn a_consumer_at_the_log_end_receives_new_records() {
     let broker = started();
     let bootstrap = broker.bootstrap();
     produce(&bootstrap, "tail", &["-p", "0"], "before\n");
@@ -55,7 +55,7 @@ fn positions_from_the_beginning_and_from_the_end_agree() {
 }
 
 #[test]
-fn keys_headers_and_tombstones_come_back_as_they_went() {
+fn keys_headers_and_tombstones_round_trip() {
     let broker = started();
     let bootstrap = broker.bootstrap();
     let arguments = [

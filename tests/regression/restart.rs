@@ -21,11 +21,11 @@ fn librdkafka_finds_every_acknowledged_record_after_crashes() {
 }
 
 #[test]
-fn an_orderly_restart_keeps_records_and_committed_offsets() {
+fn a_graceful_restart_keeps_records_and_committed_offsets() {
     let mut broker = Broker::start();
     let mut driver = java(JAVA_CLIENTS[1], "Driver");
     drive("java", driver.args([&broker.bootstrap(), "500"]));
-    broker.stop().expect("an orderly stop");
+    broker.stop().expect("a graceful shutdown");
     broker.start().expect("a second start");
     let mut driver = java(JAVA_CLIENTS[1], "Driver");
     drive("java", driver.args([&broker.bootstrap(), "500"]));
@@ -62,7 +62,7 @@ fn begin(mut command: Command, verb: &str, bootstrap: &str, acks: &Path) -> Chil
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("the load starts")
+        .expect("the producer starts")
 }
 
 fn add_arguments(command: &mut Command, verb: &str, bootstrap: &str, acks: &Path) {

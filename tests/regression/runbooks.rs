@@ -24,7 +24,7 @@ const ANYTHING: &str = "..";
 /// Maximum time for which a command is retried until the cluster shows what the runbook says.
 const SHOWN_WITHIN: Duration = Duration::from_secs(45);
 /// Upper bound for nodes to start, recover and be read to the end, even on a busy machine.
-const SAYS_WITHIN: Duration = Duration::from_secs(180);
+const OUTPUT_WITHIN: Duration = Duration::from_secs(180);
 /// A drill prints about a dozen lines.
 const LINES_MAX: usize = 1_000;
 /// The tool's exit code for an inconclusive run.
@@ -54,7 +54,7 @@ fn a_full_disk() {
 }
 
 #[test]
-fn a_cluster_that_is_down() {
+fn a_cluster_outage() {
     follow("cluster-down");
 }
 
@@ -69,14 +69,14 @@ fn an_election_storm() {
 }
 
 #[test]
-fn a_latency_that_is_high() {
+fn high_latency() {
     if can_break_disks() {
         follow("high-latency");
     }
 }
 
 #[test]
-fn a_node_without_memory() {
+fn a_node_out_of_memory() {
     if can_break_disks() {
         follow("out-of-memory");
     }
@@ -159,11 +159,11 @@ impl Drill {
             .stdout(Stdio::piped())
             .spawn()
             .expect("the tool starts");
-        let stdout = BufReader::new(tool.stdout.take().expect("what it says"));
+        let stdout = BufReader::new(tool.stdout.take().expect("its output"));
         let (lines, says) = sync_channel(LINES_MAX);
         thread::spawn(move || {
-            let mut said = stdout.lines().map_while(Result::ok);
-            said.all(|line| lines.send(line).is_ok())
+            let mut printed = stdout.lines().map_while(Result::ok);
+            printed.all(|line| lines.send(line).is_ok())
         });
         let mut drill = Drill {
             tool,
@@ -184,24 +184,24 @@ impl Drill {
     /// Returns the drill's output before this line, which must appear.
     fn lines_until(&mut self, last: &str) -> Vec<String> {
         let mut lines = Vec::new();
-        while let Ok(line) = self.says.recv_timeout(SAYS_WITHIN) {
+        while let Ok(line) = self.says.recv_timeout(OUTPUT_WITHIN) {
             if line == last {
                 return lines;
             }
             lines.push(line);
         }
-        panic!("it did not say `{last}`: {}", lines.join("\n"));
+        panic!("it did not print `{last}`: {}", lines.join("\n"));
     }
 
     fn take(&self, steps: &[Step], dir: &TestDir) {
         for step in steps {
-            let mut said = String::new();
+            let mut printed = String::new();
             let taken = wait::until("what the runbook shows", SHOWN_WITHIN, || {
                 let ended = run(&mut self.typed(&step.line, dir), dir);
-                said = format!("exit {}\n{}{}", ended.code, ended.stdout, ended.stderr);
+                printed = format!("exit {}\n{}{}", ended.code, ended.stdout, ended.stderr);
                 (ended.code == step.exit && is_shown(&step.shown, &ended.stdout)).then_some(())
             });
-            assert!(taken.is_ok(), "$ {}\n{said}", step.line);
+            assert!(taken.is_ok(), "$ {}\n{printed}", step.line);
         }
     }
 
@@ -226,16 +226,16 @@ impl Drill {
     /// machine is not a failure.
     fn end(mut self) {
         drop(self.tool.stdin.take());
-        let mut said = Vec::new();
-        while let Ok(line) = self.says.recv_timeout(SAYS_WITHIN) {
-            said.push(line);
+        let mut printed = Vec::new();
+        while let Ok(line) = self.says.recv_timeout(OUTPUT_WITHIN) {
+            printed.push(line);
         }
-        let ended = wait::until("the end of the drill", SAYS_WITHIN, || {
-            self.tool.try_wait().expect("a child of ours")
+        let ended = wait::until("the end of the drill", OUTPUT_WITHIN, || {
+            self.tool.try_wait().expect("a child process")
         });
         let code = ended.expect("an end").code();
         let is_good = matches!(code, Some(0 | INCONCLUSIVE));
-        assert!(is_good, "{code:?}: {}", said.join("\n"));
+        assert!(is_good, "{code:?}: {}", printed.join("\n"));
     }
 }
 

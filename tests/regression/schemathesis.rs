@@ -24,7 +24,7 @@ pub fn try_api(url: &str, examples: u32, seed: u32, excluded: &str) -> Result<St
     let program = python.with_file_name("st");
     let mut schemathesis = Command::new(&program);
     // It writes files into its working directory.
-    schemathesis.current_dir(program.parent().expect("the folder of a program"));
+    schemathesis.current_dir(program.parent().expect("the directory of a program"));
     schemathesis
         .env("NO_COLOR", "1")
         .args(["run", url, "--checks", CHECKS, "--no-shrink"])

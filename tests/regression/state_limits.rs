@@ -13,18 +13,18 @@ use kafka_protocol::records::{
 };
 
 use crate::cluster::{append, try_append};
-use crate::moves::finish;
 use crate::pipelining::batch_of;
-use crate::support::{Broker, counter, patient, server, test_dir};
+use crate::reassignment::finish;
+use crate::support::{Broker, counter, server, test_dir, tolerant_options};
 use crate::wire::Wire;
 
 const BOUND: Duration = Duration::from_secs(45);
 const POLICY_VIOLATION: i16 = 44;
 
 #[test]
-fn an_idle_producer_is_forgotten_by_every_replica() {
+fn an_idle_producer_expires_on_every_replica() {
     let dir = test_dir();
-    let mut cluster = patient(&dir)
+    let mut cluster = tolerant_options(&dir)
         .with("retention.check_interval", "100ms")
         .with("retention.producer_id_expiration", "3s")
         .cluster(3)
@@ -86,7 +86,7 @@ fn compaction_starts_the_next_pass_when_one_ends() {
 fn the_partition_cap_holds_for_every_way_to_create_partitions() {
     let dir = test_dir();
     // 11 on node 1, 12 on node 2, 13 on node 3.
-    let mut cluster = patient(&dir)
+    let mut cluster = tolerant_options(&dir)
         .with_numbered("cluster.max_partitions", "1")
         .cluster(3)
         .unwrap();

@@ -14,13 +14,13 @@ use crate::support::{Broker, drive, python, server, test_dir};
 const TOPIC: &str = "kept";
 const STOP_BOUND: Duration = Duration::from_secs(20);
 /// Short timeout for a client that is expected to be rejected; others use kcat's default.
-const REFUSAL_MS: u32 = 5_000;
+const REJECTION_MS: u32 = 5_000;
 const DEFAULT_MS: u32 = 300_000;
 
 #[test]
 fn a_failed_write_stops_the_node_with_a_clear_last_line() {
     let mut broker = Broker::start();
-    let before = load(&broker, 3_000).expect("a healthy node takes records");
+    let before = load(&broker, 3_000).expect("a healthy node accepts records");
     // Beyond this size every write to the log fails; the node's own log file stays below.
     let limit = Rlimit {
         current: Some(1 << 20),
@@ -31,7 +31,7 @@ fn a_failed_write_stops_the_node_with_a_clear_last_line() {
         .and_then(|pid| Pid::from_raw(pid as i32))
         .expect("a running node");
     prlimit(Some(pid), Resource::Fsize, limit).expect("a limit for a child");
-    load_within(&broker, TOPIC, 100, REFUSAL_MS)
+    load_within(&broker, TOPIC, 100, REJECTION_MS)
         .expect_err("nothing is acknowledged that could not be written");
     let stopped = wait::until("the node to stop", STOP_BOUND, || {
         (!broker.is_running()).then_some(())
@@ -46,11 +46,11 @@ fn a_failed_write_stops_the_node_with_a_clear_last_line() {
     );
     broker.kill_and_restart();
     assert!(count(&broker) >= before, "acknowledged records are there");
-    broker.stop().expect("an orderly stop");
+    broker.stop().expect("a graceful shutdown");
 }
 
 #[test]
-fn a_full_disk_refuses_writes_serves_reads_and_recovers() {
+fn a_full_disk_rejects_writes_serves_reads_and_recovers() {
     let dir = test_dir();
     let small = small_disk(&dir.path().join("data"));
     let options = ChronikOptions::new(small, dir.path())
@@ -58,8 +58,8 @@ fn a_full_disk_refuses_writes_serves_reads_and_recovers() {
         .with("wal.preallocated_segments", "1");
     let mut broker = Broker::of(options.start().expect("a node on a small disk"), dir);
     let before = load(&broker, 3_000).expect("the disk has space");
-    load_within(&broker, "filler", 100_000, REFUSAL_MS).expect_err("the disk is full");
-    assert!(broker.is_running(), "a full disk is no reason to stop");
+    load_within(&broker, "filler", 100_000, REJECTION_MS).expect_err("the disk is full");
+    assert!(broker.is_running(), "a full disk does not stop the node");
     assert_eq!(count(&broker), before, "reads go on");
     let mut delete = python("delete_topic.py");
     drive(
@@ -67,12 +67,12 @@ fn a_full_disk_refuses_writes_serves_reads_and_recovers() {
         delete.args([&broker.bootstrap(), "filler"]),
     );
     wait::until(
-        "the node to take records again",
+        "the node to accept records again",
         Duration::from_secs(60),
-        || load_within(&broker, TOPIC, 10, REFUSAL_MS).ok(),
+        || load_within(&broker, TOPIC, 10, REJECTION_MS).ok(),
     )
     .expect("space that is freed is used");
-    broker.stop().expect("an orderly stop");
+    broker.stop().expect("a graceful shutdown");
 }
 
 /// Returns a script that runs the server with `data` on its own file system, in a namespace that ends with the server.

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 /// Versions of `kafka-clients`: the last of the old line, and the current one.
 pub(crate) const JAVA_CLIENTS: [&str; 2] = ["3.9.1", chronik_local::kafka::VERSION];
 
-const FOLDERS: &str = env!("CARGO_TARGET_TMPDIR");
+const DIRECTORIES: &str = env!("CARGO_TARGET_TMPDIR");
 
 /// A broker in a folder of its own, killed when the test ends.
 pub(crate) struct Broker {
@@ -157,12 +157,12 @@ pub(crate) struct TestDir(TempDir);
 
 /// Creates a directory on the build's disk; system-wide temporary directories may be in memory.
 pub(crate) fn test_dir() -> TestDir {
-    TestDir(TempDir::new_in(FOLDERS).expect("a folder for the test"))
+    TestDir(TempDir::new_in(DIRECTORIES).expect("a test directory"))
 }
 
 /// Options for nodes whose failure detector tolerates a few seconds of silence, because test machines occasionally
 /// stall that long. A dead node is still detected immediately.
-pub(crate) fn patient(dir: &TestDir) -> ChronikOptions {
+pub(crate) fn tolerant_options(dir: &TestDir) -> ChronikOptions {
     ChronikOptions::new(server(), dir.path())
         .with("peer.failure_timeout", "5s")
         .with("raft.election_ticks", "20")
@@ -194,7 +194,7 @@ impl Drop for TestDir {
             .name()
             .unwrap_or("test")
             .replace("::", "-");
-        let kept = Path::new(FOLDERS).join(format!("failed-{test}"));
+        let kept = Path::new(DIRECTORIES).join(format!("failed-{test}"));
         // Only the last failure of each test is kept.
         let _ = fs::remove_dir_all(&kept);
         if fs::rename(self.path(), &kept).is_ok() {
@@ -249,7 +249,7 @@ fn files_of(folder: &str, extension: &str) -> Vec<PathBuf> {
         .join("tests/regression/clients")
         .join(folder);
     let mut files: Vec<PathBuf> = fs::read_dir(&dir)
-        .expect("the folder of the drivers")
+        .expect("the driver directory")
         .map(|entry| entry.expect("a readable entry").path())
         .filter(|path| path.extension().is_some_and(|found| found == extension))
         .collect();

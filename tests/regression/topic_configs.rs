@@ -27,7 +27,7 @@ use kafka_protocol::records::{Compression, Record, RecordBatchDecoder};
 
 use crate::cluster::try_append;
 use crate::pipelining::batch;
-use crate::support::{Broker, chronikctl, is_kafka_the_target, patient, test_dir};
+use crate::support::{Broker, chronikctl, is_kafka_the_target, test_dir, tolerant_options};
 use crate::wire::Wire;
 
 const TOPIC_RESOURCE: i8 = 2;
@@ -129,7 +129,7 @@ fn max_message_bytes_above_the_limit_acts_as_the_limit() {
 #[test]
 fn two_replicas_become_three_unless_they_are_assigned() {
     let dir = test_dir();
-    let options = patient(&dir).with("cluster.default_replication_factor", "2");
+    let options = tolerant_options(&dir).with("cluster.default_replication_factor", "2");
     let mut cluster = options.cluster(3).unwrap();
     cluster.start().unwrap();
     let mut wire = Wire::connect_to(cluster.node(1).kafka_address());
@@ -197,7 +197,7 @@ fn two_replicas_become_three_unless_they_are_assigned() {
 #[test]
 fn a_drained_node_does_not_count_for_a_third_replica() {
     let dir = test_dir();
-    let mut cluster = patient(&dir).cluster(3).unwrap();
+    let mut cluster = tolerant_options(&dir).cluster(3).unwrap();
     cluster.start().unwrap();
     let output = run_chronikctl(&cluster, dir.path(), &["node", "drain", "3", "--yes"]);
     assert!(output.contains("node 3 is drained"), "{output}");

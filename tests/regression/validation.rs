@@ -81,7 +81,7 @@ fn retention_and_lookups_do_not_trust_the_max_timestamp_of_a_batch() {
 }
 
 #[test]
-fn malformed_records_behind_a_valid_checksum_are_refused() {
+fn malformed_records_with_a_valid_checksum_are_rejected() {
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     create_topic(&mut wire, "strict", &[]);
@@ -240,7 +240,7 @@ fn expensive_gzip_requests_do_not_delay_other_connections() {
 }
 
 #[test]
-fn decompression_bombs_are_refused() {
+fn decompression_bombs_are_rejected() {
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     create_topic(&mut wire, "bombs", &[]);

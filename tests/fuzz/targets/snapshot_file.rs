@@ -23,11 +23,11 @@ fuzz_target!(|bytes: &[u8]| {
     };
     let [codec, len @ ..] = *head;
     // The section's declared length is either correct or taken from the input.
-    let said = u32::from_le_bytes([len[0], len[1], len[2], 0]);
-    let plain_len = if said == 0 {
+    let declared_len = u32::from_le_bytes([len[0], len[1], len[2], 0]);
+    let plain_len = if declared_len == 0 {
         section.len() as u32
     } else {
-        said
+        declared_len
     };
     let _ = is_valid(&fuzz_file(&header, codec, plain_len, section));
 });

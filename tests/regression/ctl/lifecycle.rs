@@ -13,8 +13,8 @@ use serde_json::Value;
 
 use super::{ALL, CHANGE_BOUND, Three};
 use crate::cluster::try_produce;
-use crate::moves::reassign_of;
-use crate::support::{drive, patient, server, test_dir};
+use crate::reassignment::reassign_of;
+use crate::support::{drive, server, test_dir, tolerant_options};
 use crate::wire::Wire;
 
 const TOPIC: &str = "orders";
@@ -33,7 +33,7 @@ fn two_wiped_nodes_warn_when_they_form_a_new_cluster_and_doctor_protects_the_thi
 #[test]
 fn bootstrap_all_waits_for_the_node_that_has_the_data() {
     let dir = test_dir();
-    let options = patient(&dir).with("cluster.bootstrap", "all");
+    let options = tolerant_options(&dir).with("cluster.bootstrap", "all");
     let mut three = Three::of(options.cluster(ALL.len()).unwrap(), dir);
     three.create_topic(TOPIC);
     lose_two_disks(&mut three);

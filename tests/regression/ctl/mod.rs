@@ -22,7 +22,7 @@ use chronik_local::{Cluster, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::{TestDir, chronikctl, patient, server, test_dir};
+use crate::support::{TestDir, chronikctl, server, test_dir, tolerant_options};
 
 const ALL: [usize; 3] = [1, 2, 3];
 /// Upper bound for any run of the tool, even one that waits for something on a busy machine.
@@ -53,7 +53,7 @@ impl Three {
     /// Starts three nodes, and reserves addresses for others that may join.
     fn with_later(later: usize) -> Three {
         let dir = test_dir();
-        let cluster = patient(&dir)
+        let cluster = tolerant_options(&dir)
             .with("group.initial_rebalance_delay", "0ms")
             .with("topic.raise_replication_factor", "false")
             .cluster_with_joiners(ALL.len(), later);

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{ALL, CHANGE_BOUND, Three};
 use crate::cluster::try_produce;
-use crate::moves::Load;
+use crate::reassignment::Load;
 use crate::wire::Wire;
 
 const TOPIC: &str = "moving";

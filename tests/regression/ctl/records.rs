@@ -171,7 +171,7 @@ fn produced_records_are_consumed() {
 #[test]
 fn compressed_records_of_other_clients_are_decompressed() {
     let three = Three::with_topic("folded");
-    let mut producer = python("produce_folded.py");
+    let mut producer = python("produce_compressed.py");
     drive(
         "a producer of every codec",
         producer.args([&three.cluster.bootstrap(), "folded"]),

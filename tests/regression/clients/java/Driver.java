@@ -11,7 +11,7 @@ public final class Driver {
         Steps steps = new Steps();
         ProduceConsume.all(steps, bootstrap, run, records);
         Groups.all(steps, bootstrap, run);
-        AdminTour.all(steps, bootstrap, run);
+        AdminSteps.all(steps, bootstrap, run);
         System.exit(steps.report());
     }
 }

@@ -8,7 +8,7 @@ import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 
 /**
- * A default producer, which is idempotent, that writes numbered records to every partition and tells what was
+ * A default producer, which is idempotent, that writes numbered records to every partition and prints what was
  * acknowledged: {@code IdempotentLoad BOOTSTRAP TOPIC PARTITIONS RATE NAME}, with the words of {@code
  * idempotent_load.py}.
  */

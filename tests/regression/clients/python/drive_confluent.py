@@ -90,7 +90,7 @@ def consume(topic):
     consumer.close()
 
 
-def admin_tour(steps):
+def admin_steps(steps):
     admin = AdminClient(client_settings())
     topic = f"confluent-admin-{RUN}"
     group = f"confluent-group-{RUN}"
@@ -176,7 +176,7 @@ def main():
         steps.step(f"create {topic}", create, topic)
         steps.step(f"produce {codec}", produce, topic, codec, codec != "none")
         steps.step(f"consume {codec}", consume, topic)
-    admin_tour(steps)
+    admin_steps(steps)
     steps.finish()
 
 

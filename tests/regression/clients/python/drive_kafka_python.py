@@ -68,7 +68,7 @@ def consume(topic):
     consumer.close()
 
 
-def admin_tour(steps):
+def admin_steps(steps):
     admin = KafkaAdminClient(bootstrap_servers=BOOTSTRAP)
     topic = f"kafka-python-admin-{RUN}"
     group = f"kafka-python-group-{RUN}"
@@ -148,7 +148,7 @@ def main():
         steps.step(f"create {topic}", create, topic)
         steps.step(f"produce {codec}", produce, topic, codec)
         steps.step(f"consume {codec}", consume, topic)
-    admin_tour(steps)
+    admin_steps(steps)
     steps.finish()
 
 

@@ -81,7 +81,7 @@ def main(bootstrap, topic, partitions, rate):
     load = Load(partitions)
     threading.Thread(target=load.listen, daemon=True).start()
     producer = Producer({"bootstrap.servers": bootstrap})
-    said = set()
+    reported = set()
     begin = time.monotonic()
     turns = 0
     while not load.stop:
@@ -97,8 +97,8 @@ def main(bootstrap, topic, partitions, rate):
                 )
         producer.poll(0.001)
         for word, counts in (("steady", load.acknowledged), ("recovered", load.after_fault)):
-            if word not in said and min(counts) > ENOUGH:
-                said.add(word)
+            if word not in reported and min(counts) > ENOUGH:
+                reported.add(word)
                 print(word, flush=True)
     producer.flush(120)
     if load.reads_back:

@@ -1,4 +1,4 @@
-"""An idempotent producer with defaults that writes numbered records to every partition and tells what was acknowledged.
+"""An idempotent producer with defaults that writes numbered records to every partition and prints what was acknowledged.
 
 idempotent_load.py confluent|kafka-python BOOTSTRAP TOPIC PARTITIONS RATE NAME; RATE is records per second and partition.
 The value is "NAME PARTITION NUMBER". Prints "ack PARTITION NUMBER OFFSET" for each acknowledged record; after the line

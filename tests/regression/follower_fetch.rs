@@ -20,9 +20,9 @@ use kafka_protocol::messages::produce_request::{
 use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::moves::reassign_of;
 use crate::pipelining::batch;
-use crate::support::{TestDir, counter, patient, test_dir};
+use crate::reassignment::reassign_of;
+use crate::support::{TestDir, counter, test_dir, tolerant_options};
 use crate::wire::Wire;
 
 const TOPIC: &str = "near";
@@ -58,7 +58,7 @@ fn a_client_reads_from_the_replica_in_its_rack() {
 }
 
 #[test]
-fn a_follower_shows_what_was_acknowledged_before_it_was_asked() {
+fn a_follower_fetch_returns_all_previously_acknowledged_records() {
     const RECORDS: i64 = 300;
     let (mut cluster, _dir) = three_racks();
     let (leader, follower) = leader_and_follower(&cluster);
@@ -68,7 +68,7 @@ fn a_follower_shows_what_was_acknowledged_before_it_was_asked() {
     for offset in 0..RECORDS {
         produce(&mut writer, "acknowledged");
         let asked_at = Instant::now();
-        let records = read_at_once(&mut reader, offset);
+        let records = fetch_without_wait(&mut reader, offset);
         taken.push(asked_at.elapsed());
         assert!(!records.is_empty(), "record {offset} is missing");
     }
@@ -104,7 +104,7 @@ fn a_restarted_replica_reports_no_high_watermark_from_before_its_start() {
 }
 
 #[test]
-fn a_follower_without_a_leader_sends_its_readers_away() {
+fn a_follower_without_a_leader_rejects_fetches() {
     let (mut cluster, _dir) = three_racks();
     let (leader, follower) = leader_and_follower(&cluster);
     produce(
@@ -122,7 +122,7 @@ fn a_follower_without_a_leader_sends_its_readers_away() {
 }
 
 #[test]
-fn a_leader_without_a_majority_tells_no_end() {
+fn a_leader_without_quorum_reports_no_latest_offset() {
     let (mut cluster, _dir) = three_racks();
     let (leader, _) = leader_and_follower(&cluster);
     let mut wire = Wire::connect_to(cluster.node(leader).kafka_address());
@@ -149,8 +149,8 @@ fn a_leader_without_a_majority_tells_no_end() {
 
 /// Clients learn of a new leader before it has committed anything.
 #[test]
-fn a_new_leader_lets_its_readers_wait_and_refuses_none() {
-    const MOVES: usize = 5;
+fn a_new_leader_delays_fetches_instead_of_rejecting_them() {
+    const TRANSFERS: usize = 5;
     let (mut cluster, _dir) = three_racks();
     let (mut leader, _) = leader_and_follower(&cluster);
     produce(
@@ -160,8 +160,8 @@ fn a_new_leader_lets_its_readers_wait_and_refuses_none() {
     let is_over = AtomicBool::new(false);
     let errors = thread::scope(|scope| {
         let (cluster, is_over) = (&cluster, &is_over);
-        let readers = ALL.map(|id| scope.spawn(move || errors_of_reading(cluster, id, is_over)));
-        for _ in 0..MOVES {
+        let readers = ALL.map(|id| scope.spawn(move || fetch_errors(cluster, id, is_over)));
+        for _ in 0..TRANSFERS {
             let [next, other] = [1, 2].map(|ahead| (leader - 1 + ahead) % ALL.len() + 1);
             reassign_of(cluster, TOPIC, leader, &[0], &[next, other, leader]);
             leader = cluster.await_leader(other, TOPIC, 0, &[next]).unwrap();
@@ -179,7 +179,7 @@ fn a_new_leader_lets_its_readers_wait_and_refuses_none() {
 }
 
 /// Repeatedly asks one node for the first record, the one after the last, and the end offset.
-fn errors_of_reading(cluster: &Cluster, node: usize, is_over: &AtomicBool) -> Vec<i16> {
+fn fetch_errors(cluster: &Cluster, node: usize, is_over: &AtomicBool) -> Vec<i16> {
     let mut wire = Wire::connect_to(cluster.node(node).kafka_address());
     let mut errors = Vec::new();
     while !is_over.load(Relaxed) {
@@ -196,7 +196,7 @@ fn errors_of_reading(cluster: &Cluster, node: usize, is_over: &AtomicBool) -> Ve
 /// Starts three nodes, each in its own rack, and creates a topic with a replica on each.
 fn three_racks() -> (Cluster, TestDir) {
     let dir = test_dir();
-    let mut cluster = patient(&dir)
+    let mut cluster = tolerant_options(&dir)
         .with_numbered("node.rack", "rack-")
         .cluster(ALL.len())
         .unwrap_or_else(|refused| panic!("{refused}"));
@@ -245,7 +245,7 @@ fn produce(wire: &mut Wire, value: &str) {
 }
 
 /// Returns the first successful response: a follower that cannot reach its leader immediately rejects fetches.
-fn read_at_once(wire: &mut Wire, offset: i64) -> Bytes {
+fn fetch_without_wait(wire: &mut Wire, offset: i64) -> Bytes {
     wait::until("an answer", BOUND, || {
         let (error, records) = fetch(wire, offset);
         (error == 0).then_some(records)

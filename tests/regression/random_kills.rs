@@ -16,7 +16,7 @@ use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::records::RecordBatchDecoder;
 
-use crate::loads::{Load, Told};
+use crate::idempotent_producers::{AckLog, Load};
 use crate::support::{choice, server, test_dir};
 use crate::wire::Wire;
 
@@ -32,7 +32,7 @@ const FETCH_VERSION: i16 = 11;
 const FETCH_BYTES: i32 = 8 << 20;
 
 #[test]
-fn what_three_clients_had_acknowledged_outlives_kills_of_random_nodes() {
+fn acknowledged_records_of_three_clients_survive_random_kills() {
     assert_nothing_is_lost(kill_at_random);
 }
 
@@ -65,9 +65,9 @@ fn assert_nothing_is_lost(break_nodes: impl FnOnce(&mut Cluster) -> u32) {
     create_topic(&cluster);
     let loads = Load::of_all(&cluster, TOPIC, PARTITIONS);
     let kills = break_nodes(&mut cluster);
-    let told: Vec<Told> = loads.into_iter().map(Load::stop).collect();
+    let ack_log: Vec<AckLog> = loads.into_iter().map(Load::stop).collect();
     await_in_sync(&cluster);
-    let acknowledged: usize = told.iter().map(|told| told.acks.len()).sum();
+    let acknowledged: usize = ack_log.iter().map(|ack_log| ack_log.acks.len()).sum();
     let mut found = 0;
     for partition in 0..PARTITIONS {
         let bytes = read_all(&cluster, 1, partition);
@@ -80,7 +80,7 @@ fn assert_nothing_is_lost(break_nodes: impl FnOnce(&mut Cluster) -> u32) {
                 other.len()
             );
         }
-        found += judge(&told, partition, &records(bytes));
+        found += verify_partition(&ack_log, partition, &records(bytes));
     }
     println!(
         "{kills} kills, {acknowledged} records acknowledged, {found} found, once and in order, on {NODES} equal replicas"
@@ -121,15 +121,15 @@ fn length() -> Duration {
 
 /// Checks that every acknowledged record is at its acknowledged offset, none is duplicated, and numbers increase.
 /// Returns the count.
-fn judge(told: &[Told], partition: i32, records: &[(i64, String)]) -> usize {
+fn verify_partition(ack_log: &[AckLog], partition: i32, records: &[(i64, String)]) -> usize {
     let mut places: BTreeMap<(&str, u64), i64> = BTreeMap::new();
     let mut latest: HashMap<&str, u64> = HashMap::new();
     for (offset, value) in records {
         let words: Vec<&str> = value.split(' ').collect();
-        let [name, said, number] = words[..] else {
+        let [name, written_to, number] = words[..] else {
             panic!("{value:?} at {offset} of partition {partition}");
         };
-        assert_eq!(said, partition.to_string(), "{value:?} at {offset}");
+        assert_eq!(written_to, partition.to_string(), "{value:?} at {offset}");
         let number: u64 = number.parse().unwrap();
         let before = places.insert((name, number), *offset);
         assert_eq!(before, None, "{value:?} again at {offset}");
@@ -139,16 +139,16 @@ fn judge(told: &[Told], partition: i32, records: &[(i64, String)]) -> usize {
             "{value:?} at {offset} after number {earlier:?}"
         );
     }
-    for told in told {
-        let acks = told.acks.iter().filter(|((to, _), _)| *to == partition);
+    for ack_log in ack_log {
+        let acks = ack_log.acks.iter().filter(|((to, _), _)| *to == partition);
         for ((_, number), offset) in acks {
-            let found = places.get(&(told.name, *number)).copied();
+            let found = places.get(&(ack_log.name, *number)).copied();
             // The response to a retried duplicate may not carry its offset.
             let is_there = found.is_some_and(|found| *offset < 0 || found == *offset);
             assert!(
                 is_there,
                 "{} {partition} {number}: acknowledged at {offset}, found at {found:?}",
-                told.name
+                ack_log.name
             );
         }
     }
@@ -269,8 +269,8 @@ fn name() -> TopicName {
 }
 
 /// One producer whose numbers 0 and 1 were acknowledged at offsets 0 and 1.
-fn two_told() -> Vec<Told> {
-    vec![Told {
+fn two_acks() -> Vec<AckLog> {
+    vec![AckLog {
         name: "a",
         acks: HashMap::from([((0, 0), 0), ((0, 1), 1)]),
         sent: 2,
@@ -285,23 +285,26 @@ fn log_of(values: &[&str]) -> Vec<(i64, String)> {
 
 #[test]
 fn a_whole_log_is_accepted() {
-    assert_eq!(judge(&two_told(), 0, &log_of(&["a 0 0", "a 0 1"])), 2);
+    assert_eq!(
+        verify_partition(&two_acks(), 0, &log_of(&["a 0 0", "a 0 1"])),
+        2
+    );
 }
 
 #[test]
 #[should_panic(expected = "acknowledged at 1, found at None")]
 fn a_lost_record_is_found() {
-    judge(&two_told(), 0, &log_of(&["a 0 0"]));
+    verify_partition(&two_acks(), 0, &log_of(&["a 0 0"]));
 }
 
 #[test]
 #[should_panic(expected = "again at 2")]
-fn a_doubled_record_is_found() {
-    judge(&two_told(), 0, &log_of(&["a 0 0", "a 0 1", "a 0 1"]));
+fn a_duplicate_record_is_found() {
+    verify_partition(&two_acks(), 0, &log_of(&["a 0 0", "a 0 1", "a 0 1"]));
 }
 
 #[test]
 #[should_panic(expected = "after number")]
-fn a_swapped_record_is_found() {
-    judge(&two_told(), 0, &log_of(&["a 0 1", "a 0 0"]));
+fn a_reordered_record_is_found() {
+    verify_partition(&two_acks(), 0, &log_of(&["a 0 1", "a 0 0"]));
 }

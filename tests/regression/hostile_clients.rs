@@ -19,18 +19,18 @@ const CLOSE_BOUND: Duration = Duration::from_secs(30);
 const RESIDENT_LIMIT_BYTES: u64 = 256 << 20;
 /// Consumers that do not read may additionally pin what the caches and the request limits allow.
 const RESIDENT_LIMIT_WITH_READERS_BYTES: u64 = 512 << 20;
-const CROWD: usize = 5_000;
+const CONNECTIONS: usize = 5_000;
 
 #[test]
-fn malformed_requests_cost_their_own_connection_only() {
+fn malformed_requests_close_only_their_own_connection() {
     let broker = started();
-    let mut noise = Noise(0x9e37_79b9_7f4a_7c15);
-    let before = Witness::begin(&broker);
+    let mut random = RandomBytes(0x9e37_79b9_7f4a_7c15);
+    let before = HealthyClient::begin(&broker);
     for key in -1..80i16 {
         for version in [-1, 0, 1, 3, 4, 7, 9, 12, 17, i16::MAX] {
-            let random: Vec<u8> = (0..64).map(|_| noise.next() as u8).collect();
+            let random: Vec<u8> = (0..64).map(|_| random.next() as u8).collect();
             for body in [&[][..], &[0; 40], &[0xff; 40], &[0x7f; 40], &random] {
-                answer_or_close(&broker, &framed(&request(key, version, body)));
+                response_or_close(&broker, &framed(&request(key, version, body)));
             }
         }
     }
@@ -40,9 +40,9 @@ fn malformed_requests_cost_their_own_connection_only() {
         &[0x7f, 0xff, 0xff, 0xff, 0, 3],
         b"GET / HTTP/1.1\r\n\r\n",
     ] {
-        answer_or_close(&broker, bytes);
+        response_or_close(&broker, bytes);
     }
-    before.still_served(&broker);
+    before.assert_served(&broker);
     assert!(resident_peak(&broker) < RESIDENT_LIMIT_BYTES);
     broker.finish();
 }
@@ -50,7 +50,7 @@ fn malformed_requests_cost_their_own_connection_only() {
 #[test]
 fn ten_bytes_that_claim_two_billion_elements_close_their_connection() {
     let broker = started();
-    let witness = Witness::begin(&broker);
+    let healthy_client = HealthyClient::begin(&broker);
     let mut frame = request(3, 0, &[]);
     frame.truncate(8);
     frame.extend([0xff, 0xff, 0x7f, 0xff, 0xff, 0xff]);
@@ -61,21 +61,21 @@ fn ten_bytes_that_claim_two_billion_elements_close_their_connection() {
     let mut rest = Vec::new();
     connection
         .read_to_end(&mut rest)
-        .expect("closed, not reset in the middle of an answer");
-    assert!(rest.is_empty(), "nothing is answered to such a request");
-    witness.still_served(&broker);
+        .expect("closed, not reset in the middle of a response");
+    assert!(rest.is_empty(), "such a request gets no response");
+    healthy_client.assert_served(&broker);
     assert!(resident_peak(&broker) < RESIDENT_LIMIT_BYTES);
     broker.finish();
 }
 
 #[test]
-fn a_crowd_of_idle_and_half_sent_requests_is_held_in_little_memory() {
+fn idle_connections_and_partial_requests_use_bounded_memory() {
     let broker = started();
-    allow_files(CROWD as u64 + 1_000);
-    let witness = Witness::begin(&broker);
+    allow_files(CONNECTIONS as u64 + 1_000);
+    let healthy_client = HealthyClient::begin(&broker);
     let announced = (100u32 << 20).to_be_bytes();
-    let mut crowd = Vec::with_capacity(CROWD);
-    for number in 0..CROWD {
+    let mut crowd = Vec::with_capacity(CONNECTIONS);
+    for number in 0..CONNECTIONS {
         let mut connection = connect(&broker);
         match number % 3 {
             // A produce request of a hundred megabytes, of which only ten bytes are sent.
@@ -86,21 +86,21 @@ fn a_crowd_of_idle_and_half_sent_requests_is_held_in_little_memory() {
         .expect("the node accepts the bytes");
         crowd.push(connection);
     }
-    witness.still_served(&broker);
+    healthy_client.assert_served(&broker);
     let resident = resident_peak(&broker);
     assert!(
         resident < RESIDENT_LIMIT_BYTES,
-        "{resident} bytes for {CROWD} connections"
+        "{resident} bytes for {CONNECTIONS} connections"
     );
     drop(crowd);
-    witness.still_served(&broker);
+    healthy_client.assert_served(&broker);
     broker.finish();
 }
 
 #[test]
-fn readers_that_do_not_read_are_bounded() {
+fn unread_fetch_responses_use_bounded_memory() {
     let broker = started();
-    let witness = Witness::begin(&broker);
+    let healthy_client = HealthyClient::begin(&broker);
     let megabyte = format!("{}\n", "x".repeat(900_000)).repeat(40);
     kcat(
         &broker,
@@ -131,34 +131,34 @@ fn readers_that_do_not_read_are_bounded() {
             reader
         })
         .collect();
-    witness.still_served(&broker);
+    healthy_client.assert_served(&broker);
     let resident = resident_peak(&broker);
     assert!(
         resident < RESIDENT_LIMIT_WITH_READERS_BYTES,
         "{resident} bytes"
     );
     drop(readers);
-    witness.still_served(&broker);
+    healthy_client.assert_served(&broker);
     broker.finish();
 }
 
 /// A well-behaved client with records of its own.
-struct Witness {
+struct HealthyClient {
     records: String,
 }
 
-impl Witness {
-    fn begin(broker: &Broker) -> Witness {
+impl HealthyClient {
+    fn begin(broker: &Broker) -> HealthyClient {
         let records: String = (0..100)
             .map(|number| format!("record {number}\n"))
             .collect();
         kcat(broker, &["-P", "-t", TOPIC, "-p", "0"], &records);
-        let witness = Witness { records };
-        witness.still_served(broker);
-        witness
+        let healthy_client = HealthyClient { records };
+        healthy_client.assert_served(broker);
+        healthy_client
     }
 
-    fn still_served(&self, broker: &Broker) {
+    fn assert_served(&self, broker: &Broker) {
         let seen = kcat(
             broker,
             &["-C", "-t", TOPIC, "-p", "0", "-e", "-q", "-o", "beginning"],
@@ -169,9 +169,9 @@ impl Witness {
 }
 
 /// A small deterministic generator: the bytes sent must not differ between runs.
-struct Noise(u64);
+struct RandomBytes(u64);
 
-impl Noise {
+impl RandomBytes {
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -210,7 +210,7 @@ fn connect(broker: &Broker) -> TcpStream {
 }
 
 /// Sends bytes and the end of the stream, and waits until the node has closed its side, with or without a response.
-fn answer_or_close(broker: &Broker, bytes: &[u8]) {
+fn response_or_close(broker: &Broker, bytes: &[u8]) {
     let mut connection = connect(broker);
     // The node may have closed already: then there is nothing left to send.
     let _ = connection
@@ -279,5 +279,5 @@ pub(crate) fn allow_files(files: u64) {
         maximum: limit.maximum,
     };
     setrlimit(Resource::Nofile, raised)
-        .expect("a hard limit that allows a crowd of sockets (ulimit -Hn)");
+        .expect("a hard limit that allows enough sockets (ulimit -Hn)");
 }

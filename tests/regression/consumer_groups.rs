@@ -31,7 +31,7 @@ const UNKNOWN_MEMBER_ID: i16 = 25;
 const EARLIEST: i64 = -2;
 
 #[test]
-fn a_crash_of_the_coordinator_is_not_a_rebalance() {
+fn a_coordinator_crash_causes_no_rebalance() {
     let mut broker = Broker::start();
     let mut wire = prepared(&broker);
     let member = join(&mut wire);
@@ -49,7 +49,7 @@ fn a_crash_of_the_coordinator_is_not_a_rebalance() {
 }
 
 #[test]
-fn the_log_of_commits_is_bounded_and_what_was_committed_stays() {
+fn the_offsets_log_is_bounded_and_keeps_committed_offsets() {
     let mut broker = Broker::start();
     let mut wire = prepared(&broker);
     for offset in 0..COMMITS {

@@ -12,9 +12,9 @@ use chronik_local::probe::Partition;
 use chronik_local::{ChronikOptions, Cluster, Listeners, Process, free_port, probe, wait};
 
 use crate::cluster::{append, try_create};
-use crate::loads::Load;
+use crate::idempotent_producers::Load;
 use crate::pipelining::batch;
-use crate::support::{counter, patient, server, test_dir};
+use crate::support::{counter, server, test_dir, tolerant_options};
 use crate::wire::Wire;
 
 const TOPIC: &str = "steady";
@@ -25,7 +25,7 @@ const FROM_LEADER: i16 = 1;
 const FROM_ALL: i16 = -1;
 
 #[test]
-fn clients_of_three_libraries_are_hardly_ever_sent_elsewhere() {
+fn clients_of_three_libraries_rarely_get_not_leader_errors() {
     const BATCHES: u64 = 3_000;
     const NOT_LEADER: &str = r#"chronik_kafka_errors_total{error="6"}"#;
     let dir = test_dir();
@@ -51,14 +51,14 @@ fn clients_of_three_libraries_are_hardly_ever_sent_elsewhere() {
 }
 
 #[test]
-fn a_replica_that_lags_must_keep_up_for_a_while_before_it_counts_again() {
+fn a_lagging_replica_rejoins_the_isr_only_after_staying_caught_up() {
     /// Half the maximum lag time. A replica has to keep up for all of that time, but nodes measure it in coarse steps.
     const SOON: Duration = Duration::from_millis(500);
     let dir = test_dir();
-    let options = patient(&dir)
+    let options = tolerant_options(&dir)
         .with("replica.lag_max_time", "1s")
         .with("cluster.min_insync_replicas", "3");
-    let (nodes, listeners, lines) = start_with_lines(&options);
+    let (nodes, listeners, lines) = start_with_proxies(&options);
     let mut any = Wire::connect_to(listeners[0].kafka);
     assert_eq!(try_create(&mut any, TOPIC, ALL.len()), 0);
     let leads = |node: &usize| {
@@ -89,22 +89,26 @@ fn a_replica_that_lags_must_keep_up_for_a_while_before_it_counts_again() {
 }
 
 /// Whether the link to a node is throttled.
-type Line = Arc<AtomicBool>;
+type Link = Arc<AtomicBool>;
 
 /// Starts three nodes that reach each other through links that can be throttled individually.
-fn start_with_lines(options: &ChronikOptions) -> (Vec<Process>, [Listeners; 3], [Line; 3]) {
+fn start_with_proxies(options: &ChronikOptions) -> (Vec<Process>, [Listeners; 3], [Link; 3]) {
     let listeners = ALL.map(|_| Listeners::free().unwrap());
     let mut launches = options.launches(&listeners).unwrap();
     let lines = std::array::from_fn(|node| {
         let end = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port().unwrap()));
-        let told = listeners[node].peer.to_string();
+        let advertised_address = listeners[node].peer.to_string();
         let launch = &mut launches[node];
-        for arg in launch.args.iter_mut().filter(|arg| **arg == *told) {
+        for arg in launch
+            .args
+            .iter_mut()
+            .filter(|arg| **arg == *advertised_address)
+        {
             *arg = end.to_string().into();
         }
-        let advertised = ("CHRONIK_PEER_ADVERTISED".to_owned(), told);
+        let advertised = ("CHRONIK_PEER_ADVERTISED".to_owned(), advertised_address);
         launch.environment.push(advertised);
-        lay_line(listeners[node].peer, end)
+        start_proxy(listeners[node].peer, end)
     });
     let nodes = launches
         .iter()
@@ -120,18 +124,18 @@ fn start_with_lines(options: &ChronikOptions) -> (Vec<Process>, [Listeners; 3], 
 }
 
 /// The proxy runs until the test process exits.
-fn lay_line(begin: SocketAddr, end: SocketAddr) -> Line {
-    let is_narrow = Line::default();
-    let (listener, line) = (TcpListener::bind(begin).unwrap(), Arc::clone(&is_narrow));
+fn start_proxy(begin: SocketAddr, end: SocketAddr) -> Link {
+    let is_throttled = Link::default();
+    let (listener, line) = (TcpListener::bind(begin).unwrap(), Arc::clone(&is_throttled));
     thread::spawn(move || {
         for caller in listener.incoming().map_while(Result::ok) {
-            carry(caller, end, &line);
+            proxy_connection(caller, end, &line);
         }
     });
-    is_narrow
+    is_throttled
 }
 
-fn carry(caller: TcpStream, to: SocketAddr, is_narrow: &Line) {
+fn proxy_connection(caller: TcpStream, to: SocketAddr, is_throttled: &Link) {
     let Ok(node) = TcpStream::connect(to) else {
         return;
     };
@@ -140,18 +144,18 @@ fn carry(caller: TcpStream, to: SocketAddr, is_narrow: &Line) {
         let _ = std::io::copy(&mut back.0, &mut back.1);
         let _ = back.1.shutdown(Shutdown::Both);
     });
-    let is_narrow = Arc::clone(is_narrow);
+    let is_throttled = Arc::clone(is_throttled);
     thread::spawn(move || {
-        let _ = squeeze(&caller, &node, &is_narrow);
+        let _ = copy_throttled(&caller, &node, &is_throttled);
         let _ = node.shutdown(Shutdown::Both);
     });
 }
 
 /// Forwards bytes, at 64 KiB a second while the link is throttled.
-fn squeeze(
+fn copy_throttled(
     mut from: &TcpStream,
     mut to: &TcpStream,
-    is_narrow: &AtomicBool,
+    is_throttled: &AtomicBool,
 ) -> std::io::Result<()> {
     const PAUSE: Duration = Duration::from_millis(62);
     let mut bytes = [0; 4096];
@@ -161,7 +165,7 @@ fn squeeze(
             return Ok(());
         }
         to.write_all(&bytes[..count])?;
-        if is_narrow.load(Relaxed) {
+        if is_throttled.load(Relaxed) {
             thread::sleep(PAUSE * u32::try_from(count).unwrap() / 4096);
         }
     }

@@ -30,11 +30,11 @@ use crate::wire::Wire;
 const TOPIC: &str = "moving";
 const PARTITIONS: i32 = 3;
 const BOUND: Duration = Duration::from_secs(60);
-const STILL_HOLDS: i16 = 44;
+const STILL_HAS_REPLICAS: i16 = 44;
 const LATEST: i64 = -1;
 
 #[test]
-fn leaders_are_where_elections_put_them() {
+fn elect_leaders_moves_leadership() {
     let dir = test_dir();
     let mut cluster = ChronikOptions::new(server(), dir.path())
         .cluster(3)
@@ -70,7 +70,7 @@ fn leaders_are_where_elections_put_them() {
 }
 
 #[test]
-fn a_fourth_node_takes_the_place_of_one_that_leaves() {
+fn a_fourth_node_replaces_a_decommissioned_one() {
     let dir = test_dir();
     let mut cluster = ChronikOptions::new(server(), dir.path())
         .cluster_with_joiners(3, 1)
@@ -86,7 +86,7 @@ fn a_fourth_node_takes_the_place_of_one_that_leaves() {
     cluster
         .await_metadata(2, all_nodes, |metadata| metadata.brokers.len() == 4)
         .unwrap();
-    assert_eq!(unregister(&cluster, 1), STILL_HOLDS);
+    assert_eq!(unregister(&cluster, 1), STILL_HAS_REPLICAS);
     let all: Vec<i32> = (0..PARTITIONS).collect();
     // Another node may learn of the reassignments so late that it has none to wait for.
     reassign(&cluster, 2, &all, &[4, 2, 3]);
@@ -99,7 +99,7 @@ fn a_fourth_node_takes_the_place_of_one_that_leaves() {
     })
     .unwrap();
     cluster.node_mut(1).stop().unwrap();
-    load.say("fault");
+    load.send_command("fault");
     load.await_line("recovered");
     load.stop();
     let metadata = cluster.metadata(4, Some(&[TOPIC])).unwrap();
@@ -112,7 +112,7 @@ fn a_fourth_node_takes_the_place_of_one_that_leaves() {
 /// A checkpoint is older than the log after it. A node that starts from one that still lists it as a partition's only
 /// replica must not recreate the partition: it would become the leader immediately and acknowledge writes.
 #[test]
-fn what_moved_away_is_not_begun_again_after_all_nodes_crashed() {
+fn a_reassigned_replica_is_not_recreated_after_all_nodes_crash() {
     let dir = test_dir();
     let mut cluster = ChronikOptions::new(server(), dir.path())
         .cluster(3)
@@ -141,7 +141,7 @@ fn what_moved_away_is_not_begun_again_after_all_nodes_crashed() {
         (destroyed() == 1).then_some(())
     })
     .unwrap();
-    write_something_on(&cluster, old);
+    write_on_node(&cluster, old);
 
     for id in [1, 2, 3] {
         cluster.node_mut(id).kill().unwrap();
@@ -162,7 +162,7 @@ fn what_moved_away_is_not_begun_again_after_all_nodes_crashed() {
         new
     );
     assert_eq!(end_offset(&cluster, 0), 1);
-    assert_eq!(destroyed(), 1, "it was begun again");
+    assert_eq!(destroyed(), 1, "the replica was recreated");
     finish(cluster, &[]);
 }
 
@@ -198,8 +198,8 @@ impl Load {
         }
     }
 
-    pub(crate) fn say(&mut self, word: &str) {
-        writeln!(self.input, "{word}").expect("the load listens");
+    pub(crate) fn send_command(&mut self, word: &str) {
+        writeln!(self.input, "{word}").expect("the producer reads its input");
     }
 
     /// Waits for the first line with this prefix.
@@ -211,13 +211,13 @@ impl Load {
                 .find(|line| line.starts_with(beginning))
                 .cloned()
         })
-        .unwrap_or_else(|late| panic!("{late}; it said {:?}", self.lines.lock().unwrap()))
+        .unwrap_or_else(|late| panic!("{late}; it printed {:?}", self.lines.lock().unwrap()))
     }
 
     /// Ends the load and reads everything back: nothing may have failed, and nothing be missing. Returns how many records
     /// were sent.
     pub(crate) fn stop(mut self) -> i64 {
-        self.say("read");
+        self.send_command("read");
         let kept = self.await_line("kept");
         assert!(kept.ends_with(" missing 0"), "{kept}");
         let summary = self.await_line("sent");
@@ -335,7 +335,7 @@ fn produce(cluster: &Cluster, leader: usize, value: &str) {
 }
 
 /// Writes a record on this node, so that all its earlier writes are on disk afterwards.
-fn write_something_on(cluster: &Cluster, node: usize) {
+fn write_on_node(cluster: &Cluster, node: usize) {
     const LATER: &str = "later";
     let mut wire = Wire::connect_to(cluster.node(node).kafka_address());
     assert_eq!(try_create(&mut wire, LATER, 1), 0);

@@ -41,7 +41,7 @@ const DELETE: i8 = 1;
 const CHANGE_BOUND: Duration = Duration::from_secs(60);
 
 #[test]
-fn who_closes_a_fetch_session_is_not_kept_waiting() {
+fn closing_a_fetch_session_returns_immediately() {
     let broker = Broker::start();
     // The request that a Java consumer sends when it closes, but with a very long maximum wait.
     let request = FetchRequest::default()
@@ -56,7 +56,7 @@ fn who_closes_a_fetch_session_is_not_kept_waiting() {
 }
 
 #[test]
-fn no_time_leads_to_a_record_that_was_deleted() {
+fn list_offsets_by_timestamp_never_returns_a_deleted_record() {
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     create(&mut wire, "times", "delete");
@@ -71,7 +71,7 @@ fn no_time_leads_to_a_record_that_was_deleted() {
 }
 
 #[test]
-fn what_is_compacted_only_is_not_deleted_from() {
+fn delete_records_is_rejected_on_a_compact_only_topic() {
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     create(&mut wire, "compacted", "compact");
@@ -81,7 +81,7 @@ fn what_is_compacted_only_is_not_deleted_from() {
 }
 
 #[test]
-fn topics_that_only_look_internal_are_made_when_they_are_named() {
+fn topics_with_internal_looking_names_are_auto_created() {
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     let asked = ["__debezium-heartbeat.orders", "__transaction_state"];
@@ -99,7 +99,7 @@ fn topics_that_only_look_internal_are_made_when_they_are_named() {
 }
 
 #[test]
-fn the_throttles_of_moves_can_be_lifted_although_there_are_none() {
+fn unset_reassignment_throttles_can_be_deleted() {
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     create(&mut wire, "moved", "delete");
@@ -134,7 +134,7 @@ fn the_throttles_of_moves_can_be_lifted_although_there_are_none() {
 }
 
 #[test]
-fn an_election_of_everything_tells_only_what_it_did() {
+fn elect_leaders_for_all_partitions_reports_only_elections_held() {
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     create(&mut wire, "led", "delete");
@@ -152,7 +152,7 @@ fn an_election_of_everything_tells_only_what_it_did() {
 }
 
 #[test]
-fn who_asks_for_offsets_sees_what_it_committed_before() {
+fn offset_fetch_sees_a_preceding_commit() {
     let broker = Broker::start();
     let mut wire = Wire::connect(&broker);
     create(&mut wire, "read", "delete");

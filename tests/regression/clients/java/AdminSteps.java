@@ -39,7 +39,7 @@ import org.apache.kafka.common.errors.TopicExistsException;
 import org.apache.kafka.common.errors.UnknownTopicOrPartitionException;
 
 /** Every request an administrator makes, on one node or several, and the refusals that matter. */
-final class AdminTour {
+final class AdminSteps {
     private static final int RECORDS = 20;
 
     private final Admin admin;
@@ -47,7 +47,7 @@ final class AdminTour {
     private final String topic;
     private final String group;
 
-    private AdminTour(Admin admin, String bootstrap, String run) {
+    private AdminSteps(Admin admin, String bootstrap, String run) {
         this.admin = admin;
         this.bootstrap = bootstrap;
         this.topic = "java-admin-" + run;
@@ -56,28 +56,28 @@ final class AdminTour {
 
     static void all(Steps steps, String bootstrap, String run) {
         try (Admin admin = Clients.admin(bootstrap)) {
-            AdminTour tour = new AdminTour(admin, bootstrap, run);
-            steps.step("admin: describe cluster", tour::describeCluster);
-            steps.step("admin: create topic", tour::create);
-            steps.step("admin: validate only", tour::validateOnly);
-            steps.step("admin: refused creations", tour::refusedCreations);
-            steps.step("admin: list topics", tour::list);
-            steps.step("admin: describe topics", tour::describe);
-            steps.step("admin: describe configs", tour::describeConfigs);
-            steps.step("admin: describe broker configs", tour::describeBrokerConfigs);
-            steps.step("admin: alter configs", tour::alterConfigs);
-            steps.step("admin: refused configs", tour::refusedConfigs);
-            steps.step("admin: create partitions", tour::createPartitions);
-            steps.step("admin: list offsets", tour::listOffsets);
-            steps.step("admin: delete records", tour::deleteRecords);
-            steps.step("admin: describe log dirs", tour::describeLogDirs);
-            steps.step("admin: alter group offsets", tour::alterGroupOffsets);
-            steps.step("admin: list groups", tour::listGroups);
-            steps.step("admin: describe group", tour::describeGroup);
-            steps.step("admin: delete group offsets", tour::deleteGroupOffsets);
-            steps.step("admin: delete group", tour::deleteGroup);
-            steps.step("admin: delete topic by name", tour::deleteByName);
-            steps.step("admin: delete topic by id", tour::deleteById);
+            AdminSteps checks = new AdminSteps(admin, bootstrap, run);
+            steps.step("admin: describe cluster", checks::describeCluster);
+            steps.step("admin: create topic", checks::create);
+            steps.step("admin: validate only", checks::validateOnly);
+            steps.step("admin: refused creations", checks::refusedCreations);
+            steps.step("admin: list topics", checks::list);
+            steps.step("admin: describe topics", checks::describe);
+            steps.step("admin: describe configs", checks::describeConfigs);
+            steps.step("admin: describe broker configs", checks::describeBrokerConfigs);
+            steps.step("admin: alter configs", checks::alterConfigs);
+            steps.step("admin: refused configs", checks::refusedConfigs);
+            steps.step("admin: create partitions", checks::createPartitions);
+            steps.step("admin: list offsets", checks::listOffsets);
+            steps.step("admin: delete records", checks::deleteRecords);
+            steps.step("admin: describe log dirs", checks::describeLogDirs);
+            steps.step("admin: alter group offsets", checks::alterGroupOffsets);
+            steps.step("admin: list groups", checks::listGroups);
+            steps.step("admin: describe group", checks::describeGroup);
+            steps.step("admin: delete group offsets", checks::deleteGroupOffsets);
+            steps.step("admin: delete group", checks::deleteGroup);
+            steps.step("admin: delete topic by name", checks::deleteByName);
+            steps.step("admin: delete topic by id", checks::deleteById);
         }
     }
 

@@ -1,4 +1,4 @@
-"""Produces one record with each codec: produce_folded.py BOOTSTRAP TOPIC"""
+"""Produces one record with each codec: produce_compressed.py BOOTSTRAP TOPIC"""
 
 import sys
 

@@ -24,12 +24,12 @@ pub(crate) struct Load {
     child: Child,
     input: ChildStdin,
     lines: Receiver<String>,
-    told: Told,
+    ack_log: AckLog,
 }
 
 /// A producer's final report.
 #[derive(Default)]
-pub(crate) struct Told {
+pub(crate) struct AckLog {
     pub(crate) name: &'static str,
     /// The offset of each acknowledged record, by partition and number.
     pub(crate) acks: HashMap<(i32, u64), i64>,
@@ -76,37 +76,42 @@ impl Load {
             child,
             input,
             lines,
-            told: Told {
+            ack_log: AckLog {
                 name,
-                ..Told::default()
+                ..AckLog::default()
             },
         }
     }
 
     fn await_first_ack(&mut self) {
-        while self.told.acks.is_empty() {
-            self.take_line();
+        while self.ack_log.acks.is_empty() {
+            self.read_output_line();
         }
     }
 
     /// Ends the load; nothing may have failed, and everything that was sent is acknowledged.
-    pub(crate) fn stop(mut self) -> Told {
-        writeln!(self.input, "stop").expect("the client listens");
-        while self.told.sent == 0 {
-            self.take_line();
+    pub(crate) fn stop(mut self) -> AckLog {
+        writeln!(self.input, "stop").expect("the client reads its input");
+        while self.ack_log.sent == 0 {
+            self.read_output_line();
         }
         let _ = self.child.wait();
         println!(
             "{}: {} sent, {} acknowledged",
             self.name,
-            self.told.sent,
-            self.told.acks.len()
+            self.ack_log.sent,
+            self.ack_log.acks.len()
         );
-        assert_eq!(self.told.acks.len() as u64, self.told.sent, "{}", self.name);
-        std::mem::take(&mut self.told)
+        assert_eq!(
+            self.ack_log.acks.len() as u64,
+            self.ack_log.sent,
+            "{}",
+            self.name
+        );
+        std::mem::take(&mut self.ack_log)
     }
 
-    fn take_line(&mut self) {
+    fn read_output_line(&mut self) {
         let line = self
             .lines
             .recv_timeout(BOUND)
@@ -115,12 +120,12 @@ impl Load {
         match words[..] {
             ["ack", partition, number, offset] => {
                 let place = (partition.parse().unwrap(), number.parse().unwrap());
-                let before = self.told.acks.insert(place, offset.parse().unwrap());
+                let before = self.ack_log.acks.insert(place, offset.parse().unwrap());
                 assert_eq!(before, None, "{}: {line} again", self.name);
             }
             ["sent", sent, "failed", failed] => {
                 assert_eq!(failed, "0", "{}: {line}", self.name);
-                self.told.sent = sent.parse().unwrap();
+                self.ack_log.sent = sent.parse().unwrap();
             }
             _ => panic!("{}: {line}", self.name),
         }
