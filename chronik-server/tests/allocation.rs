@@ -75,15 +75,15 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[test]
-fn hostile_bytes_cost_what_they_are_worth() {
-    the_largest_counts_in_every_place();
+fn allocations_are_bounded_by_request_size() {
+    maximum_counts_at_every_position();
     elements_that_grow();
     random_requests();
-    a_liars_length();
-    bombs();
+    overstated_frame_length();
+    decompression_bombs();
 }
 
-fn the_largest_counts_in_every_place() {
+fn maximum_counts_at_every_position() {
     let counts: [&[u8]; 4] = [
         &[0x7f, 0xff, 0xff, 0xff],
         &[0xff, 0xff, 0xff, 0xff, 0x0f],
@@ -144,7 +144,7 @@ fn random_requests() {
 }
 
 /// Ten bytes that announce the largest frames.
-fn a_liars_length() {
+fn overstated_frame_length() {
     for len in [100i32 << 20, 16 << 20, i32::MAX, -1] {
         for key in [0i16, 1, 3, 18] {
             let mut bytes = len.to_be_bytes().to_vec();
@@ -157,22 +157,22 @@ fn a_liars_length() {
 }
 
 /// Batches that decompress to far more than their size.
-fn bombs() {
+fn decompression_bombs() {
     let zeros = vec![0; 64 << 20];
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    gzip.write_all(&zeros).expect("memory takes all");
-    let gzip = gzip.finish().expect("memory takes all");
+    gzip.write_all(&zeros).expect("a write to memory");
+    let gzip = gzip.finish().expect("a write to memory");
     let snappy = snap::raw::Encoder::new()
         .compress_vec(&zeros)
-        .expect("zeros fold");
+        .expect("zeros compress");
     let zstd = [0x28, 0xb5, 0x2f, 0xfd, 0x00, 0x68, 0, 0, 0, 0];
-    for (codec, folded) in [(1u8, &gzip[..]), (2, &snappy), (4, &zstd)] {
+    for (codec, compressed) in [(1u8, &gzip[..]), (2, &snappy), (4, &zstd)] {
         let mut batch = vec![0; 61];
-        batch[8..12].copy_from_slice(&(49 + folded.len() as i32).to_be_bytes());
+        batch[8..12].copy_from_slice(&(49 + compressed.len() as i32).to_be_bytes());
         batch[16] = 2;
         batch[22] = codec;
         batch[57..61].copy_from_slice(&i32::MAX.to_be_bytes());
-        batch.extend(folded);
+        batch.extend(compressed);
         // A decoder holds at most half of the larger limit.
         for (limit, allowed) in [
             (SMALL_BATCH_BYTES, SLACK_BYTES),

@@ -49,7 +49,7 @@ fn a_cold_start_in_every_order_serves_on_every_node() {
             three.produce(id, 0, "a record");
         }
         three.await_records(0, &["a record"; ALL.len()]);
-        three.assert_replicas_agree();
+        three.await_same_metadata();
         three.finish();
     }
 }
@@ -87,7 +87,7 @@ fn a_cluster_restarted_in_another_order_keeps_its_records() {
     three.await_ready(&ALL).unwrap();
     three.produce(2, 1, "after");
     three.await_records(1, &["before", "after"]);
-    three.assert_replicas_agree();
+    three.await_same_metadata();
     three.finish();
 }
 
@@ -102,7 +102,7 @@ fn two_nodes_serve_and_the_third_can_join_later() {
     three.create_topic(2);
     three.produce(2, 2, "with all");
     three.await_records(2, &["with all"]);
-    three.assert_replicas_agree();
+    three.await_same_metadata();
     three.finish();
 }
 
@@ -207,7 +207,7 @@ fn the_loss_of_a_leader_loses_no_record() {
         ],
     );
     three.node_mut(leader).start().unwrap();
-    three.assert_replicas_agree();
+    three.await_same_metadata();
     three.finish();
 }
 
@@ -238,7 +238,7 @@ fn a_frozen_leader_leaves_the_metadata_and_its_clients_are_disconnected() {
     three.produce(rest[1], 0, "without it");
     three.node(leader).resume().unwrap();
     three.await_records(0, &["before", "without it"]);
-    three.assert_replicas_agree();
+    three.await_same_metadata();
     three.produce(leader, 0, "with it");
     three.finish();
 }
@@ -255,7 +255,7 @@ fn a_rolling_restart_loses_no_record() {
         three.node_mut(id).start().unwrap();
     }
     three.await_records(0, &["without 1", "without 2", "without 3"]);
-    three.assert_replicas_agree();
+    three.await_same_metadata();
     three.finish();
 }
 
@@ -312,7 +312,7 @@ fn a_wiped_node_recovers_all_its_replicas() {
     three.produce(1, 0, "after");
     three.await_records(0, &["before", "after"]);
     three.node_mut(3).start().unwrap();
-    three.assert_replicas_agree();
+    three.await_same_metadata();
     three.finish();
 }
 
@@ -427,7 +427,7 @@ impl ThreeNodes {
     }
 
     /// Waits until every node reports the same brokers, topics and leaders.
-    fn assert_replicas_agree(&self) {
+    fn await_same_metadata(&self) {
         wait::until("nodes that agree", CHANGE_BOUND, || {
             let views: Option<Vec<Metadata>> = ALL
                 .into_iter()

@@ -28,8 +28,8 @@ fn malformed_requests_close_only_their_own_connection() {
     let before = HealthyClient::begin(&broker);
     for key in -1..80i16 {
         for version in [-1, 0, 1, 3, 4, 7, 9, 12, 17, i16::MAX] {
-            let random: Vec<u8> = (0..64).map(|_| random.next() as u8).collect();
-            for body in [&[][..], &[0; 40], &[0xff; 40], &[0x7f; 40], &random] {
+            let garbage: Vec<u8> = (0..64).map(|_| random.next() as u8).collect();
+            for body in [&[][..], &[0; 40], &[0xff; 40], &[0x7f; 40], &garbage] {
                 response_or_close(&broker, &framed(&request(key, version, body)));
             }
         }

@@ -58,7 +58,7 @@ fn a_lagging_replica_rejoins_the_isr_only_after_staying_caught_up() {
     let options = tolerant_options(&dir)
         .with("replica.lag_max_time", "1s")
         .with("cluster.min_insync_replicas", "3");
-    let (nodes, listeners, lines) = start_with_proxies(&options);
+    let (nodes, listeners, links) = start_with_proxies(&options);
     let mut any = Wire::connect_to(listeners[0].kafka);
     assert_eq!(try_create(&mut any, TOPIC, ALL.len()), 0);
     let leads = |node: &usize| {
@@ -70,7 +70,7 @@ fn a_lagging_replica_rejoins_the_isr_only_after_staying_caught_up() {
     let mut wire = Wire::connect_to(listeners[leader].kafka);
     assert_eq!(produce(&mut wire, FROM_ALL, 10), (0, 0));
 
-    lines[follower].store(true, Relaxed);
+    links[follower].store(true, Relaxed);
     for offset in 1..=8 {
         assert_eq!(produce(&mut wire, FROM_LEADER, 900_000), (0, offset));
     }
@@ -78,10 +78,10 @@ fn a_lagging_replica_rejoins_the_isr_only_after_staying_caught_up() {
     assert_eq!(produce(&mut wire, FROM_ALL, 10).0, NOT_ENOUGH_REPLICAS);
 
     let mended = Instant::now();
-    lines[follower].store(false, Relaxed);
+    links[follower].store(false, Relaxed);
     await_in_sync(&listeners[leader], ALL.len());
     let taken = mended.elapsed();
-    println!("in sync again {taken:?} after its line was mended");
+    println!("in sync again {taken:?} after its link was mended");
     assert!(taken > SOON);
     // The rejected records are not in the log.
     assert_eq!(produce(&mut wire, FROM_ALL, 10), (0, 9));
@@ -95,7 +95,7 @@ type Link = Arc<AtomicBool>;
 fn start_with_proxies(options: &ChronikOptions) -> (Vec<Process>, [Listeners; 3], [Link; 3]) {
     let listeners = ALL.map(|_| Listeners::free().unwrap());
     let mut launches = options.launches(&listeners).unwrap();
-    let lines = std::array::from_fn(|node| {
+    let links = std::array::from_fn(|node| {
         let end = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port().unwrap()));
         let advertised_address = listeners[node].peer.to_string();
         let launch = &mut launches[node];
@@ -120,16 +120,16 @@ fn start_with_proxies(options: &ChronikOptions) -> (Vec<Process>, [Listeners; 3]
         })
         .unwrap();
     }
-    (nodes, listeners, lines)
+    (nodes, listeners, links)
 }
 
 /// The proxy runs until the test process exits.
 fn start_proxy(begin: SocketAddr, end: SocketAddr) -> Link {
     let is_throttled = Link::default();
-    let (listener, line) = (TcpListener::bind(begin).unwrap(), Arc::clone(&is_throttled));
+    let (listener, link) = (TcpListener::bind(begin).unwrap(), Arc::clone(&is_throttled));
     thread::spawn(move || {
         for caller in listener.incoming().map_while(Result::ok) {
-            proxy_connection(caller, end, &line);
+            proxy_connection(caller, end, &link);
         }
     });
     is_throttled

@@ -3,15 +3,15 @@
 #![no_main]
 
 use bytes::{Bytes, BytesMut};
-use chronik_server::peer::frame::Frame;
+use chronik_server::peer::frame::PeerFrame;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
-    let Ok(frame) = Frame::decode(Bytes::copy_from_slice(bytes)) else {
+    let Ok(frame) = PeerFrame::decode(Bytes::copy_from_slice(bytes)) else {
         return;
     };
     let mut written = BytesMut::new();
     frame.encode(&mut written);
     assert_eq!(written.len(), frame.encoded_len());
-    assert_eq!(Frame::decode(written.freeze()), Ok(frame));
+    assert_eq!(PeerFrame::decode(written.freeze()), Ok(frame));
 });
