@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use chronik_local::{wait, workspace_dir};
 
-use crate::chaos::can_break_disks;
+use crate::chaos::can_inject_disk_faults;
 use crate::ctl::{command, run};
 use crate::support::{TestDir, chaos, server, test_dir};
 
@@ -48,7 +48,7 @@ struct Drill {
 
 #[test]
 fn a_full_disk() {
-    if can_break_disks() {
+    if can_inject_disk_faults() {
         follow("disk-full");
     }
 }
@@ -70,14 +70,14 @@ fn an_election_storm() {
 
 #[test]
 fn high_latency() {
-    if can_break_disks() {
+    if can_inject_disk_faults() {
         follow("high-latency");
     }
 }
 
 #[test]
 fn a_node_out_of_memory() {
-    if can_break_disks() {
+    if can_inject_disk_faults() {
         follow("out-of-memory");
     }
 }

@@ -81,7 +81,7 @@ fn a_node_is_added_and_another_decommissioned_while_clients_produce() {
     let nodes = four.run_on(&[2], &["node", "list", "-o", "json"]).data();
     assert_eq!(nodes["nodes"].as_array().map(Vec::len), Some(3));
     four.cluster.node_mut(1).stop().unwrap();
-    load.say("fault");
+    load.send_command("fault");
     load.await_line("recovered");
     // No record failed, and none is missing.
     load.stop();
