@@ -1,4 +1,4 @@
-//! The nightly run: everything a change must pass, then the longer checks.
+//! The nightly run: the full tests, longer fuzzing, and the test suites of third-party clients.
 
 use crate::{Outcome, compat, fuzz, test};
 
@@ -6,6 +6,8 @@ const FUZZ_SECONDS: u32 = 60;
 
 pub(crate) fn run() -> Outcome {
     test::run(&test::Options {
+        pattern: None,
+        full: true,
         require_advisories: true,
     })?;
     fuzz::run(&fuzz::Options {

@@ -77,24 +77,24 @@ fn build(triple: &str) -> Outcome {
 /// Runs targets concurrently, and reports on each when all have finished.
 fn fuzz(triple: &str, targets: &[String], seconds: u32) -> Outcome {
     output::heading(&format!("fuzz {} for {seconds} s", targets.join(" and ")));
-    let ended: Vec<_> = thread::scope(|scope| {
+    let results: Vec<_> = thread::scope(|scope| {
         let running = targets.iter().map(|target| {
             let run = move || run_target(triple, target, seconds);
             scope.spawn(run)
         });
         // Start all of them before waiting for the first.
         let running: Vec<_> = running.collect();
-        let ended = running.into_iter().map(ScopedJoinHandle::join);
-        ended.map(|ended| ended.expect("no panic")).collect()
+        let result = running.into_iter().map(ScopedJoinHandle::join);
+        result.map(|result| result.expect("no panic")).collect()
     });
-    for (target, ended) in targets.iter().zip(ended) {
-        tell(target, &ended?)?;
+    for (target, result) in targets.iter().zip(results) {
+        report(target, &result?)?;
     }
     Ok(())
 }
 
 fn run_target(triple: &str, target: &str, seconds: u32) -> Result<Output, XtaskError> {
-    let corpus = make_dir(build_dir().join("corpus").join(target))?;
+    let corpus = create_dir(build_dir().join("corpus").join(target))?;
     let artifacts = artifacts(target)?;
     let mut command = Command::new(build_dir().join(triple).join("release").join(target));
     command
@@ -118,20 +118,20 @@ fn run_target(triple: &str, target: &str, seconds: u32) -> Result<Output, XtaskE
         })
 }
 
-fn tell(target: &str, ended: &Output) -> Outcome {
-    let said = String::from_utf8_lossy(&ended.stderr);
-    if !ended.status.success() {
-        output::line(&String::from_utf8_lossy(&ended.stdout));
-        output::line(&said);
+fn report(target: &str, result: &Output) -> Outcome {
+    let stderr = String::from_utf8_lossy(&result.stderr);
+    if !result.status.success() {
+        output::line(&String::from_utf8_lossy(&result.stdout));
+        output::line(&stderr);
         let artifacts = artifacts(target)?;
-        output::line(&format!("the input lies in {}", artifacts.display()));
+        output::line(&format!("the failing input is in {}", artifacts.display()));
         return Err(XtaskError::Step {
             step: format!("fuzz {target}"),
-            status: ended.status,
+            status: result.status,
         });
     }
     output::line(&format!("{target}:"));
-    for line in said.lines().filter(|line| line.starts_with("stat::")) {
+    for line in stderr.lines().filter(|line| line.starts_with("stat::")) {
         output::line(line);
     }
     Ok(())
@@ -139,7 +139,7 @@ fn tell(target: &str, ended: &Output) -> Outcome {
 
 /// Where a target leaves the input that it fails on.
 fn artifacts(target: &str) -> Result<PathBuf, XtaskError> {
-    make_dir(build_dir().join("artifacts").join(target))
+    create_dir(build_dir().join("artifacts").join(target))
 }
 
 fn targets() -> Result<Vec<String>, XtaskError> {
@@ -156,7 +156,7 @@ fn targets() -> Result<Vec<String>, XtaskError> {
     Ok(names)
 }
 
-fn make_dir(path: PathBuf) -> Result<PathBuf, XtaskError> {
+fn create_dir(path: PathBuf) -> Result<PathBuf, XtaskError> {
     fs::create_dir_all(&path).map_err(XtaskError::file("create", &path))?;
     Ok(path)
 }

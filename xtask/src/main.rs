@@ -9,6 +9,7 @@ mod error;
 mod fuzz;
 mod output;
 mod schemathesis;
+mod setup;
 mod sim;
 mod step;
 mod test;
@@ -33,7 +34,7 @@ enum Command {
     Up(up::Options),
     /// Stop the nodes that `up` started
     Down,
-    /// Run every check and test that a change must pass
+    /// Run the lints and tests that every change must pass
     Test(test::Options),
     /// Run the nightly checks: the tests, longer fuzzing, and the third-party client suites
     Ci,

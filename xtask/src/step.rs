@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use chronik_local::{target_dir, workspace_dir};
 
 use crate::error::XtaskError;
-use crate::output;
+use crate::{output, setup};
 
 /// `cargo` in the root of the checkout, building into the folder this program was built into.
 pub(crate) fn cargo(arguments: &[&str]) -> Command {
@@ -16,6 +16,7 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
     command
         .current_dir(workspace_dir())
         .env("CARGO_TARGET_DIR", target_dir())
+        .env("PATH", setup::search_path())
         .args(arguments);
     command
 }
@@ -27,14 +28,14 @@ pub(crate) fn run(step: &str, command: &mut Command) -> Result<(), XtaskError> {
         .stdin(Stdio::null())
         .status()
         .map_err(|source| spawn_error(command, source))?;
-    ended(step, status)
+    check_status(step, status)
 }
 
-/// Runs a program, shows its standard output line by line and lets `look` see every line.
+/// Runs a program, shows its standard output line by line and lets `inspect` see every line.
 pub(crate) fn run_watched(
     step: &str,
     command: &mut Command,
-    mut look: impl FnMut(&str),
+    mut inspect: impl FnMut(&str),
 ) -> Result<(), XtaskError> {
     output::heading(step);
     let mut child = command
@@ -46,12 +47,12 @@ pub(crate) fn run_watched(
     for line in BufReader::new(stdout).lines() {
         let line = line.map_err(|source| spawn_error(command, source))?;
         output::line(&line);
-        look(&line);
+        inspect(&line);
     }
     let status = child
         .wait()
         .map_err(|source| spawn_error(command, source))?;
-    ended(step, status)
+    check_status(step, status)
 }
 
 /// The server that was named, or this checkout's, built as a user would run it.
@@ -84,7 +85,7 @@ pub(crate) fn work_dir(name: &str) -> Result<PathBuf, XtaskError> {
     Ok(dir)
 }
 
-fn ended(step: &str, status: std::process::ExitStatus) -> Result<(), XtaskError> {
+fn check_status(step: &str, status: std::process::ExitStatus) -> Result<(), XtaskError> {
     if status.success() {
         return Ok(());
     }

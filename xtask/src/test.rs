@@ -1,15 +1,14 @@
-//! Every check and test that a change must pass, cheapest first.
+//! The checks and tests that every change must pass, cheapest first, and with `--full` the long ones.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
-use chronik_local::foreign::{self, maven};
 use chronik_local::{target_dir, workspace_dir};
 use clap::Args;
 
 use crate::error::XtaskError;
-use crate::{Outcome, fuzz, output, step};
+use crate::{Outcome, fuzz, output, setup, step};
 
 const DENY_VERSION: &str = "0.20.2";
 const FUZZ_SECONDS: u32 = 15;
@@ -17,9 +16,19 @@ const FUZZ_SECONDS: u32 = 15;
 const SIMULATOR: &str = "chronik-core/plant";
 
 #[derive(Args)]
+#[command(after_help = "Examples:
+  cargo xtask test                 what every change must pass
+  cargo xtask test --full          also the long tests, fuzzing and the dependency audit
+  cargo xtask test ctl::raft       only the tests whose name contains this, long ones included")]
 pub(crate) struct Options {
-    /// Fail when the advisory database cannot be fetched
+    /// Run only the tests whose name contains this text, and no lints
+    #[arg(conflicts_with = "full")]
+    pub(crate) pattern: Option<String>,
+    /// Also run the long integration tests, the fuzz targets and cargo-deny
     #[arg(long)]
+    pub(crate) full: bool,
+    /// Fail when the advisory database cannot be fetched
+    #[arg(long, requires = "full")]
     pub(crate) require_advisories: bool,
 }
 
@@ -32,31 +41,17 @@ struct Tally {
 }
 
 pub(crate) fn run(options: &Options) -> Outcome {
-    require_tools()?;
-    let deny = install_cargo_deny()?;
-    check_format()?;
-    check_fuzz_lock()?;
-    let mut clippy = step::cargo(&["clippy", "--workspace", "--all-targets", "--locked"]);
-    clippy.args(["--features", SIMULATOR, "--", "-D", "warnings"]);
-    step::run("clippy", &mut clippy)?;
-    let were_advisories_checked = check_dependencies(&deny, options.require_advisories)?;
-    let mut tally = Tally::default();
-    // Always the whole workspace: a part of it would enable other features in the dependencies and recompile them.
-    let mut simulator = step::cargo(&["test", "--workspace", "--test", "simulator", "--locked"]);
-    simulator.args(["--features", SIMULATOR]);
-    step::run_watched("simulator", &mut simulator, |line| tally.add(line))?;
-    fuzz::run(&fuzz::Options {
-        seconds: FUZZ_SECONDS,
-        targets: Vec::new(),
-    })?;
-    let mut tests = step::cargo(&["test", "--workspace", "--locked"]);
-    step::run_watched(
-        "unit and property tests, integration tests and foreign clients",
-        &mut tests,
-        |line| tally.add(line),
-    )?;
-    if !were_advisories_checked {
-        output::line(NO_ADVISORIES);
+    setup::install_missing(setup::TO_TEST)?;
+    if options.pattern.is_none() {
+        lint()?;
+    }
+    let tally = run_tests(options)?;
+    if options.full {
+        fuzz::run(&fuzz::Options {
+            seconds: FUZZ_SECONDS,
+            targets: Vec::new(),
+        })?;
+        check_dependencies(&install_cargo_deny()?, options.require_advisories)?;
     }
     if !Path::new("/dev/net/tun").exists() {
         output::line(NO_NETWORKS);
@@ -68,26 +63,47 @@ pub(crate) fn run(options: &Options) -> Outcome {
     Ok(())
 }
 
+fn lint() -> Outcome {
+    check_format()?;
+    check_fuzz_lock()?;
+    let mut clippy = step::cargo(&["clippy", "--workspace", "--all-targets", "--locked"]);
+    clippy.args(["--features", SIMULATOR, "--", "-D", "warnings"]);
+    step::run("clippy", &mut clippy)
+}
+
+/// Always selects the whole workspace: a part of it would enable other features in the dependencies and recompile them.
+fn run_tests(options: &Options) -> Result<Tally, XtaskError> {
+    let mut tally = Tally::default();
+    let mut simulator = step::cargo(&["test", "--workspace", "--locked", "--test", "simulator"]);
+    simulator
+        .args(["--features", SIMULATOR])
+        .args(&options.pattern);
+    step::run_watched("simulator", &mut simulator, |line| tally.add(line))?;
+
+    let mut tests = step::cargo(&["test", "--workspace", "--locked", "--no-fail-fast"]);
+    tests.args(&options.pattern);
+    // The long tests are marked `#[ignore = "full: <reason>"]`.
+    if options.full || options.pattern.is_some() {
+        tests.args(["--", "--include-ignored"]);
+    }
+    let title = "unit, property and integration tests";
+    step::run_watched(title, &mut tests, |line| tally.add(line))?;
+    match &options.pattern {
+        Some(pattern) if tally.passed == 0 => Err(XtaskError::Refused(format!(
+            "no test name contains `{pattern}`; list them with: cargo test --workspace -- --list"
+        ))),
+        _ => Ok(tally),
+    }
+}
+
 const NO_ADVISORIES: &str = "\n\
     !! The advisory database could NOT be fetched: security advisories were NOT checked.\n\
-    !! With network access: cargo xtask test --require-advisories\n";
+    !! With network access: cargo xtask test --full --require-advisories\n";
 
 const NO_NETWORKS: &str = "\n\
-    !! This machine has no /dev/net/tun: cuts, loss and the loss of leaders were NOT tested by chronik-chaos.\n";
+    !! This machine has no /dev/net/tun: network faults were NOT tested.\n";
 const NO_DISKS: &str = "\n\
     !! Without root and loop devices power cuts were NOT tested, nor that a killed chronik-chaos leaves no mount.\n";
-
-/// A missing tool fails at once, and not after twenty minutes.
-fn require_tools() -> Outcome {
-    maven::require_java()?;
-    foreign::require("python3", "apt-get install -y python3-venv")?;
-    foreign::require("kcat", "apt-get install -y kcat")?;
-    foreign::require("tmux", "apt-get install -y tmux")?;
-    foreign::require("g++", "apt-get install -y g++")?;
-    foreign::require("make", "apt-get install -y make")?;
-    foreign::require("mkfs.ext4", "apt-get install -y e2fsprogs")?;
-    Ok(())
-}
 
 /// Built once for all checkouts of a user; the version is part of the path.
 fn install_cargo_deny() -> Result<PathBuf, XtaskError> {
@@ -133,13 +149,12 @@ fn check_format() -> Outcome {
 fn check_fuzz_lock() -> Outcome {
     let mut tree = step::cargo(&["tree", "--locked", "--depth", "0", "--manifest-path"]);
     step::run(
-        "lock file of the fuzz targets (cargo metadata in tests/fuzz renews it)",
+        "lock file of the fuzz targets (`cargo metadata` in tests/fuzz updates it)",
         tree.arg("tests/fuzz/Cargo.toml"),
     )
 }
 
-/// Returns whether the advisories could be checked.
-fn check_dependencies(deny: &Path, are_advisories_required: bool) -> Result<bool, XtaskError> {
+fn check_dependencies(deny: &Path, are_advisories_required: bool) -> Outcome {
     let mut offline = Command::new(deny);
     offline.current_dir(workspace_dir()).args([
         "--log-level",
@@ -166,14 +181,13 @@ fn check_dependencies(deny: &Path, are_advisories_required: bool) -> Result<bool
                 "the advisory database is required and cannot be fetched".into(),
             ));
         }
-        return Ok(false);
+        return Ok(());
     }
     let mut advisories = Command::new(deny);
     advisories
         .current_dir(workspace_dir())
         .args(["check", "--disable-fetch", "advisories"]);
-    step::run("cargo-deny: advisories", &mut advisories)?;
-    Ok(true)
+    step::run("cargo-deny: advisories", &mut advisories)
 }
 
 impl Tally {

@@ -1,0 +1,156 @@
+//! Installs the system packages that a command needs: with apt on Debian and Ubuntu, otherwise it lists them.
+
+use std::env;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use crate::error::XtaskError;
+use crate::{Outcome, output, step};
+
+/// Something that must be on the machine.
+pub(crate) struct Requirement {
+    /// What it is, for a person who has to install it.
+    name: &'static str,
+    debian_package: &'static str,
+    /// It is present if this program is on the search path.
+    program: &'static str,
+    /// If there are any, the program must also succeed with these arguments.
+    probe: &'static [&'static str],
+}
+
+const fn program(program: &'static str, debian_package: &'static str) -> Requirement {
+    Requirement {
+        name: program,
+        debian_package,
+        program,
+        probe: &[],
+    }
+}
+
+/// To build the server and `chronikctl`, and for the Kafka client of the README.
+pub(crate) const TO_RUN: &[Requirement] = &[program("kcat", "kcat")];
+
+/// To build the librdkafka of `chronik-bench`, and for the third-party software that the tests run.
+pub(crate) const TO_TEST: &[Requirement] = &[
+    program("g++", "g++"),
+    program("make", "make"),
+    program("git", "git"),
+    program("curl", "curl"),
+    program("kcat", "kcat"),
+    program("tmux", "tmux"),
+    program("mkfs.ext4", "e2fsprogs"),
+    Requirement {
+        name: "a JDK, version 17 or later",
+        debian_package: "default-jdk-headless",
+        program: "javac",
+        probe: &["--release", "17", "--version"],
+    },
+    program("mvn", "maven"),
+    Requirement {
+        name: "Python 3 with venv",
+        debian_package: "python3-venv",
+        program: "python3",
+        probe: &["-c", "import ensurepip, venv"],
+    },
+];
+
+/// `PATH`, followed by the directories of the file system tools, which only root has on it.
+pub(crate) fn search_path() -> OsString {
+    let mut path = env::var_os("PATH").unwrap_or_default();
+    path.push(":/usr/sbin:/sbin");
+    path
+}
+
+pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
+    let missing = missing(requirements);
+    if missing.is_empty() {
+        return Ok(());
+    }
+    if find("apt-get").is_none() {
+        return Err(install_by_hand(&missing));
+    }
+    let packages: Vec<&str> = missing.iter().map(|one| one.debian_package).collect();
+    let install = format!("apt-get install {}", packages.join(" "));
+    let is_root = rustix::process::getuid().is_root();
+    if !is_root && find("sudo").is_none() {
+        let advice = format!("packages are missing and sudo is not installed; run as root: {install}");
+        return Err(XtaskError::Refused(advice));
+    }
+    output::line(&format!("This machine lacks {}.", names(&missing)));
+    step::run("apt-get update", apt(is_root).arg("update"))?;
+    let options = ["install", "--yes", "--no-install-recommends"];
+    step::run(&install, apt(is_root).args(options).args(packages))?;
+    match self::missing(requirements).as_slice() {
+        [] => Ok(()),
+        still_missing => Err(install_by_hand(still_missing)),
+    }
+}
+
+fn missing(requirements: &[Requirement]) -> Vec<&Requirement> {
+    let is_missing = |requirement: &&Requirement| !requirement.is_present();
+    requirements.iter().filter(is_missing).collect()
+}
+
+impl Requirement {
+    fn is_present(&self) -> bool {
+        let Some(program) = find(self.program) else {
+            return false;
+        };
+        self.probe.is_empty()
+            || Command::new(program)
+                .args(self.probe)
+                .stdin(Stdio::null())
+                .output()
+                .is_ok_and(|output| output.status.success())
+    }
+}
+
+fn find(program: &str) -> Option<PathBuf> {
+    env::split_paths(&search_path())
+        .map(|dir| dir.join(program))
+        .find(|path| path.is_file())
+}
+
+fn apt(is_root: bool) -> Command {
+    let mut command = Command::new(if is_root { "env" } else { "sudo" });
+    if !is_root {
+        command.arg("env");
+    }
+    command.args(["DEBIAN_FRONTEND=noninteractive", "apt-get"]);
+    command
+}
+
+fn names(missing: &[&Requirement]) -> String {
+    let names: Vec<&str> = missing.iter().map(|one| one.name).collect();
+    names.join("; ")
+}
+
+fn install_by_hand(missing: &[&Requirement]) -> XtaskError {
+    XtaskError::Refused(format!(
+        "install these with your package manager, then repeat the command: {}",
+        names(missing)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_is_missing_if_it_is_not_on_the_path_or_fails_its_probe() {
+        let probed = |name, probe| Requirement {
+            name,
+            debian_package: "dash",
+            program: "sh",
+            probe,
+        };
+        let requirements = [
+            program("sh", "dash"),
+            program("no-such-program", "none"),
+            probed("working", &["-c", "true"]),
+            probed("too old", &["-c", "false"]),
+        ];
+        assert_eq!(names(&missing(&requirements)), "no-such-program; too old");
+    }
+}
