@@ -1,4 +1,4 @@
-//! Third-party test tools that the tests share with xtask. The tests are in `main.rs`.
+//! Third-party test tools that the tests share with the `compat` program. The tests are in `main.rs`.
 
 pub mod javac;
 pub mod schemathesis;

@@ -2,11 +2,10 @@
 
 use std::process::Command;
 
-use chronik_local::target_dir;
 use clap::{Args, ValueEnum};
+use xtask::{XtaskError, step, target_dir};
 
-use crate::error::XtaskError;
-use crate::{Outcome, step};
+use crate::{Outcome, setup};
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -39,6 +38,7 @@ enum Benchmark {
 }
 
 pub(crate) fn run(options: &Options) -> Outcome {
+    setup::install_missing(setup::TO_TEST)?;
     let extra = &options.arguments;
     let suite = |name: &str| {
         // A resumed suite is read from its results folder.

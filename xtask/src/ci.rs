@@ -14,5 +14,7 @@ pub(crate) fn run() -> Outcome {
         seconds: FUZZ_SECONDS,
         targets: Vec::new(),
     })?;
-    compat::run_all()
+    ["java", "kafka-python", "librdkafka"]
+        .into_iter()
+        .try_for_each(|suite| compat::run("compat", &[suite.to_owned()]))
 }

@@ -2,10 +2,9 @@
 
 use std::fs;
 
-use chronik_local::{foreign, target_dir, workspace_dir};
+use xtask::{XtaskError, output, step, target_dir, workspace_dir};
 
-use crate::error::XtaskError;
-use crate::{Outcome, output, step};
+use crate::Outcome;
 
 const BENCH_SCHEMA: &str = "docs/chronik-bench-result.schema.json";
 
@@ -15,13 +14,13 @@ pub(crate) fn run() -> Outcome {
     for noun in ["config", "metrics", "compatibility"] {
         let file = format!("docs/{noun}.md");
         let mut server = std::process::Command::new(target_dir().join("debug/chronik-server"));
-        let text = foreign::run("chronik-server docs", server.args([noun, "docs"]))?;
+        let text = step::capture("chronik-server docs", server.args([noun, "docs"]))?;
         let path = workspace_dir().join(&file);
         fs::write(&path, text).map_err(XtaskError::file("write", &path))?;
         output::line(&format!("wrote {file}"));
     }
     let mut bench = std::process::Command::new(target_dir().join("debug/chronik-bench"));
-    let text = foreign::run("chronik-bench schema", bench.arg("schema"))?;
+    let text = step::capture("chronik-bench schema", bench.arg("schema"))?;
     let path = workspace_dir().join(BENCH_SCHEMA);
     fs::write(&path, text).map_err(XtaskError::file("write", &path))?;
     output::line(&format!("wrote {BENCH_SCHEMA}"));

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::{Outcome, output, step, up};
+use xtask::{output, step};
+
+use crate::{Outcome, up};
 
 pub(crate) fn run() -> Outcome {
     let folders = fs::read_dir(up::root_dir()).into_iter().flatten().flatten();

@@ -4,12 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use chronik_local::LocalError;
-
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum XtaskError {
-    #[error(transparent)]
-    Local(#[from] LocalError),
+pub enum XtaskError {
     #[error("{step} failed ({status})")]
     Step { step: String, status: ExitStatus },
     #[error("{0}")]
@@ -33,10 +29,7 @@ pub(crate) enum XtaskError {
 
 impl XtaskError {
     /// Wraps an I/O error with the path it happened on, for use with `map_err`.
-    pub(crate) fn file(
-        action: &'static str,
-        path: impl Into<PathBuf>,
-    ) -> impl FnOnce(io::Error) -> Self {
+    pub fn file(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File {
             action,

@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::thread::{self, ScopedJoinHandle};
 
-use chronik_local::{foreign, target_dir, workspace_dir};
 use clap::Args;
+use xtask::{XtaskError, output, step, target_dir, workspace_dir};
 
-use crate::error::XtaskError;
-use crate::{Outcome, output, step};
+use crate::Outcome;
 
 /// What `cargo fuzz` passes to a nightly compiler, spelt so that stable takes it.
 const INSTRUMENTATION: [&str; 8] = [
@@ -162,7 +161,7 @@ fn create_dir(path: PathBuf) -> Result<PathBuf, XtaskError> {
 }
 
 fn host_triple() -> Result<String, XtaskError> {
-    let text = foreign::run("rustc -vV", Command::new("rustc").arg("-vV"))?;
+    let text = step::capture("rustc -vV", Command::new("rustc").arg("-vV"))?;
     text.lines()
         .find_map(|line| line.strip_prefix("host: "))
         .map(str::to_owned)

@@ -5,21 +5,16 @@ mod ci;
 mod compat;
 mod docs;
 mod down;
-mod error;
 mod fuzz;
-mod output;
-mod schemathesis;
 mod setup;
 mod sim;
-mod step;
 mod test;
 mod up;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-
-use crate::error::XtaskError;
+use xtask::{XtaskError, output};
 
 #[derive(Parser)]
 #[command(name = "cargo xtask", about = "The developer's commands of Chronik")]
@@ -41,7 +36,7 @@ enum Command {
     /// Run a third-party client's own test suite against a node
     Compat(compat::Options),
     /// Send the admin API of three nodes thousands of requests generated from its OpenAPI document
-    Schemathesis(schemathesis::Options),
+    Schemathesis(compat::Options),
     /// Benchmark against a reference system on the same disk
     Bench(bench::Options),
     /// Build and run the fuzz targets
@@ -58,8 +53,8 @@ fn main() -> ExitCode {
         Command::Down => down::run(),
         Command::Test(options) => test::run(&options),
         Command::Ci => ci::run(),
-        Command::Compat(options) => compat::run(&options),
-        Command::Schemathesis(options) => schemathesis::run(&options),
+        Command::Compat(options) => compat::run("compat", &options.arguments),
+        Command::Schemathesis(options) => compat::run("schemathesis", &options.arguments),
         Command::Bench(options) => bench::run(&options),
         Command::Fuzz(options) => fuzz::run(&options),
         Command::Sim(options) => sim::run(&options),
@@ -67,10 +62,7 @@ fn main() -> ExitCode {
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            output::failure(&error);
-            ExitCode::FAILURE
-        }
+        Err(error) => output::failure(&error),
     }
 }
 

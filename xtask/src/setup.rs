@@ -1,12 +1,12 @@
 //! Installs the system packages that a command needs: with apt on Debian and Ubuntu, otherwise it lists them.
 
 use std::env;
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::error::XtaskError;
-use crate::{Outcome, output, step};
+use xtask::{XtaskError, output, step};
+
+use crate::Outcome;
 
 /// Something that must be on the machine.
 pub(crate) struct Requirement {
@@ -55,13 +55,6 @@ pub(crate) const TO_TEST: &[Requirement] = &[
     },
 ];
 
-/// `PATH`, followed by the directories of the file system tools, which only root has on it.
-pub(crate) fn search_path() -> OsString {
-    let mut path = env::var_os("PATH").unwrap_or_default();
-    path.push(":/usr/sbin:/sbin");
-    path
-}
-
 pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
     let missing = missing(requirements);
     if missing.is_empty() {
@@ -74,7 +67,8 @@ pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
     let install = format!("apt-get install {}", packages.join(" "));
     let is_root = rustix::process::getuid().is_root();
     if !is_root && find("sudo").is_none() {
-        let advice = format!("packages are missing and sudo is not installed; run as root: {install}");
+        let advice =
+            format!("packages are missing and sudo is not installed; run as root: {install}");
         return Err(XtaskError::Refused(advice));
     }
     output::line(&format!("This machine lacks {}.", names(&missing)));
@@ -107,7 +101,7 @@ impl Requirement {
 }
 
 fn find(program: &str) -> Option<PathBuf> {
-    env::split_paths(&search_path())
+    env::split_paths(&step::search_path())
         .map(|dir| dir.join(program))
         .find(|path| path.is_file())
 }

@@ -1,8 +1,9 @@
 //! Runs the deterministic simulator of the core over many seeds.
 
 use clap::Args;
+use xtask::step;
 
-use crate::{Outcome, step};
+use crate::Outcome;
 
 #[derive(Args)]
 pub(crate) struct Options {

@@ -1,28 +1,48 @@
 //! Runs other programs as steps of a command.
 
-use std::fs;
+use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-
-use chronik_local::{target_dir, workspace_dir};
+use std::{env, fs};
 
 use crate::error::XtaskError;
-use crate::{output, setup};
+use crate::{output, target_dir, workspace_dir};
 
 /// `cargo` in the root of the checkout, building into the folder this program was built into.
-pub(crate) fn cargo(arguments: &[&str]) -> Command {
+pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new("cargo");
     command
         .current_dir(workspace_dir())
         .env("CARGO_TARGET_DIR", target_dir())
-        .env("PATH", setup::search_path())
+        .env("PATH", search_path())
         .args(arguments);
     command
 }
 
+/// `PATH`, followed by the directories of the file system tools, which only root has on it.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "xtask has no configuration module"
+)]
+pub fn search_path() -> OsString {
+    let mut path = env::var_os("PATH").unwrap_or_default();
+    path.push(":/usr/sbin:/sbin");
+    path
+}
+
+/// Runs a program and returns its standard output.
+pub fn capture(step: &str, command: &mut Command) -> Result<String, XtaskError> {
+    let output = command
+        .stderr(Stdio::inherit())
+        .output()
+        .map_err(|source| spawn_error(command, source))?;
+    check_status(step, output.status)?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 /// Runs a program whose output goes straight to the terminal.
-pub(crate) fn run(step: &str, command: &mut Command) -> Result<(), XtaskError> {
+pub fn run(step: &str, command: &mut Command) -> Result<(), XtaskError> {
     output::heading(step);
     let status = command
         .stdin(Stdio::null())
@@ -32,7 +52,7 @@ pub(crate) fn run(step: &str, command: &mut Command) -> Result<(), XtaskError> {
 }
 
 /// Runs a program, shows its standard output line by line and lets `inspect` see every line.
-pub(crate) fn run_watched(
+pub fn run_watched(
     step: &str,
     command: &mut Command,
     mut inspect: impl FnMut(&str),
@@ -56,7 +76,7 @@ pub(crate) fn run_watched(
 }
 
 /// The server that was named, or this checkout's, built as a user would run it.
-pub(crate) fn server(named: Option<&Path>) -> Result<PathBuf, XtaskError> {
+pub fn server(named: Option<&Path>) -> Result<PathBuf, XtaskError> {
     match named {
         // Nodes run in folders of their own.
         Some(server) => fs::canonicalize(server).map_err(XtaskError::file("find", server)),
@@ -66,20 +86,20 @@ pub(crate) fn server(named: Option<&Path>) -> Result<PathBuf, XtaskError> {
 
 /// Builds one of our programs in release mode. Selects the whole workspace; otherwise the next program would enable
 /// other features in the dependencies and recompile them.
-pub(crate) fn release(program: &str) -> Result<PathBuf, XtaskError> {
+pub fn release(program: &str) -> Result<PathBuf, XtaskError> {
     let mut build = cargo(&["build", "--release", "--workspace", "--bin", program]);
     run(&format!("build {program} (release)"), &mut build)?;
     Ok(target_dir().join("release").join(program))
 }
 
 /// Creates a temporary directory in a work directory under the build directory; it is removed when dropped.
-pub(crate) fn temp_dir(name: &str) -> Result<tempfile::TempDir, XtaskError> {
+pub fn temp_dir(name: &str) -> Result<tempfile::TempDir, XtaskError> {
     let within = work_dir(name)?;
-    tempfile::tempdir_in(&within).map_err(XtaskError::file("make a folder in", &within))
+    tempfile::tempdir_in(&within).map_err(XtaskError::file("create a directory in", &within))
 }
 
-/// A folder under the build directory, made if need be.
-pub(crate) fn work_dir(name: &str) -> Result<PathBuf, XtaskError> {
+/// A directory under the build directory, created if it is missing.
+pub fn work_dir(name: &str) -> Result<PathBuf, XtaskError> {
     let dir = target_dir().join(name);
     fs::create_dir_all(&dir).map_err(XtaskError::file("create", &dir))?;
     Ok(dir)

@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
-use chronik_local::{target_dir, workspace_dir};
 use clap::Args;
+use xtask::{XtaskError, output, step, target_dir, workspace_dir};
 
-use crate::error::XtaskError;
-use crate::{Outcome, fuzz, output, setup, step};
+use crate::{Outcome, fuzz, setup};
 
 const DENY_VERSION: &str = "0.20.2";
 const FUZZ_SECONDS: u32 = 15;

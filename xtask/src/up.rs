@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use chronik_local::{target_dir, workspace_dir};
 use clap::Args;
+use xtask::{output, step, target_dir, workspace_dir};
 
-use crate::{Outcome, output, step};
+use crate::{Outcome, setup};
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -16,8 +16,11 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Outcome {
-    let program = step::release("chronik-server")?;
-    step::release("chronikctl")?;
+    setup::install_missing(setup::TO_RUN)?;
+    let mut build = step::cargo(&["build", "--release", "--workspace", "--locked"]);
+    build.args(["--bin", "chronik-server", "--bin", "chronikctl"]);
+    step::run("build chronik-server and chronikctl", &mut build)?;
+    let program = target_dir().join("release/chronik-server");
     let nodes = options.nodes.to_string();
     let mut up = tool();
     up.args(["cluster", "up", "--nodes", &nodes, "--program"])
@@ -27,7 +30,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     step::run("start the nodes", &mut up)?;
     let programs = target_dir().join("release");
     output::line(&format!(
-        "\nIn this shell, so that chronikctl is found: export PATH=\"$PATH:{}\"",
+        "\nTo put chronikctl on your path: export PATH=\"$PATH:{}\"",
         programs.display()
     ));
     Ok(())

@@ -8,8 +8,9 @@ use chronik_local::{Launch, kafka, wait, workspace_dir};
 use super::report::{self, CaseResult, Verdict};
 use super::target::{AutoCreate, Nodes};
 use super::{Options, lists};
-use crate::error::XtaskError;
-use crate::{Outcome, output, step};
+use crate::{Failure, Outcome};
+use xtask::XtaskError;
+use xtask::{output, step};
 
 const SUITE: &str = "java";
 const VERSIONS: [&str; 2] = ["3.9.1", kafka::VERSION];
@@ -39,11 +40,11 @@ pub(super) fn run(options: &Options) -> Outcome {
     report::conclude(SUITE, options, &lists, results)
 }
 
-fn drive(version: &str, nodes: &Nodes) -> Result<Vec<(String, Verdict)>, XtaskError> {
+fn drive(version: &str, nodes: &Nodes) -> Result<Vec<(String, Verdict)>, Failure> {
     output::heading(&format!("java client {version}"));
     let (classes, jars) = build(version)?;
     let dir = tempfile::tempdir_in(step::work_dir("compat")?)
-        .map_err(XtaskError::file("make a folder in", "target/compat"))?;
+        .map_err(XtaskError::file("create a directory in", "target/compat"))?;
     let mut cluster = nodes.start(dir.path(), AutoCreate::On)?;
     let log = dir.path().join("driver.log");
     let mut driver = Launch {
@@ -77,7 +78,7 @@ fn drive(version: &str, nodes: &Nodes) -> Result<Vec<(String, Verdict)>, XtaskEr
 }
 
 /// Folder of the compiled drivers, and the class path of the client of this version.
-fn build(version: &str) -> Result<(String, String), XtaskError> {
+fn build(version: &str) -> Result<(String, String), Failure> {
     let jars = maven::class_path(
         &format!("java-client-{version}"),
         &[

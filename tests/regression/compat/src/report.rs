@@ -6,8 +6,9 @@ use std::time::Duration;
 use super::Options;
 use super::lists::{self, Lists};
 use super::target::Target;
-use crate::error::XtaskError;
-use crate::{Outcome, output, step};
+use crate::Outcome;
+use xtask::XtaskError;
+use xtask::{output, step};
 
 /// The share of the denominator that has to pass.
 const PASSED_PERCENT_MIN: usize = 90;
@@ -85,16 +86,11 @@ pub(super) fn conclude(
         lists.excluded,
     ));
     if !regressed.is_empty() {
-        return Err(XtaskError::Refused(format!(
-            "allowed cases did not pass: {}",
-            regressed.join(", ")
-        )));
+        return Err(format!("allowed cases did not pass: {}", regressed.join(", ")).into());
     }
     let is_enough = passed.len() * 100 >= denominator * PASSED_PERCENT_MIN;
     if options.only.is_none() && !is_enough {
-        return Err(XtaskError::Refused(format!(
-            "fewer than {PASSED_PERCENT_MIN} % passed"
-        )));
+        return Err(format!("fewer than {PASSED_PERCENT_MIN} % passed").into());
     }
     Ok(())
 }
@@ -123,5 +119,5 @@ fn save(suite: &str, options: &Options, results: &[CaseResult]) -> Outcome {
         Target::Chronik => lists::dir(suite).join(format!("results{mark}.csv")),
         Target::Kafka => step::work_dir("compat")?.join(format!("{suite}-kafka{mark}.csv")),
     };
-    fs::write(&path, csv).map_err(XtaskError::file("write", &path))
+    Ok(fs::write(&path, csv).map_err(XtaskError::file("write", &path))?)
 }

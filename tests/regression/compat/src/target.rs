@@ -6,7 +6,7 @@ use chronik_local::{ChronikOptions, Cluster, KafkaOptions};
 use clap::ValueEnum;
 
 use super::Options;
-use crate::error::XtaskError;
+use crate::Failure;
 use crate::step;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -30,7 +30,7 @@ pub(super) enum AutoCreate {
 }
 
 impl Nodes {
-    pub(super) fn new(options: &Options) -> Result<Self, XtaskError> {
+    pub(super) fn new(options: &Options) -> Result<Self, Failure> {
         let server = match (options.target, &options.server) {
             (Target::Kafka, _) => PathBuf::new(),
             (Target::Chronik, named) => step::server(named.as_deref())?,
@@ -42,7 +42,7 @@ impl Nodes {
         })
     }
 
-    pub(super) fn start(&self, dir: &Path, auto_create: AutoCreate) -> Result<Cluster, XtaskError> {
+    pub(super) fn start(&self, dir: &Path, auto_create: AutoCreate) -> Result<Cluster, Failure> {
         let auto_create = match auto_create {
             AutoCreate::On => "true",
             AutoCreate::Off => "false",

@@ -1,5 +1,8 @@
 //! Runs the test suites of third-party clients against fresh nodes, and keeps the lists of what must pass.
+//!
+//! `cargo xtask compat` and `cargo xtask schemathesis` run this program.
 
+mod admin_api;
 mod java;
 mod kafka_python;
 mod librdkafka;
@@ -7,15 +10,28 @@ mod lists;
 mod report;
 mod target;
 
+use std::error::Error;
 use std::path::PathBuf;
+use std::process::ExitCode;
 
-use clap::{Args, ValueEnum};
+use clap::{Args, Parser, ValueEnum};
 
 use self::target::Target;
-use crate::Outcome;
+
+type Failure = Box<dyn Error + Send + Sync>;
+type Outcome = Result<(), Failure>;
 
 /// Two cores, and tests that mostly wait.
 const JOBS: usize = 2;
+
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask")]
+enum Command {
+    /// Run a third-party client's own test suite against fresh nodes
+    Compat(Options),
+    /// Send the admin API of three nodes requests generated from its OpenAPI document
+    Schemathesis(admin_api::Options),
+}
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -44,25 +60,21 @@ enum Suite {
     Java,
 }
 
-pub(crate) fn run(options: &Options) -> Outcome {
+fn main() -> ExitCode {
+    let outcome = match Command::parse() {
+        Command::Compat(options) => run(&options),
+        Command::Schemathesis(options) => admin_api::run(&options),
+    };
+    outcome.map_or_else(
+        |error| xtask::output::failure(&*error),
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+fn run(options: &Options) -> Outcome {
     match options.suite {
         Suite::Librdkafka => librdkafka::run(options),
         Suite::KafkaPython => kafka_python::run(options),
         Suite::Java => java::run(options),
     }
-}
-
-/// All suites against a node of this checkout.
-pub(crate) fn run_all() -> Outcome {
-    for suite in [Suite::Java, Suite::KafkaPython, Suite::Librdkafka] {
-        run(&Options {
-            suite,
-            target: Target::Chronik,
-            only: None,
-            nodes: 1,
-            server: None,
-            jobs: JOBS,
-        })?;
-    }
-    Ok(())
 }

@@ -9,7 +9,8 @@ use std::path::PathBuf;
 
 use chronik_local::workspace_dir;
 
-use crate::error::XtaskError;
+use crate::Failure;
+use xtask::XtaskError;
 
 pub(super) struct Lists {
     /// Names with an optional second word that a suite may interpret.
@@ -31,9 +32,9 @@ pub(super) fn mark(nodes: usize) -> String {
     }
 }
 
-pub(super) fn read(suite: &str, nodes: usize) -> Result<Lists, XtaskError> {
+pub(super) fn read(suite: &str, nodes: usize) -> Result<Lists, Failure> {
     let dir = dir(suite);
-    let lines = |file: &str| -> Result<Vec<String>, XtaskError> {
+    let lines = |file: &str| -> Result<Vec<String>, Failure> {
         let path = dir.join(file);
         let text = fs::read_to_string(&path).map_err(XtaskError::file("read", &path))?;
         Ok(entries(&text))

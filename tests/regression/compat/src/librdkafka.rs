@@ -16,8 +16,9 @@ use chronik_local::{Launch, LocalError, target_dir, wait};
 use super::report::{self, CaseResult, Verdict};
 use super::target::{AutoCreate, Nodes};
 use super::{Options, lists};
-use crate::error::XtaskError;
-use crate::{Outcome, output, step};
+use crate::{Failure, Outcome};
+use xtask::XtaskError;
+use xtask::{output, step};
 
 const SUITE: &str = "librdkafka";
 /// The crate that carries librdkafka 2.12.1 with its tests.
@@ -68,7 +69,7 @@ pub(super) fn run(options: &Options) -> Outcome {
 }
 
 /// Fetches the crate, copies its C sources and builds library and tests once; returns the folder of the tests.
-fn build() -> Result<PathBuf, XtaskError> {
+fn build() -> Result<PathBuf, Failure> {
     foreign::require("g++", INSTALL)?;
     require_header("/usr/include/rapidjson/document.h")?;
     require_header("/usr/include/zstd.h")?;
@@ -161,13 +162,10 @@ fn groups(denominator: &[(String, Option<String>)], only: Option<&str>) -> Vec<G
         .collect()
 }
 
-fn run_group(
-    runner_dir: &Path,
-    group: &Group,
-    nodes: &Nodes,
-) -> Result<Vec<CaseResult>, XtaskError> {
+fn run_group(runner_dir: &Path, group: &Group, nodes: &Nodes) -> Result<Vec<CaseResult>, Failure> {
     let logs = step::work_dir("compat/librdkafka")?;
-    let dir = tempfile::tempdir_in(&logs).map_err(XtaskError::file("make a folder in", &logs))?;
+    let dir =
+        tempfile::tempdir_in(&logs).map_err(XtaskError::file("create a directory in", &logs))?;
     let auto_create = match group.scenario.as_deref() {
         Some(NO_AUTO_CREATE) => AutoCreate::Off,
         _ => AutoCreate::On,

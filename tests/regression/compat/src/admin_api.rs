@@ -7,8 +7,8 @@ use chronik_local::{ChronikOptions, probe};
 use clap::Args;
 use regression::schemathesis;
 
-use crate::error::XtaskError;
-use crate::{Outcome, output, step};
+use crate::Outcome;
+use xtask::{output, step};
 
 const NODES: usize = 3;
 
@@ -16,7 +16,7 @@ const NODES: usize = 3;
 pub(crate) struct Options {
     /// Number of requests per operation
     #[arg(long, default_value_t = 300)]
-    questions: u32,
+    requests: u32,
     /// Seed for generating the requests
     #[arg(long, default_value_t = 1)]
     seed: u32,
@@ -33,26 +33,23 @@ pub(crate) fn run(options: &Options) -> Outcome {
     let created = probe::create_topic(cluster.node(1).kafka_address(), "orders", 3, 3);
     if !matches!(created, Ok(0)) {
         let message = format!("the topic was not created: {created:?}");
-        return Err(XtaskError::Refused(message));
+        return Err(message.into());
     }
     let address = cluster
         .node(1)
         .admin_address()
         .expect("Chronik has an admin listener");
-    output::heading(&format!(
-        "{} questions to each operation",
-        options.questions
-    ));
+    output::heading(&format!("{} requests to each operation", options.requests));
     let url = format!("http://{address}/openapi.json");
-    let said = schemathesis::try_api(&url, options.questions, options.seed, PASSED_OVER)?;
-    output::line(&said);
+    let report = schemathesis::try_api(&url, options.requests, options.seed, EXCLUDED_PATHS)?;
+    output::line(&report);
     cluster.stop()?;
-    let offences = cluster.unexpected_errors(&[])?;
-    match offences.is_empty() {
+    let errors = cluster.unexpected_errors(&[])?;
+    match errors.is_empty() {
         true => Ok(()),
-        false => Err(XtaskError::Refused(offences.join("\n"))),
+        false => Err(errors.join("\n").into()),
     }
 }
 
 /// The event stream never ends, and removing a node would end the test.
-const PASSED_OVER: &str = "/v1/cluster/events|/v1/placement/remove-node";
+const EXCLUDED_PATHS: &str = "/v1/cluster/events|/v1/placement/remove-node";

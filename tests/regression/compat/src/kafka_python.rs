@@ -13,8 +13,9 @@ use chronik_local::{Launch, LocalError, target_dir, wait};
 use super::report::{self, CaseResult, Verdict};
 use super::target::{AutoCreate, Nodes};
 use super::{Options, lists};
-use crate::error::XtaskError;
-use crate::{Outcome, output, step};
+use crate::{Failure, Outcome};
+use xtask::XtaskError;
+use xtask::{output, step};
 
 const SUITE: &str = "kafka-python";
 const VERSION: &str = "3.0.12";
@@ -75,7 +76,7 @@ pub(super) fn run(options: &Options) -> Outcome {
     report::conclude(SUITE, options, &lists, results)
 }
 
-fn install() -> Result<Suite, XtaskError> {
+fn install() -> Result<Suite, Failure> {
     let python = venv::python("kafka-python-suite", REQUIREMENTS)?;
     let dir = target_dir()
         .join("foreign")
@@ -112,10 +113,10 @@ fn install() -> Result<Suite, XtaskError> {
 }
 
 impl Suite {
-    fn run_case(&self, name: &str, nodes: &Nodes) -> Result<CaseResult, XtaskError> {
+    fn run_case(&self, name: &str, nodes: &Nodes) -> Result<CaseResult, Failure> {
         let logs = step::work_dir("compat/kafka-python")?;
-        let dir =
-            tempfile::tempdir_in(&logs).map_err(XtaskError::file("make a folder in", &logs))?;
+        let dir = tempfile::tempdir_in(&logs)
+            .map_err(XtaskError::file("create a directory in", &logs))?;
         let cluster = nodes.start(dir.path(), AutoCreate::On)?;
         let log = logs.join(format!("{}.log", file_name(name)));
         // The log is appended to, and only this run counts.
@@ -161,7 +162,7 @@ impl Suite {
     }
 }
 
-fn verdict(code: Option<i32>, log: &Path) -> Result<Verdict, XtaskError> {
+fn verdict(code: Option<i32>, log: &Path) -> Result<Verdict, Failure> {
     let text = std::fs::read_to_string(log).map_err(XtaskError::file("read", log))?;
     let last = text
         .lines()
