@@ -34,8 +34,7 @@ zstandard==0.25.0
 ";
 const BOUND: Duration = Duration::from_secs(180);
 /// A module of the suite that its source distribution lacks.
-const LEFT_OUT_MODULE: &str =
-    include_str!("../../../tests/regression/compat/kafka-python/service.py");
+const LEFT_OUT_MODULE: &str = include_str!("../kafka-python/service.py");
 /// pytest's exit code for "no test was selected".
 const NOTHING_RAN: i32 = 5;
 

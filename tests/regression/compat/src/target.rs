@@ -7,7 +7,7 @@ use clap::ValueEnum;
 
 use super::Options;
 use crate::Failure;
-use crate::step;
+use xtask::step;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Target {
