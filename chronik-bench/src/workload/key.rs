@@ -245,7 +245,7 @@ mod tests {
         let path = dir.path().join("keys");
         let spec = format!("file:{}", path.display());
         let rejected = || spec.parse::<KeySpec>().unwrap_err().to_string();
-        assert!(rejected().contains("that is there"));
+        assert!(rejected().contains("an existing file"));
         for wrong in ["", "\n", "a\n\nb\n"] {
             std::fs::write(&path, wrong).unwrap();
             assert!(rejected().contains("on each line"), "{wrong:?}");

@@ -70,7 +70,7 @@ fn row(verdict: &Verdict, scenario: &Scenario) -> String {
     let mut gaps = verdict.gap_ms.to_string();
     for (number, library) in (0..).zip(&scenario.workload.black_box) {
         let gap = verdict.black_box_gaps_ms.get(&number);
-        let gap = gap.map_or("no ack".to_owned(), u64::to_string);
+        let gap = gap.map_or("started too late".to_owned(), u64::to_string);
         gaps.push_str(&format!(", {} {gap}", library.name()));
     }
     let anomalies = verdict

@@ -198,11 +198,12 @@ pub(crate) fn compute_verdict(
         acked_records: timeline.acked_records,
         final_records: facts.final_records,
         gap_ms: timeline.longest_gap_ns(facts.load_end_ns).0 / 1_000_000,
-        black_box_gaps_ms: timeline
-            .black_box_gaps_ns
-            .iter()
-            .map(|(number, ns)| (*number, ns / 1_000_000))
-            .collect(),
+        black_box_gaps_ms: timeline.black_box_gaps_ms(
+            facts
+                .injections
+                .first()
+                .map_or(u64::MAX, |first| first.at_ns),
+        ),
         recovery_ms: timeline
             .recovery_ns(facts.healed_ns)
             .map(|recovery| recovery / 1_000_000),

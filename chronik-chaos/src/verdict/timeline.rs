@@ -14,7 +14,8 @@ pub(crate) struct Timeline {
     /// For each black-box producer and partition, the time of the last acknowledgement.
     last_black_box_ack_ns: BTreeMap<(u32, String), u64>,
     /// For each black-box producer, the longest time without an acknowledgement from one partition.
-    pub(crate) black_box_gaps_ns: BTreeMap<u32, u64>,
+    black_box_gaps_ns: BTreeMap<u32, u64>,
+    first_black_box_ack_ns: BTreeMap<u32, u64>,
     /// For each partition, when batches were sent and acknowledged.
     pub(crate) acked: BTreeMap<String, Vec<(u64, u64)>>,
     pub(crate) acked_records: u64,
@@ -91,7 +92,17 @@ impl Timeline {
         }
         if is_ack {
             self.last_black_box_ack_ns.insert(key, now_ns);
+            self.first_black_box_ack_ns.entry(number).or_insert(now_ns);
         }
+    }
+
+    /// Returns the longest gap of each black-box producer that was writing by this time. One that started later may
+    /// have missed a fault.
+    pub(crate) fn black_box_gaps_ms(&self, started_by_ns: u64) -> BTreeMap<u32, u64> {
+        let gaps = self.black_box_gaps_ns.iter();
+        gaps.filter(|(number, _)| self.first_black_box_ack_ns[number] <= started_by_ns)
+            .map(|(number, ns)| (*number, ns / 1_000_000))
+            .collect()
     }
 
     /// Time from the heal until every partition had acknowledged a batch sent after it; `None` if one never did.
@@ -207,6 +218,8 @@ mod tests {
             timeline.extend_black_box_gap(1, "t/0", now_ns, is_ack);
         }
         assert_eq!(timeline.black_box_gaps_ns, [(1, 80)].into());
+        assert_eq!(timeline.black_box_gaps_ms(500).len(), 1);
+        assert!(timeline.black_box_gaps_ms(499).is_empty());
     }
 
     #[test]

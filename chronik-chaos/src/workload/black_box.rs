@@ -57,13 +57,25 @@ impl Library {
                 .map(String::from)
                 .to_vec());
         }
+        let artifacts = [
+            ("org.apache.kafka", "kafka-clients", kafka::VERSION),
+            ("org.slf4j", "slf4j-nop", "1.7.36"),
+        ];
+        let jars = foreign::maven::class_path("black-box-jars", &artifacts)?;
         let dir = target_dir().join("foreign/black-box-java");
-        let source = dir.join("BlackBox.java");
         foreign::install_once(&dir, JAVA_PROGRAM, || {
-            fs::write(&source, JAVA_PROGRAM).map_err(LocalError::file("write", &source))
+            let source = dir.join("BlackBox.java");
+            fs::write(&source, JAVA_PROGRAM).map_err(LocalError::file("write", &source))?;
+            foreign::run(
+                "javac",
+                Command::new("javac").args(["-cp", &jars]).arg(&source),
+            )
+            .map(drop)
         })?;
-        let source = source.display().to_string();
-        Ok(["java", "-Xmx256m", "-cp", &kafka::class_path()?, &source]
+        // No DNS server is reachable from inside a run, so each lookup would wait for its timeout.
+        let no_dns = "-Djdk.net.hosts.file=/etc/hosts";
+        let class_path = format!("{}:{jars}", dir.display());
+        Ok(["java", "-Xmx256m", no_dns, "-cp", &class_path, "BlackBox"]
             .map(String::from)
             .to_vec())
     }
