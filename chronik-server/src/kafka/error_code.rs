@@ -2,7 +2,7 @@
 
 use chronik_core::catalog::CatalogError;
 use chronik_core::consumer_group;
-use chronik_core::partition::producers::SequenceRefused;
+use chronik_core::partition::producers::SequenceError;
 use chronik_records::BatchError;
 use chronik_records::{InvalidBatch, RecordsError};
 
@@ -120,14 +120,14 @@ impl From<&AppendError> for ErrorCode {
     }
 }
 
-impl From<&SequenceRefused> for ErrorCode {
-    fn from(error: &SequenceRefused) -> Self {
+impl From<&SequenceError> for ErrorCode {
+    fn from(error: &SequenceError) -> Self {
         match error {
-            SequenceRefused::OutOfOrder { .. } | SequenceRefused::EpochNotAtZero { .. } => {
+            SequenceError::OutOfOrder { .. } | SequenceError::EpochNotAtZero { .. } => {
                 ErrorCode::OutOfOrderSequenceNumber
             }
-            SequenceRefused::OldEpoch { .. } => ErrorCode::InvalidProducerEpoch,
-            SequenceRefused::Incomplete => ErrorCode::InvalidRecord,
+            SequenceError::OldEpoch { .. } => ErrorCode::InvalidProducerEpoch,
+            SequenceError::Incomplete => ErrorCode::InvalidRecord,
         }
     }
 }

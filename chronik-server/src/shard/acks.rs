@@ -1,6 +1,6 @@
 //! Responses to the callers that wait for a partition's proposal: producers and DeleteRecords.
 
-use chronik_core::partition::{self, Answer};
+use chronik_core::partition::{self, Outcome};
 use tokio::sync::oneshot;
 
 use super::event::{AppendError, Appended, GroupError, Hint, TrimError};
@@ -17,7 +17,7 @@ pub(crate) enum Ticket {
 /// The outcome of a proposal, pending delivery to its caller.
 pub(crate) struct PendingAck {
     ticket: Ticket,
-    outcome: Answer,
+    outcome: Outcome,
     /// The leader that the client should use instead.
     hint: Hint,
     /// Returned to the producer together with its offset.
@@ -25,7 +25,7 @@ pub(crate) struct PendingAck {
 }
 
 impl PendingAck {
-    pub(crate) fn new(replica: &Replica, ticket: Ticket, outcome: Answer) -> PendingAck {
+    pub(crate) fn new(replica: &Replica, ticket: Ticket, outcome: Outcome) -> PendingAck {
         let partition = replica.partition();
         PendingAck {
             ticket,
@@ -40,22 +40,22 @@ impl PendingAck {
         match self.ticket {
             Ticket::Append(reply) => {
                 let result = match self.outcome {
-                    Answer::Appended { base_offset } | Answer::Written { base_offset } => {
+                    Outcome::Appended { base_offset } | Outcome::Written { base_offset } => {
                         Ok(Appended {
                             base_offset,
                             log_start_offset,
                         })
                     }
-                    Answer::Refused(partition::Refused::Sequence(error)) => Err(error.into()),
-                    Answer::NotLeader(_) => Err(AppendError::NotLeader(self.hint)),
-                    Answer::NotEnoughReplicas => Err(AppendError::NotEnoughReplicas),
-                    Answer::Unknown | Answer::Done => Err(AppendError::Unknown),
+                    Outcome::Rejected(partition::Rejected::Sequence(error)) => Err(error.into()),
+                    Outcome::NotLeader(_) => Err(AppendError::NotLeader(self.hint)),
+                    Outcome::NotEnoughReplicas => Err(AppendError::NotEnoughReplicas),
+                    Outcome::Unknown | Outcome::Done => Err(AppendError::Unknown),
                 };
                 let _ = reply.send(result);
             }
             Ticket::Trim(reply) => {
                 let result = match self.outcome {
-                    Answer::Done => Ok(log_start_offset),
+                    Outcome::Done => Ok(log_start_offset),
                     _ => Err(GroupError::NotLeader(self.hint).into()),
                 };
                 let _ = reply.send(result);

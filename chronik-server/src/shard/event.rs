@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{Outcome, Proposal};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::Acks;
-use chronik_core::partition::producers::{Producer, SequenceRefused};
+use chronik_core::partition::producers::{Producer, SequenceError};
 use chronik_core::raft::Fetch;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_records::BatchHeader;
@@ -373,7 +373,7 @@ pub enum AppendError {
     #[error("this node does not know the partition")]
     UnknownGroup,
     #[error(transparent)]
-    Sequence(#[from] SequenceRefused),
+    Sequence(#[from] SequenceError),
     #[error("fewer replicas are in sync than min.insync.replicas requires")]
     NotEnoughReplicas,
     #[error("the node is overloaded; retry later")]

@@ -170,7 +170,7 @@ impl Shard {
             replica.persisted(number, &mut self.actions);
             replica.drain(&mut self.actions);
             for action in self.actions.drain(..) {
-                if let Action::Answer(ticket, outcome) = action {
+                if let Action::Respond(ticket, outcome) = action {
                     PendingAck::new(replica, ticket, outcome).complete();
                 }
             }

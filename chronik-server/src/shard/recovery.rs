@@ -112,7 +112,7 @@ impl Replayed {
     fn created(group: GroupUid) -> Replayed {
         match group {
             GroupUid::META => Replayed::metadata(Stored::new(Vec::new())),
-            _ => Replayed::Partition(Box::new(Restore::born(Vec::new()))),
+            _ => Replayed::Partition(Box::new(Restore::new_group(Vec::new()))),
         }
     }
 

@@ -45,7 +45,7 @@ fn leader(state: State) -> Replica {
 }
 
 fn partition() -> Replica {
-    let replica = Restore::born(vec![ME.0]).into_replica(&settings(GROUP, ME));
+    let replica = Restore::new_group(vec![ME.0]).into_replica(&settings(GROUP, ME));
     leader(State::Partition(Box::new(PartitionReplica::new(replica))))
 }
 
@@ -146,7 +146,9 @@ fn a_partition_is_recovered_from_its_checkpoint() {
         state: Bytes::from_static(b"kept"),
     };
     let records = before.partition_mut().expect("a partition");
-    records.core_mut().order(Ticket::Unawaited, kept, None);
+    records
+        .core_mut()
+        .propose_control(Ticket::Unawaited, kept, None);
     run_to_idle(&mut before);
     let mut after = restart(&before);
     assert_eq!(before.group().members(), after.group().members());

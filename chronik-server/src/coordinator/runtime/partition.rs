@@ -274,7 +274,7 @@ impl<M: StateMachine> Serving<M> {
             });
             // This still means a majority has it. Requiring more would block the coordinator as soon as one
             // replica is down.
-            let acks = Acks::All { least_replicas: 1 };
+            let acks = Acks::All { min_replicas: 1 };
             match appends.push(
                 group,
                 &self.config,

@@ -67,7 +67,7 @@ impl Shard {
                 Action::Raft(RaftAction::Committed { .. } | RaftAction::SnapshotWanted) => {
                     unreachable!("replicas handle these themselves")
                 }
-                Action::Answer(ticket, outcome) => {
+                Action::Respond(ticket, outcome) => {
                     self.acks.push(PendingAck::new(replica, ticket, outcome))
                 }
                 Action::HighWatermark(offset) => {

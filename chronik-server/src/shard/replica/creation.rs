@@ -95,7 +95,7 @@ impl ReplicaCreation {
             _ => {
                 let restore = match voters.is_empty() {
                     true => Restore::joining(),
-                    false => Restore::born(voters),
+                    false => Restore::new_group(voters),
                 };
                 State::Partition(Box::new(PartitionReplica::new(
                     restore.into_replica(settings),

@@ -137,7 +137,7 @@ impl ReplicaTable {
         epoch: Option<i32>,
     ) {
         if let Some(partition) = self.touch(group).and_then(Replica::partition_mut) {
-            partition.core_mut().order(ticket, control, epoch);
+            partition.core_mut().propose_control(ticket, control, epoch);
         }
     }
 

@@ -66,7 +66,7 @@ impl Control {
         let mut input = Reader::new(data);
         match input.i64()? {
             MARK => {}
-            other => return Err(input.unknown("mark of an order", other as u64)),
+            other => return Err(input.unknown("control entry marker", other as u64)),
         }
         let control = match input.u8()? {
             TRIM => Control::Trim {
@@ -81,7 +81,7 @@ impl Control {
                 now_ms: input.i64()?,
                 cutoff_ms: input.i64()?,
             }),
-            other => return Err(input.unknown("order to a partition", other.into())),
+            other => return Err(input.unknown("control entry type", other.into())),
         };
         input.end()?;
         Ok(control)

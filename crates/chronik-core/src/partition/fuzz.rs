@@ -32,14 +32,14 @@ pub fn step_peer_messages(bytes: &[u8]) {
     let mut input = Input(bytes.iter());
     let restore = match input.below(4) {
         0 => Restore::joining(),
-        _ => Restore::born(vec![1, 2, 3]),
+        _ => Restore::new_group(vec![1, 2, 3]),
     };
     let mut replica: Replica<()> = restore.into_replica(&SETTINGS);
     while input.0.len() > 0 {
         match input.below(16) {
-            0 => replica.tick(),
+            0 => replica.group_mut().tick(),
             1 => win_election(&mut replica),
-            2 => _ = replica.read_index(),
+            2 => _ = replica.group_mut().read_index(),
             3 => {
                 let bytes = batch_bytes(0, 0, -1);
                 let header = BatchHeader::read(&bytes).expect("a whole batch");
@@ -59,7 +59,7 @@ pub fn step_peer_messages(bytes: &[u8]) {
 
 fn win_election(replica: &mut Replica<()>) {
     persist(replica);
-    replica.campaign();
+    replica.group_mut().campaign();
     let term = replica.group().term() + 1;
     for msg_type in [
         MessageType::MsgRequestPreVoteResponse,

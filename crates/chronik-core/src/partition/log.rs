@@ -6,7 +6,7 @@ use bytes::Bytes;
 use chronik_records::batch::{self, BatchHeader};
 
 use super::control::Control;
-use super::producers::{Producers, Seen, SequenceRefused, Undo, Verdict};
+use super::producers::{BatchMetadata, Producers, SequenceError, Undo, Verdict};
 use crate::wire::{Reader, WireError, Writer};
 
 /// The state that a leader needs for the next append, and every replica for its own reads.
@@ -64,13 +64,13 @@ pub enum Appended {
         base_offset: i64,
     },
     /// It is a duplicate of a batch in the log; the response waits until `last_offset` is committed.
-    Before(Seen),
+    Duplicate(BatchMetadata),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum Rejected {
     #[error(transparent)]
-    Sequence(#[from] SequenceRefused),
+    Sequence(#[from] SequenceError),
 }
 
 const STATE_VERSION: u8 = 4;
@@ -106,10 +106,10 @@ impl Log {
     }
 
     /// Decides where a batch goes. Nothing changes until it is [recorded](Log::record).
-    pub fn place(&self, batch: &BatchHeader) -> Result<Appended, Refused> {
-        match self.producers.judge(batch)? {
+    pub fn place(&self, batch: &BatchHeader) -> Result<Appended, Rejected> {
+        match self.producers.check_sequence(batch)? {
             Verdict::New => Ok(self.place_at_end()),
-            Verdict::Duplicate(seen) => Ok(Appended::Before(seen)),
+            Verdict::Duplicate(seen) => Ok(Appended::Duplicate(seen)),
         }
     }
 
@@ -127,7 +127,7 @@ impl Log {
             "a log has no gap and no overlap"
         );
         let began_epoch = self.begin_epoch(batch.leader_epoch);
-        let undo = self.producers.remember(batch, batch.base_offset);
+        let undo = self.producers.record(batch, batch.base_offset);
         self.end_offset = batch.next_offset();
         self.recorded.push_back(Recorded {
             end_offset: self.end_offset,
@@ -171,7 +171,7 @@ impl Log {
         let began_epoch = self.begin_epoch(epoch);
         let mut undo = Vec::new();
         let control = Control::is(data)
-            .then(|| Control::decode(data).expect("a leader of this version wrote this order"));
+            .then(|| Control::decode(data).expect("control entries are validated on receipt"));
         // Not at commit: replicas learn of commits at different points among the batches that follow.
         if let Some(Control::ExpireProducers(expiry)) = control
             && index > self.producers_as_of
@@ -191,7 +191,7 @@ impl Log {
                 "a log has no overlap"
             );
             if index > self.producers_as_of {
-                undo.extend(self.producers.remember(&header, header.base_offset));
+                undo.extend(self.producers.record(&header, header.base_offset));
             }
             self.end_offset = header.next_offset();
         }
@@ -284,7 +284,7 @@ impl Log {
         while let Some(entry) = self.uncommitted.pop_front_if(|entry| entry.index <= index) {
             self.high_watermark = entry.end_offset;
             if let Some(control) = entry.control {
-                self.carry_out(control);
+                self.apply_control(control);
             }
         }
         assert!(
@@ -437,7 +437,7 @@ impl Log {
     }
 
     /// Applies a committed control entry. After a snapshot some are replayed that are older than the snapshot's state.
-    fn carry_out(&mut self, control: Control) {
+    fn apply_control(&mut self, control: Control) {
         let offset = control.offset();
         if let Control::Keep { offset, state } = control
             && self.kept.as_ref().is_none_or(|(kept, _)| *kept <= offset)

@@ -12,6 +12,6 @@ mod validate;
 mod tests;
 
 pub use control::Control;
-pub use log::{Appended, EpochStart, Log, Refused};
-pub use replica::{Acks, Action, Answer, Replica};
+pub use log::{Appended, EpochStart, Log, Rejected};
+pub use replica::{Acks, Action, Outcome, Replica};
 pub use restore::Restore;

@@ -34,12 +34,12 @@ struct TimeMark {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Producer {
     pub epoch: i16,
-    pub batches: VecDeque<Seen>,
+    pub batches: VecDeque<BatchMetadata>,
 }
 
 /// A batch that was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct BatchMetadata {
     pub first_sequence: i32,
     pub last_sequence: i32,
     pub base_offset: i64,
@@ -63,7 +63,7 @@ enum Before {
     /// Nothing, or an older epoch.
     Other(Option<Producer>),
     /// The same state without the newest batch, plus the batch that it evicted.
-    Same { oldest: Option<Seen> },
+    Same { oldest: Option<BatchMetadata> },
     /// The entry is an expiry, and these were the time marks.
     Marks(Vec<TimeMark>),
 }
@@ -73,36 +73,36 @@ enum Before {
 pub enum Verdict {
     New,
     /// It was appended before: the response is that of the original.
-    Duplicate(Seen),
+    Duplicate(BatchMetadata),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SequenceRefused {
+pub enum SequenceError {
     #[error("sequence {got} does not follow {last}")]
     OutOfOrder { got: i32, last: i32 },
     #[error("a new producer epoch begins with sequence 0, not {got}")]
     EpochNotAtZero { got: i32 },
     #[error("producer epoch {got} is older than {current}")]
     OldEpoch { got: i16, current: i16 },
-    #[error("a batch of an idempotent producer has a sequence and an epoch")]
+    #[error("a batch of an idempotent producer needs a sequence and an epoch")]
     Incomplete,
 }
 
 impl Producers {
     /// Checks a batch's sequence and epoch against everything appended so far. Batches without a producer id are always
     /// new.
-    pub fn judge(&self, batch: &BatchHeader) -> Result<Verdict, SequenceRefused> {
+    pub fn check_sequence(&self, batch: &BatchHeader) -> Result<Verdict, SequenceError> {
         if !batch.is_idempotent() {
             return Ok(Verdict::New);
         }
         if batch.base_sequence < 0 || batch.producer_epoch < 0 {
-            return Err(SequenceRefused::Incomplete);
+            return Err(SequenceError::Incomplete);
         }
         let Some(producer) = self.by_id.get(&batch.producer_id) else {
             return Ok(Verdict::New);
         };
         if batch.producer_epoch < producer.epoch {
-            return Err(SequenceRefused::OldEpoch {
+            return Err(SequenceError::OldEpoch {
                 got: batch.producer_epoch,
                 current: producer.epoch,
             });
@@ -110,18 +110,18 @@ impl Producers {
         if batch.producer_epoch > producer.epoch {
             return match batch.base_sequence {
                 0 => Ok(Verdict::New),
-                got => Err(SequenceRefused::EpochNotAtZero { got }),
+                got => Err(SequenceError::EpochNotAtZero { got }),
             };
         }
-        producer.judge(batch.base_sequence, last_sequence(batch))
+        producer.check_sequence(batch.base_sequence, last_sequence(batch))
     }
 
     /// Records a batch that is in the log at `base_offset`. Returns none if it changes no producer state.
-    pub(super) fn remember(&mut self, batch: &BatchHeader, base_offset: i64) -> Option<Undo> {
+    pub(super) fn record(&mut self, batch: &BatchHeader, base_offset: i64) -> Option<Undo> {
         if !batch.is_idempotent() {
             return None;
         }
-        let seen = Seen {
+        let seen = BatchMetadata {
             first_sequence: batch.base_sequence,
             last_sequence: last_sequence(batch),
             base_offset,
@@ -147,7 +147,7 @@ impl Producers {
         Some(Undo {
             producer: batch.producer_id,
             before,
-            evicted: self.forget_oldest(),
+            evicted: self.evict_oldest(),
         })
     }
 
@@ -259,7 +259,7 @@ impl Producers {
     }
 
     /// Depends on the log's order only, so that all replicas forget the same ones.
-    fn forget_oldest(&mut self) -> Vec<(i64, Producer)> {
+    fn evict_oldest(&mut self) -> Vec<(i64, Producer)> {
         if self.by_id.len() <= MAX_PRODUCERS {
             return Vec::new();
         }
@@ -304,7 +304,7 @@ impl Undo {
             1 => Before::Other(Some(Producer::decode(input)?)),
             2 => Before::Same { oldest: None },
             3 => Before::Same {
-                oldest: Some(Seen::decode(input)?),
+                oldest: Some(BatchMetadata::decode(input)?),
             },
             4 => Before::Marks(decode_marks(input)?),
             other => return Err(input.unknown("producer undo", other.into())),
@@ -320,7 +320,7 @@ impl Undo {
     }
 }
 
-impl Seen {
+impl BatchMetadata {
     fn encode(&self, out: &mut Writer) {
         out.i32(self.first_sequence).i32(self.last_sequence);
         out.i64(self.base_offset)
@@ -328,8 +328,8 @@ impl Seen {
             .i64(self.max_timestamp);
     }
 
-    fn decode(input: &mut Reader<'_>) -> Result<Seen, WireError> {
-        Ok(Seen {
+    fn decode(input: &mut Reader<'_>) -> Result<BatchMetadata, WireError> {
+        Ok(BatchMetadata {
             first_sequence: input.i32()?,
             last_sequence: input.i32()?,
             base_offset: input.i64()?,
@@ -348,7 +348,7 @@ impl Producer {
     fn decode(input: &mut Reader<'_>) -> Result<Producer, WireError> {
         let epoch = input.i16()?;
         let batches = (0..input.count(32)?)
-            .map(|_| Seen::decode(input))
+            .map(|_| BatchMetadata::decode(input))
             .collect::<Result<VecDeque<_>, _>>()?;
         if batches.is_empty() {
             return Err(input.unknown("batches of a producer", 0));
@@ -356,9 +356,10 @@ impl Producer {
         Ok(Producer { epoch, batches })
     }
 
-    fn judge(&self, first: i32, last: i32) -> Result<Verdict, SequenceRefused> {
-        let repeated = |seen: &&Seen| seen.first_sequence == first && seen.last_sequence == last;
-        if let Some(seen) = self.batches.iter().find(repeated) {
+    fn check_sequence(&self, first: i32, last: i32) -> Result<Verdict, SequenceError> {
+        let duplicate =
+            |seen: &&BatchMetadata| seen.first_sequence == first && seen.last_sequence == last;
+        if let Some(seen) = self.batches.iter().find(duplicate) {
             return Ok(Verdict::Duplicate(*seen));
         }
         let newest = self
@@ -366,10 +367,10 @@ impl Producer {
             .back()
             .expect("a known producer has appended")
             .last_sequence;
-        if first == following(newest) {
+        if first == next_sequence(newest) {
             Ok(Verdict::New)
         } else {
-            Err(SequenceRefused::OutOfOrder {
+            Err(SequenceError::OutOfOrder {
                 got: first,
                 last: newest,
             })
@@ -403,7 +404,7 @@ fn decode_marks(input: &mut Reader<'_>) -> Result<Vec<TimeMark>, WireError> {
 }
 
 /// Sequences count from 0 to `i32::MAX` and then wrap around.
-fn following(sequence: i32) -> i32 {
+fn next_sequence(sequence: i32) -> i32 {
     if sequence == i32::MAX {
         0
     } else {

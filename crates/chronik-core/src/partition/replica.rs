@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Bytes, BytesMut};
 use chronik_fault::{Fault, Planted};
 use chronik_records::batch::{self, BatchHeader};
-use raft::eraftpb::{Entry, Message};
+use raft::eraftpb::Message;
 
 use super::control::Control;
-use super::log::{Appended, Log, Refused};
+use super::log::{Appended, Log, Rejected};
 use super::validate::validate;
 use crate::raft::{
-    Change, ChangeRejected, Fetch, Install, InvalidMessage, Leadership, Persist, ProposeRejected,
-    RaftAction, RaftGroup, Settings, TransferRejected, Trim,
+    Install, InvalidMessage, Leadership, Persist, ProposeRejected, RaftAction, RaftGroup, Settings,
+    Trim,
 };
 use crate::wire::Writer;
 
@@ -26,12 +26,12 @@ pub enum Acks {
     /// Once it is durable here; another leader may drop it.
     Leader,
     /// Once it is committed and the given number of replicas hold it durably.
-    All { least_replicas: usize },
+    All { min_replicas: usize },
 }
 
 /// The result of a batch or a control entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Outcome {
     /// It is committed.
     Appended { base_offset: i64 },
     /// It is durable on the leader, and nothing more is promised.
@@ -41,7 +41,7 @@ pub enum Answer {
     /// It was not proposed: the ISR is smaller than the required number of replicas.
     NotEnoughReplicas,
     /// It is not in the log and never was proposed.
-    Refused(Refused),
+    Rejected(Rejected),
     /// It was not proposed: this replica does not lead, or not in the epoch that the sender expected.
     NotLeader(Leadership),
     /// It was proposed, but leadership changed: the new leader decides whether it commits.
@@ -53,7 +53,7 @@ pub enum Answer {
 pub enum Action<T> {
     /// Any action of the Raft group except commit notifications, which the replica handles itself.
     Raft(RaftAction),
-    Answer(T, Answer),
+    Respond(T, Outcome),
     /// Consumers may see the records below this offset.
     HighWatermark(i64),
     /// Records below this offset are deleted on all replicas: storage that holds only such records may be trimmed.
@@ -65,25 +65,25 @@ pub struct Replica<T> {
     group: RaftGroup,
     log: Log,
     /// Batches that have no offset yet. They wait here during a leadership transfer.
-    arrived: VecDeque<Arrived<T>>,
+    queued: VecDeque<Queued<T>>,
     /// Proposals in log order, keyed by the number of replicas required, so that a request for more replicas than are
     /// available does not block requests that need fewer.
     proposed: BTreeMap<usize, VecDeque<Proposed<T>>>,
     /// The same, for requests that wait only for this replica's disk.
     written: VecDeque<Proposed<T>>,
     /// Duplicate batches whose original is not committed yet.
-    repeated: Vec<Repeated<T>>,
+    duplicates: Vec<Duplicate<T>>,
     actions: Vec<RaftAction>,
     planted: Planted,
 }
 
-struct Arrived<T> {
+struct Queued<T> {
     ticket: T,
-    what: What,
+    payload: Payload,
     expected_epoch: Option<i32>,
 }
 
-enum What {
+enum Payload {
     Batch(BatchHeader, BytesMut, Acks),
     Control(Control),
 }
@@ -91,10 +91,10 @@ enum What {
 struct Proposed<T> {
     ticket: T,
     index: u64,
-    answer: Answer,
+    outcome: Outcome,
 }
 
-struct Repeated<T> {
+struct Duplicate<T> {
     ticket: T,
     base_offset: i64,
     last_offset: i64,
@@ -111,10 +111,10 @@ impl<T> Replica<T> {
         Replica {
             group,
             log,
-            arrived: VecDeque::new(),
+            queued: VecDeque::new(),
             proposed: BTreeMap::new(),
             written: VecDeque::new(),
-            repeated: Vec::new(),
+            duplicates: Vec::new(),
             actions: Vec::new(),
             planted: settings.planted,
         }
@@ -135,7 +135,7 @@ impl<T> Replica<T> {
 
     /// Returns the number of batches that wait for leadership to be transferred, lost or confirmed.
     pub fn parked(&self) -> usize {
-        self.arrived.len()
+        self.queued.len()
     }
 
     /// Queues a validated batch; its offset is assigned when the replica is drained. With `expected_epoch`, it is
@@ -148,20 +148,20 @@ impl<T> Replica<T> {
         acks: Acks,
         expected_epoch: Option<i32>,
     ) {
-        let what = What::Batch(header, bytes, acks);
-        self.arrived.push_back(Arrived {
+        let payload = Payload::Batch(header, bytes, acks);
+        self.queued.push_back(Queued {
             ticket,
-            what,
+            payload,
             expected_epoch,
         });
     }
 
     /// Queues a control entry for all replicas; everything below its offset must be committed.
-    pub fn order(&mut self, ticket: T, control: Control, expected_epoch: Option<i32>) {
-        let what = What::Control(control);
-        self.arrived.push_back(Arrived {
+    pub fn propose_control(&mut self, ticket: T, control: Control, expected_epoch: Option<i32>) {
+        let payload = Payload::Control(control);
+        self.queued.push_back(Queued {
             ticket,
-            what,
+            payload,
             expected_epoch,
         });
     }
@@ -169,74 +169,6 @@ impl<T> Replica<T> {
     pub fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
         validate(&self.group, &self.log, &message)?;
         self.group.step(message)
-    }
-
-    pub fn tick(&mut self) {
-        self.group.tick();
-    }
-
-    pub fn campaign(&mut self) {
-        self.group.campaign();
-    }
-
-    pub fn assume_initial_leadership(&mut self) {
-        self.group.assume_initial_leadership();
-    }
-
-    pub fn forget_leader(&mut self, leader: u64) {
-        self.group.forget_leader(leader);
-    }
-
-    pub fn step_down_without_quorum(&mut self) {
-        self.group.step_down_without_quorum();
-    }
-
-    pub fn transfer_leadership(&mut self, to: u64) -> Result<(), TransferRejected> {
-        self.group.transfer_leadership(to)
-    }
-
-    pub fn change_members(&mut self, changes: &[Change]) -> Result<(), ChangeRejected> {
-        self.group.change_members(changes)
-    }
-
-    pub fn read_index(&mut self) -> u64 {
-        self.group.read_index()
-    }
-
-    pub fn announce_commit(&mut self, index: u64) {
-        self.group.announce_commit(index);
-    }
-
-    pub fn report_unreachable(&mut self, peer: u64) {
-        self.group.report_unreachable(peer);
-    }
-
-    pub fn on_peer_restart(&mut self, peer: u64) {
-        self.group.on_peer_restart(peer);
-    }
-
-    pub fn on_peer_dead(&mut self, peer: u64) {
-        self.group.on_peer_dead(peer);
-    }
-
-    pub fn snapshot_sent(&mut self, peer: u64, has_arrived: bool) {
-        self.group.snapshot_sent(peer, has_arrived);
-    }
-
-    pub fn fetched(&mut self, fetch: Fetch, entries: Vec<Entry>) {
-        self.group.fetched(fetch.id, entries);
-    }
-
-    pub fn throttle_learners(&mut self, peers: &[u64]) {
-        self.group.throttle_learners(peers);
-    }
-
-    pub fn release_throttled(&mut self) -> Option<Message> {
-        self.group.release_throttled()
-    }
-
-    pub fn evict(&mut self, index: u64) {
-        self.group.evict(index);
     }
 
     /// Entries up to `trim` are trimmed in storage; the next one begins at `offset`.
@@ -248,28 +180,28 @@ impl<T> Replica<T> {
     pub fn persisted(&mut self, number: u64, out: &mut Vec<Action<T>>) {
         let mut actions = std::mem::take(&mut self.actions);
         self.group.persisted(number, &mut actions);
-        self.actions = self.carry_out(actions, out);
+        self.actions = self.forward_actions(actions, out);
         let durable = self.group.persisted_index();
         while let Some(written) = self
             .written
             .pop_front_if(|written| written.index <= durable)
         {
-            out.push(Action::Answer(written.ticket, written.answer));
+            out.push(Action::Respond(written.ticket, written.outcome));
         }
     }
 
     /// Runs after every event: assigns offsets to batches, and turns Raft's pending output into actions.
     pub fn drain(&mut self, out: &mut Vec<Action<T>>) {
-        self.propose_arrived(out);
+        self.propose_queued(out);
         loop {
             let mut actions = std::mem::take(&mut self.actions);
             self.group.drain(&mut actions);
             let offers = actions
                 .iter()
                 .any(|action| matches!(action, RaftAction::SnapshotWanted));
-            self.actions = self.carry_out(actions, out);
+            self.actions = self.forward_actions(actions, out);
             if !offers {
-                self.answer_proposed(out);
+                self.complete_proposed(out);
                 return;
             }
         }
@@ -290,8 +222,8 @@ impl<T> Replica<T> {
         self.group.snapshot(self.group.trim().index, state)
     }
 
-    fn propose_arrived(&mut self, out: &mut Vec<Action<T>>) {
-        if self.arrived.is_empty() {
+    fn propose_queued(&mut self, out: &mut Vec<Action<T>>) {
+        if self.queued.is_empty() {
             return;
         }
         match self.group.check_can_propose() {
@@ -300,41 +232,41 @@ impl<T> Replica<T> {
             // given up.
             Err(ProposeRejected::Transferring | ProposeRejected::NotReady) => return,
             Err(ProposeRejected::NotLeader) => {
-                let refused = Answer::NotLeader(self.group.leadership());
-                let tickets = self.arrived.drain(..).map(|arrived| arrived.ticket);
-                out.extend(tickets.map(|ticket| Action::Answer(ticket, refused)));
+                let rejected = Outcome::NotLeader(self.group.leadership());
+                let tickets = self.queued.drain(..).map(|queued| queued.ticket);
+                out.extend(tickets.map(|ticket| Action::Respond(ticket, rejected)));
                 return;
             }
         }
         let in_sync = self.group.in_sync_count();
         let first = self.group.last_index() + 1;
-        let mut entries = Vec::with_capacity(self.arrived.len());
-        while let Some(Arrived {
+        let mut entries = Vec::with_capacity(self.queued.len());
+        while let Some(Queued {
             ticket,
-            what,
+            payload,
             expected_epoch,
-        }) = self.arrived.pop_front()
+        }) = self.queued.pop_front()
         {
             // Checked here and not on arrival, because the term can change while an entry is parked.
             if expected_epoch.is_some_and(|expected| expected != epoch(self.group.term())) {
-                out.push(Action::Answer(
+                out.push(Action::Respond(
                     ticket,
-                    Answer::NotLeader(self.group.leadership()),
+                    Outcome::NotLeader(self.group.leadership()),
                 ));
                 continue;
             }
             let index = first + entries.len() as u64;
-            match what {
-                What::Batch(_, _, Acks::All { least_replicas }) if in_sync < least_replicas => {
-                    out.push(Action::Answer(ticket, Answer::NotEnoughReplicas));
+            match payload {
+                Payload::Batch(_, _, Acks::All { min_replicas }) if in_sync < min_replicas => {
+                    out.push(Action::Respond(ticket, Outcome::NotEnoughReplicas));
                 }
-                What::Batch(header, bytes, acks) => {
+                Payload::Batch(header, bytes, acks) => {
                     if let Some(bytes) = self.place(index, ticket, (header, bytes), acks, out) {
                         self.log.entry_appended(index, self.log.end_offset());
                         entries.push(bytes);
                     }
                 }
-                What::Control(control) => {
+                Payload::Control(control) => {
                     assert!(
                         control.offset() <= self.log.high_watermark(),
                         "only committed records are trimmed"
@@ -342,7 +274,7 @@ impl<T> Replica<T> {
                     let proposed = Proposed {
                         ticket,
                         index,
-                        answer: Answer::Done,
+                        outcome: Outcome::Done,
                     };
                     self.proposed.entry(1).or_default().push_back(proposed);
                     let bytes = control.encode();
@@ -381,37 +313,37 @@ impl<T> Replica<T> {
                     true => Acks::Leader,
                     false => acks,
                 };
-                let (waiting, answer) = match acks {
-                    Acks::Leader => (&mut self.written, Answer::Written { base_offset }),
-                    Acks::All { least_replicas } => {
-                        let waiting = self.proposed.entry(least_replicas).or_default();
-                        (waiting, Answer::Appended { base_offset })
+                let (waiting, outcome) = match acks {
+                    Acks::Leader => (&mut self.written, Outcome::Written { base_offset }),
+                    Acks::All { min_replicas } => {
+                        let waiting = self.proposed.entry(min_replicas).or_default();
+                        (waiting, Outcome::Appended { base_offset })
                     }
                 };
                 waiting.push_back(Proposed {
                     ticket,
                     index,
-                    answer,
+                    outcome,
                 });
                 Some(bytes.freeze())
             }
-            Ok(Appended::Before(seen)) => {
-                self.repeated.push(Repeated {
+            Ok(Appended::Duplicate(seen)) => {
+                self.duplicates.push(Duplicate {
                     ticket,
                     base_offset: seen.base_offset,
                     last_offset: seen.last_offset,
                 });
-                self.answer_repeated(out);
+                self.complete_duplicates(out);
                 None
             }
-            Err(refused) => {
-                out.push(Action::Answer(ticket, Answer::Refused(refused)));
+            Err(rejected) => {
+                out.push(Action::Respond(ticket, Outcome::Rejected(rejected)));
                 None
             }
         }
     }
 
-    fn carry_out(
+    fn forward_actions(
         &mut self,
         mut actions: Vec<RaftAction>,
         out: &mut Vec<Action<T>>,
@@ -467,34 +399,34 @@ impl<T> Replica<T> {
         if self.log.start_offset() > start_offset {
             out.push(Action::LogStart(self.log.start_offset()));
         }
-        self.answer_proposed(out);
-        self.answer_repeated(out);
+        self.complete_proposed(out);
+        self.complete_duplicates(out);
     }
 
     /// Acknowledges proposals that are committed and held by the number of replicas that their request requires.
-    fn answer_proposed(&mut self, out: &mut Vec<Action<T>>) {
+    fn complete_proposed(&mut self, out: &mut Vec<Action<T>>) {
         let committed = self.group.committed();
-        for (least_replicas, waiting) in &mut self.proposed {
+        for (min_replicas, waiting) in &mut self.proposed {
             let first = waiting.front();
             if first.is_none_or(|first| first.index > committed) {
                 continue;
             }
-            let held = match *least_replicas {
+            let held = match *min_replicas {
                 0 | 1 => committed,
-                least_replicas => committed.min(self.group.replicated_index(least_replicas)),
+                min_replicas => committed.min(self.group.replicated_index(min_replicas)),
             };
             while let Some(proposed) = waiting.pop_front_if(|proposed| proposed.index <= held) {
-                out.push(Action::Answer(proposed.ticket, proposed.answer));
+                out.push(Action::Respond(proposed.ticket, proposed.outcome));
             }
         }
     }
 
-    fn answer_repeated(&mut self, out: &mut Vec<Action<T>>) {
+    fn complete_duplicates(&mut self, out: &mut Vec<Action<T>>) {
         let high_watermark = self.log.high_watermark();
-        let answered = self
-            .repeated
-            .extract_if(.., |repeated| repeated.last_offset < high_watermark);
-        out.extend(answered.map(Repeated::answer));
+        let committed = self
+            .duplicates
+            .extract_if(.., |duplicate| duplicate.last_offset < high_watermark);
+        out.extend(committed.map(Duplicate::into_action));
     }
 
     /// Handles a change of term or leader: another leader may still commit the proposed batches, so their outcome is
@@ -503,12 +435,12 @@ impl<T> Replica<T> {
         let proposed = std::mem::take(&mut self.proposed).into_values().flatten();
         let proposed = proposed.chain(self.written.drain(..));
         let tickets = proposed.map(|proposed| proposed.ticket);
-        let tickets = tickets.chain(self.repeated.drain(..).map(|repeated| repeated.ticket));
-        let answer = match self.planted.is(Fault::NotLeaderAfterPropose) {
-            true => Answer::NotLeader(self.group.leadership()),
-            false => Answer::Unknown,
+        let tickets = tickets.chain(self.duplicates.drain(..).map(|duplicate| duplicate.ticket));
+        let outcome = match self.planted.is(Fault::NotLeaderAfterPropose) {
+            true => Outcome::NotLeader(self.group.leadership()),
+            false => Outcome::Unknown,
         };
-        out.extend(tickets.map(|ticket| Action::Answer(ticket, answer)));
+        out.extend(tickets.map(|ticket| Action::Respond(ticket, outcome)));
         if self.planted.is(Fault::DedupLostOnFailover) && self.group.is_leader() {
             self.log.forget_producers();
         }
@@ -520,10 +452,10 @@ impl<T> Replica<T> {
     }
 }
 
-impl<T> Repeated<T> {
-    fn answer(self) -> Action<T> {
+impl<T> Duplicate<T> {
+    fn into_action(self) -> Action<T> {
         let base_offset = self.base_offset;
-        Action::Answer(self.ticket, Answer::Appended { base_offset })
+        Action::Respond(self.ticket, Outcome::Appended { base_offset })
     }
 }
 

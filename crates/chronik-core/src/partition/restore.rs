@@ -19,7 +19,7 @@ pub(super) const VERSION: u8 = 1;
 
 impl Restore {
     /// A newly created Raft group with these voters.
-    pub fn born(voters: Vec<u64>) -> Restore {
+    pub fn new_group(voters: Vec<u64>) -> Restore {
         Restore::from_parts(Stored::new(voters), Log::default())
     }
 

@@ -5,8 +5,8 @@ use chronik_records::BatchError;
 use chronik_records::batch::{self, BatchHeader, HEADER_LEN};
 use proptest::prelude::*;
 
-use super::producers::SequenceRefused;
-use super::{Appended, Control, Log, Refused};
+use super::producers::SequenceError;
+use super::{Appended, Control, Log, Rejected};
 use crate::wire::{Reader, Writer};
 
 fn header(producer: i64, epoch: i16, sequence: i32, count: i32) -> BatchHeader {
@@ -26,7 +26,7 @@ fn header(producer: i64, epoch: i16, sequence: i32, count: i32) -> BatchHeader {
     }
 }
 
-fn append(log: &mut Log, mut batch: BatchHeader) -> Result<Appended, Refused> {
+fn append(log: &mut Log, mut batch: BatchHeader) -> Result<Appended, Rejected> {
     let placed = log.place(&batch)?;
     if let Appended::At { base_offset } = placed {
         batch.base_offset = base_offset;
@@ -36,17 +36,17 @@ fn append(log: &mut Log, mut batch: BatchHeader) -> Result<Appended, Refused> {
 }
 
 #[test]
-fn a_repeated_batch_gets_its_first_answer() {
+fn a_duplicate_batch_gets_its_original_offset() {
     let mut log = Log::default();
     for sequence in 0..7 {
         append(&mut log, header(5, 0, sequence, 1)).unwrap();
     }
     let again = append(&mut log, header(5, 0, 3, 1)).unwrap();
-    assert!(matches!(again, Appended::Before(seen) if seen.base_offset == 3));
+    assert!(matches!(again, Appended::Duplicate(seen) if seen.base_offset == 3));
     let forgotten = append(&mut log, header(5, 0, 1, 1));
     assert_eq!(
         forgotten,
-        Err(SequenceRefused::OutOfOrder { got: 1, last: 6 }.into())
+        Err(SequenceError::OutOfOrder { got: 1, last: 6 }.into())
     );
     assert_eq!(log.end_offset(), 7);
 }
@@ -59,10 +59,10 @@ fn sequences_wrap_and_epochs_fence() {
     let old = append(&mut log, header(5, 2, 1, 1));
     assert_eq!(
         old,
-        Err(SequenceRefused::OldEpoch { got: 2, current: 3 }.into())
+        Err(SequenceError::OldEpoch { got: 2, current: 3 }.into())
     );
     let late = append(&mut log, header(5, 4, 1, 1));
-    assert_eq!(late, Err(SequenceRefused::EpochNotAtZero { got: 1 }.into()));
+    assert_eq!(late, Err(SequenceError::EpochNotAtZero { got: 1 }.into()));
     append(&mut log, header(5, 4, 0, 1)).unwrap();
     append(&mut log, header(6, 0, 77, 1)).expect("an unknown producer may begin anywhere");
 }
@@ -183,7 +183,7 @@ fn a_snapshot_knows_producers_of_entries_that_follow_it() {
 
 proptest! {
     #[test]
-    fn truncation_is_as_if_it_had_never_been_there(
+    fn truncation_undoes_every_effect(
         steps in prop::collection::vec((0i32..2, prop::collection::vec((-1i64..3, 1i32..4), 0..3)), 1..30),
         kept in 0usize..30,
         committed in 0usize..30,
@@ -212,7 +212,7 @@ proptest! {
     }
 
     #[test]
-    fn a_log_survives_its_bytes(steps in prop::collection::vec((0i64..4, 1i32..4), 0..40)) {
+    fn a_log_round_trips_through_its_encoding(steps in prop::collection::vec((0i64..4, 1i32..4), 0..40)) {
         let mut log = Log::default();
         let mut next = [0; 4];
         for (index, (producer, count)) in steps.into_iter().enumerate() {
@@ -228,7 +228,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = BatchHeader::check(&bytes);
         let _ = batch::each(&bytes).count();
         let _ = Log::decode(&mut Reader::new(&bytes));
@@ -236,7 +236,7 @@ proptest! {
 }
 
 #[test]
-fn a_log_without_records_goes_on_where_they_ended() {
+fn a_log_without_records_continues_at_their_end_offset() {
     let mut log = Log::without_records(40, Some(6), Some(Bytes::from_static(b"groups")));
     let installed = Log::installed(&log.snapshot(9)).unwrap();
     assert_eq!(

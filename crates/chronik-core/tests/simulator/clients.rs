@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::BytesMut;
-use chronik_core::partition::{Acks, Answer};
+use chronik_core::partition::{Acks, Outcome};
 use chronik_records::batch::{self, BatchHeader, HEADER_LEN};
 
 /// Identifies the request that a response belongs to.
@@ -158,7 +158,7 @@ impl Clients {
     /// Creates a single-record batch that is sent manually, from the only producer.
     pub(crate) fn manual_batch(&mut self, target: usize, sequence: i32) -> Sent {
         if self.all.is_empty() {
-            self.add(0, true, 0, Acks::All { least_replicas: 1 });
+            self.add(0, true, 0, Acks::All { min_replicas: 1 });
         }
         let producer = self.all[0].producer;
         self.next_ticket += 1;
@@ -192,7 +192,7 @@ impl Clients {
 
     /// Returns how many replicas must hold a batch before it is acknowledged, unless it may have been acknowledged
     /// before.
-    pub(crate) fn least_replicas(&self, ticket: Ticket) -> Option<usize> {
+    pub(crate) fn min_replicas(&self, ticket: Ticket) -> Option<usize> {
         let (client, name) = self.tickets.get(&ticket)?;
         let is_first = self.all[*client].attempts(*name) == 1;
         self.required_replicas
@@ -204,7 +204,7 @@ impl Clients {
     pub(crate) fn on_response(
         &mut self,
         ticket: Ticket,
-        answer: Answer,
+        answer: Outcome,
         leader: Option<usize>,
         nodes: usize,
         rng: &mut Rng,
@@ -216,22 +216,22 @@ impl Clients {
         };
         let state = &mut self.all[client];
         match answer {
-            Answer::Appended { .. } => state.acknowledged(name, coverage),
-            Answer::Written { .. } => coverage.batches_written += 1,
-            Answer::Done => unreachable!("clients send no control entries"),
-            Answer::NotEnoughReplicas => {
+            Outcome::Appended { .. } => state.acknowledged(name, coverage),
+            Outcome::Written { .. } => coverage.batches_written += 1,
+            Outcome::Done => unreachable!("clients send no control entries"),
+            Outcome::NotEnoughReplicas => {
                 coverage.not_enough_replicas += 1;
                 state.send_again();
             }
-            Answer::Refused(_) => {
+            Outcome::Rejected(_) => {
                 coverage.sequences_rejected += 1;
                 state.send_again();
             }
-            Answer::NotLeader(_) => {
+            Outcome::NotLeader(_) => {
                 state.target = leader.unwrap_or(rng.below(nodes as u64) as usize);
                 state.send_again();
             }
-            Answer::Unknown => {
+            Outcome::Unknown => {
                 coverage.outcomes_unknown += 1;
                 state.send_again();
             }

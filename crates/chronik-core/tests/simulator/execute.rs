@@ -2,7 +2,7 @@
 
 use chronik_core::election::GroupEvent;
 use chronik_core::ids::{NodeId, ReplicaId};
-use chronik_core::partition::{Action, Answer, Log};
+use chronik_core::partition::{Action, Log, Outcome};
 use chronik_core::raft::eraftpb::{Message, MessageType};
 use chronik_core::raft::{Leadership, Persist, RaftAction};
 
@@ -90,7 +90,7 @@ impl World {
         for action in actions {
             match action {
                 Action::Raft(action) => self.execute_group(node, group, action),
-                Action::Answer(ticket, answer) => answers.push((ticket, answer)),
+                Action::Respond(ticket, answer) => answers.push((ticket, answer)),
                 Action::HighWatermark(offset) => self.high_watermark(node, group, offset),
                 Action::LogStart(_) => self.coverage.log_starts_advanced += 1,
             }
@@ -433,20 +433,20 @@ impl World {
             .clear();
     }
 
-    fn answer(&mut self, node: usize, group: usize, ticket: Ticket, answer: Answer) {
+    fn answer(&mut self, node: usize, group: usize, ticket: Ticket, answer: Outcome) {
         self.trace
             .step("answer", [node as u64, ticket, self.now, 0]);
-        if answer == Answer::Done || ticket == OPERATOR {
+        if answer == Outcome::Done || ticket == OPERATOR {
             return;
         }
         let leader = match answer {
-            Answer::Appended { base_offset } => {
+            Outcome::Appended { base_offset } => {
                 let name = self.clients.name(ticket);
                 self.histories[group].acknowledged(name, base_offset);
                 self.check_replication(group, ticket, base_offset);
                 None
             }
-            Answer::NotLeader(leadership) if leadership.leader != 0 => {
+            Outcome::NotLeader(leadership) if leadership.leader != 0 => {
                 Some(node_of(leadership.leader))
             }
             _ => None,
@@ -480,7 +480,7 @@ impl World {
 
     /// Checks against the disks that as many replicas hold the batch as the client required.
     fn check_replication(&self, group: usize, ticket: Ticket, base_offset: i64) {
-        let Some(least) = self.clients.least_replicas(ticket) else {
+        let Some(least) = self.clients.min_replicas(ticket) else {
             return;
         };
         let history = &self.histories[group];
@@ -535,21 +535,21 @@ fn describe_members(node: usize, as_of: u64, members: &chronik_core::raft::Membe
     line + &format!(" as of {as_of}")
 }
 
-fn describe_answer(answer: Answer) -> String {
+fn describe_answer(answer: Outcome) -> String {
     match answer {
-        Answer::Appended { base_offset } => format!("appended at offset {base_offset}"),
-        Answer::Written { base_offset } => format!("written at offset {base_offset}"),
-        Answer::Done => "done".to_owned(),
-        Answer::NotEnoughReplicas => "not enough replicas".to_owned(),
-        Answer::Refused(rejected) => rejected.to_string(),
-        Answer::NotLeader(Leadership { leader: 0, .. }) => "no leader".to_owned(),
-        Answer::NotLeader(leadership) => {
+        Outcome::Appended { base_offset } => format!("appended at offset {base_offset}"),
+        Outcome::Written { base_offset } => format!("written at offset {base_offset}"),
+        Outcome::Done => "done".to_owned(),
+        Outcome::NotEnoughReplicas => "not enough replicas".to_owned(),
+        Outcome::Rejected(rejected) => rejected.to_string(),
+        Outcome::NotLeader(Leadership { leader: 0, .. }) => "no leader".to_owned(),
+        Outcome::NotLeader(leadership) => {
             format!(
                 "{} leads in term {}",
                 node_of(leadership.leader) + 1,
                 leadership.term
             )
         }
-        Answer::Unknown => "outcome unknown".to_owned(),
+        Outcome::Unknown => "outcome unknown".to_owned(),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use chronik_core::partition::{Acks, Action, Answer, Control, Log, Replica, Restore};
+use chronik_core::partition::{Acks, Action, Control, Log, Outcome, Replica, Restore};
 use chronik_core::raft::eraftpb::{Entry, Message};
 use chronik_core::raft::{
     HardState, Install, Members, ProposeRejected, RaftAction, RaftGroup, Settings, Stored, Trim,
@@ -90,9 +90,9 @@ impl Machine {
     }
 
     /// Proposes a control command to all replicas; a state machine has none.
-    pub(crate) fn order(&mut self, ticket: Ticket, control: Control) {
+    pub(crate) fn propose_control(&mut self, ticket: Ticket, control: Control) {
         if let Machine::Records(replica) = self {
-            replica.order(ticket, control, None);
+            replica.propose_control(ticket, control, None);
         }
     }
 
@@ -171,9 +171,9 @@ impl State {
         match self.group.check_can_propose() {
             Err(ProposeRejected::Transferring) => {}
             Err(ProposeRejected::NotLeader | ProposeRejected::NotReady) => {
-                let rejected = Answer::NotLeader(self.group.leadership());
+                let rejected = Outcome::NotLeader(self.group.leadership());
                 let tickets = self.arrived.drain(..).map(|(ticket, _)| ticket);
-                out.extend(tickets.map(|ticket| Action::Answer(ticket, rejected)));
+                out.extend(tickets.map(|ticket| Action::Respond(ticket, rejected)));
             }
             Ok(()) => {
                 let (tickets, commands): (Vec<_>, Vec<_>) = self.arrived.drain(..).unzip();
@@ -194,7 +194,7 @@ impl State {
                 }
                 RaftAction::Apply(entries) => self.apply(&entries, out),
                 RaftAction::Leadership(_) => {
-                    let unknown = |(_, ticket)| Action::Answer(ticket, Answer::Unknown);
+                    let unknown = |(_, ticket)| Action::Respond(ticket, Outcome::Unknown);
                     out.extend(self.waiting.drain(..).map(unknown));
                     out.push(Action::Raft(action));
                 }
@@ -225,7 +225,7 @@ impl State {
             self.newly_applied.push((self.applied, self.hash));
             if let Some((index, ticket)) = self.waiting.pop_front_if(|(at, _)| *at == entry.index) {
                 let base_offset = index as i64;
-                out.push(Action::Answer(ticket, Answer::Appended { base_offset }));
+                out.push(Action::Respond(ticket, Outcome::Appended { base_offset }));
             }
         }
         self.group.applied(self.applied);
@@ -248,7 +248,7 @@ impl Recovering {
         }
         Recovering::Records(Box::new(match joins {
             true => Restore::joining(),
-            false => Restore::born(voters),
+            false => Restore::new_group(voters),
         }))
     }
 

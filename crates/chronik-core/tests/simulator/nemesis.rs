@@ -33,7 +33,7 @@ pub(crate) struct Plan {
     pub(crate) client_us: (u64, u64),
     pub(crate) client_loss: u64,
     /// Number of replicas that must hold a batch before it is acknowledged.
-    pub(crate) least_replicas: usize,
+    pub(crate) min_replicas: usize,
     pub(crate) nemesis_us: (u64, u64),
     /// Enables fault injection and operator actions.
     pub(crate) has_faults: bool,
@@ -82,7 +82,7 @@ impl Plan {
                 .pick(&[(3_000, 20_000), (10_000, 60_000)])
                 .expect("not empty"),
             client_loss: *rng.pick(&[0, 20, 100]).expect("not empty"),
-            least_replicas: 1 + (seed % 3) as usize,
+            min_replicas: 1 + (seed % 3) as usize,
             nemesis_us: *rng
                 .pick(&[(20_000, 200_000), (100_000, 600_000)])
                 .expect("not empty"),
@@ -112,7 +112,7 @@ impl Plan {
             cached_entries: 2,
             client_us: (10_000, 10_000),
             client_loss: 0,
-            least_replicas: 1,
+            min_replicas: 1,
             nemesis_us: (1, 1),
             has_faults: false,
             has_throttling: false,
@@ -139,7 +139,7 @@ impl World {
             return;
         }
         let all = Acks::All {
-            least_replicas: self.plan.least_replicas,
+            min_replicas: self.plan.min_replicas,
         };
         for in_flight in [5, 3, 1] {
             self.clients.add(0, true, in_flight, all);
@@ -314,7 +314,9 @@ impl World {
                 state: offset.to_be_bytes().to_vec().into(),
             },
         };
-        self.with_now(leader, group, |replica| replica.order(OPERATOR, control));
+        self.with_now(leader, group, |replica| {
+            replica.propose_control(OPERATOR, control)
+        });
     }
 
     /// Picks a node to fail; more often than not a leader.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
 use chronik_core::election::{self, GroupEvent};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
-use chronik_core::partition::{Acks, Answer, Log};
+use chronik_core::partition::{Acks, Log, Outcome};
 use chronik_core::raft::eraftpb::Message;
 use chronik_core::raft::{
     Fetch, Lag, Members, RaftGroup, Settings, is_vote_request, payload_bytes,
@@ -115,7 +115,7 @@ pub(crate) enum Event {
     },
     Client(usize),
     Produce(Box<Sent>),
-    Reply(Ticket, Answer, Option<usize>),
+    Reply(Ticket, Outcome, Option<usize>),
     Crash(usize, Crash),
     Restart(usize),
     Nemesis,
@@ -678,7 +678,7 @@ impl World {
             .step("produce", [ticket, target as u64, self.now, 0]);
         let is_full = self.nodes[target].disk.full_until > self.now;
         if is_full || !self.nodes[target].hosted.contains_key(&group) {
-            let nowhere = Answer::NotLeader(Default::default());
+            let nowhere = Outcome::NotLeader(Default::default());
             self.after(1000, Event::Reply(ticket, nowhere, None));
             return;
         }
@@ -686,12 +686,10 @@ impl World {
         let acks = match acks {
             Acks::Leader => Acks::Leader,
             // Clients never require more replicas than exist.
-            Acks::All { least_replicas } => {
-                let least_replicas = least_replicas.min(voters);
-                self.clients
-                    .required_replicas
-                    .insert(ticket, least_replicas);
-                Acks::All { least_replicas }
+            Acks::All { min_replicas } => {
+                let min_replicas = min_replicas.min(voters);
+                self.clients.required_replicas.insert(ticket, min_replicas);
+                Acks::All { min_replicas }
             }
         };
         self.with_now(target, group, |replica| {

@@ -13,7 +13,7 @@ const ROUNDS: usize = 100;
 
 struct Three {
     replicas: Vec<Replica<u32>>,
-    answers: Vec<(u32, Answer)>,
+    answers: Vec<(u32, Outcome)>,
     fetches: usize,
 }
 
@@ -21,7 +21,7 @@ impl Three {
     /// The first one leads.
     fn new() -> Self {
         let replica = |replica| {
-            Restore::born(VOTERS.to_vec()).into_replica(&Settings {
+            Restore::new_group(VOTERS.to_vec()).into_replica(&Settings {
                 uid: crate::ids::GroupUid(9),
                 replica,
                 boot: 1,
@@ -40,16 +40,16 @@ impl Three {
             answers: Vec::new(),
             fetches: 0,
         };
-        three.replicas[0].campaign();
-        three.talk(3);
+        three.replicas[0].group_mut().campaign();
+        three.exchange_messages(3);
         three
     }
 
-    fn produce(&mut self, ticket: u32, least_replicas: usize) {
-        self.produce_in_epoch(ticket, least_replicas, None);
+    fn produce(&mut self, ticket: u32, min_replicas: usize) {
+        self.produce_in_epoch(ticket, min_replicas, None);
     }
 
-    fn produce_in_epoch(&mut self, ticket: u32, least_replicas: usize, epoch: Option<i32>) {
+    fn produce_in_epoch(&mut self, ticket: u32, min_replicas: usize, epoch: Option<i32>) {
         let mut bytes = BytesMut::zeroed(batch::HEADER_LEN);
         bytes[8..12].copy_from_slice(&(batch::HEADER_LEN as i32 - 12).to_be_bytes());
         bytes[16] = 2;
@@ -57,11 +57,11 @@ impl Three {
         bytes[57..61].copy_from_slice(&1i32.to_be_bytes());
         batch::set_log_append_time(&mut bytes, 5);
         let header = BatchHeader::check(&bytes).expect("a whole batch");
-        self.replicas[0].produce(ticket, header, bytes, Acks::All { least_replicas }, epoch);
+        self.replicas[0].produce(ticket, header, bytes, Acks::All { min_replicas }, epoch);
     }
 
     /// Exchanges messages until the first `up` replicas are quiet. Writes complete at once, but disk reads fail.
-    fn talk(&mut self, up: usize) {
+    fn exchange_messages(&mut self, up: usize) {
         for _ in 0..ROUNDS {
             let mut messages = Vec::new();
             let mut is_quiet = true;
@@ -72,14 +72,14 @@ impl Three {
                 while !actions.is_empty() {
                     let order = actions.remove(0);
                     match order {
-                        Action::Answer(ticket, answer) => self.answers.push((ticket, answer)),
+                        Action::Respond(ticket, outcome) => self.answers.push((ticket, outcome)),
                         Action::Raft(RaftAction::Persist(persist)) => {
                             replica.persisted(persist.number, &mut actions);
                         }
                         Action::Raft(RaftAction::Send(sent)) => messages.extend(sent),
                         Action::Raft(RaftAction::Fetch(fetch)) => {
                             self.fetches += 1;
-                            replica.fetched(fetch, Vec::new());
+                            replica.group_mut().fetched(fetch.id, Vec::new());
                         }
                         _ => {}
                     }
@@ -99,30 +99,30 @@ impl Three {
 }
 
 #[test]
-fn who_waits_for_all_replicas_holds_nobody_up() {
+fn a_request_for_more_replicas_does_not_block_others() {
     let mut three = Three::new();
     three.produce(1, 3);
-    three.talk(2);
+    three.exchange_messages(2);
     assert_eq!(three.answers, []);
     // The operator lowers the required number of replicas to two.
     three.produce(2, 2);
-    three.talk(2);
-    assert_eq!(three.answers, [(2, Answer::Appended { base_offset: 1 })]);
-    three.replicas[0].tick();
-    three.talk(3);
-    assert_eq!(three.answers[1], (1, Answer::Appended { base_offset: 0 }));
+    three.exchange_messages(2);
+    assert_eq!(three.answers, [(2, Outcome::Appended { base_offset: 1 })]);
+    three.replicas[0].group_mut().tick();
+    three.exchange_messages(3);
+    assert_eq!(three.answers[1], (1, Outcome::Appended { base_offset: 0 }));
 }
 
 #[test]
-fn what_cannot_be_read_is_not_asked_for_again_at_once() {
+fn a_failed_catch_up_read_is_not_retried_immediately() {
     let mut three = Three::new();
     three.produce(1, 2);
-    three.talk(2);
+    three.exchange_messages(2);
     let last = three.replicas[0].group().last_index();
-    three.replicas[0].evict(last);
+    three.replicas[0].group_mut().evict(last);
     for heartbeats in 1..4 {
-        three.replicas[0].tick();
-        three.talk(3);
+        three.replicas[0].group_mut().tick();
+        three.exchange_messages(3);
         assert!(
             (1..=heartbeats).contains(&three.fetches),
             "{} reads",
@@ -132,14 +132,17 @@ fn what_cannot_be_read_is_not_asked_for_again_at_once() {
 }
 
 #[test]
-fn a_leader_that_lost_and_regained_leadership_refuses_writes_of_its_old_epoch() {
+fn a_leader_that_lost_and_regained_leadership_rejects_writes_of_its_old_epoch() {
     let mut three = Three::new();
     let old = Some(epoch(three.replicas[0].group().term()));
     three.produce_in_epoch(1, 2, old);
-    three.talk(3);
+    three.exchange_messages(3);
     for (from, to) in [(0, 2), (1, 1)] {
-        three.replicas[from].transfer_leadership(to).unwrap();
-        three.talk(3);
+        three.replicas[from]
+            .group_mut()
+            .transfer_leadership(to)
+            .unwrap();
+        three.exchange_messages(3);
     }
     assert!(three.replicas[0].group().is_leader());
     let new = Some(epoch(three.replicas[0].group().term()));
@@ -148,23 +151,23 @@ fn a_leader_that_lost_and_regained_leadership_refuses_writes_of_its_old_epoch() 
         state: Bytes::from_static(b"image"),
     };
     three.produce_in_epoch(2, 2, old);
-    three.replicas[0].order(3, keep(1), old);
-    three.talk(3);
+    three.replicas[0].propose_control(3, keep(1), old);
+    three.exchange_messages(3);
     assert_eq!(three.replicas[0].log().kept(), None);
     three.produce_in_epoch(4, 2, new);
-    three.replicas[0].order(5, keep(1), new);
-    three.talk(3);
+    three.replicas[0].propose_control(5, keep(1), new);
+    three.exchange_messages(3);
     three.answers.sort_by_key(|(ticket, _)| *ticket);
-    let refused = Answer::NotLeader(three.replicas[0].group().leadership());
-    let appended = |base_offset| Answer::Appended { base_offset };
+    let rejected = Outcome::NotLeader(three.replicas[0].group().leadership());
+    let appended = |base_offset| Outcome::Appended { base_offset };
     assert_eq!(
         three.answers,
         [
             (1, appended(0)),
-            (2, refused),
-            (3, refused),
+            (2, rejected),
+            (3, rejected),
             (4, appended(1)),
-            (5, Answer::Done)
+            (5, Outcome::Done)
         ]
     );
 }
