@@ -48,7 +48,7 @@ fn specificity(change: &LeaderChanged) -> u8 {
 
 /// Converts a leader change that this node recorded; the caller fills in the name.
 pub(super) fn to_proto(observed_by: NodeId, change: &Change) -> LeaderChanged {
-    let (cause, cause_node) = match change.why {
+    let (cause, cause_node) = match change.cause {
         None => ("", None),
         Some(Cause::Operator) => ("operator", None),
         Some(Cause::Suspected(node)) => ("suspected", Some(node.0)),

@@ -266,7 +266,7 @@ fn catch_up_to_proto(catch_up: &inspect::CatchUp) -> CatchUp {
         log_bytes: catch_up.log_bytes,
         bytes_per_second: catch_up.bytes_per_second,
         throttled_nodes: catch_up.held_back.iter().map(|node| node.0).collect(),
-        queued: catch_up.waits_for_turn,
+        queued: catch_up.waits_for_slot,
     }
 }
 

@@ -74,7 +74,10 @@ pub fn check_batch_size(config: &LogConfig, bytes: usize) -> Result<(), AppendEr
     let most = config.max_message_bytes;
     match bytes <= most as usize {
         true => Ok(()),
-        false => Err(AppendError::TooLarge { bytes, most }),
+        false => Err(AppendError::TooLarge {
+            bytes,
+            max_bytes: most,
+        }),
     }
 }
 

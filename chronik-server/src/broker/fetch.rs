@@ -73,7 +73,7 @@ impl Fetcher {
                 .plan_reads(&partitions, limits.source, limits.max_bytes, waiter.clone())
                 .await;
 
-            let Some(waiter) = waiter.filter(|waiter| !waiter.is_settled()) else {
+            let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
                 return self.load(found, &partitions, read_session).await;
             };
             // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost

@@ -66,11 +66,11 @@ impl Offsets {
         from: i64,
         timestamp: Option<i64>,
     ) -> Result<BatchFound, ReadError> {
-        let what = match timestamp {
+        let query = match timestamp {
             Some(timestamp) => OffsetQuery::Timestamp { from, timestamp },
             None => OffsetQuery::MaxTimestamp { from },
         };
-        let (bounds, plan) = match self.find(group, expected_epoch, what).await? {
+        let (bounds, plan) = match self.find(group, expected_epoch, query).await? {
             Position::Batch(bounds, plan) => (bounds, plan),
             other => unreachable!("unexpected result for batch: {other:?}"),
         };
@@ -163,9 +163,9 @@ impl Offsets {
         &self,
         group: GroupUid,
         expected_epoch: Option<i32>,
-        what: OffsetQuery,
+        query: OffsetQuery,
     ) -> Result<Bounds, ReadError> {
-        match self.find(group, expected_epoch, what).await? {
+        match self.find(group, expected_epoch, query).await? {
             Position::Bounds(bounds) => Ok(bounds),
             other => unreachable!("unexpected result for bounds: {other:?}"),
         }
@@ -175,13 +175,13 @@ impl Offsets {
         &self,
         group: GroupUid,
         expected_epoch: Option<i32>,
-        what: OffsetQuery,
+        query: OffsetQuery,
     ) -> Result<Position, ReadError> {
         let (reply, response) = oneshot::channel();
         self.shard.send(DataEvent::FindOffset(Find {
             group,
             expected_epoch,
-            what,
+            query,
             reply,
         }));
         response.await.unwrap_or(Err(ReadError::Stopping))

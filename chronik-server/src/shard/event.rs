@@ -314,7 +314,7 @@ pub(crate) enum Data {
 pub(crate) struct Find {
     pub(crate) group: GroupUid,
     pub(crate) expected_epoch: Option<i32>,
-    pub(crate) what: OffsetQuery,
+    pub(crate) query: OffsetQuery,
     pub(crate) reply: oneshot::Sender<Result<Position, ReadError>>,
 }
 
@@ -382,8 +382,8 @@ pub enum AppendError {
     DiskFull,
     #[error("the leader changed; the batch may or may not have been appended")]
     Unknown,
-    #[error("the batch has {bytes} bytes, and the limit is {most}")]
-    TooLarge { bytes: usize, most: u32 },
+    #[error("the batch has {bytes} bytes, and the limit is {max_bytes}")]
+    TooLarge { bytes: usize, max_bytes: u32 },
     #[error("the node is shutting down")]
     Stopping,
 }
@@ -443,7 +443,7 @@ pub enum GroupError {
 pub(crate) struct Waiter {
     missing_bytes: AtomicU64,
     /// The response to the initial read had enough bytes, so the fetch does not wait.
-    settled: AtomicBool,
+    satisfied: AtomicBool,
     done: AtomicBool,
     woken: Notify,
 }
@@ -452,21 +452,21 @@ impl Waiter {
     pub(crate) fn new(min_bytes: u64) -> Arc<Waiter> {
         Arc::new(Waiter {
             missing_bytes: AtomicU64::new(min_bytes),
-            settled: AtomicBool::new(false),
+            satisfied: AtomicBool::new(false),
             done: AtomicBool::new(false),
             woken: Notify::new(),
         })
     }
 
     /// Marks the fetch as satisfied without waiting.
-    pub(crate) fn settle(&self) {
-        self.settled.store(true, Ordering::Release);
+    pub(crate) fn mark_satisfied(&self) {
+        self.satisfied.store(true, Ordering::Release);
     }
 
     /// Whether the response already satisfies the fetch. A fetch that was woken since must read again, because its
     /// response is stale.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.settled.load(Ordering::Acquire)
+    pub(crate) fn is_satisfied(&self) -> bool {
+        self.satisfied.load(Ordering::Acquire)
     }
 
     /// Whether `present` bytes satisfy the fetch; subtracts them from the bytes still missing.

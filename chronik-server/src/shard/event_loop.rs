@@ -344,9 +344,9 @@ impl Shard {
 
     /// Queues a batch in its partition, which assigns its offset when it is drained.
     fn append(&mut self, append: Append) {
-        let (bytes, most) = (append.batch.len(), self.settings.max_batch_bytes);
-        let result = if bytes > most as usize {
-            Err(AppendError::TooLarge { bytes, most })
+        let (bytes, max_bytes) = (append.batch.len(), self.settings.max_batch_bytes);
+        let result = if bytes > max_bytes as usize {
+            Err(AppendError::TooLarge { bytes, max_bytes })
         } else if !self.log.record_budget().admit_batch(bytes) {
             match self.settings.planted.is(Fault::FullDiskAcked) {
                 true => Ok(Appended {

@@ -19,12 +19,12 @@ pub(crate) struct Change {
     pub(crate) leader: Option<NodeId>,
     /// How long this node knew of no leader before the change.
     pub(crate) leaderless: Option<Duration>,
-    pub(crate) why: Option<Cause>,
+    pub(crate) cause: Option<Cause>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct PendingCause {
-    why: Cause,
+    cause: Cause,
     since: Instant,
 }
 
@@ -44,22 +44,22 @@ const CAUSE_AGE: Duration = Duration::from_secs(30);
 
 impl History {
     /// Records the cause of a group's next leader change, should there be one.
-    pub(crate) fn set_cause(&mut self, group: GroupUid, why: Cause) {
+    pub(crate) fn set_cause(&mut self, group: GroupUid, cause: Cause) {
         let since = Instant::now();
-        self.causes.insert(group, PendingCause { why, since });
+        self.causes.insert(group, PendingCause { cause, since });
     }
 
     /// The same, unless another cause is already recorded.
-    pub(crate) fn set_default_cause(&mut self, group: GroupUid, why: Cause) {
+    pub(crate) fn set_default_cause(&mut self, group: GroupUid, cause: Cause) {
         if self.cause(group).is_none() {
-            self.set_cause(group, why);
+            self.set_cause(group, cause);
         }
     }
 
     /// Records a new pair of term and leader.
     pub(crate) fn record(&mut self, group: GroupUid, term: u64, leader: Option<NodeId>) -> Change {
         let now = Instant::now();
-        let why = self.cause(group);
+        let cause = self.cause(group);
         let since = match leader {
             // If the group was already leaderless, keep the original start time.
             None => {
@@ -81,7 +81,7 @@ impl History {
             term,
             leader,
             leaderless: since.map(|since| now - since),
-            why,
+            cause,
         };
         self.changes.push_back(change.clone());
         change
@@ -90,7 +90,7 @@ impl History {
     fn cause(&self, group: GroupUid) -> Option<Cause> {
         let cause = self.causes.get(&group)?;
         let is_awaited = self.leaderless.contains_key(&group);
-        (is_awaited || cause.since.elapsed() < CAUSE_AGE).then_some(cause.why)
+        (is_awaited || cause.since.elapsed() < CAUSE_AGE).then_some(cause.cause)
     }
 
     /// Returns all retained changes, oldest first.
@@ -116,9 +116,9 @@ mod tests {
         history.record(GROUP, 9, Some(NodeId(3)));
         let changes = history.changes();
         assert_eq!(changes.len(), 4);
-        assert_eq!(changes[2].why, Some(Cause::Suspected(NodeId(1))));
+        assert_eq!(changes[2].cause, Some(Cause::Suspected(NodeId(1))));
         assert!(changes[2].leaderless.is_some() && changes[0].leaderless.is_none());
-        assert_eq!((changes[3].why, changes[3].leaderless), (None, None));
+        assert_eq!((changes[3].cause, changes[3].leaderless), (None, None));
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub(crate) struct CatchUp {
     /// Nodes whose messages are held back until the throttle opens.
     pub(crate) held_back: Vec<NodeId>,
     /// This node is at its limit of groups that it copies concurrently.
-    pub(crate) waits_for_turn: bool,
+    pub(crate) waits_for_slot: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,7 +154,7 @@ pub(crate) fn inspect(
             held_back: held_back
                 .map(|learner| ReplicaId(*learner).node())
                 .collect(),
-            waits_for_turn: !has_free_slot && learners.is_empty(),
+            waits_for_slot: !has_free_slot && learners.is_empty(),
         }
     };
     let views = replicas.iter().map(|replica| {

@@ -72,7 +72,7 @@ impl ReadIndexQueue {
                     .collect()
             }
             ReadRequest::Offset(find)
-                if find.what == OffsetQuery::End
+                if find.query == OffsetQuery::End
                     && !self.planted.is(Fault::ReadNotConfirmed)
                     && replicas.is_leader(find.group) =>
             {

@@ -55,7 +55,7 @@ pub(crate) fn read_records(
     if let Some(waiter) = read.waiter {
         let bytes = read.max_bytes - budget.bytes;
         if results.iter().any(Result::is_err) || waiter.has_enough(bytes as u64) {
-            waiter.settle();
+            waiter.mark_satisfied();
         } else {
             for request in &read.partitions {
                 if let Some(partition) = replicas.partition_mut(request.group) {
@@ -79,7 +79,7 @@ pub(crate) fn find_offset(find: Find, replicas: &ReplicaTable, index: &Index) {
         let (bounds, log) = (partition.bounds(), partition.log());
         // Entries below the log start offset may still be on this disk, but must not be read.
         let start = |from: i64| from.max(log.start_offset()) as u64;
-        match find.what {
+        match find.query {
             OffsetQuery::Bounds | OffsetQuery::End => Position::Bounds(bounds),
             OffsetQuery::Timestamp { from, timestamp } => {
                 let plan = index.first_at_or_after_timestamp(group.0, start(from), timestamp);
