@@ -46,7 +46,10 @@ pub(crate) fn decode(batches: Bytes, from: i64) -> Result<(Vec<FetchedRecord>, i
                 .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), owned(value)));
             records.push(FetchedRecord {
                 offset,
-                timestamp_ms: record.timestamp_ms,
+                timestamp_ms: match header.is_log_append_time() {
+                    true => header.max_timestamp,
+                    false => record.timestamp_ms,
+                },
                 key: owned(record.key),
                 value: owned(record.value),
                 headers: headers.collect(),
@@ -86,6 +89,14 @@ mod tests {
             decode(batch.slice(..batch.len() - 1), 0).unwrap(),
             (Vec::new(), 0)
         );
+    }
+
+    #[test]
+    fn log_append_time_replaces_the_timestamps_of_the_producer() {
+        let mut stamped = encode(&[(None, None), (None, None)], 7).to_vec();
+        batch::set_log_append_time(&mut stamped, 99);
+        let (records, _) = decode(stamped.into(), 0).unwrap();
+        assert_eq!((records[0].timestamp_ms, records[1].timestamp_ms), (99, 99));
     }
 
     proptest! {
