@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::Styles;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use crate::backup::restore::RestoreRequest;
@@ -59,14 +59,20 @@ pub fn parse(
     arguments: impl IntoIterator<Item = OsString>,
     environment: Environment,
 ) -> Result<Invocation, clap::Error> {
-    let matches = command().try_get_matches_from(arguments)?;
+    let matches = command()
+        .try_get_matches_from(arguments)
+        .map_err(add_hint)?;
+    let mut flags = flags_of(&matches);
+    if let Some(start) = matches.subcommand_matches("start") {
+        flags.extend(flags_of(start));
+    }
     let sources = Sources {
         file: matches.get_one::<PathBuf>("config").cloned(),
         environment,
-        flags: flags_of(&matches),
+        flags,
     };
     match matches.subcommand() {
-        None => Ok(Invocation::Serve(sources)),
+        None | Some(("start", _)) => Ok(Invocation::Serve(sources)),
         Some(("watchdog", watchdog)) => Ok(Invocation::Watchdog(watchdog_args(watchdog))),
         Some(("compatibility", _)) => Ok(Invocation::Print(Document::Compatibility)),
         Some(("metrics", _)) => Ok(Invocation::Print(Document::MetricsReference)),
@@ -91,6 +97,30 @@ pub fn parse(
     }
 }
 
+/// Replaces the error for a command or flag that other brokers have with one that names the equivalent.
+fn add_hint(error: clap::Error) -> clap::Error {
+    let written = error
+        .get(ContextKind::InvalidSubcommand)
+        .or(error.get(ContextKind::InvalidArg));
+    let Some(ContextValue::String(written)) = written else {
+        return error;
+    };
+    let hint = match written.as_str() {
+        "raft" => {
+            "every node runs Raft: use `chronik-server start` with --node-id and --cluster-peers, or `chronikctl raft` to inspect a running cluster"
+        }
+        "standalone" => "`chronik-server start` without --cluster-peers runs a single node",
+        "--advertised-addr" => {
+            "the address that clients connect to is --kafka-advertised HOST:PORT"
+        }
+        _ => return error,
+    };
+    clap::Error::raw(
+        error.kind(),
+        format!("unknown argument `{written}`; {hint}\n"),
+    )
+}
+
 /// The whole command line.
 pub(crate) fn command() -> Command {
     Command::new("chronik-server")
@@ -101,6 +131,7 @@ pub(crate) fn command() -> Command {
         .disable_help_subcommand(true)
         .arg(config_file_argument())
         .args(definitions().map(flag))
+        .subcommand(Command::new("start").about("Run the node; the default without a command").args(definitions().map(flag)))
         .subcommand(config_command())
         .subcommand(restore_command())
         .subcommand(snapshot_command())
@@ -302,6 +333,24 @@ mod tests {
     }
 
     #[test]
+    fn start_is_the_default_command_and_takes_flags_on_both_sides() {
+        let parse_line =
+            |line: &str| parse(line.split(' ').map(OsString::from), Environment::default());
+        let Ok(Invocation::Serve(sources)) =
+            parse_line("chronik-server --wal-io direct start --node-id=7")
+        else {
+            panic!("the arguments ask to serve");
+        };
+        let config = sources.load().expect("valid").config;
+        assert_eq!((config.wal.io, config.node.id), (IoMode::Direct, 7));
+        let Ok(Invocation::Serve(sources)) = parse_line("chronik-server start --config a.toml")
+        else {
+            panic!("the arguments ask to serve");
+        };
+        assert_eq!(sources.file, Some(PathBuf::from("a.toml")));
+    }
+
+    #[test]
     fn an_unknown_flag_or_key_gets_a_suggestion() {
         let reject = |arguments: &[&str]| {
             let arguments = arguments.iter().map(OsString::from);
@@ -311,6 +360,13 @@ mod tests {
             error.to_string()
         };
         assert!(reject(&["chronik-server", "--kafka-lisen", "a:1"]).contains("--kafka-listen"));
+        assert!(reject(&["chronik-server", "raft"]).contains("`chronikctl raft`"));
+        assert!(reject(&["chronik-server", "standalone"]).contains("runs a single node"));
+        let advertised = reject(&["chronik-server", "start", "--advertised-addr=a:1"]);
+        assert!(
+            advertised.contains("--kafka-advertised HOST:PORT"),
+            "{advertised}"
+        );
         let unknown_key = reject(&["chronik-server", "config", "explain", "raft.election_tick"]);
         assert!(
             unknown_key.contains("`raft.election_ticks`"),
