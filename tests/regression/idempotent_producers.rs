@@ -45,7 +45,12 @@ impl Load {
         loads.into()
     }
 
-    fn start(name: &'static str, cluster: &Cluster, topic: &str, partitions: i32) -> Load {
+    pub(crate) fn start(
+        name: &'static str,
+        cluster: &Cluster,
+        topic: &str,
+        partitions: i32,
+    ) -> Load {
         let mut command = match name {
             "java" => java(JAVA_CLIENTS[1], "IdempotentLoad"),
             library => {
@@ -83,7 +88,7 @@ impl Load {
         }
     }
 
-    fn await_first_ack(&mut self) {
+    pub(crate) fn await_first_ack(&mut self) {
         while self.ack_log.acks.is_empty() {
             self.read_output_line();
         }

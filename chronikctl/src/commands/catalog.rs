@@ -115,6 +115,7 @@ pub(crate) const COMMANDS: &[Entry] = &[
     bare("tui", Needs::Admin),
     read("cluster status", "ClusterStatus", Needs::Admin),
     read("cluster health", "Health", Needs::Admin),
+    write("cluster rolling-restart", "RollingRestart", Needs::Admin),
     write("cluster up", "LocalCluster", Needs::Nothing),
     write("cluster down", "LocalCluster", Needs::Nothing),
     destructive("cluster reset", "LocalCluster", Needs::Nothing),
@@ -182,6 +183,7 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("Record", schema::<consume::Record<'static>>),
     ("RestartCheck", schema::<node::RestartCheck>),
     ("Restoration", schema::<chronik_admin::v1::Restoration>),
+    ("RollingRestart", schema::<cluster::RollingRestart>),
     ("Settings", schema::<config::Settings>),
     (
         "SnapshotContent",

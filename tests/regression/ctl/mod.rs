@@ -12,6 +12,7 @@ mod output;
 mod raft;
 mod reassignments;
 mod records;
+mod rolling_restart;
 mod snapshots;
 
 use std::fs::{self, File};

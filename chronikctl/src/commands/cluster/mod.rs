@@ -4,6 +4,7 @@ mod down;
 mod local;
 mod logs;
 mod reset;
+mod rolling_restart;
 mod up;
 
 use clap::Subcommand;
@@ -13,6 +14,7 @@ use crate::exit::Failure;
 use crate::session::Session;
 
 pub(crate) use local::{LocalCluster, server_program};
+pub(crate) use rolling_restart::RollingRestart;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
@@ -22,6 +24,11 @@ pub(crate) enum Cluster {
     /// The same as `chronikctl health`
     #[command(after_help = "Examples:\n  chronikctl cluster health --wait=1m")]
     Health(health::Args),
+    /// Restarts all nodes one by one with your command, each once it is safe to stop
+    #[command(
+        after_help = "Examples:\n  chronikctl cluster rolling-restart --exec ./restart-node.sh --dry-run\n  chronikctl cluster rolling-restart --exec ./restart-node.sh --resume 2025-11-21T18:55:40Z"
+    )]
+    RollingRestart(rolling_restart::Args),
     /// Starts a cluster on this machine, or those of its nodes that are not running
     #[command(
         after_help = "Examples:\n  chronikctl cluster up\n  chronikctl cluster up --nodes 1 --name single"
@@ -48,6 +55,7 @@ pub(crate) async fn run(session: &Session, cluster: &Cluster) -> Result<CommandO
     let report = match cluster {
         Cluster::Status(args) => status::run(session, args).await,
         Cluster::Health(args) => health::run(session, args).await,
+        Cluster::RollingRestart(args) => Box::pin(rolling_restart::run(session, args)).await,
         Cluster::Up(args) => up::run(session, args).await,
         Cluster::Down(args) => down::run(session, args),
         Cluster::Reset(args) => reset::run(session, args).await,

@@ -5,7 +5,7 @@ mod describe;
 mod drain;
 mod list;
 pub(crate) mod log_level;
-mod restart_check;
+pub(crate) mod restart_check;
 
 use clap::Subcommand;
 

@@ -51,7 +51,15 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     Ok(render(&view.cluster_id, &checked))
 }
 
-fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
+impl RestartCheck {
+    /// Returns the name and message of the first failed check.
+    pub(crate) fn first_risk(&self) -> Option<(&'static str, &str)> {
+        let reason = self.reasons.first()?;
+        Some((reason.check, &reason.message))
+    }
+}
+
+pub(crate) fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
     let mut found: BTreeMap<&'static str, Vec<(String, String)>> = BTreeMap::new();
     for group in &groups.groups {
         if let Some((check, message)) = find_risk(node, group) {

@@ -1,0 +1,257 @@
+//! `chronikctl cluster rolling-restart`: restarts the nodes one by one with the operator's command.
+//!
+//! It keeps no state: a node is done if its uptime shows that its process started after the rolling restart began.
+
+use std::io;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use chronik_admin::Code;
+use chronik_admin::v1::{ClusterView, NodeRow};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::sleep;
+
+use crate::args::{Consent, duration};
+use crate::clock;
+use crate::commands::node::{self, restart_check};
+use crate::commands::raft::{leader, status};
+use crate::exit::Failure;
+use crate::mutate::{self, Plan};
+use crate::output::{Progress, Report, Tone, note, plural};
+use crate::session::Session;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Shell command that restarts one node; it gets $NODE_ID and $NODE_HOST
+    #[arg(long, value_name = "CMD")]
+    exec: String,
+    /// Skip the nodes that have started since this time, which a stopped run prints
+    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    resume: Option<u64>,
+    /// How long to wait for each step: the safety check, the command, and the node's return
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
+    within: Duration,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+/// The nodes that this run restarted, in order.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RollingRestart {
+    restarted: Vec<u64>,
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+fn past_time(text: &str) -> Result<u64, String> {
+    let time = clock::parse_rfc3339(text).filter(|ms| *ms <= clock::wall_ms());
+    time.ok_or_else(|| format!("{text:?} is not a past time like 2026-11-21T18:55:40Z"))
+}
+
+pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
+    let now_ms = clock::wall_ms();
+    let began_ms = args.resume.unwrap_or(now_ms);
+    let (_, view) = node::view(session).await?;
+    let is_done = |row: &&NodeRow| started_within(row, now_ms.saturating_sub(began_ms));
+    let (done, mut pending): (Vec<&NodeRow>, Vec<&NodeRow>) = view.nodes.iter().partition(is_done);
+    pending.sort_by_key(|row| restart_order(&view, row));
+    let action = format!("restart {}", plural(pending.len() as u64, "node"));
+    let mut plan = Plan::new(session, &view.cluster_id, action);
+    let unreachable = view.nodes.iter().find(|row| !row.reachable);
+    let message = unreachable.map_or("all nodes are reachable".to_owned(), |row| {
+        format!("node {} is unreachable", row.node_id)
+    });
+    plan.check("NODE_UNREACHABLE", unreachable.is_none(), message);
+    let (_, groups) = status::fetch(session, "", true).await?;
+    for row in &pending {
+        let checked = restart_check::check(row.node_id, &view, &groups);
+        // Waiting resolves the other risks, but not this one.
+        if let Some((check @ "LAST_REPLICA", message)) = checked.first_risk() {
+            plan.check(check, false, format!("node {}: {message}", row.node_id));
+        }
+        plan.change(format!("restart node {} on {}", row.node_id, host_of(row)));
+    }
+    let act = async {
+        let outcome = tokio::select! {
+            biased;
+            Ok(()) = tokio::signal::ctrl_c() => Err(Failure::interrupted("interrupted: the current node may still be restarting")),
+            outcome = Box::pin(restart_all(session, args, &done, pending)) => outcome,
+        };
+        let resume = format!(
+            "repeat the command with --resume {}",
+            clock::rfc3339(began_ms)
+        );
+        let restarted = outcome.map_err(|failure| failure.hint(resume))?;
+        let line = format!(
+            "{} restarted, ready and in sync",
+            plural(restarted.len() as u64, "node")
+        );
+        let mut report = Report::of(
+            "RollingRestart",
+            &view.cluster_id,
+            &RollingRestart { restarted },
+        );
+        report.headlines.push((Tone::Good, line));
+        Ok(report)
+    };
+    mutate::execute(session, &args.consent, plan, act).await
+}
+
+async fn restart_all(
+    session: &Session,
+    args: &Args,
+    done: &[&NodeRow],
+    mut pending: Vec<&NodeRow>,
+) -> Result<Vec<u64>, Failure> {
+    for row in done {
+        let id = row.node_id;
+        note(&format!("node {id} has restarted already"));
+        wait_for(args, id, Code::Deadline, async || {
+            why_not_back(session, id, None).await
+        })
+        .await?;
+    }
+    let total = pending.len();
+    let mut restarted = Vec::new();
+    while !pending.is_empty() {
+        // The metadata leader may have changed since the plan.
+        let (_, view) = node::view(session).await?;
+        pending.sort_by_key(|row| restart_order(&view, row));
+        let row = pending.remove(0);
+        let id = row.node_id;
+        if !args.consent.force_unsafe {
+            wait_for(args, id, Code::Blocked, async || {
+                let (_, groups) = status::fetch(session, "", true).await?;
+                let checked = restart_check::check(id, &view, &groups);
+                Ok(checked
+                    .first_risk()
+                    .map(|(check, message)| format!("not safe to stop: {check}: {message}")))
+            })
+            .await?;
+        }
+        note(&format!(
+            "[{}/{total}] restarting node {id}",
+            restarted.len() + 1
+        ));
+        let began = Instant::now();
+        run_command(args, row).await?;
+        wait_for(args, id, Code::Deadline, async || {
+            why_not_back(session, id, Some(began)).await
+        })
+        .await?;
+        note(&format!("node {id} is ready and in sync"));
+        restarted.push(id);
+    }
+    Ok(restarted)
+}
+
+async fn run_command(args: &Args, row: &NodeRow) -> Result<(), Failure> {
+    let id = row.node_id;
+    let failed = |cause: String| {
+        Failure::new(
+            Code::Internal,
+            format!("the command failed for node {id}: {cause}"),
+        )
+    };
+    let mut child = Command::new("/bin/sh")
+        .args(["-c", &args.exec])
+        .env("NODE_ID", id.to_string())
+        .env("NODE_HOST", host_of(row))
+        .stdin(Stdio::null())
+        // Standard output is reserved for the result.
+        .stdout(io::stderr())
+        .spawn()
+        .map_err(|error| failed(error.to_string()))?;
+    let began = Instant::now();
+    loop {
+        match child
+            .try_wait()
+            .map_err(|error| failed(error.to_string()))?
+        {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(failed(status.to_string())),
+            // Killing it could leave the node stopped.
+            None if began.elapsed() >= args.within => {
+                return Err(failed(format!(
+                    "it timed out and is still running as process {}",
+                    child.id()
+                )));
+            }
+            None => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Polls until there is no reason to wait. Errors are retried, because the queried node may be restarting.
+async fn wait_for(
+    args: &Args,
+    id: u64,
+    code: Code,
+    find_reason: impl AsyncFn() -> Result<Option<String>, Failure>,
+) -> Result<(), Failure> {
+    let began = Instant::now();
+    let mut progress = Progress::new();
+    loop {
+        let reason = match find_reason().await {
+            Ok(None) => return Ok(()),
+            Ok(Some(reason)) => reason,
+            Err(failure) if failure.error.code == Code::WrongCluster => return Err(failure),
+            Err(failure) => failure.error.message,
+        };
+        if began.elapsed() >= args.within {
+            return Err(Failure::new(
+                code,
+                format!("timed out waiting for node {id}: {reason}"),
+            ));
+        }
+        progress.show(&format!("waiting for node {id}: {reason}"));
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns why the node is not yet a ready, in-sync process that started after `since`.
+async fn why_not_back(
+    session: &Session,
+    id: u64,
+    since: Option<Instant>,
+) -> Result<Option<String>, Failure> {
+    // Measured before the request, so that a slow response cannot make the old process look new.
+    let elapsed_ms = since.map_or(u64::MAX, |since| since.elapsed().as_millis() as u64);
+    let (_, view) = node::view(session).await?;
+    let row = node::find(&view, id)?;
+    let Some(own) = &row.status else {
+        return Ok(Some("it is unreachable".to_owned()));
+    };
+    if !started_within(row, elapsed_ms) {
+        return Ok(Some("its process has not restarted".to_owned()));
+    }
+    if !own.ready {
+        return Ok(Some(format!("it is not ready: {}", own.reasons.join("; "))));
+    }
+    let (_, status) = status::fetch(session, "", true).await?;
+    let lagging = status.groups.iter().find(|group| {
+        let mut peers = leader(group).into_iter().flat_map(|view| &view.progress);
+        peers.any(|peer| peer.node_id == id && !peer.in_sync)
+    });
+    Ok(lagging.map(|group| format!("its replica of {} is not in sync", group.name)))
+}
+
+fn started_within(row: &NodeRow, ms: u64) -> bool {
+    row.status.as_ref().is_some_and(|own| own.uptime_ms < ms)
+}
+
+/// The metadata leader is last, so that its leadership moves only once.
+fn restart_order(view: &ClusterView, row: &NodeRow) -> (bool, u64) {
+    let leader = view
+        .metadata_leader
+        .as_ref()
+        .and_then(|leader| leader.node_id);
+    (leader == Some(row.node_id), row.node_id)
+}
+
+fn host_of(row: &NodeRow) -> &str {
+    let address = row.peer_address.as_str();
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_matches(['[', ']'])
+}
