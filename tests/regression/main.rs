@@ -26,6 +26,7 @@ mod consumer_groups;
 mod cross_site;
 mod ctl;
 mod data_at_rest;
+mod data_dir_formats;
 mod docs_fresh;
 mod follower_fetch;
 mod full_disk;
