@@ -12,8 +12,9 @@ use crate::workload::{KeySpec, SizeSpec};
 
 /// Benchmarks a Kafka-compatible cluster.
 ///
-/// The default subcommand is `run`. A result is valid only if it passes its own audit. Exit codes: 0 pass, 1 regression
-/// or missed goal, 2 usage, 3 could not run, 4 inconclusive, 5 integrity, 6 invalid, 130 interrupted.
+/// The default subcommand is `run`. A result is valid only if it passes the built-in measurement checks (the
+/// audit). Exit codes: 0 pass, 1 regression or missed goal, 2 usage, 3 could not run, 4 inconclusive, 5 data integrity
+/// failure, 6 invalid measurement, 130 interrupted.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 pub(crate) struct Cli {
@@ -35,11 +36,11 @@ An agent reads no local files for its clients and writes only below --out.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
-    /// Run one load and report (the default subcommand)
+    /// Run one benchmark and report the result (the default subcommand)
     Run(Box<RunArguments>),
     /// Find the highest rate that meets a goal
     FindMax(Box<FindMaxArguments>),
-    /// Run a long load, account for every record and watch for leaks; can be resumed
+    /// Run a long load test, verify every record and watch for leaks; can be resumed
     Soak(Box<SoakArguments>),
     /// Run a suite of workloads against targets in turn; can be resumed
     Suite(SuiteArguments),
@@ -53,9 +54,9 @@ pub(crate) enum Action {
     Report(ReportArguments),
     /// Merge the results of generators that loaded one cluster at the same time
     Merge(MergeArguments),
-    /// Read a topic from the beginning and account for every record that this tool wrote to it
+    /// Read a topic from the beginning and verify every record that this tool wrote to it
     Verify(VerifyArguments),
-    /// Find change points in a folder of results
+    /// Find change points in a directory of results
     Trend(TrendArguments),
     /// Measure the limits of the load generator on this machine
     Calibrate(CalibrateArguments),
@@ -86,7 +87,7 @@ pub(crate) struct RunArguments {
     /// Compare the runs (--repeat 5) with this baseline, recorded on this machine
     #[arg(long, value_name = "NAME")]
     pub(crate) baseline: Option<String>,
-    /// Folder of all baselines
+    /// Directory of all baselines
     #[arg(long, default_value = "bench-baselines", value_name = "DIR")]
     pub(crate) baselines: PathBuf,
     /// Brokers of another cluster to compare this one with, for example the previous build; runs alternate between the
@@ -133,10 +134,10 @@ pub(crate) struct LoadArguments {
     /// Number of producer instances; auto is one per two cores, at most four
     #[arg(long, default_value = "auto")]
     pub(crate) producers: String,
-    /// Number of consumers per group
+    /// Number of consumers per consumer group
     #[arg(long, default_value_t = 1)]
     pub(crate) consumers: u32,
-    /// Number of groups that each read everything (fanout), or that are continuously joined and left (connect)
+    /// Number of consumer groups that each read all records (fanout), or that are continuously joined and left (connect)
     #[arg(long)]
     pub(crate) groups: Option<u32>,
     /// Maximum messages per second that consumers read in mode mixed
@@ -204,7 +205,7 @@ pub(crate) struct LoadArguments {
     /// How long to wait for outstanding messages after the window
     #[arg(long, value_parser = units::duration, default_value = "10s")]
     pub(crate) drain: Duration,
-    /// Account for the records: counts compares with broker offsets, full reads every record back
+    /// Record verification: `counts` compares with broker offsets, `full` reads every record back
     #[arg(long, value_enum, default_value_t = Verify::Counts)]
     pub(crate) verify: Verify,
     /// Broker metrics endpoints to scrape, as http://HOST:PORT/PATH,..
@@ -227,7 +228,7 @@ pub(crate) struct OutputArguments {
     /// Name of the run
     #[arg(long, default_value = "run")]
     pub(crate) name: String,
-    /// Folder for results
+    /// Directory for results
     #[arg(long, default_value = "bench-results", value_name = "DIR")]
     pub(crate) out: PathBuf,
     /// Print result.json to standard output (-) or write it to this file as well
@@ -275,11 +276,11 @@ pub(crate) enum Mode {
     RoundTrip,
     /// Producers, and consumers that read from the beginning of the topic at their own rate
     Mixed,
-    /// Producers and several groups that each read everything
+    /// Producers and several consumer groups that each read all records
     Fanout,
     /// Write a backlog, then drain it with producers off and on
     Backlog,
-    /// Connections: open, request API versions, close; and groups: join, leave
+    /// Connections: open, request API versions, close; and consumer groups: join, leave
     Connect,
     /// Topics: create, look up, delete
     Metadata,
@@ -341,7 +342,7 @@ pub(crate) struct AgentArguments {
     /// Address to listen on; the default accepts only local connections, and port 0 picks a free port
     #[arg(long, default_value = "127.0.0.1:9500", value_name = "HOST:PORT")]
     pub(crate) listen: String,
-    /// Folder for this host's part of the results
+    /// Directory for this host's part of the results
     #[arg(long, default_value = "bench-results", value_name = "DIR")]
     pub(crate) out: PathBuf,
 }
@@ -448,7 +449,7 @@ pub(crate) struct RatioArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct BaselineArguments {
-    /// Folder of all baselines
+    /// Directory of all baselines
     #[arg(
         long,
         default_value = "bench-baselines",

@@ -36,7 +36,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Checks what this machine supports, and so which faults work here.
+    /// Checks which faults can be injected on this machine.
     Doctor,
     /// Lists the built-in scenarios and the faults.
     List {
@@ -93,7 +93,7 @@ pub(crate) enum Command {
         /// The run's directory, which contains its `report.html`.
         run: PathBuf,
     },
-    /// Prints all lines of a history that concern one offset.
+    /// Prints all events for one offset from a run's recorded history.
     Trace {
         /// The run's directory, which contains its `report.html`.
         run: PathBuf,
@@ -114,7 +114,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         options: RunOptions,
     },
-    /// Plants anomalies in a clean history, and optionally bugs in a real server; each must be detected.
+    /// Injects anomalies into a clean history, and optionally bugs into a real server; each must be detected.
     ///
     /// Builds a server with bug injection enabled, unless one is given.
     Selftest {
@@ -123,7 +123,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         options: RunOptions,
     },
-    /// Puts a cluster into the situation of a runbook and holds it there, for operator practice and for tests of
+    /// Reproduces the failure that a runbook covers and keeps it active, for operator practice and for tests of
     /// runbooks.
     ///
     /// Prints the address of each node, then `ready` once the situation is established. A line `heal` on standard input
@@ -219,7 +219,7 @@ pub(crate) struct RunOptions {
     pub(crate) out: PathBuf,
     #[arg(long, value_enum, default_value_t = NetChoice::Auto)]
     pub(crate) net: NetChoice,
-    /// Plants a bug into the server, to see whether a scenario finds it: `flush-lies` into any server, one of
+    /// Injects a bug into the server, to see whether a scenario finds it: `flush-lies` into any server, one of
     /// `chronik-chaos list --mutants` into one that was built with `--features chaos`.
     #[arg(long)]
     pub(crate) mutant: Option<Mutant>,

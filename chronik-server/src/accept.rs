@@ -159,9 +159,9 @@ impl Connections {
         }
         match self.may_warn() {
             true => {
-                warn!(?listener, cap, %client, "connection cap reached; closing a connection for each new one")
+                warn!(?listener, cap, %client, "connection limit reached; closing a connection for each new one")
             }
-            false => debug!(?listener, cap, %client, "connection cap reached"),
+            false => debug!(?listener, cap, %client, "connection limit reached"),
         }
     }
 

@@ -39,7 +39,7 @@ config_table! {
 
     /// The listener for Kafka clients.
     kafka: Kafka {
-        /// Address on which Kafka clients are served; port 0 takes a free one.
+        /// Address on which Kafka clients are served; port 0 selects a free port.
         listen: Endpoint = "127.0.0.1:9092", change Restart;
         /// Address advertised to clients; empty means the listening address. It must be reachable by clients.
         advertised: Option<Endpoint> = "", change Restart;
@@ -49,7 +49,7 @@ config_table! {
 
     /// The listener for other nodes, and failure detection.
     peer: PeerTransport {
-        /// Address on which other nodes of the cluster are served; port 0 takes a free one.
+        /// Address on which other nodes of the cluster are served; port 0 selects a free port.
         listen: Endpoint = "127.0.0.1:9192", change Restart;
         /// Address advertised to other nodes; empty means this node's entry in `cluster.peers`, or else the listening address.
         advertised: Option<Endpoint> = "", change Restart;
@@ -61,7 +61,7 @@ config_table! {
 
     /// The admin listener.
     admin: Admin {
-        /// Address of the admin API (gRPC, and HTTP as `/openapi.json` describes it), of `/metrics`, `/healthz` and `/readyz`; port 0 takes a free one.
+        /// Address of the admin API (gRPC, and HTTP as `/openapi.json` describes it), of `/metrics`, `/healthz` and `/readyz`; port 0 selects a free port.
         listen: Endpoint = "127.0.0.1:9292", change Restart;
     }
 
@@ -93,7 +93,7 @@ config_table! {
 
     /// Consumer groups.
     group: Group {
-        /// How long an empty group waits for more members before its first rebalance, extended while more members join; tests set 0s.
+        /// How long an empty consumer group waits for more members before its first rebalance, extended while more members join; tests set 0s.
         initial_rebalance_delay: Duration = "500ms", range "0s" to "5m", change Restart;
         /// Number of partitions of the internal topic that stores committed offsets; fixed when that topic is created.
         offsets_partitions: u32 = "8", range "1" to "1000", change Immutable;
@@ -101,7 +101,7 @@ config_table! {
 
     /// Consensus.
     raft: Raft {
-        /// Unit of all Raft timers; four times as long for idle partitions.
+        /// Tick interval, the unit of all Raft timers; idle partitions tick four times more slowly.
         tick: Duration = "250ms", range "10ms" to "10s", change Restart;
         /// Ticks between two heartbeats of a leader.
         heartbeat_ticks: u32 = "2", range "1" to "1000", change Restart;
@@ -135,7 +135,7 @@ config_table! {
         io: IoMode = "auto", change Restart;
         /// Maximum size of a WAL frame, which is the most that one fsync makes durable.
         frame_max: Size = "4MiB", range "2MiB" to "64MiB", change Restart;
-        /// Maximum time to wait for more records before a small frame is written.
+        /// Maximum time to wait for more records before a small WAL frame is written, so that they share an fsync.
         linger_max: Duration = "100us", range "0s" to "10ms", change Restart;
     }
 
@@ -151,7 +151,7 @@ config_table! {
     limits: Limits {
         /// Maximum size of a client request; requests that carry no records have a lower fixed limit.
         max_request_bytes: Size = "100MiB", range "1MiB" to "1GiB", change Restart;
-        /// Maximum number of open Kafka connections. It is lowered so that all listeners together use at most half of the hard limit of open files; the log shows the result at start. At the cap, a new connection replaces one that has not sent a request yet, or else is closed.
+        /// Maximum number of open Kafka connections. It is lowered so that all listeners together use at most half of the hard limit of open files; the log shows the result at start. At the limit, a new connection replaces one that has not sent a request yet, or else is closed.
         connections: u32 = "10000", range "1" to "1000000", change Restart;
         /// Memory for requests that were read and not yet responded to; at least `limits.max_request_bytes`. Half is for requests up to 2MiB, an eighth for those up to 16MiB and the rest for larger ones; each part is raised to hold one such request. While a part is exhausted and stalled clients hold a large share of it, their connections are closed.
         queued_request_bytes: Size = "256MiB", range "1MiB" to "64GiB", change Restart;
@@ -161,7 +161,7 @@ config_table! {
     retention: Retention {
         /// Interval between checks for records past their topic's retention; at most 2 seconds while the disk is full.
         check_interval: Duration = "5m", range "100ms" to "1h", change Restart;
-        /// Time without a write after which a partition forgets an idempotent producer, like Kafka's `producer.id.expiration.ms`; it may take a tenth and two check intervals longer. Keep it above the producers' `delivery.timeout.ms`, or a late retry is appended twice.
+        /// Time without a write after which a partition forgets an idempotent producer, like Kafka's `producer.id.expiration.ms`; expiry can be late by 10% of this value plus two check intervals. Keep it above the producers' `delivery.timeout.ms`, or a late retry is appended twice.
         producer_id_expiration: Duration = "1d", range "1s" to "365d", change Restart;
     }
 

@@ -121,7 +121,7 @@ pub(crate) enum Command {
         after_help = "Examples:\n  chronikctl api get raft/status all=true\n  chronikctl api post raft/step-down group=orders/0 --dry-run\n  chronikctl api get /openapi.json"
     )]
     Api(api::Args),
-    /// Prints the JSON Schema of an output kind
+    /// Prints the JSON Schema for one `kind` of JSON output
     #[command(after_help = "Examples:\n  chronikctl schema\n  chronikctl schema RaftStatus")]
     Schema(schema::Args),
     /// Lists all commands in machine-readable form
@@ -140,7 +140,7 @@ pub(crate) enum Command {
         after_help = "Examples:\n  chronikctl doctor\n  chronikctl doctor --since 1h -o json | jq '.data.findings[].code'"
     )]
     Doctor(doctor::Args),
-    /// Lists the changes made from this machine
+    /// Lists the cluster changes made with chronikctl from this machine
     #[command(
         after_help = "Examples:\n  chronikctl journal --since 1d\n  chronikctl journal -n 100 -o jsonl"
     )]

@@ -1,9 +1,9 @@
-//! Turns each audit entry red on purpose and checks that no other entry changes with it.
+//! Makes each audit check fail (red) or warn (amber) and asserts that no other check is affected.
 
 use super::*;
 
 /// A run that passes every check.
-fn sound() -> Facts {
+fn valid_facts() -> Facts {
     Facts {
         is_open_loop: true,
         is_complete: true,
@@ -36,8 +36,8 @@ fn sound() -> Facts {
     }
 }
 
-fn reds(change: impl FnOnce(&mut Facts)) -> Vec<String> {
-    let mut facts = sound();
+fn failed_checks(change: impl FnOnce(&mut Facts)) -> Vec<String> {
+    let mut facts = valid_facts();
     change(&mut facts);
     evaluate(&facts)
         .red()
@@ -45,8 +45,8 @@ fn reds(change: impl FnOnce(&mut Facts)) -> Vec<String> {
         .collect()
 }
 
-fn ambers(change: impl FnOnce(&mut Facts)) -> Vec<String> {
-    let mut facts = sound();
+fn warned_checks(change: impl FnOnce(&mut Facts)) -> Vec<String> {
+    let mut facts = valid_facts();
     change(&mut facts);
     evaluate(&facts)
         .amber()
@@ -55,21 +55,21 @@ fn ambers(change: impl FnOnce(&mut Facts)) -> Vec<String> {
 }
 
 #[test]
-fn a_sound_run_is_green() {
-    assert!(reds(|_| {}).is_empty());
-    assert!(ambers(|_| {}).is_empty());
+fn a_valid_run_passes() {
+    assert!(failed_checks(|_| {}).is_empty());
+    assert!(warned_checks(|_| {}).is_empty());
 }
 
 #[test]
-fn a_late_divisor_fails_two_checks() {
+fn an_overstated_duration_fails_two_checks() {
     // The clock was read five seconds after the load had ended.
     let late = |facts: &mut Facts| {
         facts.window_s = 15.0;
         facts.flight_s = 15.0;
     };
-    assert_eq!(reds(late), ["divisor", "little's law"]);
+    assert_eq!(failed_checks(late), ["divisor", "little's law"]);
     assert_eq!(
-        reds(|facts| {
+        failed_checks(|facts| {
             late(facts);
             facts.rate = 100_000.0 / 15.0;
         }),
@@ -79,102 +79,120 @@ fn a_late_divisor_fails_two_checks() {
 
 #[test]
 fn lost_samples_are_caught() {
-    assert_eq!(reds(|facts| facts.service_count -= 1), ["histogram count"]);
+    assert_eq!(
+        failed_checks(|facts| facts.service_count -= 1),
+        ["histogram count"]
+    );
 }
 
 #[test]
 fn percentiles_must_ascend() {
     let change = |facts: &mut Facts| facts.percentiles[0].1 = vec![3.0, 2.0, 4.0];
-    assert_eq!(reds(change), ["percentiles ascend"]);
+    assert_eq!(failed_checks(change), ["percentiles ascend"]);
     let change = |facts: &mut Facts| facts.percentiles[0].2 = 9.0;
-    assert_eq!(reds(change), ["percentiles ascend"]);
+    assert_eq!(failed_checks(change), ["percentiles ascend"]);
 }
 
 #[test]
 fn acknowledgements_without_records_are_caught() {
     let name = "acknowledged against broker offsets";
-    assert_eq!(reds(|facts| facts.offset_growth = Some(149_999)), [name]);
-    assert_eq!(reds(|facts| facts.offset_growth = Some(150_011)), [name]);
+    assert_eq!(
+        failed_checks(|facts| facts.offset_growth = Some(149_999)),
+        [name]
+    );
+    assert_eq!(
+        failed_checks(|facts| facts.offset_growth = Some(150_011)),
+        [name]
+    );
     let change = |facts: &mut Facts| {
         facts.offset_growth = Some(150_011);
         facts.is_idempotent = false;
     };
-    assert_eq!(ambers(change), [name]);
+    assert_eq!(warned_checks(change), [name]);
     let change = |facts: &mut Facts| {
         facts.offset_growth = Some(150_300);
         facts.markers = 300;
     };
-    assert!(reds(change).is_empty());
+    assert!(failed_checks(change).is_empty());
 }
 
 #[test]
-fn clamps_are_caught() {
-    assert_eq!(reds(|facts| facts.clamped = 1), ["no clamps"]);
-    assert_eq!(reds(|facts| facts.saturated = 1), ["no clamps"]);
+fn values_outside_the_histogram_range_are_caught() {
+    assert_eq!(failed_checks(|facts| facts.clamped = 1), ["no clamps"]);
+    assert_eq!(failed_checks(|facts| facts.saturated = 1), ["no clamps"]);
 }
 
 #[test]
 fn a_starved_generator_is_caught() {
     assert_eq!(
-        reds(|facts| facts.lateness_p99_us = Some(1_001.0)),
+        failed_checks(|facts| facts.lateness_p99_us = Some(1_001.0)),
         ["send lateness"]
     );
-    assert_eq!(reds(|facts| facts.achieved = Some(0.98)), ["target rate"]);
+    assert_eq!(
+        failed_checks(|facts| facts.achieved = Some(0.98)),
+        ["target rate"]
+    );
     let change = |facts: &mut Facts| {
         facts.achieved = Some(0.5);
         facts.blocked = 7;
     };
     assert!(
-        reds(change).is_empty(),
+        failed_checks(change).is_empty(),
         "a full queue is caused by the cluster"
     );
     assert_eq!(
-        ambers(|facts| facts.generator_cores = Some(1.5)),
+        warned_checks(|facts| facts.generator_cores = Some(1.5)),
         ["generator CPU headroom"]
     );
 }
 
 #[test]
-fn more_than_the_network_carries_is_caught() {
+fn throughput_above_network_bandwidth_is_caught() {
     let change = |facts: &mut Facts| {
         facts.network_mb_per_second = Some(125.0);
         facts.wire_mb_per_second = 251.0;
     };
-    assert_eq!(reds(change), ["within the network's speed"]);
+    assert_eq!(failed_checks(change), ["within the network's speed"]);
     let change = |facts: &mut Facts| {
         facts.network_mb_per_second = Some(125.0);
         facts.wire_mb_per_second = 251.0;
         facts.is_co_located = true;
     };
-    assert!(reds(change).is_empty(), "loopback is not the network");
+    assert!(
+        failed_checks(change).is_empty(),
+        "loopback is not the network"
+    );
 }
 
 #[test]
-fn a_generator_that_measures_itself_is_amber() {
+fn a_generator_bottleneck_warns() {
     let change = |facts: &mut Facts| facts.ceiling_msgs_per_second = Some(12_000.0);
-    assert_eq!(ambers(change), ["below the generator's ceiling"]);
+    assert_eq!(warned_checks(change), ["below the generator's ceiling"]);
     assert_eq!(
-        ambers(|facts| facts.reply_queue_max = 1_001),
+        warned_checks(|facts| facts.reply_queue_max = 1_001),
         ["delivery callback backlog"]
     );
 }
 
 #[test]
 fn a_stepped_clock_is_caught() {
-    assert_eq!(reds(|facts| facts.drift_us = -1e6), ["clocks agree"]);
+    assert_eq!(
+        failed_checks(|facts| facts.drift_us = -1e6),
+        ["clocks agree"]
+    );
 }
 
 #[test]
-fn cpu_steal_is_amber() {
+fn cpu_steal_warns() {
     assert_eq!(
-        ambers(|facts| facts.processors_taken = Some(0.04)),
+        warned_checks(|facts| facts.processors_taken = Some(0.04)),
         ["CPU steal"]
     );
-    assert!(ambers(|facts| facts.processors_taken = Some(0.02)).is_empty());
+    assert!(warned_checks(|facts| facts.processors_taken = Some(0.02)).is_empty());
 }
 
 #[test]
-fn a_maximum_on_a_shared_host_is_amber() {
+fn maximum_throughput_on_a_shared_host_warns() {
     let change = |facts: &mut Facts| {
         facts.is_co_located = true;
         facts.seeks_maximum = true;
@@ -182,7 +200,7 @@ fn a_maximum_on_a_shared_host_is_amber() {
         facts.concurrency = Some(64);
     };
     assert_eq!(
-        ambers(change),
+        warned_checks(change),
         ["closed loop is full", "host is not shared"]
     );
 }

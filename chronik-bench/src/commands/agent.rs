@@ -1,4 +1,4 @@
-//! `agent`: generates load for runs on other hosts, one at a time.
+//! `agent`: generates load on this host for a `run --agents` started elsewhere, one run at a time.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -21,8 +21,8 @@ use crate::output;
 use crate::plan::Plan;
 use crate::signals::Signals;
 
-/// A run polls several times a second; after this long without a request it is considered dead and its load is stopped.
-const MAX_WAIT: Duration = Duration::from_secs(60);
+/// Idle timeout. The client polls several times a second; after this long without a request the load is stopped.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// State of the work for the connected run.
@@ -60,7 +60,7 @@ pub(crate) fn run(arguments: &AgentArguments) -> Result<Exit, BenchError> {
 
 /// Serves requests until the connection closes.
 fn serve(mut stream: &TcpStream, work: &mut Work, out: &Path) -> io::Result<Infallible> {
-    distributed::set_timeouts(stream, MAX_WAIT)?;
+    distributed::set_timeouts(stream, IDLE_TIMEOUT)?;
     loop {
         match (distributed::read(&mut stream)?, &*work) {
             (Request::Files, Work::Done(dir)) => send_files(stream, dir)?,
@@ -138,7 +138,7 @@ impl Work {
         }
     }
 
-    /// Stops the load, whose result is no longer awaited.
+    /// Stops the load generator after the client has disconnected.
     fn end(self) {
         let Self::Load(load) = self else {
             return;
@@ -191,7 +191,7 @@ impl Load {
 
     fn join(self) -> Result<PathBuf, String> {
         let outcome = self.thread.join();
-        outcome.unwrap_or_else(|_| Err("the load panicked".to_owned()))
+        outcome.unwrap_or_else(|_| Err("the load generator thread panicked".to_owned()))
     }
 }
 

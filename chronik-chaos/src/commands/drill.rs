@@ -1,4 +1,4 @@
-//! `drill`: puts a cluster into the situation of a runbook and holds it there until the operator ends it.
+//! `drill`: reproduces the failure that a runbook covers and keeps it active until the operator ends it.
 
 use super::launch::{launch, plan, show};
 use super::{CommandError, CommandResult};

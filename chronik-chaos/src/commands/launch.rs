@@ -1,5 +1,5 @@
-//! Starts one run in its namespaces, waits for it and checks it; shared by `run`, `replay`, `fuzz`, `shrink` and
-//! `compare`.
+//! Starts one run in its own Linux namespaces, waits for it and checks it; shared by `run`, `replay`, `fuzz`,
+//! `shrink` and `compare`.
 
 use std::fs;
 use std::io;
@@ -23,7 +23,7 @@ use crate::{output, seed};
 /// Exceeds the sum of a run's own timeouts for recovery, the final reads and graceful shutdown.
 const TEARDOWN_MAX: Duration = Duration::from_secs(12 * 60);
 
-/// The scenario as it will be run, for one target, under one seed.
+/// Builds the plan for running a scenario against one target with one seed.
 pub(crate) fn plan(
     scenario: &Scenario,
     seed: Option<u64>,
@@ -61,6 +61,7 @@ pub(crate) fn launch(plan: &Plan, out: &Path) -> Result<(Verdict, PathBuf), Comm
     fs::write(&scenario, plan.scenario.to_toml())
         .map_err(CommandError::file("write", &scenario))?;
     plan.write(&run_dir)?;
+    // The janitor process cleans up after the run; the stage process creates the namespaces and starts the worker.
     let janitor = Janitor::start(&run_dir).map_err(CommandError::Processes)?;
     let stdin = match plan.holds {
         true => Stdio::inherit(),
@@ -87,8 +88,8 @@ fn await_exit(mut stage: Child, plan: &Plan) -> io::Result<ExitStatus> {
     let ended = wait::until("the end of the run", timeout, || {
         stage.try_wait().transpose()
     });
-    ended.unwrap_or_else(|late| {
-        output::stderr_line(late.to_string());
+    ended.unwrap_or_else(|timed_out| {
+        output::stderr_line(timed_out.to_string());
         stage.kill()?;
         stage.wait()
     })
@@ -195,5 +196,5 @@ fn create_run_dir(out: &Path, name: &str) -> Result<PathBuf, CommandError> {
             Err(source) => return Err(CommandError::file("create", path)(source)),
         }
     }
-    unreachable!("some number is free")
+    unreachable!("the loop returns at the first unused directory name")
 }

@@ -149,9 +149,9 @@ Examples:
   chronik-server config default > chronik.toml && chronik-server --config chronik.toml
       the same from a file
   chronik-server config explain raft.election_ticks
-      what a key means, and its flag and variable
+      describe a key, with its flag and environment variable
 
-A flag wins over the environment, the environment over the file, the file over the default.
+Precedence, highest first: flag, environment variable, file, default.
 Exit codes: 0 clean shutdown, 1 failed while running, 2 wrong usage or configuration, 70 storage failed.";
 
 fn config_file_argument() -> Arg {

@@ -35,7 +35,7 @@ impl ConnectionCaps {
         let configured = config.limits.connections as usize;
         let caps = ConnectionCaps::within(open_files, configured);
         let ConnectionCaps { kafka, admin, peer } = caps;
-        info!(open_files, kafka, admin, peer, "connection caps");
+        info!(open_files, kafka, admin, peer, "connection limits");
         if kafka < configured / 2 {
             warn!(
                 "the limit of {open_files} open files allows {kafka} Kafka connections, but `limits.connections` is \

@@ -47,7 +47,7 @@ enum DialError {
     Http(#[from] hyper::Error),
     #[error("invalid address: {0}")]
     Address(#[from] hyper::http::uri::InvalidUri),
-    #[error("the stream failed: {0}")]
+    #[error("gRPC stream failed: {0}")]
     Stream(Status),
     /// Retrying does not help until an operator fixes the mismatch.
     #[error("{0}")]

@@ -171,7 +171,7 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
     match event {
         Event::NodeAlive { node, .. } => match electing() {
             Some(affected) => {
-                info!(%node, affected, "node has restarted; electing new leaders for what it led")
+                info!(%node, affected, "node has restarted; electing new leaders for the Raft groups it led")
             }
             None => info!(%node, "node is reachable"),
         },
@@ -181,7 +181,7 @@ fn log_failover(event: Event, actions: &[Action], replicas: &ReplicaTable) {
                 false => "is unreachable",
             };
             let affected = electing();
-            warn!(%node, affected, "node {cause}; electing new leaders for what it led");
+            warn!(%node, affected, "node {cause}; electing new leaders for the Raft groups it led");
         }
         Event::TickDelayed(late) => {
             if let Some(affected) = stepping_down() {

@@ -384,7 +384,7 @@ fn worst_lag(status: &RaftStatus) -> (u64, String) {
             lag,
             format!("node {node} is {lag} entries behind on {name}"),
         ),
-        _ => (0, "no replica lags".to_owned()),
+        _ => (0, "no replica lag".to_owned()),
     }
 }
 

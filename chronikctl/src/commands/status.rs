@@ -267,7 +267,7 @@ fn balance(view: &ClusterView) -> String {
             lag.group,
             duration_ms(lag.ms)
         ),
-        None => "no replica lags".to_owned(),
+        None => "no replica lag".to_owned(),
     };
     format!("leaders {} (skew {skew})   {lag}", words.join("/"))
 }

@@ -20,7 +20,7 @@ use crate::signals::Signals;
 const UPDATES_MAX: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// An update from the load.
+/// An update from the load generator.
 pub(super) enum Update {
     Phase(String),
     Remark(String),
@@ -28,14 +28,14 @@ pub(super) enum Update {
     Host(Box<HostRow>),
 }
 
-/// The load's handle to the view; dropping it restores the terminal.
+/// The load generator's handle to the view; dropping it restores the terminal.
 pub(super) struct Live {
     update: Option<SyncSender<Update>>,
     screen: Option<JoinHandle<()>>,
 }
 
 impl Live {
-    /// Takes the terminal over.
+    /// Switches the terminal to full-screen mode and starts the drawing thread.
     pub(super) fn open(
         title: &str,
         expected: Option<Duration>,
@@ -51,7 +51,7 @@ impl Live {
         let screen = thread::spawn(move || {
             while apply_updates(&updates, &mut state) {
                 handle_keys(&signals);
-                // A terminal that has gone away is no reason to end a load.
+                // Ignore draw errors: a closed terminal must not stop the benchmark.
                 let _ = terminal.draw(|frame| view::draw(frame, &state));
             }
             ratatui::restore();

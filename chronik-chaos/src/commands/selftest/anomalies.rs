@@ -1,4 +1,4 @@
-//! Plants anomalies in a clean history, one at a time; exactly the planted class must be found.
+//! Injects anomalies into a clean history, one at a time; exactly the injected class must be found.
 #![expect(
     clippy::ptr_arg,
     reason = "plants share one type, and some of them add or remove events"

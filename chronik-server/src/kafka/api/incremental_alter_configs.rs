@@ -1,4 +1,4 @@
-//! IncrementalAlterConfigs: sets, resets and edits single keys.
+//! IncrementalAlterConfigs: sets, deletes, appends to or subtracts from individual config keys.
 
 use chronik_core::catalog::Topic;
 use chronik_core::catalog::topic_config::{self, Kind};
@@ -15,7 +15,7 @@ use super::convert::{repeated, text};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 
-/// What is done to a key, by Kafka's numbers.
+/// Kafka's `AlterConfigOp.OpType` codes.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
@@ -62,7 +62,7 @@ async fn alter(
     let configs: Vec<&AlterableConfig> = resource
         .configs
         .iter()
-        .filter(|config| !lifts_throttle(config))
+        .filter(|config| !deletes_throttle(config))
         .collect();
     let is_node = Resource::from_number(resource.resource_type) == Some(Resource::Node);
     if is_node && configs.is_empty() && !resource.configs.is_empty() {
@@ -89,7 +89,7 @@ async fn alter(
 
 /// Kafka's tools end every reassignment by removing the throttles that they may have set. Reassignments are throttled
 /// differently here, so none of these is ever set.
-fn lifts_throttle(config: &AlterableConfig) -> bool {
+fn deletes_throttle(config: &AlterableConfig) -> bool {
     config.config_operation == DELETE && THROTTLES.contains(&&*config.name)
 }
 
@@ -112,11 +112,11 @@ fn edit(topic: &Topic, config: &AlterableConfig, changes: &mut Changes) -> Resul
             format!("{name} is not a list; it can only be set or deleted"),
         ));
     }
-    let now = topic.configs.get(name).map_or(row.default, |value| value);
+    let current = topic.configs.get(name).map_or(row.default, |value| value);
     match config.config_operation {
         SET => config_change::set(changes, name, value),
-        APPEND => config_change::set(changes, name, &with(now, value)),
-        SUBTRACT => config_change::set(changes, name, &without(now, value)),
+        APPEND => config_change::set(changes, name, &append_items(current, value)),
+        SUBTRACT => config_change::set(changes, name, &subtract_items(current, value)),
         other => Err((
             ErrorCode::InvalidRequest,
             format!("unknown config operation {other}"),
@@ -124,7 +124,7 @@ fn edit(topic: &Topic, config: &AlterableConfig, changes: &mut Changes) -> Resul
     }
 }
 
-fn with(list: &str, added: &str) -> String {
+fn append_items(list: &str, added: &str) -> String {
     let mut items: Vec<&str> = items(list).collect();
     for item in self::items(added) {
         if !items.contains(&item) {
@@ -134,7 +134,7 @@ fn with(list: &str, added: &str) -> String {
     items.join(",")
 }
 
-fn without(list: &str, removed: &str) -> String {
+fn subtract_items(list: &str, removed: &str) -> String {
     let kept: Vec<&str> = items(list)
         .filter(|item| items(removed).all(|removed| removed != *item))
         .collect();

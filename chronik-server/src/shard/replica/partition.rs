@@ -84,13 +84,13 @@ impl PartitionReplica {
         self.waiters.push(waiter);
     }
 
-    /// Credits the newly visible bytes to the waiting fetches.
+    /// Counts the newly committed bytes towards each waiting fetch's `min_bytes`.
     pub(crate) fn on_high_watermark(&mut self, high_watermark: i64) {
         let from = std::mem::replace(&mut self.announced, high_watermark);
         if self.waiters.is_empty() {
             return;
         }
-        // At least one byte: evicted entries count as well.
+        // Count at least one byte, because the new batches may already have been evicted from the cache.
         let bytes = self.cache.bytes_between(from, high_watermark).max(1);
         self.waiters.iter().for_each(|waiter| waiter.add(bytes));
         self.waiters.retain(|waiter| !waiter.is_done());
@@ -101,8 +101,8 @@ impl PartitionReplica {
     }
 }
 
-/// Returns the batches of an entry, if it has any: it may instead be a control entry, a membership change, or the start
-/// of a term.
+/// Returns the batches of an entry, if it has any: it may instead be a control entry, a membership change, or the no-op
+/// entry of a new leader.
 pub(crate) fn batches_of(entry: &Entry) -> Option<&Bytes> {
     let has_batches =
         !entry.data.is_empty() && !changes_members(entry) && !Control::is(&entry.data);

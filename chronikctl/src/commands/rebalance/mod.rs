@@ -30,7 +30,7 @@ pub(crate) use plan::{fetch, listed, render};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Rebalance {
-    /// Shows which replicas would have to move, and the benefit
+    /// Shows which replicas would have to move, and how the balance would improve
     #[command(
         after_help = "Examples:\n  chronikctl rebalance plan\n  chronikctl rebalance plan --goal leaders\n  chronikctl rebalance plan --drain 2 --save plan.json"
     )]

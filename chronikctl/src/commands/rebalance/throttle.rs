@@ -28,18 +28,21 @@ impl Args {
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (client, list) = status::fetch(session, None).await?;
-    let (present, wanted) = (list.throttle_bytes_per_second, args.rate.0);
-    let action = format!("set the reassignment throttle to {}", format_limit(wanted));
+    let (current, requested) = (list.throttle_bytes_per_second, args.rate.0);
+    let action = format!(
+        "set the reassignment throttle to {}",
+        format_limit(requested)
+    );
     let mut plan = Plan::new(session, &list.cluster_id, action);
     plan.status_command = "chronikctl rebalance status".to_owned();
     plan.change(format!(
         "{} -> {}",
-        format_limit(present),
-        format_limit(wanted)
+        format_limit(current),
+        format_limit(requested)
     ));
     plan.change("it applies to all reassignments until it is changed again");
     let request = |dry_run: bool| ThrottleRequest {
-        bytes_per_second: wanted,
+        bytes_per_second: requested,
         expect: Some(Expect {
             cluster_id: Some(list.cluster_id.clone()),
             term: None,
@@ -47,7 +50,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         dry_run,
         request_id: plan.request_id.clone(),
         expected: Some(Limit {
-            bytes_per_second: present,
+            bytes_per_second: current,
         }),
     };
     // An invalid request is rejected before the confirmation prompt.
