@@ -10,6 +10,8 @@ const BENCH_SCHEMA: &str = "docs/chronik-bench-result.schema.json";
 
 pub(crate) fn run() -> Outcome {
     let mut build = step::cargo(&["build", "--workspace", "--bins"]);
+    // With a test target, the dependencies have the features that `cargo xtask test` has already compiled.
+    build.args(["--test", "regression"]);
     step::run("build", &mut build)?;
     for noun in ["config", "metrics", "compatibility"] {
         let file = format!("docs/{noun}.md");
