@@ -188,7 +188,7 @@ fn a_transfer_to_a_lagging_replica_is_rejected() {
     write(&three, LAG);
     let rejected = transfer_to("3");
     assert_eq!(rejected.code, 11, "{rejected:?}");
-    let reported = "TARGET_LAGGING: node 3 lacks ";
+    let reported = "TARGET_LAGGING: node 3 is ";
     assert!(rejected.stderr.contains(reported), "{rejected:?}");
     three.cluster.node(3).resume().expect("a frozen node");
     wait::until("a replica that has caught up", CHANGE_BOUND, || {
