@@ -56,6 +56,7 @@ fn kills_lose_no_acknowledged_record() {
 }
 
 #[test]
+#[ignore = "full: chaos scenario"]
 fn power_cuts_lose_no_acknowledged_record() {
     if can_inject_disk_faults() {
         passes(&["run", "power-loss-all", "--duration", "18s"]);
@@ -63,6 +64,7 @@ fn power_cuts_lose_no_acknowledged_record() {
 }
 
 #[test]
+#[ignore = "full: chaos scenario"]
 fn wiping_each_node_at_readiness_loses_no_acknowledged_record() {
     passes(&["run", "wipe-at-readiness", "--duration", "8s"]);
 }
@@ -91,6 +93,7 @@ fn network_faults_lose_no_acknowledged_record() {
 }
 
 #[test]
+#[ignore = "full: chaos scenario"]
 fn retried_batches_are_not_duplicated() {
     if has_hosts() {
         passes(&["run", "lost-responses", "--duration", "19s"]);
@@ -151,6 +154,7 @@ fn external_nodes_resume_when_the_tool_is_killed() {
 
 /// Without privileges the tool creates its own user namespace.
 #[test]
+#[ignore = "full: chaos scenario"]
 fn the_tool_runs_without_root() {
     if has_hosts() {
         let dir = test_dir();

@@ -12,6 +12,7 @@ const RECORDS: &str = "3000";
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
 #[test]
+#[ignore = "full: slow"]
 fn java_3_client_is_served() {
     java_is_served(JAVA_CLIENTS[0]);
 }

@@ -16,6 +16,7 @@ const BOUND: Duration = Duration::from_secs(120);
 const RECORDS: u64 = 40_000;
 
 #[test]
+#[ignore = "full: slow"]
 fn the_newest_value_of_each_key_survives() {
     if is_kafka_the_target() {
         // Kafka never compacts the active segment, which is a gigabyte.

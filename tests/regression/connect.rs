@@ -18,6 +18,7 @@ const BOUND: Duration = Duration::from_secs(120);
 const LINES: usize = 500;
 
 #[test]
+#[ignore = "full: third-party application"]
 fn connect_copies_a_file_through_a_topic_and_resumes_after_a_restart() {
     if is_kafka_the_target() {
         return;

@@ -149,6 +149,7 @@ fn a_leader_without_quorum_reports_no_latest_offset() {
 
 /// Clients learn of a new leader before it has committed anything.
 #[test]
+#[ignore = "full: slow"]
 fn a_new_leader_delays_fetches_instead_of_rejecting_them() {
     const TRANSFERS: usize = 5;
     let (mut cluster, _dir) = three_racks();

@@ -37,6 +37,7 @@ fn a_full_follower_applies_a_topic_deletion_after_a_restart() {
 
 /// The follower is sent more than its disk holds before its log has written any of it.
 #[test]
+#[ignore = "full: slow"]
 fn a_follower_that_catches_up_in_one_burst_keeps_its_reserve() {
     let mut nodes = Nodes::with_small_disks(&[3]);
     nodes.cluster.node_mut(3).kill().unwrap();
@@ -52,6 +53,7 @@ fn a_follower_that_catches_up_in_one_burst_keeps_its_reserve() {
 /// The leader's trim entry comes after records that the follower has no space for, and the follower lags too little to
 /// get a snapshot.
 #[test]
+#[ignore = "full: slow"]
 fn a_full_follower_applies_shorter_retention() {
     let nodes = Nodes::with_small_disks(&[3]);
     nodes.fill(1, &[("filler", 2 * MIB)]);
@@ -63,6 +65,7 @@ fn a_full_follower_applies_shorter_retention() {
 
 /// Every segment holds records of both topics, so none is freed unless its live records are copied first.
 #[test]
+#[ignore = "full: slow"]
 fn deleting_a_topic_frees_full_disks_whose_segments_it_shares() {
     let nodes = Nodes::with_small_disks(&ALL);
     let acknowledged = nodes.fill(2, &[("kept", MIB), ("filler", MIB * 3 / 4)]);
@@ -73,6 +76,7 @@ fn deleting_a_topic_frees_full_disks_whose_segments_it_shares() {
 }
 
 #[test]
+#[ignore = "full: slow"]
 fn shorter_retention_frees_full_disks_after_a_restart() {
     let mut nodes = Nodes::with_small_disks(&ALL);
     nodes.produce("kept", 10);

@@ -6,6 +6,7 @@ const TOPICS: &str = "10000";
 const MEBIBYTE: u64 = 1024 * 1024;
 
 #[test]
+#[ignore = "full: scale test"]
 fn ten_thousand_topics_are_recovered() {
     let mut broker = Broker::start();
     let bootstrap = broker.bootstrap();

@@ -28,6 +28,7 @@ const CONFIGS: [(&str, &str); 5] = [
 const BOUND: Duration = Duration::from_secs(300);
 
 #[test]
+#[ignore = "full: third-party application"]
 fn mirror_maker_copies_a_compacted_lz4_topic_with_its_configs_and_the_copy_survives_a_node() {
     if is_kafka_the_target() {
         return;

@@ -32,11 +32,13 @@ const FETCH_VERSION: i16 = 11;
 const FETCH_BYTES: i32 = 8 << 20;
 
 #[test]
+#[ignore = "full: kill loop"]
 fn acknowledged_records_of_three_clients_survive_random_kills() {
     assert_nothing_is_lost(kill_at_random);
 }
 
 #[test]
+#[ignore = "full: kill loop"]
 fn wiping_every_node_in_turn_and_waiting_only_for_readiness_loses_nothing() {
     assert_nothing_is_lost(|cluster| {
         // More partitions than a leader copies at once, so that some wait for their turn.

@@ -11,6 +11,7 @@ const RECORDS: u32 = 40_000;
 const KILL_AFTER: [u32; 2] = [8_000, 24_000];
 
 #[test]
+#[ignore = "full: slow"]
 fn java_finds_every_acknowledged_record_after_crashes() {
     survive_crashes(&|| java(JAVA_CLIENTS[1], "Load"));
 }
@@ -21,6 +22,7 @@ fn librdkafka_finds_every_acknowledged_record_after_crashes() {
 }
 
 #[test]
+#[ignore = "full: slow"]
 fn a_graceful_restart_keeps_records_and_committed_offsets() {
     let mut broker = Broker::start();
     let mut driver = java(JAVA_CLIENTS[1], "Driver");

@@ -47,6 +47,7 @@ struct Drill {
 }
 
 #[test]
+#[ignore = "full: runbook drill"]
 fn a_full_disk() {
     if can_inject_disk_faults() {
         follow("disk-full");
@@ -54,21 +55,25 @@ fn a_full_disk() {
 }
 
 #[test]
+#[ignore = "full: runbook drill"]
 fn a_cluster_outage() {
     follow("cluster-down");
 }
 
 #[test]
+#[ignore = "full: runbook drill"]
 fn an_open_breaker() {
     follow("open-breaker");
 }
 
 #[test]
+#[ignore = "full: runbook drill"]
 fn an_election_storm() {
     follow("election-storm");
 }
 
 #[test]
+#[ignore = "full: runbook drill"]
 fn high_latency() {
     if can_inject_disk_faults() {
         follow("high-latency");
@@ -76,6 +81,7 @@ fn high_latency() {
 }
 
 #[test]
+#[ignore = "full: runbook drill"]
 fn a_node_out_of_memory() {
     if can_inject_disk_faults() {
         follow("out-of-memory");

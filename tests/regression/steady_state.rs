@@ -25,6 +25,7 @@ const FROM_LEADER: i16 = 1;
 const FROM_ALL: i16 = -1;
 
 #[test]
+#[ignore = "full: slow"]
 fn clients_of_three_libraries_rarely_get_not_leader_errors() {
     const BATCHES: u64 = 3_000;
     const NOT_LEADER: &str = r#"chronik_kafka_errors_total{error="6"}"#;

@@ -50,6 +50,7 @@ fn a_failed_write_stops_the_node_with_a_clear_last_line() {
 }
 
 #[test]
+#[ignore = "full: slow"]
 fn a_full_disk_rejects_writes_serves_reads_and_recovers() {
     let dir = test_dir();
     let small = small_disk(&dir.path().join("data"));

@@ -53,6 +53,7 @@ fn the_documented_command_works() {
 }
 
 #[test]
+#[ignore = "full: long benchmark run"]
 fn every_mode_runs() {
     let cluster = TestCluster::start();
     let short = "--warmup 500ms --duration 2s";
@@ -98,6 +99,7 @@ fn every_mode_runs() {
 }
 
 #[test]
+#[ignore = "full: long benchmark run"]
 fn a_stopped_broker_shows_in_the_open_loop_and_hides_in_the_closed_one() {
     let cluster = TestCluster::start();
     let mut open = cluster.load("--topic open --rate 1k --warmup 1s --duration 6s");
@@ -166,6 +168,7 @@ fn a_killed_tool_leaves_a_valid_result_and_a_snapshot_is_a_report() {
 }
 
 #[test]
+#[ignore = "full: long benchmark run"]
 fn a_killed_broker_leaves_a_report_with_the_gap_in_it() {
     let mut cluster = TestCluster::start();
     let mut load = cluster.load(
@@ -195,6 +198,7 @@ fn a_killed_broker_leaves_a_report_with_the_gap_in_it() {
 }
 
 #[test]
+#[ignore = "full: long benchmark run"]
 fn tampered_records_are_detected() {
     let cases = [
         (Tampering::None, ""),

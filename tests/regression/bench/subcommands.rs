@@ -83,6 +83,7 @@ fn results_are_verified_compared_merged_and_kept() {
 }
 
 #[test]
+#[ignore = "full: long benchmark run"]
 fn a_killed_soak_resumes_and_verifies_both_incarnations() {
     let cluster = TestCluster::start();
     let mut first = Load::subcommand(
@@ -144,6 +145,7 @@ fn a_killed_soak_resumes_and_verifies_both_incarnations() {
 }
 
 #[test]
+#[ignore = "full: long benchmark run"]
 fn an_interrupted_suite_resumes() {
     let cluster = TestCluster::start();
     let suite = cluster.dir().join("suite.toml");
@@ -199,6 +201,7 @@ fn an_interrupted_suite_resumes() {
 }
 
 #[test]
+#[ignore = "full: long benchmark run"]
 fn find_max_and_ratio_report_results() {
     let cluster = TestCluster::start();
     let bootstrap = cluster.bootstrap();

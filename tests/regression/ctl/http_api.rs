@@ -59,6 +59,7 @@ fn every_route_conforms_to_openapi_for_valid_and_malformed_requests() {
 
 /// A small sample: `cargo xtask schemathesis` sends more requests.
 #[test]
+#[ignore = "full: slow"]
 fn generated_requests_get_responses_that_conform_to_openapi() {
     let three = Three::with_topic("orders");
     let url = format!("http://{}/openapi.json", three.admin(1));

@@ -45,6 +45,7 @@ fn bootstrap_all_waits_for_the_node_that_has_the_data() {
 }
 
 #[test]
+#[ignore = "full: slow"]
 fn a_leaderless_partition_is_reported_and_makes_no_node_unready() {
     let dir = test_dir();
     let cluster = ChronikOptions::new(server(), dir.path()).cluster(ALL.len());

@@ -12,6 +12,7 @@ use crate::support::test_dir;
 use chronik_local::wait;
 
 #[test]
+#[ignore = "full: slow"]
 fn json_output_conforms_to_its_schema() {
     let three = Three::with_topic("orders");
     let file = three.dir.path().join("plan.json");

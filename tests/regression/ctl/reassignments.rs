@@ -22,6 +22,7 @@ const INTERRUPTED: i32 = 130;
 const NO: i32 = 10;
 
 #[test]
+#[ignore = "full: slow"]
 fn a_node_is_added_and_another_decommissioned_while_clients_produce() {
     let mut four = four();
     let mut load = Load::start(&four.cluster, TOPIC, PARTITIONS);

@@ -226,6 +226,7 @@ fn consumer_groups_show_lag_and_are_reset_and_deleted() {
 }
 
 #[test]
+#[ignore = "full: slow"]
 fn partitions_are_reassigned_and_preferred_leaders_elected() {
     let three = Three::start();
     let created = ["topic", "create", "orders", "-p", "1", "-r", "2", "--yes"];

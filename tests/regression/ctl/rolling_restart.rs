@@ -8,6 +8,7 @@ use super::{ALL, Ended, RUN_BOUND, Three, run};
 use crate::idempotent_producers::Load;
 
 #[test]
+#[ignore = "full: slow"]
 fn a_failed_rolling_restart_resumes_and_loses_no_record() {
     let mut three = Three::with_topic("orders");
     let mut load = Load::start("librdkafka", &three.cluster, "orders", 1);
