@@ -15,6 +15,7 @@ mod fingerprint;
 mod import;
 mod leak;
 mod load;
+mod measurement_window;
 mod merge;
 mod model;
 mod native;
@@ -33,7 +34,6 @@ mod store;
 mod summary;
 mod topic;
 mod units;
-mod window;
 mod workload;
 
 use std::process::ExitCode;

@@ -6,7 +6,7 @@ use std::sync::mpsc::{SyncSender, TrySendError};
 
 use hdrhistogram::Histogram;
 
-use crate::window::{Phase, Window};
+use crate::measurement_window::{Phase, Window};
 
 /// Longer than any `message.timeout.ms` people use (the default is 300 s), in microseconds.
 pub(crate) const LATENCY_MAX_US: u64 = 1_200_000_000;

@@ -94,7 +94,7 @@ pub(crate) enum Command {
     Config(config::Config),
     /// Manages consumer groups
     #[command(subcommand, alias = "groups")]
-    Group(group::Group),
+    Group(group::GroupCommand),
     /// Produces one record per input line
     #[command(
         after_help = "Examples:\n  echo hello | chronikctl produce greetings\n  chronikctl produce orders -k customer-7 --file order.json -v"
@@ -219,7 +219,9 @@ pub(crate) fn is_read(command: &Command) -> bool {
         Command::Topic(topic) => matches!(topic, topic::Topic::List(_) | topic::Topic::Describe(_)),
         Command::Group(group) => matches!(
             group,
-            group::Group::List(_) | group::Group::Describe(_) | group::Group::Lag(_)
+            group::GroupCommand::List(_)
+                | group::GroupCommand::Describe(_)
+                | group::GroupCommand::Lag(_)
         ),
         Command::Leaders(leaders) => matches!(leaders, leaders::Leaders::Show),
         Command::Rebalance(rebalance) => matches!(

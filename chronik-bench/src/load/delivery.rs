@@ -19,9 +19,9 @@ use super::in_flight::InFlightLimit;
 use super::shared::Shared;
 use super::transaction::OpenTransaction;
 use super::verifier::VerifierEvent;
+use crate::measurement_window::Phase;
 use crate::native::{self, PersistedStatus};
 use crate::recorder::{Recorder, Tag};
-use crate::window::Phase;
 
 const POLL_SLICE: Duration = Duration::from_millis(20);
 /// Maximum number of polls after the load ends; purged messages are reported within them.

@@ -13,12 +13,12 @@ use super::workers::Workers;
 use crate::cli::Mode;
 use crate::clock::Clock;
 use crate::collect::{Collector, Row};
+use crate::measurement_window::Window;
 use crate::plan::{Plan, Warmup};
 use crate::recorder::{Snapshot, Tag};
 use crate::sampling::HostRow;
 use crate::signals::{GRACE, Signals};
 use crate::stats;
-use crate::window::Window;
 
 /// How often the gauge of outstanding messages is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

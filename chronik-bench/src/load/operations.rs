@@ -15,10 +15,10 @@ use super::delivery::client_error_name;
 use super::shared::Shared;
 use crate::client::ClientSettings;
 use crate::error::BenchError;
+use crate::measurement_window::Phase;
 use crate::pacer::{Pacing, Schedule};
 use crate::recorder::{Recorder, Tag};
 use crate::topic::{BrokerAddress, Cluster};
-use crate::window::Phase;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// ApiVersions (18) version 0, correlation id 7, client id "bench".

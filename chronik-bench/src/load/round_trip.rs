@@ -14,8 +14,8 @@ use super::in_flight::InFlightLimit;
 use super::reader::ReaderContext;
 use super::shared::Shared;
 use super::verifier::decode_header;
+use crate::measurement_window::Phase;
 use crate::recorder::{Recorder, Tag};
-use crate::window::Phase;
 use crate::workload::PayloadPool;
 
 const POLL_SLICE: Duration = Duration::from_millis(20);

@@ -18,9 +18,9 @@ use super::shared::Shared;
 use super::transaction::OpenTransaction;
 use super::verifier::VerifierEvent;
 use crate::clock::Clock;
+use crate::measurement_window::Phase;
 use crate::pacer::{Pacing, Schedule};
 use crate::recorder::{Recorder, Tag};
-use crate::window::Phase;
 use crate::workload::{Keys, PayloadPool};
 
 const QUEUE_FULL_WAIT: Duration = Duration::from_millis(1);

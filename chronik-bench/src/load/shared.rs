@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::clock::Clock;
+use crate::measurement_window::Window;
 use crate::topic::Offsets;
-use crate::window::Window;
 
 const NO_PANIC: &str = "no thread panics while adding offsets";
 

@@ -9,9 +9,9 @@ use super::*;
 use crate::audit::Light;
 use crate::cli::Cli;
 use crate::collect::Collector;
+use crate::measurement_window::Window;
 use crate::pacer::{Arrival, Profile, Schedule};
 use crate::recorder::Recorder;
-use crate::window::Window;
 
 const SECOND_NS: u64 = 1_000_000_000;
 const WARMUP_NS: u64 = 2 * SECOND_NS;
@@ -50,7 +50,8 @@ fn measurement() -> Measurement {
     for (now_ns, intended_ns) in completions {
         recorder.rotate(now_ns);
         let phase = recorder.acknowledged(intended_ns, now_ns, 1_000);
-        recorder.counters().intended += u64::from(phase == crate::window::Phase::Window);
+        recorder.counters().intended +=
+            u64::from(phase == crate::measurement_window::Phase::Window);
         let latency_us = (now_ns - intended_ns) / 1_000;
         for tag in [Tag::AckResponse, Tag::AckService] {
             recorder.record(tag, phase, latency_us);

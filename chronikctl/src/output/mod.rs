@@ -1,9 +1,9 @@
 //! The only module that prints: one result in any of six formats on standard output, and everything else on standard
 //! error.
 
-mod confirm;
 mod human;
 mod progress;
+mod prompt;
 mod style;
 mod table;
 mod yaml;
@@ -17,9 +17,9 @@ use serde_json::{Value, json};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 
-pub(crate) use confirm::prompt;
 pub(crate) use human::{bytes, duration_ms, plural};
 pub(crate) use progress::{PROGRESS_DELAY, Progress, STALLED_AFTER, Steps, stalled};
+pub(crate) use prompt::prompt;
 pub(crate) use style::{Paint, Tone};
 pub(crate) use table::{Cell, Column, Table};
 

@@ -17,7 +17,7 @@ pub(crate) use lag::GroupLagList;
 pub(crate) use list::GroupList;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Group {
+pub(crate) enum GroupCommand {
     /// Lists all consumer groups
     #[command(after_help = "Examples:\n  chronikctl group list")]
     List(list::Args),
@@ -52,12 +52,12 @@ fn describe_members(group: &str, members: usize) -> String {
     }
 }
 
-pub(crate) async fn run(session: &Session, group: &Group) -> Result<Report, Failure> {
+pub(crate) async fn run(session: &Session, group: &GroupCommand) -> Result<Report, Failure> {
     match group {
-        Group::List(_) => list::run(session).await,
-        Group::Describe(args) => describe::run(session, args).await,
-        Group::Lag(args) => lag::run(session, args).await,
-        Group::Seek(args) => seek::run(session, args).await,
-        Group::Delete(args) => delete::run(session, args).await,
+        GroupCommand::List(_) => list::run(session).await,
+        GroupCommand::Describe(args) => describe::run(session, args).await,
+        GroupCommand::Lag(args) => lag::run(session, args).await,
+        GroupCommand::Seek(args) => seek::run(session, args).await,
+        GroupCommand::Delete(args) => delete::run(session, args).await,
     }
 }

@@ -50,7 +50,7 @@ pub(crate) enum Completion {
 }
 
 #[derive(Debug)]
-struct Frame {
+struct WalFrame {
     lsn: u64,
     records: Vec<Record>,
     is_durable: bool,
@@ -91,11 +91,11 @@ struct State {
 
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
-    segments: VecDeque<Vec<Frame>>,
+    segments: VecDeque<Vec<WalFrame>>,
     frames_per_segment: usize,
     queued: Vec<Record>,
     queued_completions: Vec<Completion>,
-    in_flight: Option<(Frame, Vec<Completion>)>,
+    in_flight: Option<(WalFrame, Vec<Completion>)>,
     /// LSN of the frame that will hold the currently queued records.
     next_lsn: u64,
     durable_lsn: u64,
@@ -146,7 +146,7 @@ impl Disk {
         {
             return false;
         }
-        let frame = Frame {
+        let frame = WalFrame {
             lsn: self.next_lsn,
             records: std::mem::take(&mut self.queued),
             is_durable: false,
@@ -215,7 +215,7 @@ impl Disk {
             match (how, rng.below(3)) {
                 (_, 0) => coverage.frames_lost += 1,
                 (Crash::PowerCut, 1) => coverage.frames_torn += 1,
-                (Crash::PowerCut, _) => self.append(Frame {
+                (Crash::PowerCut, _) => self.append(WalFrame {
                     is_durable: true,
                     ..frame
                 }),
@@ -251,7 +251,7 @@ impl Disk {
             plant(&mut restore, mutant);
             restored.insert(state.group, (state.replica, restore));
         }
-        let after = |frame: &&Frame| frame.lsn > self.checkpoint.lsn;
+        let after = |frame: &&WalFrame| frame.lsn > self.checkpoint.lsn;
         for frame in self.segments.iter().flatten().filter(after) {
             frame
                 .records
@@ -300,7 +300,7 @@ impl Disk {
         newest.map_or(0, |frame| frame.lsn).max(self.checkpoint.lsn)
     }
 
-    fn append(&mut self, frame: Frame) {
+    fn append(&mut self, frame: WalFrame) {
         let active = self.segments.back_mut().expect("one segment is active");
         if active.len() >= self.frames_per_segment {
             self.segments.push_back(vec![frame]);
@@ -338,7 +338,7 @@ impl Disk {
         let before = self.segments.len();
         let checkpoint = &self.checkpoint;
         let forgets_votes = mutant == Some(Mutant::NewestVoteRecycled);
-        let is_needed = |frame: &Frame| {
+        let is_needed = |frame: &WalFrame| {
             let mut records = frame.records.iter();
             match frame.lsn <= checkpoint.lsn {
                 true => records.any(|record| checkpoint.needs(record, frame.lsn)),
@@ -372,7 +372,7 @@ impl Disk {
             rows.insert(state.group, row);
         }
         let frames = self.segments.iter().flatten();
-        let (covered, after): (Vec<&Frame>, Vec<&Frame>) =
+        let (covered, after): (Vec<&WalFrame>, Vec<&WalFrame>) =
             frames.partition(|frame| frame.lsn <= self.checkpoint.lsn);
         for (group, rows) in &mut rows {
             rows.entries = covered_entries(&covered, *group, ends[group], rows.trim);
@@ -538,7 +538,7 @@ impl Rows {
 
 /// Returns the rows that are live according to a checkpoint's state.
 fn covered_entries(
-    frames: &[&Frame],
+    frames: &[&WalFrame],
     group: usize,
     (replica, last_index): (u64, u64),
     trim: Trim,

@@ -13,10 +13,10 @@ mod machine;
 mod mutants;
 mod nemesis;
 mod network;
+mod pinned_seeds;
 mod rng;
 mod run;
 mod script;
-mod seeds;
 mod trace;
 mod world;
 
@@ -98,7 +98,7 @@ scripts![
 /// Seeds that once found a bug.
 #[test]
 fn pinned_seeds_pass() {
-    for (seed, bug) in seeds::PINNED {
+    for (seed, bug) in pinned_seeds::PINNED {
         if let Err(failure) = run::run(*seed, Trace::default(), None) {
             panic!("seed {seed}, which found \"{bug}\", fails again: {failure:?}");
         }

@@ -34,7 +34,7 @@ const NO_AUTO_CREATE: &str = "noautocreate";
 const NOT_QUICK: &str = "not-quick";
 
 /// Tests that share a number run in one process, because the runner selects by number.
-struct Group {
+struct CaseGroup {
     number: String,
     scenario: Option<String>,
     names: Vec<String>,
@@ -140,7 +140,7 @@ fn fetch_sources(dir: &Path) -> Result<PathBuf, LocalError> {
     Ok(folder.join("librdkafka"))
 }
 
-fn groups(denominator: &[(String, Option<String>)], only: Option<&str>) -> Vec<Group> {
+fn groups(denominator: &[(String, Option<String>)], only: Option<&str>) -> Vec<CaseGroup> {
     let mut groups: BTreeMap<(String, Option<String>), Vec<String>> = BTreeMap::new();
     for (name, scenario) in denominator {
         if only.is_some_and(|part| !name.contains(part)) {
@@ -154,7 +154,7 @@ fn groups(denominator: &[(String, Option<String>)], only: Option<&str>) -> Vec<G
     }
     groups
         .into_iter()
-        .map(|((number, scenario), names)| Group {
+        .map(|((number, scenario), names)| CaseGroup {
             number,
             scenario,
             names,
@@ -162,7 +162,11 @@ fn groups(denominator: &[(String, Option<String>)], only: Option<&str>) -> Vec<G
         .collect()
 }
 
-fn run_group(runner_dir: &Path, group: &Group, nodes: &Nodes) -> Result<Vec<CaseResult>, Failure> {
+fn run_group(
+    runner_dir: &Path,
+    group: &CaseGroup,
+    nodes: &Nodes,
+) -> Result<Vec<CaseResult>, Failure> {
     let logs = step::work_dir("compat/librdkafka")?;
     let dir =
         tempfile::tempdir_in(&logs).map_err(XtaskError::file("create a directory in", &logs))?;

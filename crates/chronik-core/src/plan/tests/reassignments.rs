@@ -40,7 +40,7 @@ enum Step {
 
 /// A partition's Raft group, with node ids as replica ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Group {
+struct RaftGroup {
     members: Members,
     /// Number of entries that each node has; a non-member has none.
     has: BTreeMap<u64, u64>,
@@ -48,11 +48,11 @@ struct Group {
 
 struct World {
     catalog: Catalog,
-    groups: Vec<Group>,
+    groups: Vec<RaftGroup>,
     /// Each partition's past settled assignments, oldest first.
     stood: Vec<Vec<Vec<NodeId>>>,
     /// The groups as they were when their reassignments were paused.
-    frozen: BTreeMap<usize, Group>,
+    frozen: BTreeMap<usize, RaftGroup>,
 }
 
 impl World {
@@ -69,7 +69,7 @@ impl World {
             }],
             max_partitions: u32::MAX,
         });
-        let group = Group {
+        let group = RaftGroup {
             members: Members::of_voters(vec![1, 2, 3]),
             has: [1, 2, 3].map(|node| (node, ENTRIES)).into(),
         };
@@ -171,7 +171,7 @@ impl World {
 
     fn reconcile(&mut self, at: usize) {
         let partition = self.partition(at).clone();
-        let Group { members, has } = &mut self.groups[at];
+        let RaftGroup { members, has } = &mut self.groups[at];
         let (voters, learners) = match self.catalog.is_paused(&partition) {
             true => membership::current_targets(members, |node| node),
             false => (
@@ -207,7 +207,7 @@ impl World {
         if self.catalog.is_paused(self.partition(at)) {
             return;
         }
-        let Group { members, has } = &mut self.groups[at];
+        let RaftGroup { members, has } = &mut self.groups[at];
         for node in members.voters.iter().chain(&members.learners) {
             let has = has.get_mut(node).expect("a member has a log");
             *has = (*has + entries).min(ENTRIES);
