@@ -30,7 +30,8 @@ fuzz_target!(|bytes: &[u8]| {
     let mut header = BatchHeader::read(&batch).expect("the header is ours");
     if chronik_records::validate(&mut header, &mut batch, &rules, SMALL_BATCH_BYTES).is_ok() {
         // Compaction parses from a slice, and must read whatever was accepted from a stream.
-        let bytes = chronik_records::decompress_records(&batch, SMALL_BATCH_BYTES).expect("it was decompressed before");
+        let bytes = chronik_records::decompress_records(&batch, SMALL_BATCH_BYTES)
+            .expect("it was decompressed before");
         assert!(chronik_records::records(&header, &bytes).all(|record| record.is_ok()));
     }
 });
