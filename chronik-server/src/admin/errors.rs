@@ -6,6 +6,7 @@ use std::time::Duration;
 use chronik_admin::v1::Expect;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{Catalog, CatalogError, Command, Outcome};
+use chronik_core::feature::FeatureDisabled;
 use chronik_core::ids::NodeId;
 
 use crate::broker::ProposeError;
@@ -51,10 +52,16 @@ pub(super) fn stale_plan(difference: impl Display) -> AdminError {
     AdminError::new(Code::Stale, message).hint("chronikctl rebalance plan")
 }
 
+/// A feature was used before the cluster reached its level.
+pub(super) fn feature_disabled(error: FeatureDisabled) -> AdminError {
+    blocked("FEATURE_DISABLED", error).hint("chronikctl upgrade status")
+}
+
 /// The catalog has rejected a command.
 pub(super) fn catalog_error(error: CatalogError) -> AdminError {
     let with_code = |code| AdminError::new(code, error.to_string());
     match &error {
+        CatalogError::FeatureDisabled(disabled) => feature_disabled(*disabled),
         CatalogError::UnknownNode(_) => with_code(Code::NotFound).hint("chronikctl node list"),
         CatalogError::UnknownTopic => with_code(Code::NotFound).hint("chronikctl topic list"),
         CatalogError::UnknownPartition
@@ -88,6 +95,7 @@ pub(super) fn propose_error(error: ProposeError) -> AdminError {
         ProposeError::TimedOut => Code::Deadline,
         ProposeError::Stopping => Code::NotReady,
         ProposeError::DiskFull => Code::Overloaded,
+        ProposeError::FeatureDisabled(disabled) => return feature_disabled(*disabled),
     };
     AdminError::new(code, error.to_string()).hint("chronikctl raft status --group meta")
 }

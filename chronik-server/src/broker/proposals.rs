@@ -62,6 +62,7 @@ impl Proposals {
         command: Command,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
+        self.metadata.view().catalog.check_feature(&command)?;
         let deadline = Instant::now() + timeout;
         let origin = Origin {
             boot: self.settings.boot,

@@ -170,6 +170,7 @@ impl From<&ProposeError> for ErrorCode {
             ProposeError::NotLeader(_) | ProposeError::Stopping => ErrorCode::NotController,
             ProposeError::TimedOut => ErrorCode::RequestTimedOut,
             ProposeError::DiskFull => ErrorCode::KafkaStorageError,
+            ProposeError::FeatureDisabled(_) => ErrorCode::UnsupportedVersion,
         }
     }
 }
@@ -177,6 +178,7 @@ impl From<&ProposeError> for ErrorCode {
 impl From<&CatalogError> for ErrorCode {
     fn from(error: &CatalogError) -> Self {
         match error {
+            CatalogError::FeatureDisabled(_) => ErrorCode::UnsupportedVersion,
             CatalogError::TopicExists(_) => ErrorCode::TopicAlreadyExists,
             CatalogError::NameCollides(_) => ErrorCode::InvalidTopic,
             CatalogError::UnknownTopic => ErrorCode::UnknownTopicOrPartition,

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::catalog::{Outcome, Proposal};
+use chronik_core::feature::FeatureDisabled;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::partition::Acks;
 use chronik_core::partition::producers::{Producer, SequenceError};
@@ -418,6 +419,8 @@ pub enum ProposeError {
     Stopping,
     #[error("the disk is full")]
     DiskFull,
+    #[error(transparent)]
+    FeatureDisabled(#[from] FeatureDisabled),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use chronik_core::catalog::{Command, Origin, Outcome, Proposal, TopicOutcome};
+use chronik_core::feature::FeatureLevel;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use imbl::OrdMap;
 use tokio::sync::{oneshot, watch};
@@ -166,6 +167,7 @@ impl MetadataService {
                 cluster_id,
                 voters: founders,
                 seen,
+                feature_level: FeatureLevel::newest(),
             };
             self.has_proposed_bootstrap = self.propose_unawaited(command, replicas);
         }

@@ -196,6 +196,7 @@ fn a_recreated_replica_inherits_nothing_from_its_predecessor() {
 #[test]
 fn the_catalog_is_recovered_with_its_unapplied_proposals() {
     let command = Command::Bootstrap {
+        feature_level: chronik_core::feature::FeatureLevel::V1,
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(7)],
         seen: Vec::new(),

@@ -8,6 +8,7 @@
 //! - [`election`]: when a node campaigns, steps down and transfers leadership.
 //! - [`partition`]: what a Kafka partition adds to a Raft group: offsets, epochs, idempotent producers.
 //! - [`catalog`]: the replicated state of the metadata group: topics, placement, configs, producer ids.
+//! - [`feature`]: feature levels, and what each one adds.
 //! - [`compaction`]: which records a log keeps of each key.
 //! - [`coordinator`]: the interface of a state machine that is kept in an internal topic.
 //! - [`consumer_group`]: the classic group coordinator.
@@ -20,6 +21,7 @@ pub mod compaction;
 pub mod consumer_group;
 pub mod coordinator;
 pub mod election;
+pub mod feature;
 pub mod ids;
 pub mod partition;
 pub mod plan;

@@ -56,6 +56,7 @@ pub(crate) fn part(group: u64, committed: u64, high_watermark: i64) -> Part {
 pub(crate) fn meta() -> Part {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
+        feature_level: chronik_core::feature::FeatureLevel::V1,
         cluster_id: "green".to_owned(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: Vec::new(),

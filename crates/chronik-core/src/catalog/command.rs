@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::Node;
+use crate::feature::{Feature, FeatureLevel};
 use crate::ids::{NodeId, TopicId};
 use crate::wire::{Reader, WireError, Writer};
 
@@ -15,6 +16,7 @@ pub enum Command {
         voters: Vec<NodeId>,
         /// The voters whose empty data directories were seen. They may start late and still count as bootstrap voters.
         seen: Vec<(NodeId, [u8; 16])>,
+        feature_level: FeatureLevel,
     },
     /// A node with an empty data directory asks to join.
     Admit {
@@ -171,6 +173,26 @@ impl Proposal {
 }
 
 impl Command {
+    /// The feature that the cluster's level must allow before the command is proposed; none if every level does.
+    pub fn feature(&self) -> Option<Feature> {
+        match self {
+            Command::Bootstrap { .. }
+            | Command::Admit { .. }
+            | Command::RegisterNode(_)
+            | Command::CreateTopics { .. }
+            | Command::DeleteTopics(_)
+            | Command::AddPartitions { .. }
+            | Command::SetConfigs { .. }
+            | Command::TakeProducerIds { .. }
+            | Command::Reassign(_)
+            | Command::FinishReassignment { .. }
+            | Command::RemoveNode(_)
+            | Command::SetThrottle { .. }
+            | Command::PauseReassignments { .. }
+            | Command::SetMetaVoters { .. } => None,
+        }
+    }
+
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::new();
         out.u8(VERSION);
@@ -179,8 +201,13 @@ impl Command {
                 cluster_id,
                 voters,
                 seen,
+                feature_level,
             } => {
-                write_replicas(out.u8(17).text(cluster_id), voters);
+                match *feature_level {
+                    FeatureLevel::V1 => out.u8(17),
+                    level => out.u8(64).u16(level.0),
+                };
+                write_replicas(out.text(cluster_id), voters);
                 out.count(seen.len());
                 for (node, directory) in seen {
                     out.u64(node.0).raw(directory);
@@ -268,6 +295,7 @@ impl Command {
                 cluster_id: input.text()?,
                 voters: read_replicas(&mut input)?,
                 seen: Vec::new(),
+                feature_level: FeatureLevel::V1,
             },
             8 => Command::Admit {
                 node: NodeId(input.u64()?),
@@ -328,7 +356,11 @@ impl Command {
                 present: read_replicas(&mut input)?,
                 wanted: read_replicas(&mut input)?,
             },
-            17 => Command::Bootstrap {
+            tag @ (17 | 64) => Command::Bootstrap {
+                feature_level: match tag {
+                    17 => FeatureLevel::V1,
+                    _ => FeatureLevel::read(&mut input)?,
+                },
                 cluster_id: input.text()?,
                 voters: read_replicas(&mut input)?,
                 seen: read_all(&mut input, 24, |input| {

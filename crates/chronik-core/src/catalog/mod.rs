@@ -17,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 
+use crate::feature::{Feature, FeatureDisabled, FeatureLevel};
 use crate::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use crate::wire::{Reader, WireError, Writer};
 pub use command::{
@@ -30,6 +31,8 @@ pub struct Catalog {
     pub version: u64,
     /// Empty until the cluster is bootstrapped.
     pub cluster_id: Arc<str>,
+    /// Nodes write only what this level allows. It never decreases.
+    pub feature_level: FeatureLevel,
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     pub topics: OrdMap<Arc<str>, Arc<Topic>>,
     names: OrdMap<TopicId, Arc<str>>,
@@ -140,6 +143,8 @@ pub enum TopicOutcome {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
+    #[error(transparent)]
+    FeatureDisabled(#[from] FeatureDisabled),
     #[error("topic {0} already exists")]
     TopicExists(Arc<str>),
     #[error(
@@ -190,7 +195,10 @@ pub enum CatalogError {
     StaleIncarnation { node: NodeId, got: u64, newest: u64 },
 }
 
-const SNAPSHOT_VERSION: u8 = 5;
+/// The feature level follows the version, and says which sections follow those of level 1.
+const SNAPSHOT_VERSION: u8 = 6;
+/// The format of feature level 1.
+const SNAPSHOT_WITHOUT_LEVEL: u8 = 5;
 /// Format from before stable replicas were recorded, the reassignment throttle and pauses.
 const SNAPSHOT_WITHOUT_STABLE_REPLICAS: u8 = 4;
 /// Before nodes could be marked as drained.
@@ -203,6 +211,7 @@ impl Default for Catalog {
         Catalog {
             version: 0,
             cluster_id: "".into(),
+            feature_level: FeatureLevel::V1,
             nodes: OrdMap::new(),
             topics: OrdMap::new(),
             names: OrdMap::new(),
@@ -219,6 +228,18 @@ impl Default for Catalog {
 }
 
 impl Catalog {
+    /// Checks that the cluster's feature level allows a feature.
+    pub fn require(&self, feature: Feature) -> Result<(), FeatureDisabled> {
+        self.feature_level.require(feature)
+    }
+
+    /// Checks that the cluster's feature level allows a command.
+    pub fn check_feature(&self, command: &Command) -> Result<(), FeatureDisabled> {
+        command
+            .feature()
+            .map_or(Ok(()), |feature| self.require(feature))
+    }
+
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics.get(name)
     }
@@ -316,12 +337,16 @@ impl Catalog {
     /// Applies one committed command. The only way to change a catalog.
     pub fn apply(&mut self, command: Command) -> Outcome {
         self.version += 1;
+        if let Err(disabled) = self.check_feature(&command) {
+            return Outcome::Rejected(disabled.into());
+        }
         match command {
             Command::Bootstrap {
                 cluster_id,
                 voters,
                 seen,
-            } => self.bootstrap(cluster_id, voters, &seen),
+                feature_level,
+            } => self.bootstrap(cluster_id, voters, &seen, feature_level),
             Command::Admit { node, directory } => self.admit(node, directory),
             Command::RegisterNode(node) => self.register(node),
             Command::CreateTopics {
@@ -374,9 +399,11 @@ impl Catalog {
     /// The whole state, for a snapshot or a checkpoint.
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::new();
-        out.u8(SNAPSHOT_VERSION)
-            .u64(self.version)
-            .text(&self.cluster_id);
+        match self.feature_level {
+            FeatureLevel::V1 => out.u8(SNAPSHOT_WITHOUT_LEVEL),
+            level => out.u8(SNAPSHOT_VERSION).u16(level.0),
+        };
+        out.u64(self.version).text(&self.cluster_id);
         out.u64(self.next_uid).i64(self.next_producer_id);
         command::write_replicas(&mut out, &self.meta_voters);
         out.count(self.incarnations.len());
@@ -399,6 +426,9 @@ impl Catalog {
         command::write_limit(&mut out, self.throttle);
         out.count(self.paused.len());
         self.paused.iter().for_each(|id| _ = out.u64(*id));
+        if self.feature_level >= FeatureLevel::V2 {
+            // The state that level 2 adds.
+        }
         out.finish()
     }
 
@@ -410,6 +440,10 @@ impl Catalog {
         }
         let has_reassignments = version > SNAPSHOT_WITHOUT_REASSIGNMENTS;
         let mut catalog = Catalog {
+            feature_level: match version {
+                SNAPSHOT_VERSION => FeatureLevel::read(&mut input)?,
+                _ => FeatureLevel::V1,
+            },
             version: input.u64()?,
             cluster_id: input.text()?.into(),
             ..Catalog::default()
@@ -444,6 +478,9 @@ impl Catalog {
             let paused = command::read_all(&mut input, 8, |input| input.u64())?;
             catalog.paused = paused.into_iter().collect();
         }
+        if catalog.feature_level >= FeatureLevel::V2 {
+            // The state that level 2 adds.
+        }
         input.end()?;
         Ok(catalog)
     }
@@ -453,11 +490,13 @@ impl Catalog {
         cluster_id: String,
         voters: Vec<NodeId>,
         seen: &[(NodeId, [u8; 16])],
+        feature_level: FeatureLevel,
     ) -> Outcome {
         if !self.cluster_id.is_empty() {
             return Outcome::Rejected(CatalogError::AlreadyBootstrapped(self.cluster_id.clone()));
         }
         self.cluster_id = cluster_id.into();
+        self.feature_level = feature_level;
         for node in &voters {
             let directory = seen.iter().find(|(voter, _)| voter == node);
             let first = Incarnation {

@@ -58,6 +58,7 @@ impl Catalog {
         Catalog {
             version,
             cluster_id: cluster_id.into(),
+            feature_level: self.feature_level,
             nodes: OrdMap::new(),
             topics,
             names: self.names.clone(),

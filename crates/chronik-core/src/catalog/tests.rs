@@ -70,6 +70,7 @@ fn one_bad_topic_does_not_stop_the_others() {
 fn a_late_bootstrap_voter_keeps_its_incarnation_unless_it_was_wiped() {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
+        feature_level: FeatureLevel::V1,
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: vec![(NodeId(3), [3; 16])],
@@ -88,6 +89,7 @@ fn a_late_bootstrap_voter_keeps_its_incarnation_unless_it_was_wiped() {
 fn a_wiped_node_gets_a_new_incarnation_and_the_old_one_is_rejected() {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
+        feature_level: FeatureLevel::V1,
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(1), NodeId(2)],
         seen: Vec::new(),
@@ -549,6 +551,7 @@ fn four_nodes() -> Catalog {
     let mut catalog = Catalog::default();
     let voters = [1, 2, 3].map(NodeId).to_vec();
     catalog.apply(Command::Bootstrap {
+        feature_level: FeatureLevel::V1,
         cluster_id: "c".to_owned(),
         voters: voters.clone(),
         seen: Vec::new(),
@@ -654,7 +657,7 @@ proptest! {
     #[test]
     fn a_catalog_survives_the_round_trip(names in prop::collection::btree_set("[a-z]{1,9}", 0..9), count in 1usize..5) {
         let mut catalog = Catalog::default();
-        catalog.apply(Command::Bootstrap { cluster_id: "c".to_owned(), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new() });
+        catalog.apply(Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "c".to_owned(), voters: vec![NodeId(1), NodeId(2)], seen: Vec::new() });
         catalog.apply(Command::Admit { node: NodeId(2), directory: [7; 16] });
         let create = Command::CreateTopics { topics: names.iter().map(|name| topic(name, count)).collect(), max_partitions: u32::MAX };
         prop_assert_eq!(&Command::decode(&create.encode()).unwrap(), &create);
@@ -677,7 +680,7 @@ proptest! {
             unmarked(Vec::new()),
             Command::FinishReassignment { topic: TopicId([1; 16]), partition: 3, reassigned_at: 9 },
             Command::RemoveNode(NodeId(4)),
-            Command::Bootstrap { cluster_id: "d".to_owned(), voters: vec![NodeId(3)], seen: vec![(NodeId(3), [3; 16])] },
+            Command::Bootstrap { feature_level: FeatureLevel::V1, cluster_id: "d".to_owned(), voters: vec![NodeId(3)], seen: vec![(NodeId(3), [3; 16])] },
         ] {
             prop_assert_eq!(&Command::decode(&command.encode()).unwrap(), &command);
             catalog.apply(command);
@@ -696,6 +699,7 @@ proptest! {
 fn a_restored_cluster_starts_on_one_node_and_regains_its_replicas() {
     let mut catalog = Catalog::default();
     catalog.apply(Command::Bootstrap {
+        feature_level: FeatureLevel::V1,
         cluster_id: "old".to_owned(),
         voters: vec![NodeId(1), NodeId(2), NodeId(3)],
         seen: Vec::new(),
