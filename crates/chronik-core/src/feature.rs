@@ -97,3 +97,82 @@ pub struct FeatureDisabled {
     pub feature: Feature,
     pub current: FeatureLevel,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::{Catalog, Command};
+    use crate::ids::NodeId;
+
+    fn bootstrap(feature_level: FeatureLevel) -> Command {
+        Command::Bootstrap {
+            cluster_id: "c".to_owned(),
+            voters: vec![NodeId(1)],
+            seen: Vec::new(),
+            feature_level,
+        }
+    }
+
+    fn catalog_at(level: FeatureLevel) -> Catalog {
+        let mut catalog = Catalog::default();
+        catalog.apply(bootstrap(level));
+        catalog
+    }
+
+    fn hex(bytes: &[u8]) -> String {
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    #[test]
+    fn a_feature_is_refused_below_its_level_with_the_command_that_enables_it() {
+        for feature in Feature::ALL {
+            assert_eq!(catalog_at(feature.level()).require(*feature), Ok(()));
+            let refused = catalog_at(FeatureLevel::V1).require(*feature).unwrap_err();
+            assert!(refused.to_string().contains("chronikctl upgrade finalize"));
+        }
+    }
+
+    #[test]
+    fn the_bootstrap_command_has_its_golden_bytes_at_each_level() {
+        let fields = "01000000 63 01000000 0100000000000000 00000000";
+        for (level, header) in [
+            (FeatureLevel::V1, "02 11"),
+            (FeatureLevel::V2, "02 40 0200"),
+        ] {
+            let bytes = bootstrap(level).encode();
+            assert_eq!(hex(&bytes), [header, fields].concat().replace(' ', ""));
+            assert_eq!(Command::decode(&bytes), Ok(bootstrap(level)));
+        }
+    }
+
+    #[test]
+    fn a_catalog_at_level_1_has_its_golden_bytes() {
+        let golden = [
+            // Format, catalog version and cluster id.
+            "05 0100000000000000 01000000 63",
+            // The next Raft group and producer ids.
+            "0004000000000000 0100000000000000",
+            // Metadata voters.
+            "01000000 0100000000000000",
+            // Incarnations.
+            "01000000 0100000000000000 0100000000000000 00000000000000000000000000000000 00",
+            // Nodes, topics, drained nodes, the throttle and paused operations.
+            "00000000 00000000 00000000 00 00000000",
+        ];
+        let bytes = catalog_at(FeatureLevel::V1).encode();
+        assert_eq!(hex(&bytes), golden.concat().replace(' ', ""));
+    }
+
+    #[test]
+    fn a_catalog_keeps_its_level_and_an_unsupported_level_is_rejected() {
+        for level in [FeatureLevel::V1, FeatureLevel::newest()] {
+            let catalog = catalog_at(level);
+            assert_eq!(catalog.feature_level, level);
+            assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+        }
+        for level in [0, FeatureLevel::newest().0 + 1].map(FeatureLevel) {
+            assert!(Command::decode(&bootstrap(level).encode()).is_err());
+            assert!(Catalog::decode(&catalog_at(level).encode()).is_err());
+        }
+    }
+}
