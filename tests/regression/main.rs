@@ -28,6 +28,7 @@ mod ctl;
 mod data_at_rest;
 mod data_dir_formats;
 mod docs_fresh;
+mod feature_levels;
 mod follower_fetch;
 mod full_disk;
 mod hostile_clients;

@@ -115,7 +115,8 @@ macro_rules! apis {
                     Box::pin(async move { api::fetch::handle(context, request, permit.await).await })
                 }
                 Body::ApiVersions(request) => {
-                    let response = api::api_versions::handle(context.version(), request.as_deref());
+                    let view = context.broker().view();
+                    let response = api::api_versions::handle(context.version(), request.as_deref(), &view.catalog);
                     Box::pin(std::future::ready(respond(&context, &response)))
                 }
                 $(Body::$api(request) => Box::pin(async move {

@@ -91,6 +91,8 @@ metrics_table! {
 
     /// Topics and consumer groups.
     catalog: CatalogMetrics {
+        /// The cluster's feature level, as this node knows it.
+        feature_level: Gauge = "chronik_feature_level";
         /// Topics, internal ones included.
         topics: Gauge = "chronik_topics";
         /// Partitions of all topics.

@@ -17,6 +17,8 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
         .follower_count
         .set_len(replicas.count() - leaders);
     if let Some(catalog) = replicas.catalog() {
+        let level = catalog.feature_level.0;
+        metrics.catalog.feature_level.set(level.into());
         metrics.catalog.topics.set_len(catalog.topics.len());
         metrics
             .catalog

@@ -1,0 +1,33 @@
+//! A cluster's feature level is visible to Kafka clients and in the metrics.
+
+use chronik_local::wait;
+use kafka_protocol::messages::ApiVersionsRequest;
+use kafka_protocol::protocol::StrBytes;
+use std::time::Duration;
+
+use crate::support::{Broker, counter};
+use crate::wire::Wire;
+
+#[test]
+fn a_new_cluster_is_at_the_newest_level_also_after_a_restart() {
+    let mut broker = Broker::start();
+    assert_newest_level(&broker);
+    broker.kill_and_restart();
+    assert_newest_level(&broker);
+    broker.finish();
+}
+
+fn assert_newest_level(broker: &Broker) {
+    let request = ApiVersionsRequest::default()
+        .with_client_software_name(StrBytes::from_static_str("test"))
+        .with_client_software_version(StrBytes::from_static_str("1"));
+    let response = Wire::connect_to(broker.kafka_address()).call(3, &request);
+    let supported = &response.supported_features[0];
+    assert_eq!(supported.name.as_str(), "chronik.version");
+    assert_eq!((supported.min_version, supported.max_version), (1, 2));
+    assert_eq!(response.finalized_features[0].max_version_level, 2);
+    wait::until("the metric", Duration::from_secs(60), || {
+        (counter(broker, "chronik_feature_level") == 2).then_some(())
+    })
+    .unwrap();
+}
