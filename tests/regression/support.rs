@@ -7,13 +7,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 use std::thread;
+use std::time::Duration;
 
-use chronik_local::foreign::{maven, run, venv};
+use chronik_local::foreign::{maven, run, run_within, venv};
 use chronik_local::{ChronikOptions, KafkaOptions, Node, probe, target_dir, workspace_dir};
 use tempfile::TempDir;
 
 /// Versions of `kafka-clients`: the last of the old line, and the current one.
 pub(crate) const JAVA_CLIENTS: [&str; 2] = ["3.9.1", chronik_local::kafka::VERSION];
+
+const DRIVER_LIMIT: Duration = Duration::from_mins(10);
 
 const DIRECTORIES: &str = env!("CARGO_TARGET_TMPDIR");
 
@@ -237,9 +240,10 @@ pub(crate) fn python(script: &str) -> Command {
     command
 }
 
-/// Runs a driver to its end; a failure shows what it printed.
+/// Runs a driver to its end; a failure or a hang shows what it printed.
 pub(crate) fn drive(what: &str, command: &mut Command) -> String {
-    let output = run(what, command).unwrap_or_else(|failed| panic!("{}", chain(&failed)));
+    let output = run_within(what, command, DRIVER_LIMIT)
+        .unwrap_or_else(|failed| panic!("{}", chain(&failed)));
     println!("{what}:\n{output}");
     output
 }

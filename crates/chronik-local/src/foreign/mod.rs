@@ -5,4 +5,4 @@ pub mod maven;
 mod tool;
 pub mod venv;
 
-pub use tool::{install_once, require, run};
+pub use tool::{install_once, require, run, run_within};

@@ -3,6 +3,11 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::error::LocalError;
 
@@ -26,15 +31,44 @@ pub fn require(tool: &'static str, next_step: &'static str) -> Result<(), LocalE
     }
 }
 
+/// Long enough for any installation.
+const RUN_LIMIT: Duration = Duration::from_mins(30);
+
 /// Runs a command to completion; on failure the error carries all its output.
 pub fn run(what: &str, command: &mut Command) -> Result<String, LocalError> {
-    let output = command
+    run_within(what, command, RUN_LIMIT)
+}
+
+/// Like [`run`], and kills the command if it has not ended within `limit`.
+pub fn run_within(
+    what: &str,
+    command: &mut Command,
+    limit: Duration,
+) -> Result<String, LocalError> {
+    let program = command.get_program().to_owned();
+    let spawn_error = |source| LocalError::Spawn {
+        program: program.clone().into(),
+        source,
+    };
+    let child = command
         .stdin(Stdio::null())
-        .output()
-        .map_err(|source| LocalError::Spawn {
-            program: command.get_program().into(),
-            source,
-        })?;
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(spawn_error)?;
+    let pid = Pid::from_child(&child);
+    let (finished, watch) = mpsc::sync_channel::<()>(0);
+    let watchdog = thread::spawn(move || {
+        let is_late = watch.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
+        is_late && kill_process(pid, Signal::KILL).is_ok()
+    });
+    let output = child.wait_with_output();
+    drop(finished);
+    let output = output.map_err(spawn_error)?;
+    let what = match watchdog.join() {
+        Ok(true) => &format!("{what} did not end within {limit:?} and"),
+        _ => what,
+    };
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
         return Ok(stdout);
@@ -96,6 +130,14 @@ mod tests {
         assert!(failed.unwrap_err().to_string().contains("make it"));
         install_once(&dir, "two", install).unwrap();
         assert_eq!(installs.get(), 2);
+    }
+
+    #[test]
+    fn a_command_that_does_not_end_is_killed() {
+        let limit = Duration::from_millis(10);
+        let killed = run_within("sleep", Command::new("sleep").arg("1000"), limit);
+        let message = killed.unwrap_err().to_string();
+        assert!(message.contains("did not end within 10ms"), "{message}");
     }
 
     #[test]
