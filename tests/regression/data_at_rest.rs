@@ -154,6 +154,12 @@ fn leadership_leaves_a_damaged_replica_and_does_not_come_back() {
     let leader = cluster.await_leader(preferred, TOPIC, 0, &others).unwrap();
     let leader = cluster.node(leader);
     assert_eq!(fetch(cluster.node(preferred), 0), Err(NOT_LEADER));
+    wait::until("the damaged replica to redirect its rack", BOUND, || {
+        let answer = fetch_from_rack(cluster.node(preferred), 0, &format!("rack-{preferred}"));
+        let to = usize::try_from(answer.preferred_read_replica.0).ok()?;
+        others.contains(&to).then_some(())
+    })
+    .unwrap();
     wait::until("the leader to keep clients of that rack", BOUND, || {
         let answer = fetch_from_rack(leader, 0, &format!("rack-{preferred}"));
         (answer.error_code == 0 && answer.preferred_read_replica == BrokerId(-1)).then_some(())

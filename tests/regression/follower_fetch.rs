@@ -21,8 +21,8 @@ use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
 use crate::pipelining::batch;
-use crate::reassignment::reassign_of;
-use crate::support::{TestDir, counter, test_dir, tolerant_options};
+use crate::reassignment::{await_settled, reassign_of};
+use crate::support::{TestDir, counter, drive, test_dir, tolerant_options};
 use crate::wire::Wire;
 
 const TOPIC: &str = "near";
@@ -49,11 +49,41 @@ fn a_client_reads_from_the_replica_in_its_rack() {
     kcat.args(["-b", &cluster.bootstrap(), "-C", "-t", TOPIC, "-p", "0"])
         .args(["-o", "beginning", "-e", "-q"])
         .args(["-X", &format!("client.rack=rack-{follower}")]);
-    let output = chronik_local::foreign::run("kcat -C", &mut kcat)
-        .unwrap_or_else(|failed| panic!("{failed}"));
-    assert_eq!(output, expected);
+    assert_eq!(drive("kcat", &mut kcat), expected);
     assert_eq!(fetched_bytes(&cluster, leader), 0);
     assert!(fetched_bytes(&cluster, follower) > 0);
+    finish(&mut cluster);
+}
+
+/// kcat's librdkafka stays with a follower that returns errors for as long as the leader does not change.
+#[test]
+fn a_client_returns_to_the_leader_when_the_replica_in_its_rack_is_removed() {
+    let (mut cluster, _dir) = three_racks();
+    let (leader, follower) = leader_and_follower(&cluster);
+    let other = follower % ALL.len() + 1;
+    let mut wire = Wire::connect_to(cluster.node(leader).kafka_address());
+    produce(&mut wire, "before");
+    let mut kcat = Command::new("kcat");
+    kcat.args(["-b", &cluster.bootstrap(), "-C", "-t", TOPIC, "-p", "0"])
+        .args(["-o", "beginning", "-c", "2", "-q"])
+        .args(["-X", &format!("client.rack=rack-{follower}")]);
+    let consumed = thread::scope(|scope| {
+        let consumer = scope.spawn(|| drive("kcat", &mut kcat));
+        wait::until("a fetch from the follower", BOUND, || {
+            (fetched_bytes(&cluster, follower) > 0).then_some(())
+        })
+        .unwrap();
+        reassign_of(&cluster, TOPIC, leader, &[0], &[leader, other]);
+        let mut removed = Wire::connect_to(cluster.node(follower).kafka_address());
+        await_settled(&cluster, follower);
+        wait::until("the replica to be removed", BOUND, || {
+            (fetch(&mut removed, 0).0 != 0).then_some(())
+        })
+        .unwrap();
+        produce(&mut wire, "after");
+        consumer.join().unwrap()
+    });
+    assert_eq!(consumed, "before\nafter\n");
     finish(&mut cluster);
 }
 

@@ -224,7 +224,6 @@ fn check_readable(
         return Ok(partition);
     }
     let group = replica.group();
-    // NOT_LEADER is what makes a client leave the follower that it was sent to.
     let serves_as_follower = source != Source::Leader && replica.leader().is_some() && !is_damaged;
     if !group.is_leader() && !serves_as_follower {
         return Err(ReadError::NotLeader(replica.leader_hint()));

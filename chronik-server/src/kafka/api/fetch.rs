@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::Topic;
+use chronik_core::ids::{GroupUid, NodeId};
 use chronik_records::batch::{self, Compression};
 
 use super::convert::broker_id;
@@ -127,8 +128,9 @@ async fn fetch(
         let row =
             |partition: FetchPartition| match resolve(context, &view, &found, rack, &partition) {
                 Ok(read) => {
+                    let row = Row::Read(partition.index, read.group);
                     reads.push(read);
-                    Row::Read(partition.index)
+                    row
                 }
                 Err(response) => {
                     has_resolved = true;
@@ -164,11 +166,13 @@ async fn fetch(
         .into_iter();
     let mut response = |row: Row| match row {
         Row::Resolved(response) => response,
-        Row::Read(index) => partition_response(
-            context.version(),
-            index,
-            fetched.next().expect("one result per partition read"),
-        ),
+        Row::Read(index, group) => {
+            let fetched = fetched.next().expect("one result per partition read");
+            match return_to_leader(context, rack, group, &fetched) {
+                Some(leader) => PartitionResponse::redirect(index, broker_id(leader).0),
+                None => partition_response(context.version(), index, fetched),
+            }
+        }
     };
     let responses = topics.into_iter().map(|(topic, rows)| TopicResponse {
         topic,
@@ -179,7 +183,7 @@ async fn fetch(
 
 /// A partition of the request: still to be read, or already resolved.
 enum Row {
-    Read(i32),
+    Read(i32, GroupUid),
     Resolved(PartitionResponse),
 }
 
@@ -225,6 +229,22 @@ fn resolve(
         expected_epoch: (requested.current_leader_epoch >= 0)
             .then_some(requested.current_leader_epoch),
     })
+}
+
+/// Returns the leader if this node cannot serve a client that was redirected to it. An error is not enough: older
+/// librdkafka versions stay with their preferred read replica for as long as the leader does not change.
+fn return_to_leader(
+    context: &RequestContext,
+    rack: Option<&str>,
+    group: GroupUid,
+    fetched: &Result<Fetched, ReadError>,
+) -> Option<NodeId> {
+    let (Some(rack), Err(ReadError::NotLeader(_) | ReadError::UnknownGroup)) = (rack, fetched)
+    else {
+        return None;
+    };
+    let broker = context.broker();
+    nearest::leader(&broker.view(), group, broker.settings().node, rack)
 }
 
 fn partition_response(

@@ -1,7 +1,7 @@
 //! Selects the preferred read replica: the leader redirects a client to a replica in the client's rack.
 
 use chronik_core::catalog::Partition;
-use chronik_core::ids::NodeId;
+use chronik_core::ids::{GroupUid, NodeId};
 
 use crate::broker::View;
 
@@ -20,6 +20,12 @@ pub(super) fn replica(
         **node != own && is_in(view, **node, rack) && view.is_in_sync(partition.group, **node)
     };
     partition.replicas.iter().find(serves).copied()
+}
+
+/// Returns the leader to which `own` sends back a client of its own rack that it cannot serve.
+pub(super) fn leader(view: &View, group: GroupUid, own: NodeId, rack: &str) -> Option<NodeId> {
+    let leader = view.reachable_leader(group).node?;
+    (leader != own && is_in(view, own, rack)).then_some(leader)
 }
 
 fn is_in(view: &View, node: NodeId, rack: &str) -> bool {
