@@ -21,7 +21,8 @@ use definition::config_table;
 pub use definition::{Definition, Mutability, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
 pub use value::{
-    Bootstrap, Endpoint, IoMode, LogFilter, LogFormat, Peer, Size, SnapshotCompression, ValueError,
+    AutoRebalance, Bootstrap, Endpoint, IoMode, LogFilter, LogFormat, Peer, Size,
+    SnapshotCompression, ValueError,
 };
 
 config_table! {
@@ -73,12 +74,26 @@ config_table! {
         peers: Vec<Peer> = "", change Restart;
         /// Which nodes of `cluster.peers` must be present and empty to form a new cluster: a `majority`, or `all`. Set `all` in production: with `majority`, two nodes that lost their disks form a new, empty cluster while the third is down.
         bootstrap: Bootstrap = "majority", change Restart;
-        /// Replication factor of a new topic that does not specify one; empty means 3, or the number of nodes if that is less.
+        /// Replication factor of a new topic that does not specify one; empty means 3, or the number of nodes that the cluster has at that time if that is less.
         default_replication_factor: Option<u16> = "", range "1" to "15", change Restart;
-        /// Number of replicas that must hold a record before a produce request with acks=all is acknowledged; empty means a majority of the default replication factor.
+        /// Number of replicas that must hold a record before a produce request with acks=all is acknowledged; empty means a majority of the default replication factor. A partition with fewer replicas needs all that it has.
         min_insync_replicas: Option<u16> = "", range "1" to "15", change Restart;
+        /// Number of replicas, 3 or 5, to which the metadata log and the internal topics grow as nodes join. They never shrink by themselves. The value of the metadata leader applies.
+        metadata_replicas: u16 = "3", range "3" to "5", change Restart;
         /// Maximum total of partitions in the cluster, not counting internal topics. Creating topics or partitions beyond it, automatically or by request, fails with POLICY_VIOLATION. The value of the node that receives the request applies.
         max_partitions: u32 = "100000", range "1" to "10000000", change Restart;
+    }
+
+    /// Automatic rebalancing; see docs/growing.md.
+    rebalance: Rebalance {
+        /// What is balanced without a command. `leaders`: preferred leaders are spread over the nodes and get leadership back. `replicas`: replicas are moved too, by count and by bytes. `off`: nothing; leadership stays where a failure or a restart left it.
+        auto: AutoRebalance = "leaders", change Restart;
+        /// Time between two checks by the metadata leader. It acts only while the cluster is healthy and no operation runs.
+        interval: Duration = "1m", range "100ms" to "1d", change Restart;
+        /// How long a partition is left alone after it was created or reassigned, by an operator or automatically. Adding, draining or removing a node ends all holds.
+        hold: Duration = "1d", range "0s" to "365d", change Restart;
+        /// Bytes per second that each node may send for an automatic operation, unless `chronikctl rebalance throttle` has set a limit.
+        throttle: Size = "50MiB", range "1KiB" to "64GiB", change Restart;
     }
 
     /// Defaults for new topics.
@@ -228,7 +243,7 @@ impl Cluster {
         self.peers.len().max(1)
     }
 
-    /// Replication factor of a new topic that does not specify one.
+    /// The default replication factor once all configured nodes have joined.
     pub fn replication_factor(&self) -> u16 {
         let most = u16::try_from(self.nodes()).unwrap_or(u16::MAX);
         self.default_replication_factor

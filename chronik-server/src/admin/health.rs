@@ -1,6 +1,7 @@
 //! Diagnoses a cluster from its nodes' reports alone. Nothing here sends requests or waits.
 
 mod only_copy;
+mod replication;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use super::history;
 use super::names::{Assignment, node_list, plural};
 pub(super) use only_copy::find_only_copy;
+pub(super) use replication::check_replication;
 
 /// The report of every member, or an error message where there is none.
 pub(super) type Reports<'a> = BTreeMap<NodeId, Result<&'a NodeReport, &'a str>>;
@@ -131,6 +133,7 @@ pub(super) fn assess_cluster(
         nodes_reachable: reachable,
         groups: groups.len() as u64,
         reasons,
+        warnings: Vec::new(),
         cluster_id: cluster_id.to_owned(),
     }
 }

@@ -27,7 +27,7 @@ use service::{Api, StartupService};
 
 pub use local_node::NodeInfo;
 pub use readiness::Readiness;
-pub(crate) use service::{AdminServices, Components};
+pub(crate) use service::{AdminServices, Components, Rebalancer};
 pub use service::{inspect_file, verify_file};
 
 /// A node's admin API. The listener opens before recovery, so that operators can see a node that is still starting.

@@ -53,9 +53,13 @@ pub struct Settings {
     pub peers: Vec<NodeId>,
     pub auto_create_topics: bool,
     pub default_partitions: u32,
-    pub default_replication_factor: u32,
+    /// None follows the number of nodes; see [`Topics::default_replication_factor`].
+    pub default_replication_factor: Option<u32>,
+    /// The limit to which the metadata log and the internal topics grow.
+    pub metadata_replicas: usize,
     pub raise_replication_factor: bool,
-    pub min_insync_replicas: u32,
+    /// None follows the default replication factor; see [`Topics::default_min_insync_replicas`].
+    pub min_insync_replicas: Option<u32>,
     pub offsets_partitions: u32,
     pub max_partitions: u32,
 }

@@ -7,6 +7,7 @@ use chronik_core::catalog::name::{self, InvalidTopicName};
 use chronik_core::catalog::topic_config::{self, ConfigKey, InvalidConfig};
 use chronik_core::catalog::{CatalogError, Command, NewTopic, Outcome, Topic, TopicOutcome};
 use chronik_core::ids::{NodeId, TopicId};
+use chronik_core::plan::growth;
 use chronik_core::plan::placement::{self, Placer};
 use tracing::{info, warn};
 
@@ -194,8 +195,26 @@ impl Topics {
     }
 
     fn requested_factor(&self, spec: &TopicSpec) -> u32 {
-        spec.replication_factor
-            .unwrap_or(self.settings.default_replication_factor)
+        let factor = spec
+            .replication_factor
+            .unwrap_or_else(|| self.default_replication_factor());
+        if !spec.internal {
+            return factor;
+        }
+        let catalog = &self.metadata.view().catalog;
+        factor.max(growth::target_replicas(catalog, self.settings.metadata_replicas) as u32)
+    }
+
+    /// The replication factor of a new topic that does not specify one.
+    pub fn default_replication_factor(&self) -> u32 {
+        let configured = self.settings.default_replication_factor;
+        configured.unwrap_or_else(|| growth::default_factor(&self.metadata.view().catalog) as u32)
+    }
+
+    /// The `min.insync.replicas` of a topic that does not set it.
+    pub fn default_min_insync_replicas(&self) -> u32 {
+        let configured = self.settings.min_insync_replicas;
+        configured.unwrap_or_else(|| self.default_replication_factor() / 2 + 1)
     }
 
     /// Logs where a new topic differs from what was requested.
@@ -305,7 +324,7 @@ impl Topics {
     /// Returns the value that applies to a topic that does not set the key.
     pub fn default_config(&self, key: &ConfigKey) -> String {
         match key.name {
-            MIN_INSYNC_REPLICAS => self.settings.min_insync_replicas.to_string(),
+            MIN_INSYNC_REPLICAS => self.default_min_insync_replicas().to_string(),
             _ => key.default.to_owned(),
         }
     }

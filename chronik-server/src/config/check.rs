@@ -12,6 +12,7 @@ pub(super) fn problems(config: &Config, layers: &Layers) -> Vec<Problem> {
         advertised_address(config),
         replication_factor(config),
         in_sync_replicas(config),
+        metadata_replicas(config),
         election_timeout(config),
         failure_timeout(config),
         request_memory(config),
@@ -107,6 +108,14 @@ fn in_sync_replicas(config: &Config) -> Option<Violation> {
              no record could ever be acknowledged; write at most {factor}"
         );
         ("cluster.min_insync_replicas", message)
+    })
+}
+
+fn metadata_replicas(config: &Config) -> Option<Violation> {
+    let replicas = config.cluster.metadata_replicas;
+    replicas.is_multiple_of(2).then(|| {
+        let message = format!("`cluster.metadata_replicas` = {replicas} survives no more failures than 3 would; write 3 or 5");
+        ("cluster.metadata_replicas", message)
     })
 }
 

@@ -116,6 +116,17 @@ pub enum Bootstrap {
     All,
 }
 
+/// What the cluster balances by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AutoRebalance {
+    /// Nothing.
+    Off,
+    /// Leadership; no data is copied.
+    Leaders,
+    /// Leadership and replicas.
+    Replicas,
+}
+
 /// How snapshots are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotCompression {
@@ -411,6 +422,7 @@ macro_rules! enum_value {
 
 enum_value!(IoMode, "auto, direct or buffered", "MODE", "auto" => Auto, "direct" => Direct, "buffered" => Buffered);
 enum_value!(Bootstrap, "majority or all", "NODES", "majority" => Majority, "all" => All);
+enum_value!(AutoRebalance, "off, leaders or replicas", "MODE", "off" => Off, "leaders" => Leaders, "replicas" => Replicas);
 enum_value!(SnapshotCompression, "zstd, gzip or none", "CODEC", "zstd" => Zstd, "gzip" => Gzip, "none" => None);
 enum_value!(LogFormat, "auto, human or json", "FORMAT", "auto" => Auto, "human" => Human, "json" => Json);
 

@@ -15,14 +15,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, error, info, warn};
 
-use crate::admin::{self, Admin, AdminServices, NodeInfo, Readiness};
+use crate::admin::{self, Admin, AdminServices, NodeInfo, Readiness, Rebalancer};
 use crate::backup::{self, Sources};
 use crate::broker::{self, Broker};
 use crate::cluster::bootstrap::{self, Bootstrapper, IdInUse};
 use crate::cluster::fencing::{FenceMonitor, Fenced};
 use crate::cluster::registration::Registration;
 use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler};
-use crate::config::{Config, Endpoint, IoMode, Loaded, Setting};
+use crate::config::{AutoRebalance, Config, Endpoint, IoMode, Loaded, Setting};
 use crate::coordinator;
 use crate::kafka::{self, KafkaContext};
 use crate::limits;
@@ -144,6 +144,12 @@ pub async fn run(
         snapshots,
     });
     let watch = admin.clone().monitor_cluster(stopping.clone());
+    let rebalancer = Rebalancer::new(
+        config.rebalance.clone(),
+        admin.clone(),
+        broker.clone(),
+        metrics.clone(),
+    );
     peer_context
         .request_handler
         .open(shard.clone(), broker.clone(), admin_handler(admin));
@@ -184,6 +190,7 @@ pub async fn run(
     services.spawn(named("lifecycle", lifecycle.run(exit, stopping.clone())));
     services.spawn(named("coordinator", coordinators.run(stopping.clone())));
     services.spawn(named("events", watch));
+    services.spawn(named("rebalancer", rebalancer.run(stopping.clone())));
     services.spawn(named("snapshots", snapshot_task.run(stopping.clone())));
     services.spawn(named("kafka-listener", async move {
         let mut stopping = stopping;
@@ -602,6 +609,7 @@ async fn recover(
         compaction_interval: config.compaction.check_interval,
         key_bytes: config.compaction.dedupe_buffer_bytes.in_memory(),
         min_insync_replicas: config.cluster.in_sync_minimum().into(),
+        balances_leaders: config.rebalance.auto != AutoRebalance::Off,
         snapshot_log_entries: config.raft.snapshot_log_entries,
         restored: Restored::of(&config.node.data_dir, identity),
         metrics,
@@ -688,9 +696,10 @@ fn broker_settings(config: &Config, listening: &Addresses, boot: u64) -> broker:
         peers: others.map(|id| NodeId(id.into())).collect(),
         auto_create_topics: config.topic.auto_create,
         default_partitions: config.topic.default_partitions,
-        default_replication_factor: config.cluster.replication_factor().into(),
+        default_replication_factor: config.cluster.default_replication_factor.map(u32::from),
+        metadata_replicas: config.cluster.metadata_replicas.into(),
         raise_replication_factor: config.topic.raise_replication_factor,
-        min_insync_replicas: config.cluster.in_sync_minimum().into(),
+        min_insync_replicas: config.cluster.min_insync_replicas.map(u32::from),
         offsets_partitions: config.group.offsets_partitions,
         max_partitions: config.cluster.max_partitions,
     }

@@ -479,7 +479,7 @@ impl Shard {
             self.shed_leadership();
             self.broadcast_updates();
         }
-        if tick.balance {
+        if tick.balance && self.settings.balances_leaders {
             self.step_elections(election::Event::BalanceLeaders);
         }
     }

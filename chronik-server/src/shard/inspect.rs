@@ -39,6 +39,7 @@ pub(crate) struct GroupView {
     pub(crate) persisted: u64,
     pub(crate) first: u64,
     pub(crate) last: u64,
+    pub(crate) log_bytes: u64,
     /// How long this term and leader have been known.
     pub(crate) since: Duration,
     pub(crate) voters: Vec<ReplicaId>,
@@ -162,6 +163,7 @@ pub(crate) fn inspect(
             replica.assignment().reassignment().is_some() && replica.group().is_leader();
         GroupView {
             catch_up: is_reassigning.then(|| catch_up(replica.group())),
+            log_bytes: index.bytes(replica.uid().0),
             damage: damaged.local(replica.uid()).cloned(),
             ..view(replica, now)
         }
@@ -275,6 +277,7 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
         voters: ids(&members.voters),
         learners: ids(&members.learners),
         outgoing: ids(&members.voters_outgoing),
+        log_bytes: 0,
         catch_up: None,
         damage: None,
         last_election: replica.last_election().cloned(),

@@ -105,6 +105,20 @@ metrics_table! {
         consumer_groups: Gauge = "chronik_consumer_groups";
     }
 
+    /// Operations that this node started by itself while it was the metadata leader.
+    rebalance: RebalanceMetrics {
+        /// Times that the metadata log or the internal topics were given more replicas because nodes had joined.
+        growths: Counter = "chronik_rebalance_growths_total";
+        /// Checks of the balance, one per `rebalance.interval`.
+        checks: Counter = "chronik_rebalance_checks_total";
+        /// Checks that started nothing because an operation was running or the cluster was unhealthy.
+        postponed: Counter = "chronik_rebalance_postponed_total";
+        /// Operations that automatic rebalancing started.
+        operations: Counter = "chronik_rebalance_operations_total";
+        /// Partitions that those operations reassigned.
+        partitions: Counter = "chronik_rebalance_partitions_total";
+    }
+
     /// Consensus.
     raft: RaftMetrics {
         /// Raft groups with a replica on this node.

@@ -100,6 +100,11 @@ pub(crate) const COMMANDS: &[Entry] = &[
     write("topic create", "ItemList", Needs::Kafka),
     destructive("topic delete", "ItemList", Needs::Kafka),
     write("topic add-partitions", "ItemList", Needs::Kafka),
+    write(
+        "topic set-replication-factor",
+        "OperationList",
+        Needs::Admin,
+    ),
     write("topic alter", "Settings", Needs::Kafka),
     destructive("topic trim", "Trimmed", Needs::Kafka),
     read("config get", "Settings", Needs::Kafka),

@@ -65,6 +65,7 @@ async fn check_health(session: &Session, args: &Args) -> Result<Report, Failure>
         ignored.any(|ignored| ignored.eq_ignore_ascii_case(code))
     };
     health.reasons.retain(|reason| !is_ignored(&reason.code));
+    health.warnings.retain(|warning| !is_ignored(&warning.code));
     health.healthy = health.reasons.is_empty();
     session.check_cluster(&health.cluster_id)?;
     let mut report = Report::of("Health", &health.cluster_id, &health);
@@ -73,7 +74,20 @@ async fn check_health(session: &Session, args: &Args) -> Result<Report, Failure>
         report.tables.push(reasons(&health));
         report.verdict = Verdict::No;
     }
+    report.footers.extend(warning_lines(&health));
     Ok(report)
+}
+
+/// The risks that leave a cluster healthy, each with the command that removes it.
+pub(super) fn warning_lines(health: &Health) -> impl Iterator<Item = (Tone, String)> {
+    health.warnings.iter().flat_map(|warning| {
+        let examples = warning.items.join(", ");
+        let line = format!("WARNING {}: {} ({examples})", warning.code, warning.message);
+        [
+            (Tone::Warn, line),
+            (Tone::Dim, format!("  ->  {}", warning.hint)),
+        ]
+    })
 }
 
 fn headline(health: &Health) -> (Tone, String) {

@@ -285,6 +285,7 @@ fn reasons(view: &ClusterView) -> Vec<(Tone, String)> {
                 format!("! {}  {}{next}", reason.code, reason.message),
             )
         })
+        .chain(view.health.iter().flat_map(super::health::warning_lines))
         .collect()
 }
 

@@ -84,6 +84,7 @@ macro_rules! features {
 // What each level adds. The rows of a released level never change.
 features! {
     NodeVersions V2 "registering each node's version and supported feature levels",
+    ReplicaSizes V2 "reporting the size of each replica, to rebalance by bytes",
 }
 
 /// A feature was used before the cluster reached its level.

@@ -4,6 +4,7 @@ mod contract;
 mod dashboard;
 mod disk;
 mod explain;
+mod growth;
 mod http_api;
 mod lifecycle;
 mod local;

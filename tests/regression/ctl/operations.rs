@@ -58,6 +58,13 @@ fn members_are_added_and_removed_and_the_quorum_is_reported() {
         failed_check(&member("add", &other, "meta")),
         "ALREADY_VOTER"
     );
+    // Automatic growth would undo this, unless the cluster is shrinking.
+    assert_eq!(
+        failed_check(&member("remove", &other, "meta")),
+        "TOO_FEW_VOTERS"
+    );
+    let drained = three.run(&["node", "drain", &other, "--yes"]);
+    assert_eq!(drained.code, 0, "{drained:?}");
     let demoted = member("remove", &other, "meta").data();
     assert_eq!(demoted["verified"], true, "{demoted}");
     assert_eq!(

@@ -45,8 +45,7 @@ fn report(node: u64, role: &str, term: u64, leader: Option<u64>) -> NodeReport {
         replicas: vec![NodeReplica {
             group_id: GROUP.0,
             view: Some(view),
-            catch_up: None,
-            last_election: None,
+            ..NodeReplica::default()
         }],
     }
 }

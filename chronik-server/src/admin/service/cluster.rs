@@ -112,6 +112,7 @@ impl ClusterService {
         let nodes: Vec<NodeRow> = nodes.collect();
         let cluster_id = catalog.cluster_id.to_string();
         let mut health = health::assess_cluster(request, &cluster_id, &nodes, &groups);
+        health::check_replication(catalog, &mut health);
         let foreign = self.peers.foreign_clusters();
         if let Some(reason) = health::find_only_copy(&cluster_id, &nodes, &foreign) {
             health.healthy = false;

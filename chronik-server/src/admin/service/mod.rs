@@ -9,6 +9,7 @@ mod groups;
 mod node;
 mod placement;
 mod raft;
+mod rebalancer;
 mod snapshots;
 mod startup;
 mod topics;
@@ -41,6 +42,7 @@ use raft::RaftService;
 use snapshots::SnapshotService;
 use topics::TopicService;
 
+pub(crate) use rebalancer::Rebalancer;
 pub use snapshots::{inspect_file, verify_file};
 pub(super) use startup::StartupService;
 

@@ -51,10 +51,13 @@ impl PlacementService {
             node == self.fanout.local_id()
                 || (liveness.iter()).any(|peer| peer.node == node && peer.is_alive)
         };
+        let plan = plan::compute(&view.catalog, goal, request.topic.as_deref(), is_alive)?;
         Ok(PlacementPlan {
             goal: request.goal,
             node_id: request.node_id,
-            ..plan::compute(&view.catalog, goal, is_alive)?
+            replication_factor: request.replication_factor,
+            topic: request.topic,
+            ..plan
         })
     }
 

@@ -8,6 +8,7 @@ use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{Destination, Precondition, Reassignment, ReassignmentPlan};
 use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::plan::growth;
 use tracing::info;
 
 use super::placement::submit_reassignments;
@@ -191,6 +192,10 @@ impl RaftService {
         let group = names::find_group(catalog, &request.group)?;
         let members = membership::current_members(catalog, group, &request.group)?;
         let voters = membership::voters_after(&members, node, change)?;
+        if group == GroupUid::META {
+            let target = growth::target_replicas(catalog, self.broker.settings().metadata_replicas);
+            membership::check_metadata_voters(change, voters.len(), target)?;
+        }
         let liveness = self.fanout.liveness().await?;
         let is_alive = |node| !(liveness.iter()).any(|peer| peer.node == node && !peer.is_alive);
         let before = membership::quorum(&members.voters, is_alive);

@@ -326,7 +326,7 @@ impl<M: StateMachine> CoordinatorRuntime<M> {
     }
 
     fn log_config(&self, topic: &Topic) -> LogConfig {
-        LogConfig::of(topic, self.broker.settings().min_insync_replicas)
+        LogConfig::of(topic, self.broker.topics().default_min_insync_replicas())
     }
 }
 

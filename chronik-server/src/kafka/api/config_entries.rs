@@ -94,12 +94,15 @@ pub(super) fn of_node(broker: &Broker, detail: Detail) -> Vec<DescribeConfigsRes
         number("broker.id", &settings.node),
         number(
             "default.replication.factor",
-            &settings.default_replication_factor,
+            &broker.topics().default_replication_factor(),
         ),
         topics_long("log.retention.bytes", "retention.bytes"),
         topics_long("log.retention.ms", "retention.ms"),
         topics_long("message.max.bytes", "max.message.bytes"),
-        number(MIN_INSYNC_REPLICAS, &settings.min_insync_replicas),
+        number(
+            MIN_INSYNC_REPLICAS,
+            &broker.topics().default_min_insync_replicas(),
+        ),
         number("node.id", &settings.node),
         number("num.partitions", &settings.default_partitions),
         number("offsets.topic.num.partitions", &settings.offsets_partitions),

@@ -125,7 +125,7 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
         version: context.version(),
         acks: request.acks,
     };
-    let min_insync_replicas = broker.settings().min_insync_replicas;
+    let min_insync_replicas = broker.topics().default_min_insync_replicas();
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut rows = Vec::new();
     for TopicData { name, partitions } in request.topics {
@@ -209,7 +209,7 @@ impl RequestParameters {
         };
         check_batch_size(config, bytes.len()).map_err(|error| failed(index, &error))?;
         let acks = match self.acks {
-            ALL => all_replicas(config, partition.replicas.len()),
+            ALL => all_replicas(config, partition.replication_factor()),
             _ => Acks::Leader,
         };
         Ok(Batch {

@@ -55,6 +55,16 @@ fn check_nodes(evidence: &Evidence) -> Vec<Cause> {
     for reason in reasons.filter(|reason| reason.code == "ONLY_COPY") {
         causes.push(Cause::new("ONLY_COPY", reason.message.clone()).next(reason.hint.clone()));
     }
+    let all = view
+        .health
+        .iter()
+        .flat_map(|health| health.reasons.iter().chain(&health.warnings));
+    for reason in
+        all.filter(|reason| ["SINGLE_REPLICA", "LOW_REPLICATION_FACTOR"].contains(&&*reason.code))
+    {
+        let cause = Cause::new(&reason.code, reason.message.clone());
+        causes.push(cause.with(reason.items.clone()).next(reason.hint.clone()));
+    }
     if view.cluster_id.is_empty() {
         let cause = Cause::new("NO_CLUSTER", "the queried node has not joined a cluster");
         causes.push(cause.next("chronikctl status"));

@@ -149,6 +149,7 @@ fn severity(code: &str) -> Severity {
         "TWO_LEADERS"
         | "COMMIT_BEYOND_LEADER"
         | "ONLY_COPY"
+        | "SINGLE_REPLICA"
         | "OTHER_CLUSTER"
         | "LEADERLESS"
         | "NODE_UNREACHABLE"
@@ -157,7 +158,11 @@ fn severity(code: &str) -> Severity {
         | "DAMAGED"
         | "LOG_ERRORS"
         | "OFFSET_OUT_OF_RANGE" => Severity::Critical,
-        "DRAINED" | "VERSIONS_DIFFER" | "REASSIGNING" | "NO_ACTIVE_MEMBERS" => Severity::Note,
+        "DRAINED"
+        | "LOW_REPLICATION_FACTOR"
+        | "VERSIONS_DIFFER"
+        | "REASSIGNING"
+        | "NO_ACTIVE_MEMBERS" => Severity::Note,
         _ => Severity::Warning,
     }
 }

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::plan::listed;
-use super::{fetch, file, verify};
+use super::{fetch_request, file, verify};
 use crate::exit::{Failure, Verdict};
 use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, plural};
 use crate::session::Session;
@@ -69,7 +69,13 @@ const COLUMNS: [Column; 6] = [
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let plan = file::read(session, &args.file)?;
     let found = verify::fetch(session, &plan).await?;
-    let again = fetch(session, &plan.goal, plan.node_id).await;
+    let request = chronik_admin::v1::PlanRequest {
+        goal: plan.goal.clone(),
+        node_id: plan.node_id,
+        replication_factor: plan.replication_factor,
+        topic: plan.topic.clone(),
+    };
+    let again = fetch_request(session, request).await;
     let (fresh, warning) = match again {
         Ok((_, fresh)) => (Some(fresh), None),
         // A fresh plan can no longer be made, which is worth reporting too.

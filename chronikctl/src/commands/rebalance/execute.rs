@@ -257,7 +257,14 @@ fn describe(plan: &mut Plan, wanted: &PlacementPlan, view: &ClusterView) {
         .collect();
     check_targets(plan, &targets, view);
     plan.change(summary(wanted));
-    if !wanted.reassignments.is_empty() {
+    let all = wanted.reassignments.iter();
+    let shrinking = all.filter(|one| one.to.len() < one.from.len()).count() as u64;
+    if shrinking > 0 {
+        plan.change(format!(
+            "replicas of {} are deleted",
+            plural(shrinking, "partition")
+        ));
+    } else if !wanted.reassignments.is_empty() {
         plan.change("no partition drops below its current number of voters");
     }
     let reassignments = wanted.reassignments.iter();

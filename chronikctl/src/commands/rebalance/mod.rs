@@ -26,13 +26,13 @@ use crate::mutate::Plan;
 use crate::output::Report;
 use crate::session::Session;
 
-pub(crate) use plan::{fetch, listed, render};
+pub(crate) use plan::{fetch, fetch_request, listed, render, replication_request};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Rebalance {
     /// Shows which replicas would have to move, and how the balance would improve
     #[command(
-        after_help = "Examples:\n  chronikctl rebalance plan\n  chronikctl rebalance plan --goal leaders\n  chronikctl rebalance plan --drain 2 --save plan.json"
+        after_help = "Examples:\n  chronikctl rebalance plan\n  chronikctl rebalance plan --goal leaders\n  chronikctl rebalance plan --replication-factor 3\n  chronikctl rebalance plan --drain 2 --save plan.json"
     )]
     Plan(plan::Args),
     /// Applies a plan and waits for completion

@@ -22,6 +22,13 @@ pub(crate) struct Args {
     /// Only rebalance replicas onto this node
     #[arg(long, value_name = "NODE", conflicts_with = "goal")]
     fill: Option<u64>,
+    /// Instead, add replicas to all topics that have fewer than this
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["goal", "drain", "fill"],
+          value_parser = clap::value_parser!(u32).range(1..=15))]
+    replication_factor: Option<u32>,
+    /// Give only this topic that replication factor, even if it has more replicas
+    #[arg(long, value_name = "TOPIC", requires = "replication_factor")]
+    topic: Option<String>,
     /// Save the plan to this file, for `rebalance apply`
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
@@ -52,7 +59,12 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         (None, Some(node)) => ("fill", Some(node)),
         (None, None) => (args.goal.as_str(), None),
     };
-    let (_, plan) = fetch(session, goal, node).await?;
+    let (_, plan) = match args.replication_factor {
+        Some(factor) => {
+            fetch_request(session, replication_request(factor, args.topic.clone())).await?
+        }
+        None => fetch(session, goal, node).await?,
+    };
     let report = render(&plan, session.settings.printer.is_human_readable());
     if let Some(file) = &args.save {
         let text = report.json();
@@ -72,7 +84,25 @@ pub(crate) async fn fetch(
     let request = PlanRequest {
         goal: goal.to_owned(),
         node_id,
+        ..PlanRequest::default()
     };
+    fetch_request(session, request).await
+}
+
+/// The request for a plan that changes the replication factor of one topic, or raises it for all.
+pub(crate) fn replication_request(factor: u32, topic: Option<String>) -> PlanRequest {
+    PlanRequest {
+        goal: "replication-factor".to_owned(),
+        node_id: None,
+        replication_factor: Some(factor),
+        topic,
+    }
+}
+
+pub(crate) async fn fetch_request(
+    session: &Session,
+    request: PlanRequest,
+) -> Result<(Client, PlacementPlan), Failure> {
     let plan = |client: Client| {
         let request = request.clone();
         async move {

@@ -7,6 +7,7 @@ mod delete;
 mod describe;
 mod lag;
 mod list;
+mod set_replication_factor;
 mod trim;
 
 use chronik_admin::Code;
@@ -53,6 +54,11 @@ pub(crate) enum Topic {
         after_help = "Examples:\n  chronikctl topic add-partitions orders --total 24 --dry-run"
     )]
     AddPartitions(add_partitions::Args),
+    /// Changes the number of replicas of one topic, or raises it for all
+    #[command(
+        after_help = "Examples:\n  chronikctl topic set-replication-factor orders --replicas 3 --dry-run\n  chronikctl topic set-replication-factor --all --replicas 3 --throttle 20MiB/s --yes"
+    )]
+    SetReplicationFactor(set_replication_factor::Args),
     /// Changes the settings of a topic; `config get` shows them
     #[command(
         after_help = "Examples:\n  chronikctl topic alter orders --set retention.ms=86400000 --dry-run\n  chronikctl topic alter orders --reset retention.ms --yes"
@@ -72,6 +78,7 @@ pub(crate) async fn run(session: &Session, topic: &Topic) -> Result<Report, Fail
         Topic::Create(args) => create::run(session, args).await,
         Topic::Delete(args) => delete::run(session, args).await,
         Topic::AddPartitions(args) => add_partitions::run(session, args).await,
+        Topic::SetReplicationFactor(args) => set_replication_factor::run(session, args).await,
         Topic::Alter(args) => alter::run(session, args).await,
         Topic::Trim(args) => trim::run(session, args).await,
     }

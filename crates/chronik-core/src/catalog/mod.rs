@@ -314,6 +314,18 @@ impl Catalog {
             .with_removal_count(partition.removal_count(node))
     }
 
+    /// Returns the registered nodes, and the bootstrap voters that have not registered yet.
+    pub fn members(&self) -> impl Iterator<Item = NodeId> {
+        let voters = self.meta_voters.iter();
+        let unregistered = voters.filter(|voter| !self.nodes.contains_key(*voter));
+        self.nodes.keys().chain(unregistered).copied()
+    }
+
+    /// The id that the next partition gets; all existing ones are lower.
+    pub fn next_group(&self) -> GroupUid {
+        GroupUid(self.next_uid)
+    }
+
     /// Returns the learners of the metadata group: admitted nodes that are not voters.
     pub fn meta_learners(&self) -> impl Iterator<Item = NodeId> {
         let is_learner = |node: &NodeId| !self.meta_voters.contains(node);

@@ -45,6 +45,14 @@ impl Partition {
         }
     }
 
+    /// The number of replicas that can be relied on: those that a reassignment adds count only once it is finished.
+    pub fn replication_factor(&self) -> usize {
+        match self.is_reassigning() {
+            true => self.replicas.len().min(self.rollback_replicas().len()),
+            false => self.replicas.len(),
+        }
+    }
+
     /// How often the node's replica of this group was destroyed.
     pub fn removal_count(&self, node: NodeId) -> u32 {
         let left = self.removal_counts.iter().find(|(other, _)| *other == node);

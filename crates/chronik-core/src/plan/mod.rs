@@ -1,6 +1,8 @@
 //! Pure planners: they compute the next step from the current state, and the caller executes it.
 
 pub mod election_priority;
+pub mod growth;
+pub mod hold;
 pub mod membership;
 pub mod placement;
 pub mod rebalance;

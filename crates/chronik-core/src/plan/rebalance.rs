@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Partition, Topic};
 use crate::ids::{GroupUid, NodeId};
 
 /// What a plan is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// Balances both replicas and leaders across the nodes.
+    /// Balances replicas, their bytes and leaders across the nodes.
     Balance,
     /// Balances leaders only; no data is copied.
     Leaders,
@@ -19,7 +19,15 @@ pub enum Goal {
     Drain(NodeId),
     /// Moves replicas to an underloaded node until it has its share; no other replicas move.
     Fill(NodeId),
+    /// Gives every partition that is not fixed this many replicas, and balances the leaders of those that change.
+    ReplicationFactor(usize),
 }
+
+/// Two nodes are balanced while their bytes differ by at most this share of the mean, or by at most [`MIN_BYTE_GAP`].
+const BYTE_TOLERANCE_PERCENT: u64 = 20;
+const MIN_BYTE_GAP: u64 = 64 << 20;
+/// Bounds the time that planning takes; the next plan continues.
+const MAX_SWAPS: usize = 64;
 
 /// The current replica assignment of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +46,10 @@ pub struct Assignment {
     pub replicas: Vec<NodeId>,
     /// Already being reassigned: it counts as being on its target nodes, and is left out of the plan.
     pub is_reassigning: bool,
+    /// Counts towards the load of its nodes, but only a drain may change it.
+    pub is_fixed: bool,
+    /// The size of one replica; zero if unknown.
+    pub bytes: u64,
 }
 
 /// A change of a partition's replicas or preferred leader.
@@ -58,6 +70,18 @@ pub enum PlanError {
     NoEligibleNode { node: NodeId, partitions: usize },
     #[error("{partitions} partitions on node {node} are already being reassigned")]
     Reassigning { node: NodeId, partitions: usize },
+    #[error(
+        "replication factor {factor} needs {factor} reachable nodes that are not drained; the cluster has {nodes}"
+    )]
+    TooFewNodes { factor: usize, nodes: usize },
+    #[error("{0} partitions are already being reassigned to another number of replicas")]
+    Resizing(usize),
+}
+
+impl Assignment {
+    fn is_movable(&self) -> bool {
+        !self.is_reassigning && !self.is_fixed
+    }
 }
 
 impl Change {
@@ -79,12 +103,38 @@ impl Layout {
                 topic,
                 replicas: partition.replicas.clone(),
                 is_reassigning: partition.is_reassigning(),
+                is_fixed: false,
+                bytes: 0,
             })
         });
         Layout {
             nodes: nodes.map(|node| (node.id, node.rack.clone())).collect(),
             partitions: partitions.collect(),
         }
+    }
+
+    /// Fixes all partitions but the selected ones. `catalog` is the one that the layout was built from.
+    #[must_use]
+    pub fn restricted_to(
+        mut self,
+        catalog: &Catalog,
+        is_selected: impl Fn(&Topic, &Partition) -> bool,
+    ) -> Layout {
+        let partitions = catalog.topics.values().flat_map(|topic| {
+            topic
+                .partitions
+                .iter()
+                .map(move |partition| (topic, partition))
+        });
+        for (assignment, (topic, partition)) in self.partitions.iter_mut().zip(partitions) {
+            assignment.is_fixed = !is_selected(topic, partition);
+        }
+        self
+    }
+
+    /// Returns the bytes that each node holds.
+    pub fn bytes_by_node(&self) -> BTreeMap<NodeId, u64> {
+        bytes_by_node(&self.nodes, &self.partitions)
     }
 
     /// Returns each node's number of replicas and of preferred leaderships.
@@ -125,10 +175,15 @@ pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, PlanError> {
         Goal::Balance => {
             draft.spread_over_racks();
             draft.balance_replicas(|_| true);
+            draft.balance_bytes();
             draft.balance_leaders();
         }
         Goal::Leaders => draft.balance_leaders(),
         Goal::Drain(node) => draft.drain(node)?,
+        Goal::ReplicationFactor(factor) => {
+            draft.resize(factor)?;
+            draft.balance_leaders();
+        }
         Goal::Fill(node) => {
             if !layout.nodes.contains_key(&node) {
                 return Err(PlanError::UnknownNode(node));
@@ -177,7 +232,7 @@ impl<'a> Draft<'a> {
 
     fn rack_repair(&self, at: usize) -> Option<(NodeId, NodeId)> {
         let assignment = &self.partitions[at];
-        if assignment.is_reassigning {
+        if !assignment.is_movable() {
             return None;
         }
         let racks = self.racks(&assignment.replicas);
@@ -239,23 +294,137 @@ impl<'a> Draft<'a> {
             let count = self.of_topic.get(&(topic, node)).copied().unwrap_or(0);
             i64::try_from(count).unwrap_or(i64::MAX)
         };
-        let may_move = |assignment: &Assignment| {
-            let replicas = &assignment.replicas;
-            let mut after = without(replicas, source);
-            after.push(target);
-            !assignment.is_reassigning
-                && replicas.contains(&source)
-                && !replicas.contains(&target)
-                && self.racks(&after) >= self.racks(replicas)
-        };
         let movable = self.partitions.iter().enumerate();
-        let movable = movable.filter(|(_, assignment)| may_move(assignment));
+        let movable = movable.filter(|(_, assignment)| self.may_move(assignment, source, target));
         let best = movable.min_by_key(|(at, assignment)| {
             let imbalance =
                 topic_replicas(assignment.topic, source) - topic_replicas(assignment.topic, target);
             (-imbalance, assignment.replicas[0] == source, *at)
         });
         best.map(|(at, _)| at)
+    }
+
+    fn may_move(&self, assignment: &Assignment, source: NodeId, target: NodeId) -> bool {
+        let replicas = &assignment.replicas;
+        let mut after = without(replicas, source);
+        after.push(target);
+        assignment.is_movable()
+            && replicas.contains(&source)
+            && !replicas.contains(&target)
+            && self.racks(&after) >= self.racks(replicas)
+    }
+
+    /// Swaps large replicas on full nodes for small ones on empty nodes, which leaves the counts as they are.
+    fn balance_bytes(&mut self) {
+        for _ in 0..MAX_SWAPS {
+            let bytes = bytes_by_node(self.nodes, &self.partitions);
+            let mean = bytes.values().sum::<u64>() / bytes.len().max(1) as u64;
+            let tolerance = (mean / 100 * BYTE_TOLERANCE_PERCENT).max(MIN_BYTE_GAP);
+            let mut uneven = Vec::new();
+            for (full, more) in &bytes {
+                let gaps = bytes
+                    .iter()
+                    .map(|(empty, less)| (more.saturating_sub(*less), *full, *empty));
+                uneven.extend(gaps.filter(|(gap, ..)| *gap > tolerance));
+            }
+            uneven.sort_unstable();
+            let swap = uneven.into_iter().rev().find_map(|(gap, full, empty)| {
+                Some((self.best_swap(full, empty, gap)?, full, empty))
+            });
+            let Some(((large, small), full, empty)) = swap else {
+                return;
+            };
+            self.replace(large, full, empty);
+            self.replace(small, empty, full);
+        }
+    }
+
+    /// Returns the two partitions whose swap leaves the smallest gap between two nodes. A swap that closes less than a
+    /// tenth of the gap is not worth the copying, and could be reversed by the next change in size.
+    fn best_swap(&self, full: NodeId, empty: NodeId, gap: u64) -> Option<(usize, usize)> {
+        let by_size = |source, target| {
+            let all = self.partitions.iter().enumerate();
+            let movable = all.filter(|(_, assignment)| self.may_move(assignment, source, target));
+            let mut sizes: Vec<(u64, usize)> = movable
+                .map(|(at, assignment)| (assignment.bytes, at))
+                .collect();
+            sizes.sort_unstable();
+            sizes
+        };
+        let (outgoing, incoming) = (by_size(full, empty), by_size(empty, full));
+        let swaps = outgoing.iter().flat_map(|(bytes, large)| {
+            let ideal = incoming.partition_point(|(other, _)| other + gap / 2 < *bytes);
+            let nearest = incoming.iter().skip(ideal.saturating_sub(1)).take(2);
+            nearest.map(move |(other, small)| {
+                (
+                    gap.abs_diff(2 * bytes.saturating_sub(*other)),
+                    *large,
+                    *small,
+                )
+            })
+        });
+        let (remaining, large, small) = swaps.min()?;
+        (remaining <= gap - gap / 10).then_some((large, small))
+    }
+
+    /// Adds or removes replicas, and fixes the partitions that need neither.
+    fn resize(&mut self, factor: usize) -> Result<(), PlanError> {
+        for assignment in &mut self.partitions {
+            assignment.is_fixed |= assignment.replicas.len() == factor;
+        }
+        let selected = self
+            .partitions
+            .iter()
+            .filter(|assignment| !assignment.is_fixed);
+        let busy = selected
+            .filter(|assignment| assignment.is_reassigning)
+            .count();
+        if busy > 0 {
+            return Err(PlanError::Resizing(busy));
+        }
+        let nodes = self.nodes.len();
+        for at in 0..self.partitions.len() {
+            if self.partitions[at].is_fixed {
+                continue;
+            }
+            while self.partitions[at].replicas.len() < factor {
+                let replicas = &self.partitions[at].replicas;
+                let target = self
+                    .best_target(at, replicas)
+                    .ok_or(PlanError::TooFewNodes { factor, nodes })?;
+                self.add_replica(at, target);
+            }
+            while self.partitions[at].replicas.len() > factor.max(1) {
+                self.remove_replica(at);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_replica(&mut self, at: usize, target: NodeId) {
+        let assignment = &mut self.partitions[at];
+        assignment.replicas.push(target);
+        *self.holds.entry(target).or_default() += 1;
+        *self.of_topic.entry((assignment.topic, target)).or_default() += 1;
+    }
+
+    /// Removes the replica that is missed least: on an unavailable node, in a shared rack, or on the fullest node.
+    fn remove_replica(&mut self, at: usize) {
+        let replicas = &self.partitions[at].replicas;
+        let source = replicas.iter().copied().max_by_key(|node| {
+            let racks = self.racks(&without(replicas, *node));
+            (
+                !self.is_eligible(*node),
+                racks,
+                *node != replicas[0],
+                self.load(*node),
+            )
+        });
+        let source = source.expect("it has replicas");
+        let assignment = &mut self.partitions[at];
+        assignment.replicas.retain(|node| *node != source);
+        *self.holds.entry(source).or_default() -= 1;
+        *self.of_topic.entry((assignment.topic, source)).or_default() -= 1;
     }
 
     fn drain(&mut self, node: NodeId) -> Result<(), PlanError> {
@@ -275,7 +444,7 @@ impl<'a> Draft<'a> {
         }
         let mut unplaced = 0;
         for at in held {
-            match self.drain_target(at, node) {
+            match self.best_target(at, &without(&self.partitions[at].replicas, node)) {
                 Some(target) => self.replace(at, node, target),
                 None => unplaced += 1,
             }
@@ -286,14 +455,10 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn drain_target(&self, at: usize, leaves: NodeId) -> Option<NodeId> {
-        let assignment = &self.partitions[at];
-        let racks_with = |target: NodeId| {
-            let mut replicas = without(&assignment.replicas, leaves);
-            replicas.push(target);
-            self.racks(&replicas)
-        };
-        let free = self.candidates(at).filter(|target| *target != leaves);
+    /// Returns the node for one more replica of a partition, beside those that are `staying`.
+    fn best_target(&self, at: usize, staying: &[NodeId]) -> Option<NodeId> {
+        let racks_with = |target: NodeId| self.racks(&[staying, &[target]].concat());
+        let free = self.candidates(at);
         free.min_by_key(|target| (usize::MAX - racks_with(*target), self.load(*target)))
     }
 
@@ -337,7 +502,7 @@ impl<'a> Draft<'a> {
                 continue;
             };
             let others = others.iter().filter(|node| self.is_eligible(**node));
-            for other in others.filter(|_| !assignment.is_reassigning) {
+            for other in others.filter(|_| assignment.is_movable()) {
                 let from = edges.entry(*leader).or_default();
                 from.entry(*other).or_insert(at);
             }
@@ -425,6 +590,21 @@ fn shortest_path(
         }
     }
     None
+}
+
+fn bytes_by_node(
+    nodes: &BTreeMap<NodeId, Option<String>>,
+    partitions: &[Assignment],
+) -> BTreeMap<NodeId, u64> {
+    let mut bytes: BTreeMap<NodeId, u64> = nodes.keys().map(|node| (*node, 0)).collect();
+    for assignment in partitions {
+        for node in &assignment.replicas {
+            bytes
+                .entry(*node)
+                .and_modify(|sum| *sum += assignment.bytes);
+        }
+    }
+    bytes
 }
 
 fn without(replicas: &[NodeId], node: NodeId) -> Vec<NodeId> {

@@ -89,19 +89,12 @@ impl InSync {
         self.peers = peers;
     }
 
-    /// Returns the number of in-sync voters; before the first tick of a term, all of them.
-    pub(super) fn count(&self, term: u64, voters: usize) -> usize {
-        if self.term != term {
-            return voters;
-        }
-        self.peers.values().filter(|peer| peer.is_in_sync).count()
-    }
-
     /// Returns whether all voters are in sync, with none lagging or waiting to rejoin the ISR.
     pub(super) fn is_complete(&self) -> bool {
         self.peers.values().all(|peer| peer.is_in_sync)
     }
 
+    /// A voter is in sync until a tick finds otherwise: after an election, and after its promotion.
     pub(super) fn contains(&self, term: u64, replica: u64) -> bool {
         self.term != term || self.peers.get(&replica).is_none_or(|peer| peer.is_in_sync)
     }

@@ -339,8 +339,11 @@ impl RaftGroup {
 
     /// Returns the number of in-sync voters, this one included; meaningful only on the leader.
     pub fn in_sync_count(&self) -> usize {
-        let voters = self.node.raft.prs().conf().voters().ids().len();
-        self.in_sync.count(self.term(), voters)
+        let voters = self.node.raft.prs().conf().voters().ids();
+        voters
+            .iter()
+            .filter(|voter| self.is_in_sync(*voter))
+            .count()
     }
 
     /// Returns whether a voter is in the ISR, as seen by the leader.

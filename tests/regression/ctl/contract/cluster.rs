@@ -276,6 +276,7 @@ impl FakeCluster {
             ],
         };
         Verdict {
+            warnings: Vec::new(),
             healthy: reasons.is_empty(),
             nodes_expected: 3,
             nodes_reachable: NODES

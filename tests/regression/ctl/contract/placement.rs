@@ -37,6 +37,10 @@ fn plan(cluster: &FakeCluster, request: PlanRequest) -> Outcome {
             AdminError::new(Code::NotFound, "there is no node 9").hint("chronikctl node list")
         );
     }
+    if let Some(topic) = request.topic.as_ref().filter(|topic| *topic != "orders") {
+        let message = format!("there is no topic {topic}");
+        return Err(AdminError::new(Code::NotFound, message).hint("chronikctl topic list"));
+    }
     let is_done = cluster.has_changed("Placement.Apply");
     let share = |node: u64| NodeAssignment {
         node_id: node,
@@ -54,10 +58,13 @@ fn plan(cluster: &FakeCluster, request: PlanRequest) -> Outcome {
     };
     let reassignments = match (is_done, request.goal.as_str()) {
         (true, _) => Vec::new(),
-        _ => vec![Reassignment {
+        (_, goal) => vec![Reassignment {
             group: "orders/0".to_owned(),
             from: vec![1, 2],
-            to: vec![1, 3],
+            to: match goal {
+                "replication-factor" => vec![1, 2, 3],
+                _ => vec![1, 3],
+            },
         }],
     };
     respond(PlacementPlan {

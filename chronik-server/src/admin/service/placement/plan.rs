@@ -11,17 +11,23 @@ use chronik_core::plan::rebalance::{self, Change, Goal, Layout, PlanError};
 use crate::admin::errors::{blocked, stale_plan};
 use crate::admin::names::{self, find_partition, raw_ids, replica_list};
 
+/// The same limit as for `cluster.default_replication_factor`.
+const MAX_REPLICATION_FACTOR: u32 = 15;
+
 pub(super) fn parse_goal(request: &PlanRequest) -> Result<Goal, AdminError> {
-    match (request.goal.as_str(), request.node_id) {
-        ("balance", None) => Ok(Goal::Balance),
-        ("leaders", None) => Ok(Goal::Leaders),
-        ("drain", Some(node)) => Ok(Goal::Drain(NodeId(node))),
-        ("fill", Some(node)) => Ok(Goal::Fill(NodeId(node))),
-        (other, _) => Err(AdminError::new(
-            Code::InvalidArgument,
-            format!("invalid goal {other:?}"),
-        )
-        .hint("use balance or leaders without a node_id, or drain or fill with one")),
+    let invalid = |message: String| Err(AdminError::new(Code::InvalidArgument, message));
+    match (request.goal.as_str(), request.node_id, request.replication_factor, &request.topic) {
+        ("balance", None, None, None) => Ok(Goal::Balance),
+        ("leaders", None, None, None) => Ok(Goal::Leaders),
+        ("drain", Some(node), None, None) => Ok(Goal::Drain(NodeId(node))),
+        ("fill", Some(node), None, None) => Ok(Goal::Fill(NodeId(node))),
+        ("replication-factor", None, Some(factor @ 1..=MAX_REPLICATION_FACTOR), _) => Ok(Goal::ReplicationFactor(factor as usize)),
+        ("replication-factor", None, Some(factor), _) => invalid(format!(
+            "the replication factor must be between 1 and {MAX_REPLICATION_FACTOR}, not {factor}"
+        )),
+        (other, ..) => invalid(format!("invalid goal {other:?}")).map_err(|error| {
+            error.hint("use balance or leaders alone, drain or fill with a node_id, or replication-factor with a replication_factor")
+        }),
     }
 }
 
@@ -29,11 +35,22 @@ pub(super) fn parse_goal(request: &PlanRequest) -> Result<Goal, AdminError> {
 pub(super) fn compute(
     catalog: &Catalog,
     goal: Goal,
+    topic: Option<&str>,
     is_alive: impl Fn(NodeId) -> bool,
 ) -> Result<PlacementPlan, AdminError> {
     // A node that is being filled no longer counts as drained.
     let is_drained = |node: NodeId| catalog.drained.contains(&node) && goal != Goal::Fill(node);
-    let layout = Layout::from_catalog(catalog, |node| is_alive(node) && !is_drained(node));
+    let mut layout = Layout::from_catalog(catalog, |node| is_alive(node) && !is_drained(node));
+    if let Goal::ReplicationFactor(factor) = goal {
+        let named = topic
+            .map(|name| names::find_topic(catalog, name))
+            .transpose()?;
+        // Replicas are removed only from a topic that the operator names.
+        layout = layout.restricted_to(catalog, |topic, partition| match named {
+            Some(named) => topic.id == named.id,
+            None => !topic.internal && partition.replicas.len() < factor,
+        });
+    }
     let changes = rebalance::plan(&layout, goal).map_err(plan_error)?;
     let assignments = names::assignments(catalog);
     let to_proto = |change: &Change| Reassignment {
@@ -42,7 +59,9 @@ pub(super) fn compute(
         to: raw_ids(&change.to),
     };
     let copies = changes.iter().map(|change| change.copies() as u64);
-    let reorders = changes.iter().filter(|change| change.copies() == 0);
+    let reorders = changes
+        .iter()
+        .filter(|change| change.copies() == 0 && change.to.len() == change.from.len());
     let in_progress = layout
         .partitions
         .iter()
@@ -190,7 +209,10 @@ fn plan_error(error: PlanError) -> AdminError {
         PlanError::NoEligibleNode { .. } => {
             blocked("NOT_ENOUGH_NODES", error).hint("add a node first")
         }
-        PlanError::Reassigning { .. } => {
+        PlanError::TooFewNodes { .. } => {
+            blocked("NOT_ENOUGH_NODES", error).hint("chronikctl node list")
+        }
+        PlanError::Reassigning { .. } | PlanError::Resizing(_) => {
             blocked("OPERATION_RUNNING", error).hint("chronikctl rebalance status")
         }
     }

@@ -254,7 +254,7 @@ mod tests {
                 group_id: 1024,
                 view: Some(view),
                 catch_up: Some(catch_up),
-                last_election: None,
+                ..NodeReplica::default()
             }],
             ..NodeReport::default()
         }

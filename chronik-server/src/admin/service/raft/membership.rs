@@ -109,6 +109,23 @@ pub(super) fn voters_after(
     Ok(after)
 }
 
+/// Rejects a removal that automatic growth would undo.
+pub(super) fn check_metadata_voters(
+    change: Change,
+    voters: usize,
+    target: usize,
+) -> Result<(), AdminError> {
+    if change != Change::Remove || voters >= target {
+        return Ok(());
+    }
+    let message = format!(
+        "the metadata log keeps {target} voters in this cluster and would grow back; first promote another node, or drain this one if the cluster is to shrink"
+    );
+    Err(blocked("TOO_FEW_VOTERS", message).hint(format!(
+        "chronikctl raft member promote NODE --group {META}"
+    )))
+}
+
 pub(super) fn quorum(voters: &[NodeId], is_alive: impl Fn(NodeId) -> bool) -> Quorum {
     let needed = voters.len() / 2 + 1;
     Quorum {

@@ -1,5 +1,6 @@
 //! Tests that plans are balanced and reach their goal.
 
+mod growth;
 mod reassignments;
 
 use std::collections::BTreeMap;
@@ -255,6 +256,8 @@ mod rebalance {
                     topic,
                     replicas: order.into_iter().take(factor).map(NodeId).collect(),
                     is_reassigning: false,
+                    is_fixed: false,
+                    bytes: 0,
                 });
                 Layout {
                     nodes: nodes(used + more, racks),
@@ -337,6 +340,43 @@ mod rebalance {
         }
 
         #[test]
+        fn a_replication_factor_is_reached_with_the_fewest_copies(mut layout in layouts(), factor in 1usize..6) {
+            layout.partitions[0].is_fixed = true;
+            let Ok(changes) = plan(&layout, Goal::ReplicationFactor(factor)) else {
+                prop_assert!(factor > layout.nodes.len());
+                return Ok(());
+            };
+            let after = layout.after(&changes);
+            prop_assert_eq!(&after.partitions[0], &layout.partitions[0]);
+            for placed in &after.partitions[1..] {
+                let distinct: BTreeSet<&NodeId> = placed.replicas.iter().collect();
+                prop_assert_eq!((distinct.len(), placed.replicas.len()), (factor, factor));
+            }
+            let missing = layout.partitions[1..].iter().map(|placed| factor.saturating_sub(placed.replicas.len()));
+            prop_assert_eq!(copies(&changes), missing.sum::<usize>());
+            prop_assert!(changes.iter().all(|change| change.from.len() != factor));
+        }
+
+        #[test]
+        fn balancing_bytes_converges(mut layout in layouts(), sizes in prop::collection::vec(0u64..1 << 34, 40)) {
+            for (placed, bytes) in layout.partitions.iter_mut().zip(sizes) {
+                placed.bytes = bytes;
+            }
+            layout.partitions[0].is_fixed = true;
+            let changes = plan(&layout, Goal::Balance).unwrap();
+            check_valid(&layout, &changes);
+            for change in &changes {
+                prop_assert!(domains(&layout, &change.to) >= domains(&layout, &change.from));
+                prop_assert_ne!(change.group, layout.partitions[0].group);
+            }
+            // A swap may make room for a move between racks, so one plan is not always the last.
+            for _ in 0..8 {
+                layout = layout.after(&plan(&layout, Goal::Balance).unwrap());
+            }
+            prop_assert_eq!(plan(&layout, Goal::Balance).unwrap(), vec![]);
+        }
+
+        #[test]
         fn leaders_are_balanced_without_copying(layout in layouts()) {
             let layout = Layout {
                 partitions: layout.partitions.into_iter().map(|mut placed| {
@@ -364,6 +404,8 @@ mod rebalance {
                 .map(|place| NodeId((number + place) % 3 + 1))
                 .collect(),
             is_reassigning: false,
+            is_fixed: false,
+            bytes: 0,
         };
         Layout {
             nodes: nodes(initial_nodes, 0),
@@ -380,6 +422,32 @@ mod rebalance {
             let shares = layout.after(&changes).shares();
             assert!(shares.values().all(|share| *share == (9, 3)), "{shares:?}");
         }
+    }
+
+    #[test]
+    fn equal_counts_with_unequal_bytes_are_balanced_by_swaps() {
+        let layout = |large: u64| {
+            let placed = |number: u64| Assignment {
+                group: GroupUid(1024 + number),
+                topic: 0,
+                replicas: vec![NodeId(number / 4 + 1)],
+                is_reassigning: false,
+                is_fixed: false,
+                bytes: if number < 4 { large } else { 1 << 20 },
+            };
+            Layout {
+                nodes: nodes(2, 0),
+                partitions: (0..8).map(placed).collect(),
+            }
+        };
+        assert_eq!(plan(&layout(2 << 20), Goal::Balance).unwrap(), vec![]);
+        let skewed = layout(1 << 30);
+        let changes = plan(&skewed, Goal::Balance).unwrap();
+        assert_eq!(copies(&changes), 4);
+        let after = skewed.after(&changes);
+        assert_eq!(after.shares(), skewed.shares());
+        let bytes = after.bytes_by_node();
+        assert_eq!(bytes[&NodeId(1)], bytes[&NodeId(2)]);
     }
 
     #[test]

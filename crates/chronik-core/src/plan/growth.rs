@@ -1,0 +1,100 @@
+//! Decides how the metadata log and the internal topics gain replicas as nodes join.
+//!
+//! They grow from one replica to three, and on to five if so configured, never to an even number: a Raft majority of two
+//! is both, so two replicas stop twice as often as one.
+
+use std::collections::BTreeSet;
+
+use super::rebalance::{self, Change, Goal, Layout};
+use crate::catalog::{Catalog, Partition, Topic};
+use crate::ids::NodeId;
+
+/// The smallest number of replicas that survives the loss of one without stopping.
+pub const FAULT_TOLERANT_REPLICAS: usize = 3;
+
+/// The replication factor of a new topic if neither the topic nor the configuration has one.
+pub fn default_factor(catalog: &Catalog) -> usize {
+    catalog.members().count().clamp(1, FAULT_TOLERANT_REPLICAS)
+}
+
+/// How many replicas the metadata log and the internal topics should have at least; `max` is the configured limit.
+pub fn target_replicas(catalog: &Catalog, max: usize) -> usize {
+    let members = catalog.members();
+    let nodes = members
+        .filter(|node| !catalog.drained.contains(node))
+        .count();
+    round_down_to_odd(nodes.min(max))
+}
+
+/// Whether anything is below its target, even if too few nodes are reachable to change that now.
+pub fn is_needed(catalog: &Catalog, max: usize) -> bool {
+    let target = target_replicas(catalog, max);
+    let mut internal = catalog.topics.values().filter(|topic| topic.internal);
+    catalog.meta_voters.len() < target
+        || internal.any(|topic| {
+            topic
+                .partitions
+                .iter()
+                .any(|partition| should_grow(topic, partition, target))
+        })
+}
+
+/// Returns the new voters of the metadata log, if it can grow now. Nodes in a rack without a voter come first.
+pub fn plan_voters(
+    catalog: &Catalog,
+    max: usize,
+    is_alive: impl Fn(NodeId) -> bool,
+) -> Option<Vec<NodeId>> {
+    let rack = |node: &NodeId| {
+        catalog
+            .nodes
+            .get(node)
+            .and_then(|node| node.rack.as_deref())
+    };
+    let mut voters = catalog.meta_voters.clone();
+    // A bootstrap voter that never registered cannot be named in the command.
+    if voters.is_empty() || !voters.iter().all(|voter| catalog.nodes.contains_key(voter)) {
+        return None;
+    }
+    let target = target_replicas(catalog, max);
+    while voters.len() < target {
+        let racks: BTreeSet<&str> = voters.iter().filter_map(rack).collect();
+        let is_free = |node: &&NodeId| {
+            !voters.contains(node) && !catalog.drained.contains(*node) && is_alive(**node)
+        };
+        let free = catalog.nodes.keys().filter(is_free);
+        match free.min_by_key(|node| rack(node).is_some_and(|rack| racks.contains(rack))) {
+            Some(node) => voters.push(*node),
+            None => break,
+        }
+    }
+    voters.truncate(round_down_to_odd(voters.len()));
+    (voters.len() > catalog.meta_voters.len()).then_some(voters)
+}
+
+/// Returns the reassignments that grow the internal topics as far as the reachable nodes allow.
+pub fn plan_internal_topics(
+    catalog: &Catalog,
+    max: usize,
+    is_alive: impl Fn(NodeId) -> bool,
+) -> Vec<Change> {
+    let layout = Layout::from_catalog(catalog, |node| {
+        is_alive(node) && !catalog.drained.contains(&node)
+    });
+    let target = round_down_to_odd(layout.nodes.len().min(max));
+    let layout = layout.restricted_to(catalog, |topic, partition| {
+        should_grow(topic, partition, target)
+    });
+    rebalance::plan(&layout, Goal::ReplicationFactor(target)).unwrap_or_default()
+}
+
+/// A partition stays as it is if an operator has removed replicas from it, or has cancelled its growth.
+fn should_grow(topic: &Topic, partition: &Partition, target: usize) -> bool {
+    let (replicas, previous) = (&partition.replicas, &partition.stable_replicas);
+    let is_chosen = previous.len() > replicas.len() || previous == replicas;
+    topic.internal && replicas.len() < target && !partition.is_reassigning() && !is_chosen
+}
+
+fn round_down_to_odd(count: usize) -> usize {
+    count.saturating_sub(1) | 1
+}
