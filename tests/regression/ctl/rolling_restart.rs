@@ -1,11 +1,73 @@
-//! `cluster rolling-restart` under the load of librdkafka: a command without effect, a failure, and the resumed run.
+//! `cluster rolling-restart`: its order, refusals and Ctrl-C, and a failed and resumed run under the load of librdkafka.
 
+use std::os::unix::process::CommandExt;
 use std::{fs, thread};
 
 use chronik_local::wait;
 
-use super::{ALL, Ended, RUN_BOUND, Three, run};
+use super::{ALL, CHANGE_BOUND, Ended, RUN_BOUND, Three, run};
 use crate::idempotent_producers::Load;
+
+#[test]
+fn the_metadata_leader_is_last_ctrl_c_spares_the_command_and_two_replicas_are_refused() {
+    let three = Three::start();
+    let restart = ["cluster", "rolling-restart", "-o", "json", "--exec"];
+    let metadata_leader =
+        || three.data(&["cluster", "status", "-o", "json"])["metadata_leader"].take();
+    // By id alone, node 1 would be first.
+    let planned = wait::until("a plan while node 1 leads", CHANGE_BOUND, || {
+        three.run(&[
+            "raft",
+            "transfer",
+            "--group",
+            "meta",
+            "--to",
+            "1",
+            "--settle=0ms",
+            "--yes",
+        ]);
+        let leader = metadata_leader();
+        let plan = three.run(&[&restart[..], &["true", "--dry-run"]].concat());
+        (leader["node_id"] == 1 && metadata_leader() == leader).then_some(plan)
+    });
+    let changes = planned.unwrap().data()["changes"].to_string();
+    let position = |id| changes.find(&format!("restart node {id} ")).unwrap();
+    assert!([2, 3, 1].map(position).is_sorted(), "{changes}");
+
+    // The command signals the tool's process group as a terminal would, and ends once the test has seen the tool exit.
+    let script = "PATH=/usr/bin:/bin; kill -INT -$PPID
+        timeout 120 sh -c 'until [ -e exited ]; do sleep 0.05; done'; echo $NODE_ID >> finished";
+    let mut command = three.command();
+    command.current_dir(three.dir.path()).process_group(0);
+    command
+        .args(["--admin", &three.admin(1)])
+        .args(restart)
+        .args([script, "--yes"]);
+    let interrupted = run(&mut command, &three.dir);
+    fs::write(three.dir.path().join("exited"), "").unwrap();
+    assert_eq!(interrupted.code, 130, "{interrupted:?}");
+    for part in ["is left to finish", "--resume 20"] {
+        assert!(interrupted.stdout.contains(part), "{interrupted:?}");
+    }
+    let finished = three.dir.path().join("finished");
+    wait::until("the command to finish", RUN_BOUND, || {
+        finished.exists().then_some(())
+    })
+    .unwrap();
+
+    three.data(&[
+        "topic", "create", "pair", "-p", "1", "-r", "2", "--yes", "-o", "json",
+    ]);
+    three.cluster.await_preferred_leaders(&ALL, "pair").unwrap();
+    let refused = three.run(&[&restart[..], &["echo > $HOME/ran", "--yes"]].concat());
+    assert_eq!(refused.code, 11, "{refused:?}");
+    assert!(
+        refused.stdout.contains("WOULD_LOSE_QUORUM") && refused.stdout.contains("pair/0"),
+        "{refused:?}"
+    );
+    assert!(!three.dir.path().join("ran").exists());
+    three.finish();
+}
 
 #[test]
 #[ignore = "full: slow"]

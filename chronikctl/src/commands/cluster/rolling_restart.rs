@@ -3,11 +3,13 @@
 //! It keeps no state: a node is done if its uptime shows that its process started after the rolling restart began.
 
 use std::io;
-use std::process::{Command, Stdio};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
 use chronik_admin::v1::{ClusterView, NodeRow};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
@@ -65,23 +67,29 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     plan.check("NODE_UNREACHABLE", unreachable.is_none(), message);
     let (_, groups) = status::fetch(session, "", true).await?;
     for row in &pending {
-        let checked = restart_check::check(row.node_id, &view, &groups);
-        // Waiting resolves the other risks, but not this one.
-        if let Some((check @ "LAST_REPLICA", message)) = checked.first_risk() {
-            plan.check(check, false, format!("node {}: {message}", row.node_id));
+        // Waiting resolves the other risks.
+        if let Some((check, message)) = restart_check::find_lasting_risk(row.node_id, &groups) {
+            let message = format!("node {}: {message}", row.node_id);
+            if !args.consent.force_unsafe {
+                let hint = "give it three replicas, or accept with --force-unsafe that it is unavailable during the restart";
+                return Err(Failure::new(Code::Blocked, format!("{check}: {message}")).hint(hint));
+            }
+            plan.check(check, false, message);
         }
         plan.change(format!("restart node {} on {}", row.node_id, host_of(row)));
     }
     let act = async {
-        let outcome = tokio::select! {
-            biased;
-            Ok(()) = tokio::signal::ctrl_c() => Err(Failure::interrupted("interrupted: the current node may still be restarting")),
-            outcome = Box::pin(restart_all(session, args, &done, pending)) => outcome,
-        };
         let resume = format!(
             "repeat the command with --resume {}",
             clock::rfc3339(began_ms)
         );
+        let mut running = None;
+        let outcome = tokio::select! {
+            biased;
+            Ok(()) = tokio::signal::ctrl_c() => None,
+            outcome = Box::pin(restart_all(session, args, &done, pending, &mut running)) => Some(outcome),
+        };
+        let outcome = outcome.unwrap_or_else(|| Err(describe_interruption(running)));
         let restarted = outcome.map_err(|failure| failure.hint(resume))?;
         let line = format!(
             "{} restarted, ready and in sync",
@@ -103,6 +111,7 @@ async fn restart_all(
     args: &Args,
     done: &[&NodeRow],
     mut pending: Vec<&NodeRow>,
+    running: &mut Option<(u64, Child)>,
 ) -> Result<Vec<u64>, Failure> {
     for row in done {
         let id = row.node_id;
@@ -116,26 +125,25 @@ async fn restart_all(
     let mut restarted = Vec::new();
     while !pending.is_empty() {
         // The metadata leader may have changed since the plan.
-        let (_, view) = node::view(session).await?;
-        pending.sort_by_key(|row| restart_order(&view, row));
+        if let Ok((_, view)) = node::view(session).await {
+            pending.sort_by_key(|row| restart_order(&view, row));
+        }
         let row = pending.remove(0);
         let id = row.node_id;
-        if !args.consent.force_unsafe {
-            wait_for(args, id, Code::Blocked, async || {
-                let (_, groups) = status::fetch(session, "", true).await?;
-                let checked = restart_check::check(id, &view, &groups);
-                Ok(checked
-                    .first_risk()
-                    .map(|(check, message)| format!("not safe to stop: {check}: {message}")))
-            })
-            .await?;
-        }
+        wait_for(args, id, Code::Blocked, async || {
+            let (_, groups) = status::fetch(session, "", true).await?;
+            let risk = restart_check::find_passing_risk(id, &groups);
+            let lasting = restart_check::find_lasting_risk(id, &groups);
+            let risk = risk.or(lasting.filter(|_| !args.consent.force_unsafe));
+            Ok(risk.map(|(check, message)| format!("not safe to stop: {check}: {message}")))
+        })
+        .await?;
         note(&format!(
             "[{}/{total}] restarting node {id}",
             restarted.len() + 1
         ));
         let began = Instant::now();
-        run_command(args, row).await?;
+        run_command(args, row, running).await?;
         wait_for(args, id, Code::Deadline, async || {
             why_not_back(session, id, Some(began)).await
         })
@@ -146,7 +154,22 @@ async fn restart_all(
     Ok(restarted)
 }
 
-async fn run_command(args: &Args, row: &NodeRow) -> Result<(), Failure> {
+fn describe_interruption(running: Option<(u64, Child)>) -> Failure {
+    Failure::interrupted(match running {
+        Some((id, child)) => format!(
+            "interrupted: the command for node {id} is left to finish, as process {}",
+            child.id()
+        ),
+        None => "interrupted: no command is running".to_owned(),
+    })
+}
+
+/// `running` holds the node and its command while that runs.
+async fn run_command(
+    args: &Args,
+    row: &NodeRow,
+    running: &mut Option<(u64, Child)>,
+) -> Result<(), Failure> {
     let id = row.node_id;
     let failed = |cause: String| {
         Failure::new(
@@ -154,23 +177,31 @@ async fn run_command(args: &Args, row: &NodeRow) -> Result<(), Failure> {
             format!("the command failed for node {id}: {cause}"),
         )
     };
-    let mut child = Command::new("/bin/sh")
+    let child = Command::new("/bin/sh")
         .args(["-c", &args.exec])
         .env("NODE_ID", id.to_string())
         .env("NODE_HOST", host_of(row))
         .stdin(Stdio::null())
         // Standard output is reserved for the result.
         .stdout(io::stderr())
+        // Ctrl-C signals the terminal's whole foreground group. It must neither end the command between stopping and
+        // starting a node, nor stop the nodes that earlier commands started.
+        .process_group(0)
         .spawn()
         .map_err(|error| failed(error.to_string()))?;
+    let (_, child) = running.insert((id, child));
     let began = Instant::now();
     loop {
         match child
             .try_wait()
             .map_err(|error| failed(error.to_string()))?
         {
-            Some(status) if status.success() => return Ok(()),
+            Some(status) if status.success() => break,
             Some(status) => return Err(failed(status.to_string())),
+            None if is_stopped(child) => {
+                _ = kill_process_group(Pid::from_child(child), Signal::KILL);
+                return Err(failed("it tried to use the terminal and was killed; it must not prompt for a password".to_owned()));
+            }
             // Killing it could leave the node stopped.
             None if began.elapsed() >= args.within => {
                 return Err(failed(format!(
@@ -181,6 +212,17 @@ async fn run_command(args: &Args, row: &NodeRow) -> Result<(), Failure> {
             None => sleep(POLL_INTERVAL).await,
         }
     }
+    *running = None;
+    Ok(())
+}
+
+/// The kernel stops a background process group that reads from the terminal.
+fn is_stopped(child: &Child) -> bool {
+    let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
+    matches!(
+        waitid(WaitId::Pid(Pid::from_child(child)), options),
+        Ok(Some(_))
+    )
 }
 
 /// Polls until there is no reason to wait. Errors are retried, because the queried node may be restarting.
@@ -241,13 +283,14 @@ fn started_within(row: &NodeRow, ms: u64) -> bool {
     row.status.as_ref().is_some_and(|own| own.uptime_ms < ms)
 }
 
-/// The metadata leader is last, so that its leadership moves only once.
-fn restart_order(view: &ClusterView, row: &NodeRow) -> (bool, u64) {
+/// A node that is down is first, because no other may be safe to stop. The metadata leader is last, so that its
+/// leadership moves only once.
+fn restart_order(view: &ClusterView, row: &NodeRow) -> (bool, bool, u64) {
     let leader = view
         .metadata_leader
         .as_ref()
         .and_then(|leader| leader.node_id);
-    (leader == Some(row.node_id), row.node_id)
+    (row.reachable, leader == Some(row.node_id), row.node_id)
 }
 
 fn host_of(row: &NodeRow) -> &str {

@@ -51,15 +51,29 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     Ok(render(&view.cluster_id, &checked))
 }
 
-impl RestartCheck {
-    /// Returns the name and message of the first failed check.
-    pub(crate) fn first_risk(&self) -> Option<(&'static str, &str)> {
-        let reason = self.reasons.first()?;
-        Some((reason.check, &reason.message))
-    }
+/// Returns the name and message of a failed check that waiting cannot resolve.
+pub(crate) fn find_lasting_risk(node: u64, groups: &RaftStatus) -> Option<(&'static str, String)> {
+    let mut groups = groups
+        .groups
+        .iter()
+        .filter(|group| needs_every_voter(group));
+    groups.find_map(|group| find_risk(node, group))
 }
 
-pub(crate) fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
+/// Returns the name and message of a failed check that may pass later.
+pub(crate) fn find_passing_risk(node: u64, groups: &RaftStatus) -> Option<(&'static str, String)> {
+    let mut groups = groups
+        .groups
+        .iter()
+        .filter(|group| !needs_every_voter(group));
+    groups.find_map(|group| find_risk(node, group))
+}
+
+fn needs_every_voter(group: &RaftGroup) -> bool {
+    leader(group).is_some_and(|leader| leader.voters.len() < 3)
+}
+
+fn check(node: u64, view: &ClusterView, groups: &RaftStatus) -> RestartCheck {
     let mut found: BTreeMap<&'static str, Vec<(String, String)>> = BTreeMap::new();
     for group in &groups.groups {
         if let Some((check, message)) = find_risk(node, group) {
