@@ -11,6 +11,7 @@ use chronik_server::backup::restore::{self, RestoreRequest};
 use chronik_server::config::{self, ConfigError, Environment, Loaded, Sources};
 use chronik_server::node::cli::{self, Document, Invocation, SnapshotAction};
 use chronik_server::node::server::{self, Exit, ServerError};
+use chronik_server::node::wal::{self, WalRequest};
 use chronik_server::node::watchdog::{self, WatchdogArgs};
 use chronik_server::storage::data_dir::DataDirError;
 use chronik_server::telemetry::logging;
@@ -43,6 +44,7 @@ fn main() -> ExitCode {
             Err(error) => report_config_error(&error),
         },
         Ok(Invocation::Snapshot(file, action)) => examine_snapshot(&file, action),
+        Ok(Invocation::Wal(sources, request)) => read_wal(sources, &request),
         Ok(Invocation::Print(document)) => print(&text_of(document)),
         Ok(Invocation::Watchdog(args)) => run_watchdog(args),
         Err(error) => {
@@ -151,6 +153,27 @@ fn examine_snapshot(file: &Path, action: SnapshotAction) -> ExitCode {
     match is_valid {
         true => printed,
         false => ExitCode::from(FAILED),
+    }
+}
+
+fn read_wal(sources: Sources, request: &WalRequest) -> ExitCode {
+    let directory = match &request.directory {
+        Some(directory) => directory.clone(),
+        None => match sources.load() {
+            Ok(loaded) => loaded.config.node.data_dir,
+            Err(error) => return report_config_error(&error),
+        },
+    };
+    match wal::run(&directory, &request.verb) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            let _ = writeln!(io::stderr(), "chronik-server: {}", logging::chain(&error));
+            ExitCode::from(if error.is_usage() {
+                USAGE_ERROR
+            } else {
+                FAILED
+            })
+        }
     }
 }
 

@@ -48,3 +48,4 @@ mod steady_state;
 mod storage;
 mod topic_configs;
 mod validation;
+mod wal_tools;

@@ -13,6 +13,7 @@ use crate::config::definition::{Definition, definitions};
 use crate::config::layers::Sources;
 use crate::config::value::{Kind, Literal};
 use crate::config::{Environment, SECTIONS, docs, nearest};
+use crate::node::wal::{self, WalRequest};
 use crate::node::watchdog::WatchdogArgs;
 
 /// What the command line asks for.
@@ -26,6 +27,8 @@ pub enum Invocation {
     Restore(Sources, RestoreRequest),
     /// Inspect or verify a snapshot.
     Snapshot(PathBuf, SnapshotAction),
+    /// Verify or dump the data directory of a stopped node.
+    Wal(Sources, WalRequest),
     /// Print a document and exit.
     Print(Document),
     /// Run as the watchdog of a node.
@@ -87,6 +90,7 @@ pub fn parse(
             let file = file.expect("clap requires the file").clone();
             Ok(Invocation::Snapshot(file, action))
         }
+        Some(("wal", verb)) => Ok(Invocation::Wal(sources, wal::request(verb))),
         Some(("config", config)) => match config.subcommand() {
             Some(("check", _)) => Ok(Invocation::Check(sources)),
             Some(("explain", explain)) => explanation(explain).map(Invocation::Print),
@@ -135,6 +139,7 @@ pub(crate) fn command() -> Command {
         .subcommand(config_command())
         .subcommand(restore_command())
         .subcommand(snapshot_command())
+        .subcommand(wal::command())
         .subcommand(docs_command("metrics", "Describe the metrics"))
         .subcommand(docs_command("compatibility", "Compare with Apache Kafka"))
         .subcommand(watchdog_command())

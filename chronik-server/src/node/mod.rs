@@ -4,4 +4,5 @@ pub mod cli;
 mod peer_runtime;
 mod resources;
 pub mod server;
+pub mod wal;
 pub mod watchdog;

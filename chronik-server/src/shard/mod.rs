@@ -10,6 +10,7 @@
 pub(crate) mod event;
 pub(crate) mod history;
 pub(crate) mod inspect;
+pub(crate) mod offline;
 
 mod acks;
 mod catch_up;

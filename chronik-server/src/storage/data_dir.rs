@@ -3,6 +3,7 @@
 mod identity;
 mod lock;
 mod permissions;
+mod read_only;
 mod rollback;
 
 use std::fs;
@@ -13,6 +14,7 @@ use crate::config::Config;
 
 pub use identity::Identity;
 use lock::Lock;
+pub(crate) use read_only::ReadOnlyDir;
 
 /// A data directory that this process alone uses, as long as this value lives.
 #[derive(Debug)]

@@ -1,5 +1,7 @@
 //! `chronikctl produce`: produces each input line as a record and waits for every acknowledgement.
 
+mod dump;
+
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::path::PathBuf;
@@ -13,6 +15,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
+use self::dump::DumpReader;
 use super::CommandOutput;
 use super::topic::{find, leaders};
 use crate::clock;
@@ -34,6 +37,9 @@ pub(crate) struct Args {
     /// Read this file instead of standard input
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// The input is an export of `chronik-server wal dump`; records keep key, headers, time and partition
+    #[arg(long, conflicts_with = "key")]
+    from_dump: bool,
     /// Print a row for each batch
     #[arg(short, long)]
     verbose: bool,
@@ -55,6 +61,14 @@ struct Batch {
     partition: i32,
     base_offset: i64,
     records: u64,
+}
+
+/// Records of the input that are sent together.
+struct InputBatch {
+    /// The partition that the input names; `--partition` overrides it.
+    partition: Option<i32>,
+    records: u64,
+    encoded: Bytes,
 }
 
 type Record = (Option<Bytes>, Option<Bytes>);
@@ -99,10 +113,15 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
         topic: args.topic.clone(),
         ..Produced::default()
     };
-    while let Some(batch) = next_batch(&mut input, args.key.as_deref())? {
+    let mut dump = DumpReader::default();
+    let mut read_batch = || match args.from_dump {
+        true => dump.next_batch(&mut input),
+        false => Ok(next_batch(&mut input, args.key.as_deref())?.map(encode_lines)),
+    };
+    while let Some(batch) = read_batch()? {
         match send(session, &mut kafka, args, produced.batches.len(), &batch).await {
             Ok((partition, base_offset)) => {
-                let records = batch.len() as u64;
+                let records = batch.records;
                 produced.records += records;
                 produced.batches.push(Batch {
                     partition,
@@ -115,7 +134,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
             }
             Err(failure) if produced.records == 0 => return Err(failure),
             Err(failure) => {
-                produced.failed = batch.len() as u64;
+                produced.failed = batch.records;
                 produced.error = Some(failure.error.message);
                 break;
             }
@@ -154,19 +173,26 @@ fn next_batch(
     }
 }
 
+fn encode_lines(records: Vec<Record>) -> InputBatch {
+    let now = i64::try_from(clock::wall_ms()).unwrap_or(i64::MAX);
+    InputBatch {
+        partition: None,
+        records: records.len() as u64,
+        encoded: kafka::encode(&records, now),
+    }
+}
+
 /// Sends one batch to one partition, retrying only if the batch cannot have been appended.
 async fn send(
     session: &Session,
     kafka: &mut Kafka,
     args: &Args,
     batch_number: usize,
-    records: &[Record],
+    batch: &InputBatch,
 ) -> Result<(i32, i64), Failure> {
     let deadline = Instant::now() + session.settings.timeouts.call;
-    let now = i64::try_from(clock::wall_ms()).unwrap_or(i64::MAX);
-    let batch = kafka::encode(records, now);
     loop {
-        let outcome = attempt(kafka, args, batch_number, batch.clone()).await;
+        let outcome = attempt(kafka, args, batch_number, batch).await;
         match outcome {
             Ok(done) => return Ok(done),
             Err((failure, may_retry)) if !may_retry || Instant::now() >= deadline => {
@@ -181,7 +207,7 @@ async fn attempt(
     kafka: &mut Kafka,
     args: &Args,
     batch_number: usize,
-    batch: Bytes,
+    batch: &InputBatch,
 ) -> Result<(i32, i64), (Failure, bool)> {
     let topic = match find(kafka, &args.topic).await {
         Ok(topic) => topic,
@@ -199,7 +225,11 @@ async fn attempt(
         .key
         .as_ref()
         .map(|key| kafka::for_key(key.as_bytes(), count));
-    let partition = args.partition.or(by_key).unwrap_or_else(round_robin);
+    let partition = args
+        .partition
+        .or(batch.partition)
+        .or(by_key)
+        .unwrap_or_else(round_robin);
     if partition >= count {
         let message = format!(
             "{} has no partition {partition}: its partition count is {count}",
@@ -215,7 +245,7 @@ async fn attempt(
     })?;
     let data = PartitionProduceData::default()
         .with_index(partition)
-        .with_records(Some(batch));
+        .with_records(Some(batch.encoded.clone()));
     let data = TopicProduceData::default()
         .with_name(topic_name(&args.topic))
         .with_partition_data(vec![data]);

@@ -15,7 +15,8 @@
 //!
 //! On restart, [`open`] loads the groups from the checkpoint and entry locations from the index files, scans newer
 //! segments frame by frame, and passes every entry after the checkpoint to the owner's [`Visitor`].
-//! [`Recovered::start`] then starts the threads.
+//! [`Recovered::start`] then starts the threads. [`open_read_only`] replays the same way, but writes nothing and goes on
+//! after damage.
 //!
 //! Every record and every row of an index file has a checksum, which each read verifies. A read returns the entries
 //! before the first [`Damage`], or an error if there are none.
@@ -75,7 +76,7 @@ pub use read::plan::Plan;
 pub use read::reader::{Reader, StoredEntry};
 pub use read::session::ReadSession;
 pub use record::{Durable, GroupUid, Kind, Record, Row, Task, Trim, flags};
-pub use recovery::{Recovered, RecoveredGroup, Visitor, open};
+pub use recovery::{ReadOnlyLog, Recovered, RecoveredGroup, Visitor, open, open_read_only};
 #[doc(hidden)]
 pub use recovery::{fuzz_script, fuzz_segment};
 pub use stats::Stats;

@@ -33,16 +33,11 @@ impl Lock {
             .truncate(false)
             .open(&path)
             .map_err(failed("open the lock file"))?;
-        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => {
-                return Err(DataDirError::InUse {
-                    path: directory.to_owned(),
-                    pid: pid_in(&mut file),
-                });
-            }
-            Err(errno) => return Err(failed("lock")(errno.into())),
-        }
+        lock(
+            &mut file,
+            directory,
+            FlockOperation::NonBlockingLockExclusive,
+        )?;
         // The pid is only informational: the OS holds the actual lock.
         match write_pid(&mut file) {
             // A node must start on a full disk to be able to free it.
@@ -55,6 +50,38 @@ impl Lock {
         }
         Ok(Self { _file: file })
     }
+
+    /// Keeps a node out, but not other readers, and writes nothing. A directory without a lock file is not in use.
+    pub(super) fn share(directory: &Path) -> Result<Option<Self>, DataDirError> {
+        let path = directory.join(FILE);
+        let mut file = match File::open(&path) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => {
+                return Err(DataDirError::Io {
+                    action: "open the lock file",
+                    path,
+                    source,
+                });
+            }
+        };
+        lock(&mut file, directory, FlockOperation::NonBlockingLockShared)?;
+        Ok(Some(Self { _file: file }))
+    }
+}
+
+fn lock(file: &mut File, directory: &Path, operation: FlockOperation) -> Result<(), DataDirError> {
+    flock(&*file, operation).map_err(|errno| match errno {
+        Errno::WOULDBLOCK => DataDirError::InUse {
+            path: directory.to_owned(),
+            pid: pid_in(file),
+        },
+        errno => DataDirError::Io {
+            action: "lock",
+            path: directory.join(FILE),
+            source: errno.into(),
+        },
+    })
 }
 
 pub(super) const FILE: &str = "lock";

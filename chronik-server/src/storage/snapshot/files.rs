@@ -32,6 +32,15 @@ impl SnapshotDir {
 
     /// Returns the ids of all snapshots, oldest first, and removes unfinished files left by a shutdown.
     pub(crate) fn list(&self) -> io::Result<Vec<u64>> {
+        self.list_with(|unfinished| fs::remove_file(unfinished))
+    }
+
+    /// The same, but leaves unfinished files alone.
+    pub(crate) fn list_read_only(&self) -> io::Result<Vec<u64>> {
+        self.list_with(|_| Ok(()))
+    }
+
+    fn list_with(&self, on_unfinished: fn(&Path) -> io::Result<()>) -> io::Result<Vec<u64>> {
         let entries = match fs::read_dir(&self.path) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -42,7 +51,7 @@ impl SnapshotDir {
             let path = entry?.path();
             match path.extension().and_then(|extension| extension.to_str()) {
                 Some(EXTENSION) => ids.extend(number_of(&path)),
-                Some("part") => fs::remove_file(&path)?,
+                Some("part") => on_unfinished(&path)?,
                 _ => {}
             }
         }

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use rustix::fs::{MemfdFlags, memfd_create};
+
 use crate::error::{Damage, OpenError, ReadError};
 use crate::format::frame::{
     FRAME_HEADER_BYTES, RecordHeader, read_record, record_bytes, u32_at, u64_at,
@@ -28,6 +30,8 @@ pub struct Segment {
     files: Arc<OpenFiles>,
     /// Position of the first row in its index file.
     rows_start: OnceLock<u64>,
+    /// Stands in for the index file in a read-only log that had to rebuild it.
+    rebuilt_rows: OnceLock<Arc<File>>,
     retired: AtomicBool,
     /// Up to here its bytes are final.
     written: AtomicU64,
@@ -48,6 +52,7 @@ impl Segment {
             path,
             files,
             rows_start: OnceLock::new(),
+            rebuilt_rows: OnceLock::new(),
             retired: AtomicBool::new(false),
             written: AtomicU64::new(0),
             maintenance,
@@ -91,7 +96,18 @@ impl Segment {
         self.files.get_or_open(self.number, FileKind::Direct, open)
     }
 
+    /// Reads rows from these bytes instead of the index file.
+    pub(crate) fn keep_rows_in_memory(&self, rows: &[u8]) -> io::Result<()> {
+        let file = File::from(memfd_create("index", MemfdFlags::CLOEXEC)?);
+        file.write_all_at(rows, 0)?;
+        self.rebuilt_rows.get_or_init(|| Arc::new(file));
+        Ok(())
+    }
+
     fn rows_file(&self) -> io::Result<Arc<File>> {
+        if let Some(file) = self.rebuilt_rows.get() {
+            return Ok(Arc::clone(file));
+        }
         let open = || open_cached(&self.rows_path());
         self.files.get_or_open(self.number, FileKind::Index, open)
     }

@@ -4,6 +4,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use super::salvage::Salvage;
 use super::{corrupt, io_error};
 use crate::error::OpenError;
 use crate::format::index_file::Directory;
@@ -26,37 +27,47 @@ pub(super) struct SegmentFiles {
     pub(super) sorted: Vec<SegmentFile>,
 }
 
-pub(super) fn list_segments(layout: &Layout, options: &Options) -> Result<SegmentFiles, OpenError> {
-    let log = list_directory(&layout.log, options)?;
-    let sorted = list_directory(&layout.sorted, options)?;
-    for found in &log {
-        if found.path != layout.segment(found.header.number) {
-            return Err(corrupt(
-                &found.path,
-                0,
-                "the segment number does not match the file name",
-            ));
-        }
+pub(super) fn list_segments(
+    layout: &Layout,
+    options: &Options,
+    salvage: &mut Salvage,
+) -> Result<SegmentFiles, OpenError> {
+    let mut log = list_directory(&layout.log, options, salvage)?;
+    let mut sorted = list_directory(&layout.sorted, options, salvage)?;
+    let is_misnamed = |found: &mut SegmentFile| found.path != layout.segment(found.header.number);
+    for found in log.extract_if(.., is_misnamed) {
+        let reason = "the segment number does not match the file name";
+        salvage.tolerate(corrupt(&found.path, 0, reason))?;
     }
-    for found in &sorted {
-        if found.path != layout.segment(found.header.number) || found.directory.is_none() {
-            return Err(corrupt(
-                &found.path,
-                0,
-                "the sorted segment has no valid index file",
-            ));
-        }
+    for found in sorted.extract_if(.., |found| is_misnamed(found) || found.directory.is_none()) {
+        let reason = "the sorted segment has no valid index file";
+        salvage.tolerate(corrupt(&found.path, 0, reason))?;
     }
     Ok(SegmentFiles { log, sorted })
 }
 
-fn list_directory(directory: &Path, options: &Options) -> Result<Vec<SegmentFile>, OpenError> {
+fn list_directory(
+    directory: &Path,
+    options: &Options,
+    salvage: &mut Salvage,
+) -> Result<Vec<SegmentFile>, OpenError> {
     let failed = |source| io_error("read", directory, source);
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(directory).map_err(failed)? {
+    let entries = match std::fs::read_dir(directory) {
+        // A copy of a data directory may lack the empty directories.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && salvage.is_read_only() => {
+            return Ok(found);
+        }
+        entries => entries.map_err(failed)?,
+    };
+    for entry in entries {
         let path = entry.map_err(failed)?.path();
         match path.extension().and_then(|extension| extension.to_str()) {
-            Some("seg") => found.push(read_segment_file(path, options)?),
+            Some("seg") => match read_segment_file(path, options, salvage) {
+                Ok(file) => found.push(file),
+                Err(error) => salvage.tolerate(error)?,
+            },
+            _ if salvage.is_read_only() => {}
             // Unfinished files left by the previous process.
             Some("tmp" | "part") => remove_if_exists(&path).map_err(failed)?,
             Some("idx") if !path.with_extension("seg").exists() => {
@@ -69,7 +80,11 @@ fn list_directory(directory: &Path, options: &Options) -> Result<Vec<SegmentFile
     Ok(found)
 }
 
-fn read_segment_file(path: PathBuf, options: &Options) -> Result<SegmentFile, OpenError> {
+fn read_segment_file(
+    path: PathBuf,
+    options: &Options,
+    salvage: &mut Salvage,
+) -> Result<SegmentFile, OpenError> {
     let failed = |source| io_error("read", &path, source);
     let file = open_read(&path, false).map_err(failed)?;
     let mut page = vec![0; BLOCK_BYTES];
@@ -83,18 +98,16 @@ fn read_segment_file(path: PathBuf, options: &Options) -> Result<SegmentFile, Op
         }
         read => read.map_err(failed)?,
     }
-    let header = SegmentHeader::read(&page, &path)?;
+    let mut header = SegmentHeader::read(&page, &path)?;
     if header.node_uuid != options.node_uuid {
         return Err(OpenError::ForeignNode { path });
     }
-    if header.number & SORTED_BIT == 0
-        && file.metadata().map_err(failed)?.len() != header.segment_bytes
-    {
-        return Err(corrupt(
-            &path,
-            0,
-            "the file does not have the length of a segment",
-        ));
+    let file_bytes = file.metadata().map_err(failed)?.len();
+    if header.number & SORTED_BIT == 0 && file_bytes != header.segment_bytes {
+        let reason = "the file does not have the length of a segment";
+        salvage.tolerate(corrupt(&path, 0, reason))?;
+        let whole_blocks = file_bytes - file_bytes % BLOCK_BYTES as u64;
+        header.segment_bytes = header.segment_bytes.min(whole_blocks);
     }
     let directory = match open_read(&rows_path(&path), false) {
         Ok(rows) => Directory::read(&rows).map_err(failed)?,
@@ -103,6 +116,10 @@ fn read_segment_file(path: PathBuf, options: &Options) -> Result<SegmentFile, Op
     };
     let directory =
         directory.filter(|found| found.number == header.number && found.salt == header.salt);
+    if directory.is_none() && salvage.is_read_only() && rows_path(&path).exists() {
+        let reason = "the index header is invalid";
+        salvage.tolerate(corrupt(&rows_path(&path), 0, reason))?;
+    }
     Ok(SegmentFile {
         path,
         header,

@@ -6,7 +6,9 @@
 
 mod files;
 mod fuzz;
+mod read_only;
 mod replay;
+mod salvage;
 mod scan;
 mod start;
 
@@ -24,13 +26,15 @@ use crate::maintenance::pool::Pool;
 use crate::options::{IoMode, Options};
 use crate::read::index::Index;
 use crate::record::{GroupUid, Row, Trim};
-use crate::write::manifest::GroupState;
+use crate::write::manifest::{GroupState, Manifest};
 
 use self::files::list_segments;
 use self::replay::Replay;
+use self::salvage::Salvage;
 use self::start::Parts;
 
 pub use self::fuzz::{fuzz_script, fuzz_segment};
+pub use self::read_only::{ReadOnlyLog, open_read_only};
 
 /// Callbacks through which the owner of the records takes part in recovery.
 pub trait Visitor {
@@ -137,7 +141,7 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         options.preallocated_segments,
     )
     .map_err(|source| io_error("read", &layout.pool, source))?;
-    let files = list_segments(&layout, &options)?;
+    let files = list_segments(&layout, &options, &mut Salvage::default())?;
     let mut replay = Replay::begin(direct, options.open_files, checkpoint, visitor);
     replay.replay(files)?;
     let parts = Parts {
@@ -153,14 +157,8 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         jobs: replay.jobs,
         job_receiver: replay.job_receiver,
     };
-    let mut groups: Vec<_> = parts
-        .manifest
-        .states()
-        .map(|(uid, state)| RecoveredGroup::of(uid, state))
-        .collect();
-    groups.sort_by_key(|group| group.uid);
     Ok(Recovered {
-        groups,
+        groups: groups_of(&parts.manifest),
         checkpoint_lsn: replay.checkpoint_lsn,
         durable_lsn: replay.next_lsn - 1,
         torn_bytes: replay.torn_bytes,
@@ -168,6 +166,15 @@ pub fn open(options: Options, visitor: &mut dyn Visitor) -> Result<Recovered, Op
         index: replay.index,
         parts,
     })
+}
+
+fn groups_of(manifest: &Manifest) -> Vec<RecoveredGroup> {
+    let mut groups: Vec<_> = manifest
+        .states()
+        .map(|(uid, state)| RecoveredGroup::of(uid, state))
+        .collect();
+    groups.sort_by_key(|group| group.uid);
+    groups
 }
 
 fn check_options(options: &Options) -> Result<(), OpenError> {

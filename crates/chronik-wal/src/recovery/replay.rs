@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::files::{SegmentFile, SegmentFiles};
+use super::salvage::{Salvage, fill_gap};
 use super::scan::{Scan, ScanEnd, ScanError};
 use super::start::Unsealed;
 use super::{RecoveredGroup, Visitor, corrupt, io_error};
@@ -44,6 +45,7 @@ pub(super) struct Replay<'a> {
     end: Option<(PathBuf, u64)>,
     /// Index files to write once the whole log is known to be good.
     rebuilt_index_files: Vec<(PathBuf, Vec<u8>)>,
+    pub(super) salvage: Salvage,
     pub(super) files: Arc<OpenFiles>,
     pub(super) jobs: Jobs,
     pub(super) job_receiver: JobReceiver,
@@ -79,6 +81,7 @@ impl<'a> Replay<'a> {
             unsealed: Vec::new(),
             end: None,
             rebuilt_index_files: Vec::new(),
+            salvage: Salvage::default(),
             files: Arc::new(OpenFiles::new(open_files)),
             jobs,
             job_receiver,
@@ -91,30 +94,33 @@ impl<'a> Replay<'a> {
         let mut previous: Option<(u32, u64)> = None;
         let mut log = log.into_iter().peekable();
         while let Some(found) = log.next() {
-            self.check_chain(&found, previous)?;
+            self.check_chain(&found, previous)
+                .or_else(|error| self.salvage.tolerate(error))?;
             let number = found.header.number;
             // Sources that have already been recycled were older than this segment.
             self.add_moved_before(number, &mut moved);
             let moved = moved.remove(&number);
             let covered = |next: &SegmentFile| next.header.first_lsn <= self.checkpoint_lsn + 1;
-            match &found.directory {
+            let added = match &found.directory {
                 Some(rows) if rows.last_lsn <= self.checkpoint_lsn => {
                     self.add_sealed(&found, rows, moved);
+                    Ok(())
                 }
-                _ if log.peek().is_some_and(covered) => {
-                    let rows = self.rebuild_index_file(&found)?;
-                    self.add_sealed(&found, &rows, moved);
-                }
+                _ if log.peek().is_some_and(covered) => self.add_rebuilt(&found, moved),
                 // Newer than the checkpoint: rows that were moved out of it are found here too.
-                _ => self.scan(&found, log.peek().is_none())?,
-            }
+                _ => self.scan(&found, log.peek().is_none()),
+            };
+            added.or_else(|error| self.salvage.tolerate(error))?;
             self.next_number = number + 1;
             previous = Some((number, self.next_lsn));
         }
         self.add_moved_before(u32::MAX, &mut moved);
         self.apply_checkpoint_bounds();
         if self.next_lsn <= self.checkpoint_lsn {
-            return Err(self.lost_frames());
+            self.salvage.tolerate(self.lost_frames())?;
+        }
+        if self.salvage.is_read_only() {
+            return Ok(());
         }
         match self.manifest.missing_entries() {
             Some((group, first, last)) => Err(OpenError::MissingEntries { group, first, last }),
@@ -229,9 +235,9 @@ impl<'a> Replay<'a> {
         found: &SegmentFile,
         directory: &Directory,
         moved: Option<Vec<(u32, RowRange)>>,
-    ) {
+    ) -> Arc<Segment> {
         let number = found.header.number;
-        self.new_segment(found, directory.last_lsn, true, found.header.segment_bytes);
+        let segment = self.new_segment(found, directory.last_lsn, true, found.header.segment_bytes);
         let moved = moved.unwrap_or_default();
         // A group whose entries were copied is read from the copy; the others are still in this segment.
         for range in &directory.ranges {
@@ -243,6 +249,24 @@ impl<'a> Replay<'a> {
             .iter()
             .for_each(|(target, range)| self.add_range(*target, range));
         self.next_lsn = directory.last_lsn + 1;
+        segment
+    }
+
+    fn add_rebuilt(
+        &mut self,
+        found: &SegmentFile,
+        moved: Option<Vec<(u32, RowRange)>>,
+    ) -> Result<(), OpenError> {
+        let (directory, rows) = self.rebuild_index_file(found)?;
+        let segment = self.add_sealed(found, &directory, moved);
+        if self.salvage.is_read_only() {
+            let kept = segment.keep_rows_in_memory(&rows);
+            return kept.map_err(|source| io_error("rebuild the index of", &found.path, source));
+        }
+        // Written only once the whole log is known to be consistent: damage must not be sealed.
+        self.rebuilt_index_files
+            .push((rows_path(&found.path), rows));
+        Ok(())
     }
 
     fn add_range(&mut self, segment: u32, range: &RowRange) {
@@ -250,7 +274,9 @@ impl<'a> Replay<'a> {
             .manifest
             .state(range.group)
             .is_some_and(|state| range.last_lsn >= state.install_lsn);
-        if alive {
+        // Entries after the checkpoint count only if they are replayed; their segment is lost.
+        let is_unreplayed = self.salvage.is_read_only() && range.last_lsn > self.checkpoint_lsn;
+        if alive && !is_unreplayed {
             // An upper bound is good enough here.
             let bytes = range.file_bytes();
             let (first_index, last_index) = (range.first_index, range.last_index());
@@ -268,7 +294,10 @@ impl<'a> Replay<'a> {
     }
 
     /// Rebuilds the index file of a segment that lost it, or never got one before the process stopped.
-    fn rebuild_index_file(&mut self, found: &SegmentFile) -> Result<Directory, OpenError> {
+    fn rebuild_index_file(
+        &mut self,
+        found: &SegmentFile,
+    ) -> Result<(Directory, Vec<u8>), OpenError> {
         let SegmentHeader {
             number,
             salt,
@@ -277,8 +306,7 @@ impl<'a> Replay<'a> {
             ..
         } = found.header;
         let failed = |error| scan_error(&found.path, error);
-        let file = open_for_scan(&found.path, self.direct)
-            .map_err(|source| io_error("read", &found.path, source))?;
+        let file = self.open_for_scan(&found.path)?;
         let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
         let mut scan = Scan::new(&mut read, salt, segment_bytes);
         let mut events = Vec::new();
@@ -288,21 +316,20 @@ impl<'a> Replay<'a> {
                 Ok(())
             })
             .map_err(failed)?;
-        check_nothing_follows(&mut scan, &end, &found.path)?;
+        check_nothing_follows(&mut scan, &end, &found.path)
+            .or_else(|error| self.salvage.tolerate(error))?;
         self.end = Some((found.path.clone(), end.position));
         let last_lsn = end.next_lsn - 1;
         let sealed = SealedRows::from_events(number, last_lsn, &mut events);
-        // Written only once the whole log is known to be consistent: damage must not be sealed.
         let rows = sealed.encode(number, salt, first_lsn, last_lsn);
-        self.rebuilt_index_files
-            .push((rows_path(&found.path), rows));
-        Ok(Directory {
+        let directory = Directory {
             number,
             salt,
             first_lsn,
             last_lsn,
             ranges: sealed.ranges,
-        })
+        };
+        Ok((directory, rows))
     }
 
     /// Reads a segment frame by frame, from the disk and not from memory that the stopped
@@ -316,20 +343,25 @@ impl<'a> Replay<'a> {
             ..
         } = found.header;
         let segment = self.new_segment(found, u64::MAX, false, 0);
-        let file = open_for_scan(&found.path, self.direct)
-            .map_err(|source| io_error("read", &found.path, source))?;
+        let file = self.open_for_scan(&found.path)?;
         let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
         let mut scan = Scan::new(&mut read, salt, segment_bytes);
         let mut events = Vec::new();
         self.next_lsn = first_lsn;
         let scanned = self.replay_frames(&mut scan, number, first_lsn, &mut events);
         let failed = |error| scan_error(&found.path, error);
-        let end: ScanEnd = scanned.map_err(failed)?;
+        let mut end: ScanEnd = scanned.map_err(failed)?;
+        if self.salvage.is_read_only() {
+            end = self.skip_invalid_frames(&mut scan, found, end)?;
+        }
         self.next_lsn = end.next_lsn;
         self.end = Some((found.path.clone(), end.position));
         if newest {
             check_nothing_follows(&mut scan, &end, &found.path)?;
             self.torn_bytes = end.torn_bytes;
+        }
+        if self.salvage.is_read_only() {
+            return Ok(());
         }
         let last_lsn = end.next_lsn - 1;
         if !newest && let Some(used) = self.manifest.segment_mut(number) {
@@ -345,6 +377,34 @@ impl<'a> Replay<'a> {
             events,
         });
         Ok(())
+    }
+
+    /// Replays the valid frames after the invalid one at `end`.
+    fn skip_invalid_frames(
+        &mut self,
+        scan: &mut Scan<'_>,
+        found: &SegmentFile,
+        mut end: ScanEnd,
+    ) -> Result<ScanEnd, OpenError> {
+        let number = found.header.number;
+        loop {
+            let resumed = scan.frames_after(&end, &mut |position, view| {
+                self.replay_record(number, &row_at(&view.header, number, position), view)
+            });
+            let Some(next_end) = resumed.map_err(|error| scan_error(&found.path, error))? else {
+                return Ok(end);
+            };
+            self.salvage.tolerate(invalid_frame(&found.path, &end))?;
+            end = next_end;
+        }
+    }
+
+    fn open_for_scan(&self, path: &Path) -> Result<File, OpenError> {
+        let opened = match self.salvage.is_read_only() {
+            true => open_read(path, false),
+            false => open_synced(path, self.direct),
+        };
+        opened.map_err(|source| io_error("read", path, source))
     }
 
     pub(super) fn replay_frames(
@@ -373,6 +433,9 @@ impl<'a> Replay<'a> {
             return Ok(());
         }
         self.apply_checkpoint_bounds();
+        if self.salvage.skips_record(&view.header) {
+            return Ok(());
+        }
         let group = view.header.group;
         let stored = || Bytes::copy_from_slice(view.stored);
         let known = self.manifest.contains(group);
@@ -388,7 +451,7 @@ impl<'a> Replay<'a> {
         };
         match view.header.kind {
             Kind::Entry => {
-                self.index.insert(group, *row);
+                self.insert_row(group, row);
                 self.visitor.entry(group, row, view.stored)?;
             }
             Kind::GroupCreate if !known => self.index.reset(group, trim),
@@ -406,6 +469,13 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
+    fn insert_row(&mut self, group: GroupUid, row: &Row) {
+        if self.salvage.is_read_only() {
+            fill_gap(&mut self.index, group, row);
+        }
+        self.index.insert(group, *row);
+    }
+
     /// For a frame that the checkpoint covers, only the entries' locations are needed.
     fn add_covered(&mut self, segment: u32, row: &Row, view: &RecordView<'_>) {
         let group = view.header.group;
@@ -416,7 +486,7 @@ impl<'a> Replay<'a> {
             Kind::Entry => {
                 let bytes = record_bytes(row.len as usize) as u64;
                 self.manifest.add_entry(group, segment, row.index, bytes);
-                self.index.insert(group, *row);
+                self.insert_row(group, row);
             }
             Kind::SnapshotInstall | Kind::GroupCreate => {
                 self.manifest.truncate_from(group, 0);
@@ -459,6 +529,11 @@ fn check_nothing_follows(scan: &mut Scan<'_>, end: &ScanEnd, path: &Path) -> Res
     Err(corrupt(path, end.position, &reason))
 }
 
+pub(super) fn invalid_frame(path: &Path, end: &ScanEnd) -> OpenError {
+    let reason = format!("the frame of lsn {} is invalid", end.next_lsn);
+    corrupt(path, end.position, &reason)
+}
+
 fn row_at(header: &RecordHeader, number: u32, position: u64) -> Row {
     let position = u32::try_from(position).expect("a segment is below 2 GiB");
     header.row(number, position)
@@ -472,7 +547,7 @@ fn seal_event(row: &Row, view: &RecordView<'_>) -> Option<(GroupUid, SealEvent)>
     }
 }
 
-fn open_for_scan(path: &Path, direct: bool) -> io::Result<File> {
+fn open_synced(path: &Path, direct: bool) -> io::Result<File> {
     let cached = open_write(path, false)?;
     // A process that was killed between write and fsync leaves frames in a volatile cache: whatever is read now must
     // survive a power failure after it is acknowledged.
@@ -485,7 +560,7 @@ fn open_for_scan(path: &Path, direct: bool) -> io::Result<File> {
     }
 }
 
-fn scan_error(path: &Path, error: ScanError) -> OpenError {
+pub(super) fn scan_error(path: &Path, error: ScanError) -> OpenError {
     match error {
         ScanError::Io(source) => io_error("read", path, source),
         ScanError::Corrupt { position, reason } => OpenError::Corrupt {

@@ -63,8 +63,29 @@ impl<'a> Scan<'a> {
         first_lsn: u64,
         each: &mut dyn FnMut(u64, &RecordView<'_>) -> Result<(), String>,
     ) -> Result<ScanEnd, ScanError> {
-        let mut position = BLOCK_BYTES as u64;
-        let mut next_lsn = first_lsn;
+        self.frames_from(BLOCK_BYTES as u64, first_lsn, each)
+    }
+
+    /// Continues with the next frame after the invalid one at `end`, if there is any.
+    pub(crate) fn frames_after(
+        &mut self,
+        end: &ScanEnd,
+        each: &mut dyn FnMut(u64, &RecordView<'_>) -> Result<(), String>,
+    ) -> Result<Option<ScanEnd>, ScanError> {
+        let Some(position) = self.valid_header_after(end.position, end.next_lsn)? else {
+            return Ok(None);
+        };
+        let header = self.header_at(position)?;
+        let resumed = header.map(|header| self.frames_from(position, header.lsn, each));
+        resumed.transpose()
+    }
+
+    fn frames_from(
+        &mut self,
+        mut position: u64,
+        mut next_lsn: u64,
+        each: &mut dyn FnMut(u64, &RecordView<'_>) -> Result<(), String>,
+    ) -> Result<ScanEnd, ScanError> {
         loop {
             let end = |torn_bytes| ScanEnd {
                 position,

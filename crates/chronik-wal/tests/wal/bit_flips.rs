@@ -11,7 +11,7 @@ use chronik_wal::{
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use crate::support::{Log, create, entry, tiny_options};
+use crate::support::{Log, Seen, create, entry, tiny_options};
 
 const GROUPS: [GroupUid; 2] = [1, 2];
 const ENTRIES: u64 = 60;
@@ -199,6 +199,82 @@ fn a_truncated_segment_serves_its_remaining_entries() {
         .expect("a shorter file");
     assert_eq!(unreadable_entries(&log, 1), [last]);
     log.close();
+}
+
+/// Returns the indexes that a read-only replay finds for each group, all with the right bytes, and whether it met damage.
+fn read_only(dir: &Path) -> ([Vec<u64>; 2], bool) {
+    let contents = || {
+        let files = files_of(dir).into_iter();
+        Vec::from_iter(files.map(|path| (fs::read(&path).expect("a file of the log"), path)))
+    };
+    let before = contents();
+    let Ok(log) = chronik_wal::open_read_only(&options(dir), &mut Seen::default()) else {
+        // The checkpoint's checksum does not cover its version.
+        return (Default::default(), true);
+    };
+    let mut is_damaged = !log.problems.is_empty() || log.check_sealed().any(|one| one.is_err());
+    let indexes = GROUPS.map(|group| {
+        let entries = log
+            .entries(group)
+            .inspect(|entry| is_damaged |= entry.is_err());
+        let entries = entries.flatten().filter(|entry| entry.row.term > 0);
+        let indexes = entries.map(|entry| {
+            assert!(
+                entry.bytes == body(group, entry.row.index),
+                "{:?}",
+                entry.row
+            );
+            entry.row.index
+        });
+        let indexes = Vec::from_iter(indexes);
+        assert!(indexes.is_sorted_by(|left, right| left < right));
+        indexes
+    });
+    assert!(contents() == before, "a file has changed");
+    (indexes, is_damaged)
+}
+
+#[test]
+fn a_read_only_replay_rebuilds_an_index_file_in_memory() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    filled_log(dir.path()).close();
+    let all = GROUPS.map(|_| Vec::from_iter(1..=ENTRIES));
+    assert_eq!(read_only(dir.path()), (all.clone(), false));
+    let path = dir.path().join("wal/0000000001.idx");
+    flip(&path, 0);
+    assert_eq!(read_only(dir.path()), (all.clone(), true));
+    fs::remove_file(&path).expect("it is there");
+    assert_eq!(read_only(dir.path()), (all, false));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_read_only_replay_returns_only_right_data_and_reports_every_loss(
+        damages in prop::collection::vec((any::<(Index, Index)>(), 0..8), 1..4),
+    ) {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        filled_log(dir.path()).close();
+        let files = files_of(dir.path());
+        for ((file, at), kind) in &damages {
+            let path = file.get(&files);
+            let mut bytes = fs::read(path).expect("a file of the log");
+            if bytes.is_empty() {
+                continue;
+            }
+            let at = at.index(bytes.len());
+            match kind {
+                0 => bytes.truncate(at),
+                1 => bytes[at..].iter_mut().take(8192).for_each(|byte| *byte = 0),
+                2 => bytes[at % 64..].iter_mut().take(1).for_each(|byte| *byte ^= 1),
+                _ => bytes[at] ^= 1 << kind,
+            }
+            fs::write(path, bytes).expect("a file of the log");
+        }
+        let (indexes, is_damaged) = read_only(dir.path());
+        prop_assert!(is_damaged || indexes.iter().all(|found| found.len() as u64 == ENTRIES));
+    }
 }
 
 proptest! {

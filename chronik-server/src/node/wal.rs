@@ -1,0 +1,181 @@
+//! `chronik-server wal verify | dump`: reads the data directory of a stopped node, and changes nothing in it.
+
+mod dump;
+mod verify;
+
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use chronik_wal::OpenError;
+use clap::{Arg, ArgMatches, Command, value_parser};
+
+use super::resources;
+use crate::shard::offline::{OfflineError, OfflineLog};
+use crate::storage::data_dir::{DataDirError, ReadOnlyDir};
+use crate::telemetry::logging;
+
+/// What the command line asks for.
+#[derive(Clone, Debug)]
+pub struct WalRequest {
+    /// Overrides `node.data_dir`.
+    pub directory: Option<PathBuf>,
+    pub verb: Verb,
+}
+
+#[derive(Clone, Debug)]
+pub enum Verb {
+    Verify,
+    List,
+    /// Print the records of this topic and partition.
+    Export(String, usize),
+}
+
+/// Why a directory could not be read, or not completely.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct WalError(#[from] Cause);
+
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error("{} is not the data directory of a Chronik node: it has no meta.toml", .0.display())]
+    NoNode(PathBuf),
+    #[error("a node is running on {}; stop it first, or use `chronikctl doctor`", .0.display())]
+    Running(PathBuf),
+    #[error(
+        "this node has no replica of {0}/{1}; `chronik-server wal dump` without --partition lists those that it has"
+    )]
+    NoReplica(String, usize),
+    #[error(transparent)]
+    DataDir(DataDirError),
+    #[error(transparent)]
+    Log(#[from] OfflineError),
+    #[error("cannot write the output")]
+    Output(#[from] io::Error),
+    #[error("the data directory is damaged; see docs/damaged-data.md")]
+    Damaged,
+    #[error(
+        "the output may be incomplete, because the data directory is damaged; see docs/damaged-data.md"
+    )]
+    Incomplete,
+}
+
+impl WalError {
+    /// Whether the command line named the wrong directory or partition.
+    pub fn is_usage(&self) -> bool {
+        matches!(
+            self.0,
+            Cause::NoNode(_) | Cause::Running(_) | Cause::NoReplica(..)
+        )
+    }
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  chronik-server wal verify /var/lib/chronik
+      check every file, and name the partitions and offsets that are damaged
+  chronik-server wal dump /var/lib/chronik
+      list the partitions and their offsets
+  chronik-server wal dump /var/lib/chronik --partition orders/0 > orders-0.jsonl
+      export the records; load them with: chronikctl produce orders --from-dump --file orders-0.jsonl
+
+Exit codes: 0 no damage found, 1 damaged or failed, 2 a running node, or no such data directory or partition.
+See docs/damaged-data.md.";
+
+pub(super) fn command() -> Command {
+    let directory = Arg::new("directory")
+        .value_name("DIR")
+        .help("The data directory [default: `node.data_dir`]")
+        .value_parser(value_parser!(PathBuf));
+    let partition = Arg::new("partition")
+        .long("partition")
+        .value_name("TOPIC/NUMBER")
+        .help("Print the records of this partition, one JSON object per line")
+        .value_parser(parse_partition);
+    let verify = Command::new("verify")
+        .about("Check the log, its indexes, the checkpoint and the snapshots")
+        .arg(directory.clone());
+    let dump = Command::new("dump")
+        .about("List the partitions, or export the records of one")
+        .args([directory, partition]);
+    Command::new("wal")
+        .about("Read the data directory of a stopped node without changing it")
+        .after_help(EXAMPLES)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .disable_help_subcommand(true)
+        .subcommands([verify, dump].map(|verb| verb.after_help(EXAMPLES)))
+}
+
+fn parse_partition(text: &str) -> Result<Verb, &'static str> {
+    let parts = text.rsplit_once('/');
+    let verb = parts
+        .and_then(|(topic, number)| Some(Verb::Export(topic.to_owned(), number.parse().ok()?)));
+    verb.ok_or("expected a topic and a partition number, like orders/0")
+}
+
+pub(super) fn request(matches: &ArgMatches) -> WalRequest {
+    let (verb, chosen) = matches.subcommand().expect("clap requires a verb");
+    WalRequest {
+        directory: chosen.get_one("directory").cloned(),
+        verb: match verb {
+            "verify" => Verb::Verify,
+            _ => chosen.get_one("partition").cloned().unwrap_or(Verb::List),
+        },
+    }
+}
+
+/// Prints the result to standard output, and progress and warnings to standard error.
+pub fn run(path: &Path, verb: &Verb) -> Result<(), WalError> {
+    let directory = match ReadOnlyDir::open(path) {
+        Ok(directory) => directory.ok_or_else(|| Cause::NoNode(path.to_owned()))?,
+        Err(DataDirError::InUse { path, .. }) => return Err(Cause::Running(path).into()),
+        Err(error) => return Err(Cause::DataDir(error).into()),
+    };
+    let identity = &directory.identity;
+    note(format_args!(
+        "reading {}: node {} of cluster {}",
+        path.display(),
+        identity.node_id,
+        match identity.cluster_id.as_str() {
+            "" => "(none yet)",
+            id => id,
+        }
+    ));
+    let mut options = chronik_wal::Options::new(path, identity.node_uuid);
+    options.open_files = resources::open_log_files();
+    let log = OfflineLog::open(&options).map_err(Cause::from)?;
+    if log.wal.torn_bytes > 0 {
+        note(format_args!(
+            "warning: the last frame ({} bytes) is invalid, as after a crash during a write; its entries are left out",
+            log.wal.torn_bytes
+        ));
+    }
+    let outcome = match verb {
+        Verb::Verify => verify::verify(path, identity, &log),
+        Verb::List => dump::list_replicas(&log),
+        Verb::Export(topic, number) => dump::export_records(&log, topic, *number),
+    };
+    match outcome {
+        // The reader has read enough.
+        Err(Cause::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        outcome => Ok(outcome?),
+    }
+}
+
+/// Describes damage to a file, without the remedy that a starting node suggests.
+fn describe_problem(problem: &OpenError) -> String {
+    match problem {
+        OpenError::Corrupt {
+            path,
+            position,
+            reason,
+        } => format!("{} at byte {position}: {reason}", path.display()),
+        other => logging::chain(other),
+    }
+}
+
+fn note(line: impl Display) {
+    // Losing a note must not end the command.
+    _ = writeln!(io::stderr(), "{line}");
+}

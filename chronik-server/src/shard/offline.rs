@@ -1,0 +1,256 @@
+//! The replicas of a stopped node, rebuilt as a start would rebuild them, but without writing anything.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::{ControlFlow, Range};
+
+use chronik_core::catalog::{Catalog, Proposal};
+use chronik_core::ids::{GroupUid, ReplicaId};
+use chronik_core::raft::{Lag, RaftGroup, Settings as GroupSettings, changes_members};
+use chronik_core::wire::WireError;
+use chronik_fault::Planted;
+use chronik_records::{BatchError, BatchHeader, Record, RecordsError, batch, decompress_records};
+use chronik_wal::{OpenError, ReadError, ReadOnlyLog, Row, StoredEntry};
+
+use super::log_io::stored_entry;
+use super::recovery::Replay;
+use super::replica::{GroupName, MetadataReplica, State, batches_of};
+use crate::limits::LARGE_BATCH_BYTES;
+
+/// What the log of a stopped node holds.
+pub(crate) struct OfflineLog {
+    pub(crate) wal: ReadOnlyLog,
+    /// The metadata log, then the partitions by name.
+    pub(crate) replicas: Vec<OfflineReplica>,
+}
+
+pub(crate) struct OfflineReplica {
+    pub(crate) name: GroupName,
+    pub(crate) offsets: Range<i64>,
+    /// The records below it are committed. Later ones may be too: the commit index is written lazily.
+    pub(crate) high_watermark: i64,
+    pub(crate) state: State,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OfflineError {
+    #[error("the log cannot be opened")]
+    Open(#[from] OpenError),
+    #[error("this version cannot decode the stored state of {group}")]
+    State {
+        group: GroupName,
+        #[source]
+        source: WireError,
+    },
+}
+
+/// One step through a replica's log.
+pub(crate) enum Found<'a> {
+    /// An intact entry of this many stored bytes. Its records follow.
+    Entry(usize),
+    Record(&'a BatchHeader, Record<&'a [u8]>),
+    Gap(Gap),
+}
+
+/// Consecutive entries that cannot be read.
+pub(crate) struct Gap {
+    offsets: Range<i64>,
+    /// What is wrong with the first of them.
+    cause: String,
+}
+
+const MISSING: &str = "the entries are in a damaged frame or in a missing segment";
+const UNREPLAYED: &str = "the entries are in or after a damaged frame that no checkpoint covers";
+
+impl OfflineLog {
+    pub(crate) fn open(options: &chronik_wal::Options) -> Result<OfflineLog, OfflineError> {
+        let mut replay = Replay::default();
+        let wal = chronik_wal::open_read_only(options, &mut replay)?;
+        let mut names = BTreeMap::new();
+        let mut replicas = Vec::new();
+        // The metadata group has the lowest uid, so the names are known before the first partition.
+        for group in &wal.groups {
+            let uid = GroupUid(group.uid);
+            let name = names.remove(&uid).unwrap_or(GroupName::from_uid(uid));
+            let unreadable = |source| OfflineError::State {
+                group: name.clone(),
+                source,
+            };
+            let rebuilt = replay.rebuild(group, |replica| idle_settings(uid, replica));
+            let (state, _) = rebuilt.map_err(unreadable)?;
+            if let State::Metadata(replica) = &state {
+                names = partition_names(&latest_catalog(replica).map_err(unreadable)?);
+            }
+            replicas.push(OfflineReplica::new(name, state));
+        }
+        replicas.sort_by(|left, right| {
+            left.name
+                .topic_partition()
+                .cmp(&right.name.topic_partition())
+        });
+        Ok(OfflineLog { wal, replicas })
+    }
+
+    /// Passes the entries and records of a replica's log to `visit` in order, and the gaps between them.
+    pub(crate) fn read_replica<B>(
+        &self,
+        replica: &OfflineReplica,
+        visit: &mut impl FnMut(Found<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let (group, Range { start, end }) = (replica.group(), replica.offsets.clone());
+        let gap = |from: i64, to: i64, cause: Option<String>| {
+            Found::Gap(Gap {
+                offsets: from.max(start)..to,
+                cause: cause.unwrap_or_else(|| MISSING.to_owned()),
+            })
+        };
+        let (mut next_index, mut next_offset) = (group.trim().index + 1, start);
+        let mut cause = None;
+        for entry in self.wal.entries(group.uid().0) {
+            let checked = entry.map_err(|error: ReadError| error.to_string());
+            let entry = match checked {
+                Ok(entry) if entry.row.index >= next_index && replica.has_entry(&entry.row) => {
+                    entry
+                }
+                Ok(_) => continue,
+                Err(error) => {
+                    cause.get_or_insert(error);
+                    continue;
+                }
+            };
+            let (row, cause) = (entry.row, cause.take());
+            if row.index > next_index {
+                visit(gap(next_offset, row.base_offset as i64, cause))?;
+            }
+            (next_index, next_offset) = (row.index + 1, row.next_offset() as i64);
+            visit(Found::Entry(entry.bytes.len()))?;
+            match replica.read_records(entry, visit) {
+                Ok(flow) => flow?,
+                Err(error) => visit(gap(
+                    row.base_offset as i64,
+                    next_offset,
+                    Some(error.to_string()),
+                ))?,
+            }
+        }
+        if next_index <= group.last_index() {
+            visit(gap(next_offset, end, cause))?;
+        }
+        match self.wal.unreplayed.get(&group.uid().0) {
+            Some(&last) => visit(gap(end, last as i64, Some(UNREPLAYED.to_owned()))),
+            None => ControlFlow::Continue(()),
+        }
+    }
+}
+
+impl OfflineReplica {
+    fn new(name: GroupName, state: State) -> OfflineReplica {
+        let (offsets, high_watermark) = match &state {
+            State::Metadata(_) => (0..0, 0),
+            State::Partition(replica) => {
+                let (group, mut log) = (replica.core().group(), replica.log().clone());
+                // What the only member has on its disk is on a majority.
+                if group.is_sole_member() {
+                    log.committed(group.last_index());
+                }
+                (log.start_offset()..log.end_offset(), log.high_watermark())
+            }
+        };
+        OfflineReplica {
+            name,
+            offsets,
+            high_watermark,
+            state,
+        }
+    }
+
+    pub(crate) fn group(&self) -> &RaftGroup {
+        match &self.state {
+            State::Metadata(replica) => replica.group(),
+            State::Partition(replica) => replica.core().group(),
+        }
+    }
+
+    /// A row of another term stands for a lost entry, or was replaced by one.
+    fn has_entry(&self, row: &Row) -> bool {
+        self.group().term_of(row.index) == Some(row.term)
+    }
+
+    fn read_records<B>(
+        &self,
+        StoredEntry { row, bytes }: StoredEntry,
+        visit: &mut impl FnMut(Found<'_>) -> ControlFlow<B>,
+    ) -> Result<ControlFlow<B>, RecordsError> {
+        let entry = stored_entry(&row, bytes);
+        let (State::Partition(_), Some(batches)) = (&self.state, batches_of(&entry)) else {
+            return Ok(ControlFlow::Continue(()));
+        };
+        for batch in batch::each(batches) {
+            let (header, batch) = batch?;
+            let (declared, computed) = (header.crc, batch::checksum(batch));
+            if declared != computed {
+                return Err(BatchError::Checksum { declared, computed }.into());
+            }
+            let data = decompress_records(batch, LARGE_BATCH_BYTES)?;
+            for record in chronik_records::records(&header, &data) {
+                let record = record?;
+                if !header.is_control()
+                    && record.offset(&header) >= self.offsets.start
+                    && let stop @ ControlFlow::Break(_) = visit(Found::Record(&header, record))
+                {
+                    return Ok(stop);
+                }
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Range { start, end } = self.offsets;
+        match end.saturating_sub(start) {
+            ..=0 => out.write_str("Raft entries without records")?,
+            1 => write!(out, "offset {start}")?,
+            _ => write!(out, "offsets {start} to {}", end - 1)?,
+        }
+        write!(out, ": {}", self.cause)
+    }
+}
+
+fn partition_names(catalog: &Catalog) -> BTreeMap<GroupUid, GroupName> {
+    let names = catalog.topics.values().flat_map(|topic| {
+        let partitions = topic.partitions.iter().enumerate();
+        partitions
+            .map(|(number, one)| (one.group, GroupName::Partition(topic.name.clone(), number)))
+    });
+    names.collect()
+}
+
+/// Applies the rest of the metadata log: the other nodes may have committed all of it.
+fn latest_catalog(replica: &MetadataReplica) -> Result<Catalog, WireError> {
+    let mut catalog = replica.catalog().clone();
+    for entry in replica.group().unapplied() {
+        if !entry.data.is_empty() && !changes_members(entry) {
+            catalog.apply(Proposal::decode(&entry.data)?.command);
+        }
+    }
+    Ok(catalog)
+}
+
+/// The settings of a replica that is only inspected, and never ticked.
+fn idle_settings(uid: GroupUid, replica: ReplicaId) -> GroupSettings {
+    GroupSettings {
+        uid,
+        replica: replica.0,
+        boot: 0,
+        election_ticks: 2,
+        heartbeat_ticks: 1,
+        applies_entries: uid == GroupUid::META,
+        lag: Lag {
+            max_ticks: 1,
+            rejoin_ticks: 1,
+        },
+        planted: Planted::NOTHING,
+    }
+}

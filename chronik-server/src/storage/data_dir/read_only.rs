@@ -1,0 +1,34 @@
+//! The data directory of a stopped node, opened without writing to it.
+
+use std::path::Path;
+
+use super::{DataDirError, Identity, LOG_DIR, Lock, identity};
+
+/// No node can start on the directory as long as this value lives.
+#[derive(Debug)]
+pub(crate) struct ReadOnlyDir {
+    pub(crate) identity: Identity,
+    _lock: Option<Lock>,
+}
+
+impl ReadOnlyDir {
+    /// Returns `None` if `path` is not the data directory of a node.
+    pub(crate) fn open(path: &Path) -> Result<Option<ReadOnlyDir>, DataDirError> {
+        if path.is_file() {
+            return Ok(None);
+        }
+        let lock = Lock::share(path)?;
+        match Identity::read(path)? {
+            Some(identity) => Ok(Some(ReadOnlyDir {
+                identity,
+                _lock: lock,
+            })),
+            None if path.join(LOG_DIR).join("pool").is_dir() => {
+                Err(DataDirError::IdentityMissing {
+                    path: path.join(identity::FILE),
+                })
+            }
+            None => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Reads the log of a stopped process without changing a file, as far as its damage allows.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use super::files::list_segments;
+use super::replay::{Replay, invalid_frame, scan_error};
+use super::salvage::Salvage;
+use super::scan::Scan;
+use super::{RecoveredGroup, Visitor, groups_of, io_error};
+use crate::error::{OpenError, ReadError};
+use crate::format::checkpoint::Checkpoint;
+use crate::format::segment::{Layout, SegmentHeader};
+use crate::io::open_read;
+use crate::options::Options;
+use crate::read::index::{From, Index};
+use crate::read::reader::{Reader, StoredEntry};
+use crate::record::GroupUid;
+
+/// Bytes of entries that are read at once.
+const READ_BYTES: usize = 1 << 20;
+
+/// A log that was replayed for reading only.
+#[derive(Debug)]
+pub struct ReadOnlyLog {
+    /// All groups, by uid.
+    pub groups: Vec<RecoveredGroup>,
+    /// The damage that the replay passed over.
+    pub problems: Vec<OpenError>,
+    /// Groups with entries that follow a lost frame and were not replayed, and the offset after the last of them.
+    pub unreplayed: BTreeMap<GroupUid, u64>,
+    /// Bytes of a torn last frame, which a start would truncate.
+    pub torn_bytes: u64,
+    /// The segments that were not scanned because the checkpoint covers them, each with its last lsn.
+    sealed: Vec<(PathBuf, SegmentHeader, u64)>,
+    index: Index,
+    reader: Reader,
+}
+
+/// Replays the log of `options.dir` as [`crate::open`] does. The caller keeps writers out of the directory.
+pub fn open_read_only(
+    options: &Options,
+    visitor: &mut dyn Visitor,
+) -> Result<ReadOnlyLog, OpenError> {
+    let layout = Layout::of(&options.dir);
+    let mut salvage = Salvage::read_only();
+    let checkpoint = match Checkpoint::load(&layout.checkpoint()) {
+        Ok(checkpoint) => checkpoint,
+        // A log that still has its first segment can be replayed without one.
+        Err(error) => salvage.tolerate(error).map(|()| Checkpoint::default())?,
+    };
+    salvage.start_after(checkpoint.lsn);
+    let files = list_segments(&layout, options, &mut salvage)?;
+    let sealed = files.log.iter().filter_map(|file| {
+        let last_lsn = file.directory.as_ref()?.last_lsn;
+        (last_lsn <= checkpoint.lsn).then(|| (file.path.clone(), file.header, last_lsn))
+    });
+    let sealed = sealed.collect();
+    let mut replay = Replay::begin(false, options.open_files, checkpoint, visitor);
+    replay.salvage = salvage;
+    replay.replay(files)?;
+    for problem in &mut replay.salvage.problems {
+        if let OpenError::Corrupt { path, .. } = problem
+            && path.as_os_str().is_empty()
+        {
+            path.clone_from(&layout.log);
+        }
+    }
+    Ok(ReadOnlyLog {
+        groups: groups_of(&replay.manifest),
+        problems: replay.salvage.problems,
+        unreplayed: replay.salvage.unreplayed,
+        torn_bytes: replay.torn_bytes,
+        sealed,
+        index: replay.index,
+        reader: Reader::new(false, options),
+    })
+}
+
+impl ReadOnlyLog {
+    /// Stored bytes of the group's live entries; an estimate once a sealed segment is partly trimmed.
+    pub fn bytes(&self, group: GroupUid) -> u64 {
+        self.index.bytes(group)
+    }
+
+    /// Reads a group's entries in order, and goes on after a damaged one.
+    ///
+    /// Where frames are lost, indexes are left out or have a row of term 0, and an entry that a lost one replaced is
+    /// returned: the owner recognizes both by the term.
+    pub fn entries(
+        &self,
+        group: GroupUid,
+    ) -> impl Iterator<Item = Result<StoredEntry, ReadError>> + '_ {
+        let (mut next_index, mut max_bytes) = (Some(0), READ_BYTES);
+        let chunks = std::iter::from_fn(move || {
+            let index = next_index?;
+            let read = self
+                .reader
+                .read(&self.index.plan(group, From::Index(index), max_bytes));
+            next_index = match &read {
+                Ok(entries) => entries.last().map(|entry| entry.row.index + 1),
+                Err(ReadError::Damaged(damage)) => Some(damage.index.max(index) + 1),
+                Err(ReadError::Io { .. }) => None,
+            };
+            // Damage tends to be contiguous: do not read a whole chunk for each of its entries.
+            max_bytes = if read.is_ok() { READ_BYTES } else { 0 };
+            Some(read)
+        });
+        chunks.flat_map(|read| match read {
+            Ok(entries) => entries.into_iter().map(Ok).collect(),
+            Err(error) => vec![Err(error)],
+        })
+    }
+
+    /// Checks the frames of the segments that the replay did not scan, a segment per step.
+    pub fn check_sealed(&self) -> impl ExactSizeIterator<Item = Result<(), OpenError>> + '_ {
+        let sealed = self.sealed.iter();
+        sealed.map(|(path, header, last_lsn)| check_frames(path, header, *last_lsn))
+    }
+}
+
+fn check_frames(path: &Path, header: &SegmentHeader, last_lsn: u64) -> Result<(), OpenError> {
+    let file = open_read(path, false).map_err(|source| io_error("read", path, source))?;
+    let mut read = |position: u64, out: &mut [u8]| file.read_exact_at(out, position);
+    let mut scan = Scan::new(&mut read, header.salt, header.segment_bytes);
+    let end = scan.frames(header.first_lsn, &mut |_, _| Ok(()));
+    match end.map_err(|error| scan_error(path, error))? {
+        end if end.next_lsn > last_lsn => Ok(()),
+        end => Err(invalid_frame(path, &end)),
+    }
+}
