@@ -9,6 +9,9 @@ pub struct FaultSettings {
     /// `CHRONIK_CLOCK_OFFSET_FILE`: a file with the clock offset in milliseconds, which may change at any time.
     #[cfg(feature = "chaos")]
     pub clock_offset_file: Option<std::path::PathBuf>,
+    /// `CHRONIK_CHAOS_MAX_FEATURE_LEVEL` and `CHRONIK_CHAOS_SKIP_VERSION_GATE`.
+    #[cfg(feature = "chaos")]
+    pub features: chronik_fault::FeatureFaults,
 }
 
 pub(crate) use hooks::clock_offset_ms;
@@ -32,6 +35,7 @@ mod hooks {
         if let Some(file) = &settings.clock_offset_file {
             CLOCK_OFFSET_FILE.get_or_init(|| file.clone());
         }
+        settings.features.install();
         warn!(
             planted = fault.map_or("nothing", Fault::name),
             "this build has fault injection enabled; do not use it in production"

@@ -221,6 +221,12 @@ impl Environment {
                 "CHRONIK_CHAOS_MUTANT" => {
                     environment.chaos.mutant = Some(text.to_string_lossy().into_owned());
                 }
+                "CHRONIK_CHAOS_MAX_FEATURE_LEVEL" => {
+                    environment.chaos.features.max_level = text.to_string_lossy().parse().ok();
+                }
+                "CHRONIK_CHAOS_SKIP_VERSION_GATE" => {
+                    environment.chaos.features.skips_version_gate = !text.is_empty();
+                }
                 "CHRONIK_CLOCK_OFFSET_FILE" => {
                     environment.chaos.clock_offset_file = Some(PathBuf::from(text));
                     continue;

@@ -28,7 +28,7 @@ const USAGE_ERROR: u8 = 2;
 /// The storage failed or holds data that must not be touched; an operator has to investigate.
 const STORAGE_FAILED: u8 = 70;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     // Every file that this program creates holds cluster data: directories get mode 0700, files 0600.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let environment = Environment::of_this_process();
@@ -199,8 +199,11 @@ fn runtime() -> io::Result<Runtime> {
 fn exit_code(error: &ServerError) -> u8 {
     match error {
         ServerError::DataDir(
-            DataDirError::OtherNode { .. } | DataDirError::OtherCluster { .. },
+            DataDirError::OtherNode { .. }
+            | DataDirError::OtherCluster { .. }
+            | DataDirError::UnsupportedLevel { .. },
         )
+        | ServerError::UnsupportedLevel(_)
         | ServerError::IdInUse(_) => USAGE_ERROR,
         ServerError::DataDir(DataDirError::InUse { .. }) => FAILED,
         ServerError::DataDir(_) | ServerError::Start(_) => STORAGE_FAILED,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_core::catalog::{Command, Proposal};
+use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::wire::{Reader, WireError, Writer};
 
@@ -54,8 +55,11 @@ pub(crate) enum RollbackVerdict {
 pub(crate) enum Request {
     /// Asks for the receiver's bootstrap state. `peers` is a fingerprint of the sender's configured peer list.
     Probe { peers: u64 },
-    /// Asks to join the cluster with this empty directory.
-    Join { directory: DirectoryId },
+    /// Asks to join the cluster with this empty directory. `levels` are sent only to a cluster that is above level 1.
+    Join {
+        directory: DirectoryId,
+        levels: Option<LevelRange>,
+    },
     /// For the leader of the metadata group.
     Propose(Proposal),
     /// Leader and ISR changes in the groups that the sender leads.
@@ -95,6 +99,8 @@ pub(crate) enum Reply {
         incarnation: u64,
         cluster_id: Arc<str>,
     },
+    /// The joining node does not support the cluster's feature level, which is this one.
+    UnsupportedLevel(FeatureLevel),
     /// The request was accepted; a proposal is on its way into the log.
     Accepted,
     /// Ask this node instead, if any is known.
@@ -107,6 +113,11 @@ pub(crate) enum Reply {
     Rollback(RollbackVerdict),
     HeldIndex(u64),
 }
+
+/// Rejects a join request without levels. A program from before feature levels logs the text; a later one recognizes it
+/// and sends its levels, so the text never changes.
+pub(crate) const LEVELS_REQUIRED: &str =
+    "the cluster is above feature level 1; upgrade this node to the version of the other nodes";
 
 const VERSION: u8 = 2;
 
@@ -136,7 +147,10 @@ impl Request {
         out.u8(VERSION);
         match self {
             Request::Probe { peers } => out.u8(1).u64(*peers),
-            Request::Join { directory } => out.u8(2).raw(directory),
+            Request::Join { directory, levels } => match levels {
+                None => out.u8(2).raw(directory),
+                Some(levels) => levels.write(out.u8(64).raw(directory)),
+            },
             Request::Propose(proposal) => out.u8(3).raw(&proposal.encode()),
             Request::LeaderAndIsr(updates) => {
                 out.u8(4).count(updates.len());
@@ -187,8 +201,12 @@ impl Request {
             1 => Request::Probe {
                 peers: input.u64()?,
             },
-            2 => Request::Join {
+            tag @ (2 | 64) => Request::Join {
                 directory: input.array()?,
+                levels: match tag {
+                    2 => None,
+                    _ => Some(LevelRange::read(&mut input)?),
+                },
             },
             3 => {
                 return Ok(Request::Propose(Proposal::decode(
@@ -265,6 +283,7 @@ impl Reply {
                 incarnation,
                 cluster_id,
             } => _ = out.u8(4).u64(*incarnation).text(cluster_id),
+            Reply::UnsupportedLevel(level) => _ = out.u8(64).u16(level.0),
             Reply::Accepted => _ = out.u8(5),
             // `u64::MAX` is never a node id.
             Reply::NotLeader(leader) => {
@@ -302,6 +321,7 @@ impl Reply {
                 incarnation: input.u64()?,
                 cluster_id: input.text()?.into(),
             },
+            64 => Reply::UnsupportedLevel(FeatureLevel(input.u16()?)),
             5 => Reply::Accepted,
             6 => {
                 let leader = input.u64()?;

@@ -6,7 +6,7 @@ use crate::args::Global;
 use crate::commands::{
     CommandOutput, api, bundle, check, cluster, completions, config, consume, context, doctor,
     events, explain, group, health, help_json, journal, leaders, man, node, partition, produce,
-    raft, rebalance, schema, snapshot, status, topic, version, wait,
+    raft, rebalance, schema, snapshot, status, topic, upgrade, version, wait,
 };
 use crate::exit::Failure;
 use crate::session::Session;
@@ -113,6 +113,9 @@ pub(crate) enum Command {
     /// Starts and stops local clusters, and shows cluster status
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    /// Shows and finalizes a rolling upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::Upgrade),
     /// Manages contexts: named clusters to connect to
     #[command(subcommand, alias = "contexts")]
     Context(context::Context),
@@ -189,6 +192,9 @@ pub(crate) async fn run(session: &Session, command: &Command) -> Result<CommandO
             .await
             .map(CommandOutput::Printed),
         Command::Cluster(cluster) => cluster::run(session, cluster).await,
+        Command::Upgrade(upgrade) => upgrade::run(session, upgrade)
+            .await
+            .map(CommandOutput::from),
         Command::Context(context) => context::run(session, context)
             .await
             .map(CommandOutput::from),
@@ -233,6 +239,7 @@ pub(crate) fn is_read(command: &Command) -> bool {
         ),
         Command::Partition(partition) => !matches!(partition, partition::Partition::Reassign(_)),
         Command::Cluster(cluster) => matches!(cluster, cluster::Cluster::Status(_)),
+        Command::Upgrade(upgrade) => matches!(upgrade, upgrade::Upgrade::Status),
         _ => false,
     }
 }

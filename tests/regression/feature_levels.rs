@@ -1,11 +1,12 @@
 //! A cluster's feature level is visible to Kafka clients and in the metrics.
 
-use chronik_local::wait;
+use chronik_local::{kafka, wait};
 use kafka_protocol::messages::ApiVersionsRequest;
 use kafka_protocol::protocol::StrBytes;
 use std::time::Duration;
 
-use crate::support::{Broker, counter};
+use crate::ctl;
+use crate::support::{Broker, counter, test_dir};
 use crate::wire::Wire;
 
 #[test]
@@ -14,6 +15,19 @@ fn a_new_cluster_is_at_the_newest_level_also_after_a_restart() {
     assert_newest_level(&broker);
     broker.kill_and_restart();
     assert_newest_level(&broker);
+    broker.finish();
+}
+
+#[test]
+#[ignore = "full: needs Kafka's tools"]
+fn kafka_features_describes_the_levels() {
+    let (broker, dir) = (Broker::start(), test_dir());
+    let mut tool = kafka::tool(dir.path(), "org.apache.kafka.tools.FeatureCommand").unwrap();
+    tool.args(["--bootstrap-server", &broker.bootstrap(), "describe"]);
+    let described = ctl::run(&mut tool, &dir);
+    let words: Vec<&str> = described.stdout.split_whitespace().collect();
+    let expected = "Feature: chronik.version SupportedMinVersion: 1 SupportedMaxVersion: 2 FinalizedVersionLevel: 2";
+    assert!(words.join(" ").contains(expected), "{described:?}");
     broker.finish();
 }
 

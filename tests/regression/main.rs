@@ -47,5 +47,6 @@ mod state_limits;
 mod steady_state;
 mod storage;
 mod topic_configs;
+mod upgrade;
 mod validation;
 mod wal_tools;

@@ -60,7 +60,15 @@ fn wiping_every_node_in_turn_and_waiting_only_for_readiness_loses_nothing() {
 /// Runs three third-party producers while `break_nodes` kills nodes and returns the number of kills.
 fn assert_nothing_is_lost(break_nodes: impl FnOnce(&mut Cluster) -> u32) {
     let dir = test_dir();
-    let mut cluster = ChronikOptions::new(server(), dir.path())
+    assert_nothing_is_lost_with(&ChronikOptions::new(server(), dir.path()), break_nodes);
+}
+
+/// The same with three nodes that are started with these options.
+pub(crate) fn assert_nothing_is_lost_with(
+    options: &ChronikOptions,
+    break_nodes: impl FnOnce(&mut Cluster) -> u32,
+) {
+    let mut cluster = options
         .cluster(NODES)
         .unwrap_or_else(|refused| panic!("{refused}"));
     cluster.start().unwrap();

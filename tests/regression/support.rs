@@ -123,6 +123,22 @@ pub(crate) fn server() -> PathBuf {
     built("chronik-server")
 }
 
+/// The server of this checkout with fault injection. The first call compiles it, so only tests of the full tier use it.
+pub(crate) fn chaos_server() -> PathBuf {
+    const NAME: &str = "chronik-server-chaos";
+    static BUILT: OnceLock<()> = OnceLock::new();
+    BUILT.get_or_init(|| {
+        let mut cargo = Command::new("cargo");
+        cargo
+            .current_dir(workspace_dir())
+            .args(["build", "--quiet", "--workspace", "--example", NAME])
+            .args(["--features", "chronik-server/chaos", "--target-dir"])
+            .arg(target_dir());
+        run("cargo build", &mut cargo).unwrap_or_else(|failed| panic!("{failed}"));
+    });
+    target_dir().join("debug/examples").join(NAME)
+}
+
 /// The operators' tool of this checkout.
 pub(crate) fn chronikctl() -> PathBuf {
     built("chronikctl")

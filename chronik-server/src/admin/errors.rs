@@ -62,6 +62,9 @@ pub(super) fn catalog_error(error: CatalogError) -> AdminError {
     let with_code = |code| AdminError::new(code, error.to_string());
     match &error {
         CatalogError::FeatureDisabled(disabled) => feature_disabled(*disabled),
+        CatalogError::Upgrade(_) => {
+            blocked("UPGRADE_BLOCKED", &error).hint("chronikctl upgrade status")
+        }
         CatalogError::UnknownNode(_) => with_code(Code::NotFound).hint("chronikctl node list"),
         CatalogError::UnknownTopic => with_code(Code::NotFound).hint("chronikctl topic list"),
         CatalogError::UnknownPartition

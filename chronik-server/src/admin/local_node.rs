@@ -8,7 +8,7 @@ use std::time::Instant;
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::Catalog;
-use chronik_core::feature::Feature;
+use chronik_core::feature::{Feature, LevelRange};
 use chronik_core::ids::{NodeId, ReplicaId};
 use rustix::process::{Resource, getrlimit};
 use rustix::system::uname;
@@ -85,6 +85,7 @@ impl LocalNode {
         NodeReport {
             status: Some(self.status(inspection, Some(catalog)).await),
             replicas: inspection.groups.iter().map(replica).collect(),
+            feature_levels: Some(levels_to_proto(LevelRange::supported())),
         }
     }
 
@@ -253,6 +254,13 @@ impl LocalNode {
             available_bytes,
             used_percent: (used * 100).checked_div(usable).unwrap_or_default() as u32,
         }
+    }
+}
+
+pub(super) fn levels_to_proto(levels: LevelRange) -> FeatureLevels {
+    FeatureLevels {
+        min: levels.min.0.into(),
+        max: levels.max.0.into(),
     }
 }
 

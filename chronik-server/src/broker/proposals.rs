@@ -8,13 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use chronik_core::catalog::{CatalogError, Command, Origin, Outcome, Proposal};
+use chronik_core::feature::LevelRange;
 use chronik_core::ids::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::{MetadataWatch, ProposeError, Settings};
 use crate::peer::Peers;
-use crate::rpc::{Reply, Request};
+use crate::rpc::{LEVELS_REQUIRED, Reply, Request};
 use crate::shard::ShardRouter;
 use crate::shard::event::ControlEvent;
 use crate::storage::DirectoryId;
@@ -124,13 +125,30 @@ impl Proposals {
     }
 
     /// Admits a node with an empty data directory to the cluster.
-    pub(crate) async fn admit(&self, node: NodeId, directory: DirectoryId) -> Reply {
+    pub(crate) async fn admit(
+        &self,
+        node: NodeId,
+        directory: DirectoryId,
+        levels: Option<LevelRange>,
+    ) -> Reply {
+        let check_level = || {
+            let level = self.metadata.view().catalog.feature_level;
+            let is_supported = levels.unwrap_or(LevelRange::V1_ONLY).contains(level);
+            (!is_supported).then(|| match levels {
+                Some(_) => Reply::UnsupportedLevel(level),
+                None => Reply::Rejected(LEVELS_REQUIRED.to_owned()),
+            })
+        };
+        if let Some(refusal) = check_level() {
+            return refusal;
+        }
         let admit = Command::Admit { node, directory };
         match self.propose(admit, ADMIT_TIMEOUT).await {
-            Ok(Outcome::Admitted { incarnation }) => Reply::Admitted {
+            // An upgrade may have been finalized meanwhile.
+            Ok(Outcome::Admitted { incarnation }) => check_level().unwrap_or(Reply::Admitted {
                 incarnation,
                 cluster_id: self.metadata.view().catalog.cluster_id.clone(),
-            },
+            }),
             Ok(other) => unreachable!("unexpected result for admission: {other:?}"),
             Err(error) => Reply::Rejected(error.to_string()),
         }

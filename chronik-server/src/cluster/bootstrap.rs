@@ -9,12 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::cluster::fencing::query_member_status;
+use crate::cluster::version::request_admission;
 use crate::config::{Bootstrap, Config};
 use crate::peer::Peers;
 use crate::rpc::{BootstrapState, MemberStatus, Reply, Request};
@@ -31,8 +33,12 @@ pub(crate) struct Bootstrapper<'a> {
     waiting_for: &'a watch::Sender<Option<String>>,
 }
 
-/// Another live process has this node's id.
-pub(crate) struct IdInUse;
+/// Why this process cannot join its cluster, however long it waits.
+pub(crate) enum JoinError {
+    /// Another live process has this node's id.
+    IdInUse,
+    UnsupportedLevel(UnsupportedLevel),
+}
 
 /// Timeout for a status request: one round trip, which a running node completes within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -63,7 +69,10 @@ impl<'a> Bootstrapper<'a> {
     }
 
     /// Waits until this node belongs to a cluster, and returns its identity in that cluster.
-    pub(crate) async fn bootstrap_or_join(&self, identity: Identity) -> Result<Identity, IdInUse> {
+    pub(crate) async fn bootstrap_or_join(
+        &self,
+        identity: Identity,
+    ) -> Result<Identity, JoinError> {
         let mut majority_since = None;
         let mut logged_at: Option<Instant> = None;
         loop {
@@ -124,7 +133,7 @@ impl<'a> Bootstrapper<'a> {
         &self,
         identity: &Identity,
         states: &BTreeMap<NodeId, BootstrapState>,
-    ) -> Result<Option<Identity>, IdInUse> {
+    ) -> Result<Option<Identity>, JoinError> {
         let members = states.iter().filter_map(|(node, state)| match state {
             BootstrapState::Member { cluster_id } => Some((*node, cluster_id)),
             _ => None,
@@ -155,14 +164,14 @@ impl<'a> Bootstrapper<'a> {
         // Admission ends the node's previous incarnation for good.
         match query_member_status(self.peers, 0, self.boot).await {
             Some(MemberStatus::Current) => {}
-            Some(MemberStatus::InUse) => return Err(IdInUse),
+            Some(MemberStatus::InUse) => return Err(JoinError::IdInUse),
             _ => return Ok(None),
         }
-        let join = Request::Join {
-            directory: identity.node_uuid,
-        };
         for (node, _) in &members {
-            match join.send(self.peers, *node, JOIN_TIMEOUT).await {
+            match request_admission(self.peers, *node, identity.node_uuid, JOIN_TIMEOUT).await {
+                Some(Reply::UnsupportedLevel(level)) => {
+                    return Err(JoinError::UnsupportedLevel(UnsupportedLevel(level)));
+                }
                 Some(Reply::Admitted {
                     incarnation,
                     cluster_id,

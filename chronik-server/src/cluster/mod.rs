@@ -4,3 +4,4 @@ pub(crate) mod bootstrap;
 pub(crate) mod fencing;
 pub(crate) mod registration;
 pub(crate) mod request_handler;
+pub(crate) mod version;

@@ -82,11 +82,15 @@ impl Registration {
         }
     }
 
-    /// Records the cluster id, once, and updates the node addresses.
+    /// Records the cluster id and the feature level, and updates the node addresses.
     async fn on_view_change(&mut self, view: &Arc<View>, configured: &[Member]) {
         let cluster_id = &view.catalog.cluster_id;
         if self.identity.cluster_id.is_empty() && !cluster_id.is_empty() {
             self.identity.cluster_id = cluster_id.to_string();
+            self.write_identity().await;
+        }
+        if view.catalog.feature_level > self.identity.feature_level {
+            self.identity.feature_level = view.catalog.feature_level;
             self.write_identity().await;
         }
         if !self.identity.cluster_id.is_empty()
@@ -143,7 +147,7 @@ impl Registration {
         let write = move || data_dir.write_identity(&identity);
         let written = tokio::task::spawn_blocking(write).await;
         if let Err(error) = written.expect("writing does not panic") {
-            error!(%error, "cannot persist the cluster id; the next start reads it from the catalog again");
+            error!(%error, "cannot persist the cluster id and feature level; the next start reads them from the catalog again");
         }
     }
 }

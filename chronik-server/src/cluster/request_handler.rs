@@ -138,7 +138,9 @@ impl Inbox for PeerRequestHandler {
                     shard.deliver_update(from, NodeUpdate::Damaged(groups));
                     Reply::Accepted
                 }
-                Request::Join { directory } => broker.proposals().admit(from, directory).await,
+                Request::Join { directory, levels } => {
+                    broker.proposals().admit(from, directory, levels).await
+                }
                 Request::Propose(proposal) => broker.proposals().accept_forwarded(proposal).await,
                 Request::TransferLeadership(transfers) => {
                     shard.transfer_to_nodes(transfers);

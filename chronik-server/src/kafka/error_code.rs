@@ -178,7 +178,9 @@ impl From<&ProposeError> for ErrorCode {
 impl From<&CatalogError> for ErrorCode {
     fn from(error: &CatalogError) -> Self {
         match error {
-            CatalogError::FeatureDisabled(_) => ErrorCode::UnsupportedVersion,
+            CatalogError::FeatureDisabled(_) | CatalogError::Upgrade(_) => {
+                ErrorCode::UnsupportedVersion
+            }
             CatalogError::TopicExists(_) => ErrorCode::TopicAlreadyExists,
             CatalogError::NameCollides(_) => ErrorCode::InvalidTopic,
             CatalogError::UnknownTopic => ErrorCode::UnknownTopicOrPartition,

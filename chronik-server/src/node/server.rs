@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chronik_core::catalog::Node;
 use chronik_core::consumer_group;
+use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::{NodeId, ReplicaId};
 use chronik_fault::Planted;
 use tokio::net::TcpListener;
@@ -18,10 +19,11 @@ use tracing::{debug, error, info, warn};
 use crate::admin::{self, Admin, AdminServices, NodeInfo, Readiness, Rebalancer};
 use crate::backup::{self, Sources};
 use crate::broker::{self, Broker};
-use crate::cluster::bootstrap::{self, Bootstrapper, IdInUse};
+use crate::cluster::bootstrap::{self, Bootstrapper, JoinError};
 use crate::cluster::fencing::{FenceMonitor, Fenced};
 use crate::cluster::registration::Registration;
 use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler};
+use crate::cluster::version;
 use crate::config::{AutoRebalance, Config, Endpoint, IoMode, Loaded, Setting};
 use crate::coordinator;
 use crate::kafka::{self, KafkaContext};
@@ -59,6 +61,8 @@ pub enum ServerError {
         "node id {0} is in use by another running process of this cluster; give this node another `node.id`, or stop that process first"
     )]
     IdInUse(u32),
+    #[error("cannot join the cluster")]
+    UnsupportedLevel(#[source] UnsupportedLevel),
 }
 
 /// What the process does after an orderly shutdown.
@@ -385,6 +389,7 @@ impl NodeLifecycle {
         };
         self.shard
             .set_membership(membership(&self.config, &identity));
+        let version = version::keep_registered(self.broker.clone(), identity.incarnation);
         let registration = Registration::new(
             this_node(&self.config, &identity, &self.addresses),
             identity,
@@ -397,6 +402,7 @@ impl NodeLifecycle {
         tokio::select! {
             () = registration.run(configured_members(&self.config), self.updates, stopping) => {}
             () = fence => {}
+            () = version => {}
         }
     }
 
@@ -413,7 +419,10 @@ impl NodeLifecycle {
             &self.waiting_for,
         );
         let identity = bootstrapper.bootstrap_or_join(self.identity.clone()).await;
-        let identity = identity.map_err(|IdInUse| ServerError::IdInUse(self.config.node.id))?;
+        let identity = identity.map_err(|error| match error {
+            JoinError::IdInUse => ServerError::IdInUse(self.config.node.id),
+            JoinError::UnsupportedLevel(level) => ServerError::UnsupportedLevel(level),
+        })?;
         let (data_dir, written) = (self.data_dir.clone(), identity.clone());
         let write = move || data_dir.write_identity(&written);
         let wrote = tokio::task::spawn_blocking(write).await;

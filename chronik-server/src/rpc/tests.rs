@@ -14,7 +14,14 @@ fn requests_and_replies_round_trip() {
     };
     for request in [
         Request::Probe { peers: 7 },
-        Request::Join { directory: [5; 16] },
+        Request::Join {
+            directory: [5; 16],
+            levels: None,
+        },
+        Request::Join {
+            directory: [5; 16],
+            levels: Some(LevelRange::supported()),
+        },
         Request::Propose(proposal),
         Request::LeaderAndIsr(vec![LeaderAndIsr {
             group: GroupUid(1030),
@@ -69,6 +76,7 @@ fn requests_and_replies_round_trip() {
             incarnation: 2,
             cluster_id: "green".into(),
         },
+        Reply::UnsupportedLevel(FeatureLevel(9)),
         Reply::Accepted,
         Reply::MemberStatus(MemberStatus::Current),
         Reply::MemberStatus(MemberStatus::Replaced),

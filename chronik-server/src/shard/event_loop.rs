@@ -582,9 +582,8 @@ impl Shard {
     fn publish_health(&mut self) {
         if let Some(me) = self.metadata.identity() {
             let is_alive = |node| self.elections.liveness().is_alive(node);
-            let lost_entries = self.peers.lost_entries();
             self.health
-                .publish(me, &self.replicas, &self.log, lost_entries, is_alive);
+                .publish(me, &self.replicas, &self.log, &self.peers, is_alive);
         }
     }
 

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::log_io::LogIo;
+use super::peer_io::PeerIo;
 use super::readiness::Readiness;
 use super::replica::{Replica, ReplicaTable};
 use crate::rpc::LostEntries;
@@ -62,7 +63,7 @@ impl HealthMonitor {
         me: ReplicaId,
         replicas: &ReplicaTable,
         log: &LogIo,
-        lost_entries: Option<LostEntries>,
+        peers: &PeerIo,
         is_alive: impl Fn(NodeId) -> bool,
     ) {
         self.readiness.check_all(me, replicas);
@@ -79,12 +80,12 @@ impl HealthMonitor {
             None => None,
         };
         let health = Health {
-            not_ready,
+            not_ready: peers.unsupported().map(str::to_owned).or(not_ready),
             has_metadata_leader: replicas
                 .get(GroupUid::META)
                 .and_then(Replica::leader)
                 .is_some(),
-            lost_entries,
+            lost_entries: peers.lost_entries(),
         };
         self.health
             .send_if_modified(|published| std::mem::replace(published, health.clone()) != health);

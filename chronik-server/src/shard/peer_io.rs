@@ -4,13 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chronik_core::feature::LevelRange;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
 use chronik_core::raft::{
     InvalidMessage, announces_initial_leader, is_vote_request, payload_bytes,
 };
 use chronik_records::batch;
-use tracing::warn;
+use tracing::{error, warn};
 
 use super::replica::{Replica, ReplicaTable, batches_of};
 use crate::peer::{GroupMessage, Lane, Peers};
@@ -25,6 +26,8 @@ pub(crate) struct PeerIo {
     logged_at: Option<Instant>,
     /// The latest report that this node acknowledged entries which are not in its log.
     lost_entries: Option<(LostEntries, Instant)>,
+    /// Why this program cannot follow the metadata log, and when the leader last sent what it cannot decode.
+    unsupported: Option<(String, Instant)>,
     metrics: Arc<Metrics>,
 }
 
@@ -33,7 +36,7 @@ const EARLY_MESSAGE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_EARLY_MESSAGES: usize = 16 * 1024;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A leader repeats a true report with every heartbeat.
-const LOST_ENTRIES_EXPIRE_AFTER: Duration = Duration::from_secs(5);
+const REPORT_EXPIRES_AFTER: Duration = Duration::from_secs(5);
 
 impl PeerIo {
     pub(crate) fn new(peers: Peers, metrics: Arc<Metrics>) -> PeerIo {
@@ -42,6 +45,7 @@ impl PeerIo {
             early_messages: VecDeque::new(),
             logged_at: None,
             lost_entries: None,
+            unsupported: None,
             metrics,
         }
     }
@@ -152,6 +156,17 @@ impl PeerIo {
     ) {
         let now = Instant::now();
         self.metrics.raft.invalid_messages.increment();
+        if matches!(reason, InvalidMessage::Unsupported { .. }) {
+            let text = format!(
+                "the node cannot follow the metadata log that node {from} sends: {reason}; it supports feature {}, so upgrade it to the version of node {from}",
+                LevelRange::supported()
+            );
+            if self.unsupported().is_none() {
+                error!("{text}");
+            }
+            self.unsupported = Some((text, now));
+            return;
+        }
         if self.logged_at.is_none_or(|at| now - at >= LOG_INTERVAL) {
             self.logged_at = Some(now);
             warn!(%from, partition = %replicas.name(group), "dropped an invalid Raft message: {reason}");
@@ -169,7 +184,13 @@ impl PeerIo {
 
     pub(crate) fn lost_entries(&self) -> Option<LostEntries> {
         let (lost, reported_at) = self.lost_entries?;
-        (reported_at.elapsed() < LOST_ENTRIES_EXPIRE_AFTER).then_some(lost)
+        (reported_at.elapsed() < REPORT_EXPIRES_AFTER).then_some(lost)
+    }
+
+    /// Why this program is too old for its cluster, if it is.
+    pub(crate) fn unsupported(&self) -> Option<&str> {
+        let (text, reported_at) = self.unsupported.as_ref()?;
+        (reported_at.elapsed() < REPORT_EXPIRES_AFTER).then_some(text)
     }
 
     fn hold_early_message(&mut self, group: GroupUid, message: Message) {

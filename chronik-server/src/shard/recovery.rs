@@ -70,6 +70,9 @@ impl Replay {
             };
             replayed.trim(trim, recovered.trim.offset as i64);
         }
+        if let Replayed::Metadata { stored, .. } = &replayed {
+            MetadataReplica::check_entries(&stored.tail)?;
+        }
         let state = replayed.into_state(&settings(creation.replica));
         Ok((state, creation.nodes()))
     }

@@ -10,6 +10,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use chronik_core::feature::UnsupportedLevel;
+
 use crate::config::Config;
 
 pub use identity::Identity;
@@ -49,6 +51,14 @@ pub enum DataDirError {
         found: u64,
         /// The newest format this version knows.
         known: u64,
+    },
+    /// Its cluster has finalized an upgrade to a later version.
+    #[error("cannot use the data directory {}", path.display())]
+    UnsupportedLevel {
+        /// The directory.
+        path: PathBuf,
+        /// The level written there.
+        source: UnsupportedLevel,
     },
     /// An earlier version wrote it, in a format that this one does not read.
     #[error(

@@ -125,6 +125,8 @@ pub(crate) const COMMANDS: &[Entry] = &[
     write("cluster down", "LocalCluster", Needs::Nothing),
     destructive("cluster reset", "LocalCluster", Needs::Nothing),
     bare("cluster logs", Needs::Nothing),
+    read("upgrade status", "UpgradeStatus", Needs::Admin),
+    destructive("upgrade finalize", "UpgradeFinalized", Needs::Admin),
     read("context list", "ContextList", Needs::Nothing),
     read("context show", "Context", Needs::Nothing),
     write("context add", "Context", Needs::Nothing),
@@ -208,6 +210,11 @@ pub(crate) const KINDS: &[(&str, MakeSchema)] = &[
     ("Topic", schema::<topic::TopicDescription>),
     ("TopicList", schema::<topic::TopicList>),
     ("Trimmed", schema::<topic::Trimmed>),
+    (
+        "UpgradeFinalized",
+        schema::<chronik_admin::v1::UpgradeFinalized>,
+    ),
+    ("UpgradeStatus", schema::<chronik_admin::v1::UpgradeStatus>),
     ("Verification", schema::<chronik_admin::v1::Verification>),
     ("Version", schema::<version::Version>),
 ];

@@ -28,6 +28,7 @@ pub(crate) mod schema;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod topic;
+pub(crate) mod upgrade;
 pub(crate) mod version;
 pub(crate) mod wait;
 

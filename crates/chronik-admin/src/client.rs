@@ -26,6 +26,7 @@ use crate::v1::placement_client::PlacementClient;
 use crate::v1::raft_client::RaftClient;
 use crate::v1::snapshots_client::SnapshotsClient;
 use crate::v1::topics_client::TopicsClient;
+use crate::v1::upgrade_client::UpgradeClient;
 
 /// Timeouts.
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +83,7 @@ services! {
     configs: ConfigsClient,
     groups: GroupsClient,
     snapshots: SnapshotsClient,
+    upgrade: UpgradeClient,
 }
 
 /// Tries one node after another until one responds; an unresponsive node adds little delay if others are up. Only for

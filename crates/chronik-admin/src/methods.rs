@@ -120,6 +120,18 @@ pub const METHODS: &[Method] = &[
             "Streams cluster events as the queried node observes them, optionally starting in the past.",
         )
     },
+    read::<v1::UpgradeStatusRequest, v1::UpgradeStatus>(
+        "Upgrade",
+        "Status",
+        "/v1/upgrade/status",
+        "The feature level, the levels that each node supports, and what prevents finalizing.",
+    ),
+    destructive::<v1::FinalizeUpgradeRequest, v1::UpgradeFinalized>(
+        "Upgrade",
+        "Finalize",
+        "/v1/upgrade/finalize",
+        "Raises the feature level if every member supports it; older programs are refused afterwards.",
+    ),
     read::<v1::RaftStatusRequest, v1::RaftStatus>(
         "Raft",
         "Status",

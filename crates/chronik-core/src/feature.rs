@@ -11,7 +11,9 @@
 
 use std::fmt;
 
-use crate::wire::{Reader, WireError};
+use chronik_fault::FeatureFaults;
+
+use crate::wire::{Reader, WireError, Writer};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeatureLevel(pub u16);
@@ -23,13 +25,14 @@ impl FeatureLevel {
 
     /// The highest level that this program supports, at which new clusters begin.
     pub fn newest() -> FeatureLevel {
-        FeatureLevel::V2
+        let cap = FeatureFaults::installed().max_level;
+        cap.map_or(FeatureLevel::V2, FeatureLevel)
     }
 
     /// Reads a level, and rejects one that this program does not support.
     pub fn read(input: &mut Reader<'_>) -> Result<FeatureLevel, WireError> {
         let level = FeatureLevel(input.u16()?);
-        match (FeatureLevel::V1..=FeatureLevel::newest()).contains(&level) {
+        match LevelRange::supported().contains(level) {
             true => Ok(level),
             false => Err(input.unknown("feature level", level.0.into())),
         }
@@ -37,7 +40,9 @@ impl FeatureLevel {
 
     /// Checks that a cluster at this level may use a feature.
     pub fn require(self, feature: Feature) -> Result<(), FeatureDisabled> {
-        match self >= feature.level() {
+        let is_skipped =
+            feature == Feature::NodeVersions && FeatureFaults::installed().skips_version_gate;
+        match self >= feature.level() || is_skipped {
             true => Ok(()),
             false => Err(FeatureDisabled {
                 feature,
@@ -52,6 +57,63 @@ impl fmt::Display for FeatureLevel {
         self.0.fmt(f)
     }
 }
+
+/// The feature levels that a program supports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LevelRange {
+    pub min: FeatureLevel,
+    pub max: FeatureLevel,
+}
+
+impl LevelRange {
+    /// The range of a program that reports none.
+    pub const V1_ONLY: LevelRange = LevelRange {
+        min: FeatureLevel::V1,
+        max: FeatureLevel::V1,
+    };
+
+    /// The range of this program.
+    pub fn supported() -> LevelRange {
+        LevelRange {
+            min: FeatureLevel::V1,
+            max: FeatureLevel::newest(),
+        }
+    }
+
+    pub fn contains(self, level: FeatureLevel) -> bool {
+        (self.min..=self.max).contains(&level)
+    }
+
+    pub fn write(self, out: &mut Writer) -> &mut Writer {
+        out.u16(self.min.0).u16(self.max.0)
+    }
+
+    /// Accepts any levels: a newer program has some that this one does not know.
+    pub fn read(input: &mut Reader<'_>) -> Result<LevelRange, WireError> {
+        Ok(LevelRange {
+            min: FeatureLevel(input.u16()?),
+            max: FeatureLevel(input.u16()?),
+        })
+    }
+}
+
+/// Reads "level 1" or "levels 1 to 2".
+impl fmt::Display for LevelRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.min == self.max {
+            true => write!(f, "level {}", self.min),
+            false => write!(f, "levels {} to {}", self.min, self.max),
+        }
+    }
+}
+
+/// This program cannot be a member of a cluster at this level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster is at feature level {0}, and this program supports only {supported}; start a version that supports level {0}: a finalized upgrade cannot be rolled back",
+    supported = LevelRange::supported()
+)]
+pub struct UnsupportedLevel(pub FeatureLevel);
 
 macro_rules! features {
     ($($variant:ident $level:ident $description:literal,)+) => {

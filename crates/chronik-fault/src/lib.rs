@@ -91,6 +91,36 @@ impl Planted {
     }
 }
 
+/// Changes to a process's feature levels, for the tests of upgrades. They hold for the whole process, because its
+/// decoders consult them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FeatureFaults {
+    /// Makes the process an older program, which supports no level above this one.
+    pub max_level: Option<u16>,
+    /// Removes one feature gate: the node registers its version at every level.
+    pub skips_version_gate: bool,
+}
+
+#[cfg(feature = "plant")]
+static FEATURE_FAULTS: std::sync::OnceLock<FeatureFaults> = std::sync::OnceLock::new();
+
+impl FeatureFaults {
+    /// Only the first call has an effect.
+    #[cfg(feature = "plant")]
+    pub fn install(self) {
+        FEATURE_FAULTS.get_or_init(|| self);
+    }
+
+    #[inline]
+    pub fn installed() -> FeatureFaults {
+        #[cfg(feature = "plant")]
+        if let Some(faults) = FEATURE_FAULTS.get() {
+            return *faults;
+        }
+        FeatureFaults::default()
+    }
+}
+
 /// No fault has this name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownFault(pub String);

@@ -69,6 +69,16 @@ impl Node {
         &self.launch.log
     }
 
+    /// Replaces the program, and sets environment variables, from the next start on.
+    pub fn set_program(&mut self, program: PathBuf, variables: &[(&str, &str)]) {
+        self.launch.program = program;
+        let environment = &mut self.launch.environment;
+        for (name, value) in variables {
+            environment.retain(|(known, _)| known != name);
+            environment.push(((*name).to_owned(), (*value).to_owned()));
+        }
+    }
+
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Process::pid)
     }

@@ -13,6 +13,7 @@ mod rebalancer;
 mod snapshots;
 mod startup;
 mod topics;
+mod upgrade;
 
 use std::sync::Arc;
 
@@ -41,6 +42,7 @@ use placement::PlacementService;
 use raft::RaftService;
 use snapshots::SnapshotService;
 use topics::TopicService;
+use upgrade::UpgradeService;
 
 pub(crate) use rebalancer::Rebalancer;
 pub use snapshots::{inspect_file, verify_file};
@@ -84,6 +86,7 @@ pub(crate) struct AdminServices {
     fanout: Arc<Fanout>,
     node: NodeService,
     cluster: ClusterService,
+    upgrade: UpgradeService,
     raft: RaftService,
     placement: PlacementService,
     topics: TopicService,
@@ -114,6 +117,7 @@ impl AdminServices {
         AdminServices {
             node: NodeService::new(fanout.clone(), broker.clone(), local.clone()),
             cluster: ClusterService::new(fanout.clone(), broker.clone(), peers, events),
+            upgrade: UpgradeService::new(fanout.clone(), broker.clone()),
             raft: RaftService::new(fanout.clone(), broker.clone(), shard),
             placement: PlacementService::new(fanout.clone(), broker.clone()),
             topics: TopicService::new(fanout.clone(), broker.clone()),
@@ -128,6 +132,7 @@ impl AdminServices {
     accessors!(
         node: NodeService,
         cluster: ClusterService,
+        upgrade: UpgradeService,
         raft: RaftService,
         placement: PlacementService,
         topics: TopicService,

@@ -8,6 +8,7 @@ use chronik_admin::v1::placement_server::{Placement, PlacementServer};
 use chronik_admin::v1::raft_server::{Raft, RaftServer};
 use chronik_admin::v1::snapshots_server::{Snapshots, SnapshotsServer};
 use chronik_admin::v1::topics_server::{Topics, TopicsServer};
+use chronik_admin::v1::upgrade_server::{Upgrade, UpgradeServer};
 use chronik_admin::v1::*;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
@@ -37,6 +38,7 @@ pub(super) async fn serve(api: Api, request: Request<Incoming>) -> Response<Body
     let response = match service {
         "chronik.admin.v1.Node" => serve!(NodeServer, max_bytes),
         "chronik.admin.v1.Cluster" => serve!(ClusterServer, max_bytes),
+        "chronik.admin.v1.Upgrade" => serve!(UpgradeServer, max_bytes),
         "chronik.admin.v1.Raft" => serve!(RaftServer, max_bytes),
         "chronik.admin.v1.Placement" => serve!(PlacementServer, limits::ADMIN_PLAN_BYTES),
         "chronik.admin.v1.Topics" => serve!(TopicsServer, max_bytes),

@@ -17,6 +17,10 @@ macro_rules! for_each_method {
                 View: view(ClusterViewRequest) -> ClusterView;
                 Health: health(HealthRequest) -> Health;
             }
+            Upgrade in upgrade {
+                Status: status(UpgradeStatusRequest) -> UpgradeStatus;
+                Finalize: finalize(FinalizeUpgradeRequest) -> UpgradeFinalized;
+            }
             Raft in raft {
                 Status: status(RaftStatusRequest) -> RaftStatus;
                 History: history(RaftHistoryRequest) -> RaftHistory;

@@ -83,7 +83,9 @@ pub(crate) struct Started {
 pub(crate) enum StartError {
     #[error("the log cannot be opened")]
     Log(#[from] chronik_wal::OpenError),
-    #[error("this version cannot decode the stored state of {group}")]
+    #[error(
+        "this version cannot decode the stored state of {group}; start the version that wrote it, or a later one"
+    )]
     State {
         group: GroupName,
         #[source]

@@ -76,8 +76,8 @@ impl MetadataReplica {
     pub(crate) fn apply(&mut self, entry: &Entry) -> Option<Applied> {
         self.applied = entry.index;
         let applied = (!entry.data.is_empty()).then(|| {
-            let proposal =
-                Proposal::decode(&entry.data).expect("proposals are validated on receipt");
+            let proposal = Proposal::decode(&entry.data)
+                .expect("proposals are validated on receipt and on recovery");
             let registered = match &proposal.command {
                 Command::RegisterNode(node) => {
                     let before = self.catalog.nodes.get(&node.id);
@@ -101,17 +101,25 @@ impl MetadataReplica {
 
     /// Processes a peer's message, unless it carries a command or a catalog that could not be applied.
     pub(super) fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
-        let install = Install::from_message(&message);
-        if install.is_some_and(|install| Catalog::decode(&install.state).is_err()) {
-            return Err(InvalidMessage::Snapshot);
-        }
-        let is_readable = |entry: &Entry| {
-            entry.data.is_empty() || changes_members(entry) || Proposal::decode(&entry.data).is_ok()
+        let classify = |error, malformed| match error {
+            WireError::Unknown { what, value, .. } => InvalidMessage::Unsupported { what, value },
+            _ => malformed,
         };
-        if !self.group.new_entries(&message).iter().all(is_readable) {
-            return Err(InvalidMessage::Payload);
+        if let Some(install) = Install::from_message(&message) {
+            Catalog::decode(&install.state)
+                .map_err(|error| classify(error, InvalidMessage::Snapshot))?;
         }
+        Self::check_entries(self.group.new_entries(&message))
+            .map_err(|error| classify(error, InvalidMessage::Payload))?;
         self.group.step(message)
+    }
+
+    /// Checks that this program could apply these entries.
+    pub(crate) fn check_entries(entries: &[Entry]) -> Result<(), WireError> {
+        entries
+            .iter()
+            .filter(|entry| !entry.data.is_empty() && !changes_members(entry))
+            .try_for_each(|entry| Proposal::decode(&entry.data).map(drop))
     }
 
     pub(super) fn drain(&mut self, out: &mut Vec<Action<Ticket>>) {

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
+use chronik_core::feature::{FeatureLevel, LevelRange, UnsupportedLevel};
 use toml::de::{DeTable, DeValue};
 use uuid::Uuid;
 
@@ -18,6 +19,8 @@ pub(super) const FILE: &str = "meta.toml";
 pub struct Identity {
     /// The cluster id, which never changes; empty until this node has learned it.
     pub cluster_id: String,
+    /// The highest feature level of the cluster that this node has seen. An older program refuses the directory.
+    pub feature_level: FeatureLevel,
     /// The node id.
     pub node_id: u32,
     /// Random, and different after the directory was wiped: it distinguishes old segment files from new ones.
@@ -52,6 +55,7 @@ impl Identity {
     pub(crate) fn unjoined(config: &Config) -> Self {
         Self {
             cluster_id: String::new(),
+            feature_level: FeatureLevel::V1,
             node_id: config.node.id,
             node_uuid: Uuid::new_v4().into_bytes(),
             incarnation: 0,
@@ -94,7 +98,7 @@ impl Identity {
                 known: FORMAT,
             });
         }
-        if format < FORMAT {
+        if format < FORMAT_OF_LEVEL_1 {
             return Err(DataDirError::OlderFormat {
                 path: directory.to_owned(),
                 found: format,
@@ -104,7 +108,21 @@ impl Identity {
         if !has_valid_checksum(&text) {
             return Err(damaged("it does not match its checksum".to_owned()));
         }
-        Self::from_fields(&fields).map(Some).map_err(damaged)
+        let feature_level = match format {
+            FORMAT_OF_LEVEL_1 => FeatureLevel::V1,
+            _ => {
+                let level = fields.number("feature_level").map_err(damaged)?;
+                FeatureLevel(u16::try_from(level).unwrap_or(u16::MAX))
+            }
+        };
+        if !LevelRange::supported().contains(feature_level) {
+            return Err(DataDirError::UnsupportedLevel {
+                path: directory.to_owned(),
+                source: UnsupportedLevel(feature_level),
+            });
+        }
+        let identity = Self::from_fields(&fields, feature_level);
+        identity.map(Some).map_err(damaged)
     }
 
     /// Writes the identity atomically, even across a power failure.
@@ -126,9 +144,13 @@ impl Identity {
     }
 
     fn text(&self) -> String {
+        let format = match self.feature_level {
+            FeatureLevel::V1 => format!("format = {FORMAT_OF_LEVEL_1}"),
+            level => format!("format = {FORMAT}\nfeature_level = {level}"),
+        };
         format!(
             "# Whose data this is. Do not edit it or copy it to another node.\n\
-             format = {FORMAT}\n\
+             {format}\n\
              cluster_id = \"{}\"\n\
              node_id = {}\n\
              node_uuid = \"{}\"\n\
@@ -146,11 +168,12 @@ impl Identity {
         )
     }
 
-    fn from_fields(fields: &Fields<'_>) -> Result<Self, String> {
+    fn from_fields(fields: &Fields<'_>, feature_level: FeatureLevel) -> Result<Self, String> {
         let node_id = fields.number("node_id")?;
         let node_uuid = fields.text("node_uuid")?;
         Ok(Self {
             cluster_id: fields.text("cluster_id")?.to_owned(),
+            feature_level,
             node_id: u32::try_from(node_id).map_err(|_| "`node_id` is too large".to_owned())?,
             node_uuid: Uuid::parse_str(node_uuid)
                 .map_err(|error| format!("`node_uuid`: {error}"))?
@@ -168,7 +191,9 @@ impl Identity {
 }
 
 /// The format of everything in the data directory.
-const FORMAT: u64 = 2;
+const FORMAT: u64 = 3;
+/// It has no `feature_level`.
+const FORMAT_OF_LEVEL_1: u64 = 2;
 
 /// The last line is the CRC-32C of all lines before it.
 fn with_checksum(lines: &str) -> String {

@@ -73,14 +73,35 @@ fn another_node_or_cluster_is_rejected_with_the_fix() {
 fn a_newer_format_is_rejected_before_parsing() {
     let (_scratch, config) = scratch();
     drop(DataDir::open(&config).expect("created"));
-    fs::write(meta_of(&config), "format = 3\nowner = []\n").expect("written");
+    fs::write(meta_of(&config), "format = 4\nowner = []\n").expect("written");
     assert!(matches!(
         rejection(&config),
         DataDirError::NewerFormat {
-            found: 3,
-            known: 2,
+            found: 4,
+            known: 3,
             ..
         }
+    ));
+}
+
+#[test]
+fn the_feature_level_is_stored_from_level_2_on_and_an_unsupported_one_is_rejected() {
+    use chronik_core::feature::FeatureLevel;
+
+    let (_scratch, config) = scratch();
+    let (data_dir, mut identity) = DataDir::open(&config).expect("created");
+    let text = fs::read_to_string(meta_of(&config)).expect("read");
+    assert!(text.contains("\nformat = 2\ncluster_id = "), "{text}");
+    identity.feature_level = FeatureLevel::newest();
+    data_dir.write_identity(&identity).expect("written");
+    let read = Identity::read(data_dir.path()).expect("read");
+    assert_eq!(read.as_ref(), Some(&identity));
+    identity.feature_level.0 += 1;
+    data_dir.write_identity(&identity).expect("written");
+    drop(data_dir);
+    assert!(matches!(
+        rejection(&config),
+        DataDirError::UnsupportedLevel { .. }
     ));
 }
 

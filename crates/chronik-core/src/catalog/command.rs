@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Node;
+use super::{Node, NodeVersion};
 use crate::feature::{Feature, FeatureLevel};
 use crate::ids::{NodeId, TopicId};
 use crate::wire::{Reader, WireError, Writer};
@@ -25,6 +25,14 @@ pub enum Command {
     },
     /// Registers a node's addresses; repeated whenever they change.
     RegisterNode(Node),
+    /// Registers the program that a node runs; repeated whenever it changes.
+    RegisterVersion(NodeVersion),
+    /// Raises the feature level, provided that `nodes` shows that every member supports it. An older program cannot
+    /// decode this command, so its proposer checks first.
+    FinalizeUpgrade {
+        level: FeatureLevel,
+        nodes: Vec<NodeVersion>,
+    },
     /// `max_partitions` is the proposing node's cap on the cluster's partitions. It is part of the command so that all
     /// nodes reach the same result, regardless of their own configuration.
     CreateTopics {
@@ -176,7 +184,9 @@ impl Command {
     /// The feature that the cluster's level must allow before the command is proposed; none if every level does.
     pub fn feature(&self) -> Option<Feature> {
         match self {
+            Command::RegisterVersion(_) => Some(Feature::NodeVersions),
             Command::Bootstrap { .. }
+            | Command::FinalizeUpgrade { .. }
             | Command::Admit { .. }
             | Command::RegisterNode(_)
             | Command::CreateTopics { .. }
@@ -219,6 +229,11 @@ impl Command {
             Command::RegisterNode(node) => {
                 out.u8(2);
                 write_node(&mut out, node);
+            }
+            Command::RegisterVersion(version) => version.write(out.u8(66)),
+            Command::FinalizeUpgrade { level, nodes } => {
+                out.u8(65).u16(level.0).count(nodes.len());
+                nodes.iter().for_each(|version| version.write(&mut out));
             }
             Command::CreateTopics {
                 topics,
@@ -302,6 +317,11 @@ impl Command {
                 directory: input.array()?,
             },
             2 => Command::RegisterNode(read_node(&mut input)?),
+            65 => Command::FinalizeUpgrade {
+                level: FeatureLevel::read(&mut input)?,
+                nodes: NodeVersion::read_all(&mut input)?,
+            },
+            66 => Command::RegisterVersion(NodeVersion::read(&mut input)?),
             3 => Command::CreateTopics {
                 max_partitions: input.u32()?,
                 topics: read_all(&mut input, 26, read_new_topic)?,
@@ -369,6 +389,10 @@ impl Command {
             },
             other => return Err(input.unknown("command", other.into())),
         };
+        // True only for a test's stand-in for an older program.
+        if (command.feature()).is_some_and(|feature| feature.level() > FeatureLevel::newest()) {
+            return Err(input.unknown("command", bytes[1].into()));
+        }
         input.end()?;
         Ok(command)
     }

@@ -7,6 +7,7 @@ pub mod name;
 mod reassignment;
 mod restore_cluster;
 pub mod topic_config;
+mod upgrade;
 
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ pub use command::{
     Command, Destination, DrainMark, NewTopic, Origin, Precondition, Proposal, Reassignment,
     ReassignmentPlan,
 };
+pub use upgrade::{NodeVersion, UpgradeError};
 
 /// The cluster metadata. `version` increases with every applied command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +36,8 @@ pub struct Catalog {
     /// Nodes write only what this level allows. It never decreases.
     pub feature_level: FeatureLevel,
     pub nodes: OrdMap<NodeId, Arc<Node>>,
+    /// The program that each node last registered; empty at feature level 1.
+    pub versions: OrdMap<NodeId, NodeVersion>,
     pub topics: OrdMap<Arc<str>, Arc<Topic>>,
     names: OrdMap<TopicId, Arc<str>>,
     /// Partitions of all topics that are not internal. Derived from `topics`, so that creating a topic scans none.
@@ -145,6 +149,8 @@ pub enum TopicOutcome {
 pub enum CatalogError {
     #[error(transparent)]
     FeatureDisabled(#[from] FeatureDisabled),
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeError),
     #[error("topic {0} already exists")]
     TopicExists(Arc<str>),
     #[error(
@@ -213,6 +219,7 @@ impl Default for Catalog {
             cluster_id: "".into(),
             feature_level: FeatureLevel::V1,
             nodes: OrdMap::new(),
+            versions: OrdMap::new(),
             topics: OrdMap::new(),
             names: OrdMap::new(),
             user_partitions: 0,
@@ -361,6 +368,8 @@ impl Catalog {
             } => self.bootstrap(cluster_id, voters, &seen, feature_level),
             Command::Admit { node, directory } => self.admit(node, directory),
             Command::RegisterNode(node) => self.register(node),
+            Command::RegisterVersion(version) => self.register_version(version),
+            Command::FinalizeUpgrade { level, nodes } => self.finalize_upgrade(level, nodes),
             Command::CreateTopics {
                 topics,
                 max_partitions,
@@ -439,7 +448,10 @@ impl Catalog {
         out.count(self.paused.len());
         self.paused.iter().for_each(|id| _ = out.u64(*id));
         if self.feature_level >= FeatureLevel::V2 {
-            // The state that level 2 adds.
+            out.count(self.versions.len());
+            for version in self.versions.values() {
+                version.write(&mut out);
+            }
         }
         out.finish()
     }
@@ -491,7 +503,9 @@ impl Catalog {
             catalog.paused = paused.into_iter().collect();
         }
         if catalog.feature_level >= FeatureLevel::V2 {
-            // The state that level 2 adds.
+            for version in NodeVersion::read_all(&mut input)? {
+                catalog.versions.insert(version.node, version);
+            }
         }
         input.end()?;
         Ok(catalog)

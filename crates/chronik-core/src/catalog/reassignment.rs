@@ -227,6 +227,7 @@ impl Catalog {
             return Outcome::Rejected(CatalogError::NodeHasReplicas { node, partitions });
         }
         self.nodes.remove(&node);
+        self.versions.remove(&node);
         self.drained.remove(&node);
         if let Some(latest) = self.incarnations.get_mut(&node) {
             latest.has_ended = true;

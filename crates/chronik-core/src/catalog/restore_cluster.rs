@@ -60,6 +60,7 @@ impl Catalog {
             cluster_id: cluster_id.into(),
             feature_level: self.feature_level,
             nodes: OrdMap::new(),
+            versions: OrdMap::new(),
             topics,
             names: self.names.clone(),
             user_partitions: self.user_partitions,

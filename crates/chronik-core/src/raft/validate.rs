@@ -41,6 +41,9 @@ pub enum InvalidMessage {
     Payload,
     #[error("its snapshot is malformed")]
     Snapshot,
+    /// A catalog command or a snapshot that only a newer program can decode.
+    #[error("this version does not know {what} {value}")]
+    Unsupported { what: &'static str, value: u64 },
 }
 
 impl RaftGroup {

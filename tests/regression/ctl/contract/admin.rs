@@ -97,6 +97,8 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
         "Cluster.View" => respond(cluster.view()),
         "Cluster.Health" => respond(cluster.verdict()),
         "Cluster.Events" => respond(event()),
+        "Upgrade.Status" => respond(upgrade_status(cluster)),
+        "Upgrade.Finalize" => finalize_upgrade(cluster, request.read()),
         "Raft.Status" => raft_status(cluster, request.read()),
         "Raft.History" => respond(history(cluster)),
         "Raft.StepDown" => step_down(cluster, request.read()),
@@ -132,6 +134,47 @@ pub(super) fn mutate(
         cluster.change(name);
     }
     Ok(outcome)
+}
+
+fn upgrade_status(cluster: &FakeCluster) -> UpgradeStatus {
+    let program = |node_id: u64| {
+        let reachable = cluster.is_reachable(node_id);
+        NodeProgram {
+            node_id,
+            reachable,
+            version: reachable.then(|| "1.1.0".to_owned()),
+            levels: reachable.then_some(FeatureLevels { min: 1, max: 2 }),
+        }
+    };
+    let absent = NODES
+        .into_iter()
+        .filter(|node| !cluster.is_reachable(*node));
+    UpgradeStatus {
+        cluster_id: CLUSTER.to_owned(),
+        level: 1,
+        target_level: 2,
+        pending_features: vec!["a new feature".to_owned()],
+        blockers: absent
+            .map(|node| format!("node {node} has not reported its feature levels"))
+            .collect(),
+        nodes: NODES.into_iter().map(program).collect(),
+    }
+}
+
+fn finalize_upgrade(cluster: &FakeCluster, request: FinalizeUpgradeRequest) -> Outcome {
+    let precondition = (request.expect, request.dry_run);
+    mutate(cluster, "Upgrade.Finalize", precondition, || {
+        if let Some(blocker) = upgrade_status(cluster).blockers.first() {
+            let message = format!("UPGRADE_BLOCKED: {blocker}");
+            return Err(AdminError::new(Code::Blocked, message).hint("chronikctl upgrade status"));
+        }
+        respond(UpgradeFinalized {
+            previous_level: 1,
+            level: request.level,
+            dry_run: request.dry_run,
+            catalog_version: 30,
+        })
+    })
 }
 
 fn node_config(request: NodeConfigRequest) -> NodeConfig {

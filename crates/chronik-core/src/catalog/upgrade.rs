@@ -1,0 +1,245 @@
+//! The programs that the nodes run, and the decision to raise the cluster's feature level.
+
+use std::collections::BTreeSet;
+
+use super::{Catalog, CatalogError, Outcome, command};
+use crate::feature::{FeatureLevel, LevelRange};
+use crate::ids::NodeId;
+use crate::wire::{Reader, WireError, Writer};
+
+/// The program that an incarnation of a node runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeVersion {
+    pub node: NodeId,
+    pub incarnation: u64,
+    pub version: String,
+    pub levels: LevelRange,
+}
+
+/// Why the feature level cannot be set.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UpgradeError {
+    #[error("the cluster is at feature level {current}, which cannot be lowered to {level}")]
+    Downgrade {
+        current: FeatureLevel,
+        level: FeatureLevel,
+    },
+    #[error("node {0} has not reported its feature levels; start it, or decommission it")]
+    NotReported(NodeId),
+    #[error("node {node} supports only feature {levels}, not level {level}; upgrade it first")]
+    Unsupported {
+        node: NodeId,
+        levels: LevelRange,
+        level: FeatureLevel,
+    },
+}
+
+impl NodeVersion {
+    const MIN_BYTES: usize = 24;
+
+    pub(super) fn write(&self, out: &mut Writer) {
+        out.u64(self.node.0).u64(self.incarnation);
+        self.levels.write(out.text(&self.version));
+    }
+
+    pub(super) fn read(input: &mut Reader<'_>) -> Result<NodeVersion, WireError> {
+        Ok(NodeVersion {
+            node: NodeId(input.u64()?),
+            incarnation: input.u64()?,
+            version: input.text()?,
+            levels: LevelRange::read(input)?,
+        })
+    }
+
+    pub(super) fn read_all(input: &mut Reader<'_>) -> Result<Vec<NodeVersion>, WireError> {
+        command::read_all(input, NodeVersion::MIN_BYTES, NodeVersion::read)
+    }
+}
+
+impl Catalog {
+    /// Returns everything that prevents setting the feature level, given what the nodes report now.
+    ///
+    /// A registered version does not count: a node that is down may come back with an older program.
+    pub fn upgrade_blockers(
+        &self,
+        level: FeatureLevel,
+        reported: &[NodeVersion],
+    ) -> Vec<UpgradeError> {
+        let current = self.feature_level;
+        if level < current {
+            return vec![UpgradeError::Downgrade { current, level }];
+        }
+        if level == current {
+            return Vec::new();
+        }
+        let find_blocker = |node: NodeId| {
+            let is_of_node = |it: &&NodeVersion| it.node == node && self.is_current(it);
+            match reported.iter().find(is_of_node).map(|it| it.levels) {
+                None => Some(UpgradeError::NotReported(node)),
+                Some(levels) if levels.contains(level) => None,
+                Some(levels) => Some(UpgradeError::Unsupported {
+                    node,
+                    levels,
+                    level,
+                }),
+            }
+        };
+        // A bootstrap voter may never have registered.
+        let members: BTreeSet<&NodeId> = self.nodes.keys().chain(&self.meta_voters).collect();
+        members
+            .into_iter()
+            .copied()
+            .filter_map(find_blocker)
+            .collect()
+    }
+
+    pub(super) fn finalize_upgrade(
+        &mut self,
+        level: FeatureLevel,
+        reported: Vec<NodeVersion>,
+    ) -> Outcome {
+        if let Some(blocker) = self.upgrade_blockers(level, &reported).into_iter().next() {
+            return Outcome::Rejected(blocker.into());
+        }
+        if level > self.feature_level {
+            self.feature_level = level;
+            for version in reported {
+                self.register_version(version);
+            }
+        }
+        Outcome::Done
+    }
+
+    pub(super) fn register_version(&mut self, version: NodeVersion) -> Outcome {
+        if !self.is_current(&version) {
+            return Outcome::Rejected(CatalogError::StaleIncarnation {
+                node: version.node,
+                got: version.incarnation,
+                newest: self.incarnation(version.node),
+            });
+        }
+        self.versions.insert(version.node, version);
+        Outcome::Done
+    }
+
+    fn is_current(&self, version: &NodeVersion) -> bool {
+        version.incarnation == self.incarnation(version.node)
+            && self.ending(version.node, version.incarnation).is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::catalog::Command;
+
+    const V1: FeatureLevel = FeatureLevel::V1;
+    const V2: FeatureLevel = FeatureLevel::V2;
+
+    fn two_nodes_at_level_1() -> Catalog {
+        let mut catalog = Catalog::default();
+        catalog.apply(Command::Bootstrap {
+            cluster_id: "c".to_owned(),
+            voters: vec![NodeId(1), NodeId(2)],
+            seen: Vec::new(),
+            feature_level: V1,
+        });
+        catalog
+    }
+
+    fn version(node: u64, max: FeatureLevel) -> NodeVersion {
+        NodeVersion {
+            node: NodeId(node),
+            incarnation: 1,
+            version: "v".to_owned(),
+            levels: LevelRange { min: V1, max },
+        }
+    }
+
+    fn finalize(level: FeatureLevel, nodes: &[NodeVersion]) -> Command {
+        let nodes = nodes.to_vec();
+        Command::FinalizeUpgrade { level, nodes }
+    }
+
+    fn rejected(error: UpgradeError) -> Outcome {
+        Outcome::Rejected(error.into())
+    }
+
+    #[test]
+    fn the_level_rises_only_if_every_member_supports_it_and_never_falls() {
+        let mut catalog = two_nodes_at_level_1();
+        let absent = catalog.apply(finalize(V2, &[version(1, V2)]));
+        assert_eq!(absent, rejected(UpgradeError::NotReported(NodeId(2))));
+        let older = catalog.apply(finalize(V2, &[version(1, V2), version(2, V1)]));
+        let unsupported = UpgradeError::Unsupported {
+            node: NodeId(2),
+            levels: LevelRange::V1_ONLY,
+            level: V2,
+        };
+        assert_eq!(older, rejected(unsupported));
+        assert_eq!((catalog.feature_level, catalog.versions.len()), (V1, 0));
+
+        let all = [version(1, V2), version(2, FeatureLevel(3))];
+        for _ in 0..2 {
+            assert_eq!(catalog.apply(finalize(V2, &all)), Outcome::Done);
+        }
+        let (current, level) = (V2, V1);
+        let lowered = catalog.apply(finalize(V1, &all));
+        assert_eq!(
+            lowered,
+            rejected(UpgradeError::Downgrade { current, level })
+        );
+        assert_eq!((catalog.feature_level, catalog.versions.len()), (V2, 2));
+        assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+    }
+
+    #[test]
+    fn the_report_of_a_node_that_was_wiped_since_does_not_count() {
+        let mut catalog = two_nodes_at_level_1();
+        catalog.apply(Command::Admit {
+            node: NodeId(2),
+            directory: [7; 16],
+        });
+        let stale = catalog.apply(finalize(V2, &[version(1, V2), version(2, V2)]));
+        assert_eq!(stale, rejected(UpgradeError::NotReported(NodeId(2))));
+    }
+
+    #[test]
+    fn a_version_cannot_be_registered_at_level_1() {
+        let outcome = two_nodes_at_level_1().apply(Command::RegisterVersion(version(1, V2)));
+        assert!(matches!(
+            outcome,
+            Outcome::Rejected(CatalogError::FeatureDisabled(_))
+        ));
+    }
+
+    #[test]
+    fn the_commands_have_their_golden_bytes() {
+        let node = "0100000000000000 0100000000000000 01000000 76 0100 0200";
+        for (command, header) in [
+            (finalize(V2, &[version(1, V2)]), "02 41 0200 01000000"),
+            (Command::RegisterVersion(version(1, V2)), "02 42"),
+        ] {
+            let bytes = command.encode();
+            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            assert_eq!(hex, [header, node].concat().replace(' ', ""));
+            assert_eq!(Command::decode(&bytes), Ok(command));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_damaged_command_is_rejected_or_harmless(at in any::<prop::sample::Index>(), byte: u8) {
+            let mut bytes = finalize(V2, &[version(1, V2), version(2, V2)]).encode().to_vec();
+            let at = at.index(bytes.len());
+            bytes[at] = byte;
+            if let Ok(command @ Command::FinalizeUpgrade { .. }) = Command::decode(&bytes) {
+                let mut catalog = two_nodes_at_level_1();
+                catalog.apply(command);
+                prop_assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+            }
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Rolling upgrades between two programs. The older one is this source with its highest feature level capped at 1.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use chronik_local::probe::{self, Metadata};
+use chronik_local::{ChronikOptions, Cluster, Node, wait};
+use serde_json::{Value, json};
+
+use crate::ctl::{self, Ended};
+use crate::random_kills::assert_nothing_is_lost_with;
+use crate::support::{TestDir, chaos_server, server, test_dir};
+
+const ALL: [usize; 3] = [1, 2, 3];
+const BOUND: Duration = Duration::from_secs(120);
+const TOPIC_ALREADY_EXISTS: i16 = 36;
+const REFUSAL: &str = "the cluster is at feature level 2, and this program supports only level 1";
+
+#[derive(Clone, Copy, Debug)]
+enum Program {
+    Older,
+    Newer,
+    /// The newer one with one feature gate removed.
+    Ungated,
+}
+
+/// How a node ends before its program is replaced.
+#[derive(Clone, Copy, Debug)]
+enum Shutdown {
+    /// The next program reads a checkpoint.
+    Graceful,
+    /// The next program replays the log.
+    Kill,
+    /// The next program receives snapshots.
+    Wipe,
+}
+
+#[test]
+#[ignore = "full: builds a second server"]
+fn upgrade_roll_back_upgrade_and_finalize_under_load_lose_nothing() {
+    use Shutdown::{Graceful, Kill, Wipe};
+    let dir = test_dir();
+    assert_nothing_is_lost_with(&older_options(&dir), |cluster| {
+        let mut topics = Vec::new();
+        // Node 1 is first, so that after a wipe its snapshots come from the other version.
+        for (program, shutdowns) in [
+            (Program::Newer, [Wipe, Graceful, Kill]),
+            (Program::Older, [Wipe, Kill, Graceful]),
+            (Program::Newer, [Graceful, Kill, Graceful]),
+        ] {
+            for (id, shutdown) in ALL.into_iter().zip(shutdowns) {
+                replace(cluster.node_mut(id), program, shutdown);
+                cluster.node_mut(id).await_ready().unwrap();
+                // Each version leads the metadata group while the other follows.
+                wait::until("the metadata leadership", BOUND, || {
+                    request_metadata_leadership(cluster, id).then_some(())
+                })
+                .unwrap();
+                topics.push(format!("step-{}", topics.len()));
+                create_topic(cluster.node(id), topics.last().unwrap());
+                if id == 2 {
+                    assert_finalize_is_blocked(cluster, "supports only feature level 1");
+                }
+                assert_eq!(upgrade_status(cluster.node(id))["level"], 1);
+                assert_eq!(cluster.unexpected_errors(&[]).unwrap(), [""; 0]);
+            }
+        }
+        cluster.node_mut(3).stop().unwrap();
+        assert_finalize_is_blocked(cluster, "node 3 has not reported");
+        cluster.node_mut(3).start().unwrap();
+        finalize(cluster);
+        assert_older_program_is_refused(cluster);
+        for id in ALL {
+            let has_all = |found: &Metadata| {
+                let mut topics = topics.iter();
+                found.all_have_leaders() && topics.all(|topic| found.partitions(topic).len() == 1)
+            };
+            cluster.await_metadata(id, "all topics", has_all).unwrap();
+        }
+        assert_eq!(cluster.unexpected_errors(&[REFUSAL]).unwrap(), [""; 0]);
+        topics.len() as u32
+    });
+}
+
+/// The first step of the test above with a faulty program: the logs have errors, and the older nodes are not ready.
+#[test]
+#[ignore = "full: builds a second server"]
+fn a_removed_gate_is_caught_and_the_unknown_command_aborts_no_node() {
+    let dir = test_dir();
+    let mut cluster = older_options(&dir).cluster(ALL.len()).unwrap();
+    cluster.start().unwrap();
+    replace(cluster.node_mut(1), Program::Ungated, Shutdown::Graceful);
+    let reason = "this version does not know command 66";
+    wait::until("the older nodes to report the command", BOUND, || {
+        request_metadata_leadership(&cluster, 1);
+        let has_reported = |id: usize| {
+            let node = cluster.node(id);
+            let errors = node.unexpected_errors(&[]).unwrap();
+            errors.iter().any(|line| line.contains(reason))
+                && (node.readiness()).is_some_and(|(ready, text)| !ready && text.contains(reason))
+        };
+        (has_reported(2) || has_reported(3)).then_some(())
+    })
+    .unwrap();
+    assert!(ALL.into_iter().all(|id| cluster.node_mut(id).is_running()));
+    assert_eq!(cluster.unexpected_errors(&[reason]).unwrap(), [""; 0]);
+}
+
+fn older_options(dir: &TestDir) -> ChronikOptions {
+    // Compiles the newer program before any node runs.
+    server();
+    ChronikOptions::new(chaos_server(), dir.path())
+        .with("chaos.max_feature_level", "1")
+        .with("peer.failure_timeout", "5s")
+        .with("raft.election_ticks", "20")
+}
+
+/// Ends a node and starts it with another program, without waiting for it.
+fn replace(node: &mut Node, program: Program, shutdown: Shutdown) {
+    println!("{}: {shutdown:?}, then {program:?}", node.log().display());
+    match shutdown {
+        Shutdown::Graceful => _ = node.stop().unwrap(),
+        Shutdown::Kill => node.kill().unwrap(),
+        Shutdown::Wipe => node.kill().and_then(|()| node.wipe()).unwrap(),
+    }
+    let (path, max_level, skips_gate) = match program {
+        Program::Older => (chaos_server(), "1", ""),
+        // The ordinary build ignores the cap.
+        Program::Newer => (server(), "1", ""),
+        Program::Ungated => (chaos_server(), "2", "1"),
+    };
+    let variables = [
+        ("CHRONIK_CHAOS_MAX_FEATURE_LEVEL", max_level),
+        ("CHRONIK_CHAOS_SKIP_VERSION_GATE", skips_gate),
+    ];
+    node.set_program(path, &variables);
+    node.spawn().unwrap();
+}
+
+/// Returns whether the node leads the metadata group, and requests a transfer if not.
+fn request_metadata_leadership(cluster: &Cluster, id: usize) -> bool {
+    let admin = cluster.node(id).admin_address().unwrap();
+    let view = probe::http_ok(admin, "/v1/cluster/view").unwrap_or_default();
+    let view: Value = serde_json::from_str(&view).unwrap_or_default();
+    let is_leader = view["metadata_leader"]["node_id"] == id;
+    if !is_leader {
+        let transfer = json!({ "group": "meta", "to": id }).to_string();
+        _ = probe::http_post(admin, "/v1/raft/transfer", &transfer);
+    }
+    is_leader
+}
+
+/// A request may time out during a leader change, and take effect nevertheless.
+fn create_topic(node: &Node, name: &str) {
+    wait::until("a new topic", BOUND, || {
+        let created = probe::create_topic(node.kafka_address(), name, 1, 3);
+        matches!(created, Ok(0 | TOPIC_ALREADY_EXISTS)).then_some(())
+    })
+    .unwrap();
+}
+
+/// On a busy machine the first reason may be that another node was too slow to report.
+fn assert_finalize_is_blocked(cluster: &Cluster, reason: &str) {
+    wait::until("the reason why finalizing is blocked", BOUND, || {
+        let arguments = ["finalize", "--level", "2", "--yes", "--checks", "warn"];
+        let blocked = run_upgrade(cluster.node(1), &arguments);
+        assert!(matches!(blocked.code, 3 | 11), "{blocked:?}");
+        blocked.stdout.contains(reason).then_some(())
+    })
+    .unwrap();
+}
+
+fn finalize(cluster: &Cluster) {
+    wait::until("the finalized upgrade", BOUND, || {
+        let finalized = run_upgrade(cluster.node(1), &["finalize", "--yes"]);
+        (finalized.code == 0).then_some(())
+    })
+    .unwrap();
+    wait::until("level 2 in every data directory", BOUND, || {
+        let has_level = |id: usize| {
+            let identity = fs::read_to_string(cluster.node(id).data_dir().join("meta.toml"));
+            identity.unwrap().contains("feature_level = 2")
+        };
+        ALL.into_iter().all(has_level).then_some(())
+    })
+    .unwrap();
+}
+
+/// The older program neither starts on the data of node 3 nor joins in its place; the newer one then does.
+fn assert_older_program_is_refused(cluster: &mut Cluster) {
+    cluster.node_mut(3).stop().unwrap();
+    let absent = &upgrade_status(cluster.node(1))["nodes"][2];
+    assert_eq!(absent["reachable"], false, "{absent}");
+    assert_eq!(absent["levels"]["max"], 2, "{absent}");
+
+    let node = cluster.node_mut(3);
+    let assert_refused = |node: &mut Node, shutdown: Shutdown, action: &str| {
+        replace(node, Program::Older, shutdown);
+        wait::until("the exit", BOUND, || (!node.is_running()).then_some(())).unwrap();
+        let errors = node.unexpected_errors(&[]).unwrap();
+        let is_refusal = |line: &String| line.contains(action) && line.contains(REFUSAL);
+        assert!(errors.iter().any(is_refusal), "{errors:?}");
+    };
+    let before = modification_times(node.data_dir());
+    assert_refused(node, Shutdown::Kill, "cannot use the data directory");
+    assert_eq!(modification_times(node.data_dir()), before);
+    assert_refused(node, Shutdown::Wipe, "cannot join the cluster");
+    replace(node, Program::Newer, Shutdown::Kill);
+    node.await_ready().unwrap();
+}
+
+/// Of all files below a directory, except the lock file.
+fn modification_times(directory: &Path) -> BTreeMap<PathBuf, SystemTime> {
+    let mut times = BTreeMap::new();
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let metadata = entry.metadata().unwrap();
+        if metadata.is_dir() {
+            times.extend(modification_times(&entry.path()));
+        } else if entry.file_name() != "lock" {
+            times.insert(entry.path(), metadata.modified().unwrap());
+        }
+    }
+    times
+}
+
+/// Runs a verb of `chronikctl upgrade` against a node, with JSON output.
+pub(crate) fn run_upgrade(node: &Node, arguments: &[&str]) -> Ended {
+    let home = test_dir();
+    let mut command = ctl::command(&home);
+    command.args(["--admin", &node.admin_address().unwrap().to_string()]);
+    command.args(["-o", "json", "upgrade"]).args(arguments);
+    ctl::run(&mut command, &home)
+}
+
+pub(crate) fn upgrade_status(node: &Node) -> Value {
+    let status = run_upgrade(node, &["status"]);
+    assert_eq!(status.code, 0, "{status:?}");
+    serde_json::from_str::<Value>(&status.stdout).unwrap()["data"].take()
+}
