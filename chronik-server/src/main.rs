@@ -10,6 +10,7 @@ use chronik_server::admin;
 use chronik_server::backup::restore::{self, RestoreRequest};
 use chronik_server::config::{self, ConfigError, Environment, Loaded, Sources};
 use chronik_server::node::cli::{self, Document, Invocation, SnapshotAction};
+use chronik_server::node::recover::{self, RecoverRequest};
 use chronik_server::node::server::{self, Exit, ServerError};
 use chronik_server::node::wal::{self, WalRequest};
 use chronik_server::node::watchdog::{self, WatchdogArgs};
@@ -41,6 +42,10 @@ pub(crate) fn main() -> ExitCode {
         Ok(Invocation::Check(sources)) => check(sources),
         Ok(Invocation::Restore(sources, request)) => match sources.load() {
             Ok(loaded) => restore(&loaded, &request),
+            Err(error) => report_config_error(&error),
+        },
+        Ok(Invocation::Recover(sources, request)) => match sources.load() {
+            Ok(loaded) => recover(&loaded, &request),
             Err(error) => report_config_error(&error),
         },
         Ok(Invocation::Snapshot(file, action)) => examine_snapshot(&file, action),
@@ -139,6 +144,16 @@ fn restore(loaded: &Loaded, request: &RestoreRequest) -> ExitCode {
         Ok(restoration) => print(&format!("{}\n", json!(restoration))),
         Err(error) => {
             print(&format!("{}\n", error.to_admin().to_json()));
+            ExitCode::from(FAILED)
+        }
+    }
+}
+
+fn recover(loaded: &Loaded, request: &RecoverRequest) -> ExitCode {
+    match recover::run(&loaded.config, request) {
+        Ok(text) => print(&text),
+        Err(error) => {
+            let _ = writeln!(io::stderr(), "chronik-server: {}", logging::chain(&error));
             ExitCode::from(FAILED)
         }
     }

@@ -92,11 +92,12 @@ impl View {
 
     /// Whether this node cannot reach a majority of the metadata voters.
     pub fn is_isolated(&self) -> bool {
-        let voters = &self.catalog.meta_voters;
+        let voters = self.catalog.meta_voters.iter();
+        let voters = voters.filter(|node| !self.catalog.is_lost(**node));
         let unreachable = voters
-            .iter()
+            .clone()
             .filter(|node| self.unreachable.contains_key(node));
-        2 * unreachable.count() >= voters.len().max(1)
+        2 * unreachable.count() >= voters.count().max(1)
     }
 
     /// Returns the nodes that clients can reach, plus those that failed recently: librdkafka forgets the new leader of

@@ -39,6 +39,8 @@ pub(crate) enum MemberStatus {
     /// Another live process has this node id.
     InUse,
     Removed,
+    /// A recovery declared this incarnation lost. Only a catalog of the feature level of recovery can say so.
+    Barred = 88,
 }
 
 /// The metadata leader's reply to a node that suspects its data directory of being an older copy.
@@ -336,6 +338,7 @@ impl Reply {
                 2 => MemberStatus::Undecided,
                 3 => MemberStatus::InUse,
                 4 => MemberStatus::Removed,
+                88 => MemberStatus::Barred,
                 other => return Err(input.unknown("member status", other.into())),
             }),
             11 => Reply::Rollback(RollbackVerdict::Unconfirmed),

@@ -606,7 +606,7 @@ fn try_read(wire: &mut Wire, partition: usize) -> Result<Vec<String>, i16> {
 }
 
 /// The values of batches with one small record each.
-fn values(mut records: &[u8]) -> Vec<String> {
+pub(crate) fn values(mut records: &[u8]) -> Vec<String> {
     /// Length, attributes, two deltas, and the length of a null key.
     const RECORD_HEAD_LEN: usize = 5;
     const BATCH_HEAD_LEN: usize = 61;

@@ -1,5 +1,6 @@
 //! Diagnoses a cluster from its nodes' reports alone. Nothing here sends requests or waits.
 
+mod lost_majority;
 mod only_copy;
 mod replication;
 
@@ -13,6 +14,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 
 use super::history;
 use super::names::{Assignment, node_list, plural};
+pub(super) use lost_majority::{LeaderlessLogs, log_end_to_proto};
 pub(super) use only_copy::find_only_copy;
 pub(super) use replication::check_replication;
 
@@ -65,7 +67,9 @@ pub(super) fn assess_groups(
             ..assess_group(*uid, assignment, views, max_lag_entries)
         }
     };
-    assignments.iter().map(group).collect()
+    let mut groups: Vec<RaftGroup> = assignments.iter().map(group).collect();
+    lost_majority::mark_lost_majorities(&mut groups, reports);
+    groups
 }
 
 /// Returns the latest election of each Raft group, merged from the nodes that observed it.
@@ -312,6 +316,11 @@ fn group_reasons(groups: &[RaftGroup]) -> Vec<Reason> {
             "no reachable leader and cannot accept writes",
         ),
         (
+            "MAJORITY_LOST",
+            HAS,
+            "too few reachable replicas to elect a leader",
+        ),
+        (
             "DAMAGED",
             HAS,
             "a replica with damaged data on disk; see `chronikctl doctor`",
@@ -332,7 +341,9 @@ fn group_reasons(groups: &[RaftGroup]) -> Vec<Reason> {
             count: affected.len() as u64,
             message: format!("{} {problem}", groups_subject(&affected, verb)),
             hint: match code {
-                "DAMAGED" => format!("chronikctl explain partition {}", first.name),
+                "DAMAGED" | "MAJORITY_LOST" => {
+                    format!("chronikctl explain partition {}", first.name)
+                }
                 _ => "chronikctl raft status".to_owned(),
             },
             items: examples.map(|group| group.name.clone()).collect(),

@@ -75,6 +75,7 @@ impl LocalNode {
         let replica = |view: &GroupView| NodeReplica {
             group_id: view.group.0,
             log_bytes: if has_sizes { view.log_bytes } else { 0 },
+            log_end: view.log.as_ref().map(super::health::log_end_to_proto),
             view: Some(view_to_proto(self.info.node, view)),
             catch_up: view.catch_up.as_ref().map(catch_up_to_proto),
             last_election: view

@@ -56,6 +56,7 @@ impl Incarnations {
         let ending = catalog.ending(node, incarnation);
         let status = match ending.filter(|_| incarnation > 0) {
             Some(Ending::Removed) => return MemberStatus::Removed,
+            Some(Ending::Barred) => return MemberStatus::Barred,
             Some(Ending::Replaced) => MemberStatus::Replaced,
             None => MemberStatus::Current,
         };

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::{
-    CatalogError, Command, Outcome, Reassignment, ReassignmentPlan, Topic, TopicOutcome,
+    CatalogError, Command, Outcome, PartitionRecovery, Reassignment, ReassignmentPlan, Topic,
+    TopicOutcome,
 };
 use chronik_core::ids::NodeId;
 
 use super::{Proposals, ProposeError};
+use crate::clock;
 
 /// Changes which nodes host replicas.
 #[derive(Clone)]
@@ -103,6 +105,20 @@ impl Reassignments {
     ) -> Result<Result<(), CatalogError>, ProposeError> {
         let command = Command::SetMetaVoters { present, wanted };
         self.proposals.propose_plain(command, timeout).await
+    }
+
+    /// Continues each of these partitions from one replica, and discards the others.
+    pub async fn recover(
+        &self,
+        partitions: Vec<PartitionRecovery>,
+        timeout: Duration,
+    ) -> Result<Result<(), CatalogError>, ProposeError> {
+        let at_ms = clock::wall_ms();
+        let command = Command::RecoverPartitions { at_ms, partitions };
+        Ok(match self.proposals.propose(command, timeout).await? {
+            Outcome::Rejected(error) => Err(error),
+            _ => Ok(()),
+        })
     }
 
     /// Permanently removes a node that no longer hosts any replica.

@@ -1,5 +1,5 @@
 //! Finds out that this process may no longer act as its node: the id is in use by another process, the node was
-//! decommissioned, or its data directory is an older copy.
+//! decommissioned or declared lost, or its data directory is an older copy.
 
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ pub(crate) enum Fenced {
     Removed,
     /// The data directory is an older copy, and every Raft group has a majority without it.
     RolledBack,
+    /// The cluster was recovered without this incarnation.
+    Barred,
 }
 
 pub(crate) struct FenceMonitor {
@@ -56,8 +58,17 @@ impl FenceMonitor {
         }
     }
 
-    /// Returns once the node is fenced. It asks other nodes only while something is wrong.
-    pub(crate) async fn run(mut self) -> Fenced {
+    /// Returns once the node is fenced.
+    pub(crate) async fn run(self) -> Fenced {
+        let barred = await_barred(self.broker.clone(), self.peers.clone(), self.incarnation);
+        tokio::select! {
+            fenced = self.watch_symptoms() => fenced,
+            () = barred => Fenced::Barred,
+        }
+    }
+
+    /// Asks other nodes while something is wrong.
+    async fn watch_symptoms(mut self) -> Fenced {
         let mut views = self.broker.view_changes();
         loop {
             views.mark_unchanged();
@@ -67,6 +78,7 @@ impl FenceMonitor {
             let verdict = match status {
                 MemberStatus::InUse => return Fenced::IdInUse,
                 MemberStatus::Removed => return Fenced::Removed,
+                MemberStatus::Barred => return Fenced::Barred,
                 MemberStatus::Undecided => None,
                 _ if is_rolled_back => self.request_rollback_verdict(health.lost_entries).await,
                 _ => Some(RollbackVerdict::Unconfirmed),
@@ -131,6 +143,35 @@ impl FenceMonitor {
         let before = self.waiting_for.send_replace(reason.clone());
         if let Some(reason) = reason.filter(|_| before.is_none()) {
             error!("{reason}");
+        }
+    }
+}
+
+/// Returns once a peer reports that a recovery has barred this incarnation. There may be no symptom: lost nodes that
+/// return together are a majority of the cluster as they know it, and elect leaders among themselves.
+///
+/// A recovery restarts the survivors, and a peer's start changes the view, so it asks only after such a change.
+async fn await_barred(broker: Broker, peers: Peers, incarnation: u64) {
+    let boot = broker.settings().boot;
+    let request = Request::MemberStatus { incarnation, boot };
+    let mut views = broker.view_changes();
+    loop {
+        let view = views.borrow_and_update().clone();
+        let mut nodes = peers.members();
+        nodes.retain(|node| !view.unreachable.contains_key(node));
+        let send = |node: NodeId| request.send(&peers, node, CALL_TIMEOUT);
+        let mut have_all_replied = true;
+        for reply in join_all(nodes.into_iter().map(send)).await {
+            match reply {
+                Some(Reply::MemberStatus(MemberStatus::Barred)) => return,
+                Some(Reply::MemberStatus(_)) => {}
+                _ => have_all_replied = false,
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if have_all_replied && views.changed().await.is_err() {
+            // The shard has stopped.
+            return std::future::pending().await;
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::config::definition::{Definition, definitions};
 use crate::config::layers::Sources;
 use crate::config::value::{Kind, Literal};
 use crate::config::{Environment, SECTIONS, docs, nearest};
+use crate::node::recover::{self, RecoverRequest};
 use crate::node::wal::{self, WalRequest};
 use crate::node::watchdog::WatchdogArgs;
 
@@ -25,6 +26,8 @@ pub enum Invocation {
     Check(Sources),
     /// Restore a data directory from snapshots.
     Restore(Sources, RestoreRequest),
+    /// Plan or apply the recovery from a lost majority.
+    Recover(Sources, RecoverRequest),
     /// Inspect or verify a snapshot.
     Snapshot(PathBuf, SnapshotAction),
     /// Verify or dump the data directory of a stopped node.
@@ -80,6 +83,7 @@ pub fn parse(
         Some(("compatibility", _)) => Ok(Invocation::Print(Document::Compatibility)),
         Some(("metrics", _)) => Ok(Invocation::Print(Document::MetricsReference)),
         Some(("restore", restore)) => Ok(Invocation::Restore(sources, restore_request(restore))),
+        Some(("recover", verb)) => Ok(Invocation::Recover(sources, recover::request(verb))),
         Some(("snapshot", snapshot)) => {
             let (verb, chosen) = snapshot.subcommand().expect("clap requires a verb");
             let action = match verb {
@@ -138,6 +142,7 @@ pub(crate) fn command() -> Command {
         .subcommand(Command::new("start").about("Run the node; the default without a command").args(definitions().map(flag)))
         .subcommand(config_command())
         .subcommand(restore_command())
+        .subcommand(recover::command())
         .subcommand(snapshot_command())
         .subcommand(wal::command())
         .subcommand(docs_command("metrics", "Describe the metrics"))

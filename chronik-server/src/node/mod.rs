@@ -2,6 +2,7 @@
 
 pub mod cli;
 mod peer_runtime;
+pub mod recover;
 mod resources;
 pub mod server;
 pub mod wal;

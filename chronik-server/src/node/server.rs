@@ -378,6 +378,11 @@ impl NodeLifecycle {
             match monitor.run().await {
                 Fenced::IdInUse => _ = exit.send(Err(ServerError::IdInUse(node))),
                 Fenced::RolledBack => _ = exit.send(prepare_rejoin(data_dir).await),
+                Fenced::Barred => {
+                    self.stop_clients.send_replace(true);
+                    let marked = tokio::task::spawn_blocking(move || data_dir.mark_barred()).await;
+                    _ = exit.send(Err(marked.expect("writing does not panic").into()));
+                }
                 // The metadata group may still need this node's vote to commit its removal.
                 Fenced::Removed => {
                     warn!("{REMOVED}");
@@ -629,7 +634,11 @@ async fn recover(
         .map_err(|error| ServerError::Start(Box::new(error)))
 }
 
-fn log_options(config: &Config, planted: Planted, identity: &Identity) -> chronik_wal::Options {
+pub(super) fn log_options(
+    config: &Config,
+    planted: Planted,
+    identity: &Identity,
+) -> chronik_wal::Options {
     let mut options = chronik_wal::Options::new(&config.node.data_dir, identity.node_uuid);
     options.segment_bytes = config.wal.segment_size.bytes();
     options.preallocated_segments = config.wal.preallocated_segments as usize;

@@ -83,6 +83,7 @@ fn requests_and_replies_round_trip() {
         Reply::MemberStatus(MemberStatus::Undecided),
         Reply::MemberStatus(MemberStatus::InUse),
         Reply::MemberStatus(MemberStatus::Removed),
+        Reply::MemberStatus(MemberStatus::Barred),
         Reply::Rollback(RollbackVerdict::Unconfirmed),
         Reply::Rollback(RollbackVerdict::NoMajority("partition a/0".to_owned())),
         Reply::Rollback(RollbackVerdict::Rejoin),

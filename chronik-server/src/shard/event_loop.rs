@@ -510,6 +510,11 @@ impl Shard {
 
     /// Moves every group that this node leads one step towards its target membership.
     fn reconcile_members(&mut self) {
+        let catalog = self.replicas.catalog().into_iter();
+        let recovered = catalog.flat_map(|catalog| catalog.recoveries.recovered_groups());
+        for group in recovered.collect::<Vec<_>>() {
+            self.force_leadership_if_chosen(group);
+        }
         if self.replicas.is_single_node() {
             return;
         }

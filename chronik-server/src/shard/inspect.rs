@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_core::plan::recovery::ReplicaLog;
 use chronik_core::raft::RaftGroup;
 use chronik_wal::Index;
 use tokio::sync::oneshot;
@@ -51,6 +52,8 @@ pub(crate) struct GroupView {
     pub(crate) catch_up: Option<CatchUp>,
     pub(crate) last_election: Option<Change>,
     pub(crate) damage: Option<chronik_wal::Damage>,
+    /// Only while the replica knows no leader.
+    pub(crate) log: Option<ReplicaLog>,
 }
 
 /// A leader's view of the catch-up of replicas being reassigned.
@@ -280,6 +283,10 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
         log_bytes: 0,
         catch_up: None,
         damage: None,
+        log: replica.leader().is_none().then(|| {
+            let partition = replica.partition();
+            ReplicaLog::of(group, partition.map_or(0, |it| it.log().end_offset()))
+        }),
         last_election: replica.last_election().cloned(),
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chronik_core::ids::GroupUid;
 use chronik_core::partition::Log;
 use chronik_core::raft::eraftpb::Entry;
-use chronik_core::raft::{Fetch, Install, Members, Persist, Trim, changes_members};
+use chronik_core::raft::{Fetch, HardState, Install, Members, Persist, Trim, changes_members};
 use chronik_core::wire;
 use chronik_fault::Fault;
 use chronik_inbox::Inbox;
@@ -76,6 +76,8 @@ pub(crate) struct Installed {
 
 /// The row flag of an entry that changes the group's membership.
 pub(crate) const CHANGES_MEMBERS: u8 = 0x01;
+/// The row flag of the entry with which a replica made itself the only voter. It is not replicated.
+pub(crate) const FORCES_LEADER: u8 = 0x02;
 /// Delay before rejected tasks are resubmitted while the writer's queue is full.
 const RESUBMIT_AFTER: Duration = Duration::from_millis(1);
 const MAX_CATCH_UP_READ_BYTES: u64 = 1 << 20;
@@ -171,13 +173,35 @@ impl LogIo {
     /// catalog would recreate the replica empty, under an id that has already voted.
     pub(crate) fn write_destruction(&mut self, group: GroupUid, replicas: &ReplicaTable) {
         self.index.remove(group.0);
-        let commit = replicas
-            .metadata()
-            .map(|metadata| metadata.group().hard_state().encode());
-        let commit = commit.map(|state| Record::new(Kind::HardState, GroupUid::META.0, state));
+        let commit = metadata_commit_record(replicas);
         let destroyed = Record::new(Kind::GroupDestroy, group.0, Bytes::new());
         self.queue(
             commit.into_iter().chain([destroyed]).collect(),
+            Token::Unawaited,
+        );
+    }
+
+    /// Queues, as one frame, the records of a replica that has made itself the only voter. They follow the metadata
+    /// commit that caused it: with an older catalog, the leader would add the discarded replicas again.
+    pub(crate) fn write_forced_leader(
+        &mut self,
+        group: GroupUid,
+        (hard_state, entry): (HardState, Entry),
+        replicas: &ReplicaTable,
+    ) {
+        let partition = replicas.get(group).and_then(Replica::partition);
+        let partition = partition.expect("it has just been forced to lead");
+        let members = members_record(group, entry.index, &partition.core().group().members());
+        let entry = Record {
+            flags: FORCES_LEADER,
+            base_offset: partition.log().end_offset() as u64,
+            max_ts: -1,
+            ..entry_record(group, entry)
+        };
+        let term = Record::new(Kind::HardState, group.0, hard_state.encode());
+        let commit = metadata_commit_record(replicas);
+        self.queue(
+            commit.into_iter().chain([term, entry, members]).collect(),
             Token::Unawaited,
         );
     }
@@ -232,10 +256,7 @@ impl LogIo {
 
     pub(crate) fn write_members(&mut self, replica: &mut Replica, as_of: u64, members: &Members) {
         replica.mark_dirty();
-        let mut body = wire::Writer::new();
-        members.encode(&mut body);
-        let mut record = Record::new(Kind::ConfState, replica.uid().0, body.finish());
-        record.index = as_of;
+        let record = members_record(replica.uid(), as_of, members);
         self.queue(vec![record], Token::Unawaited);
     }
 
@@ -456,6 +477,20 @@ fn push_partition_entries(
         }
         records.push(record);
     }
+}
+
+fn members_record(group: GroupUid, as_of: u64, members: &Members) -> Record {
+    let mut body = wire::Writer::new();
+    members.encode(&mut body);
+    let mut record = Record::new(Kind::ConfState, group.0, body.finish());
+    record.index = as_of;
+    record
+}
+
+/// Makes the metadata group's commit index as durable as the records that follow.
+fn metadata_commit_record(replicas: &ReplicaTable) -> Option<Record> {
+    let state = replicas.metadata()?.group().hard_state().encode();
+    Some(Record::new(Kind::HardState, GroupUid::META.0, state))
 }
 
 fn entry_record(group: GroupUid, entry: Entry) -> Record {

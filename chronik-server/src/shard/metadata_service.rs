@@ -325,6 +325,12 @@ impl MetadataService {
             let Some(status) = self.statuses.get(&group).cloned() else {
                 continue;
             };
+            // A leader from before the partition's recovery has a log that is discarded.
+            let catalog = replicas.catalog();
+            let forced = catalog.and_then(|catalog| catalog.recoveries.forced_leader(group));
+            if forced.is_some_and(|forced| u64::from(update.epoch.unsigned_abs()) < forced.term) {
+                continue;
+            }
             let known = status.leader();
             if !update.is_leader {
                 if known.node == Some(from) && known.epoch <= update.epoch {

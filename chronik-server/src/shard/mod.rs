@@ -32,6 +32,7 @@ mod replica;
 mod router;
 mod settings;
 mod snapshot_source;
+mod stopped_log;
 mod tail_cache;
 #[cfg(test)]
 mod tests;
@@ -43,3 +44,4 @@ pub(crate) use log_io::SyncWatch;
 pub(crate) use metadata_service::{Membership, MetaBootstrap};
 pub(crate) use router::ShardRouter;
 pub(crate) use snapshot_source::StateLog;
+pub(crate) use stopped_log::{StoppedLog, StoppedLogError};

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chronik_core::catalog::Ending;
 use chronik_core::feature::LevelRange;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::raft::eraftpb::{Entry, Message, MessageType};
@@ -109,8 +110,8 @@ impl PeerIo {
 
     /// Returns the message if the local replica should process it now.
     ///
-    /// A stale incarnation is rejected, unless it is still a member of the group. Other non-members pass: a lagging
-    /// replica may not know its leader yet.
+    /// A replica that a recovery has excluded is rejected, and so is a stale incarnation that is no longer a member of
+    /// the group. Other non-members pass: a lagging replica may not know its leader yet.
     pub(crate) fn admit(
         &mut self,
         group: GroupUid,
@@ -122,12 +123,19 @@ impl PeerIo {
             return None;
         };
         let sender = ReplicaId(message.from);
-        let is_stale = replicas.catalog().is_some_and(|catalog| {
-            catalog
-                .ending(sender.node(), sender.incarnation())
-                .is_some()
+        let is_refused = replicas.catalog().is_some_and(|catalog| {
+            // The replicas that a recovery discarded may still elect a leader among themselves.
+            let current = || replica.assignment().replica_on(sender.node(), catalog);
+            let is_discarded = catalog.recoveries.forced_leader(group).is_some()
+                && sender.removal_count() < current().removal_count();
+            match catalog.ending(sender.node(), sender.incarnation()) {
+                _ if is_discarded => true,
+                Some(Ending::Barred) => true,
+                Some(_) => !replica.group().members().contains(sender.0),
+                None => false,
+            }
         });
-        if is_stale && !replica.group().members().contains(sender.0) {
+        if is_refused {
             self.record_invalid(sender.node(), group, InvalidMessage::NotMember, replicas);
             return None;
         }

@@ -13,7 +13,7 @@ use chronik_core::wire::{Reader, WireError};
 use chronik_records::batch;
 use chronik_wal::{RecoveredGroup, Row, Visitor};
 
-use super::log_io::stored_entry;
+use super::log_io::{FORCES_LEADER, stored_entry};
 use super::replica::{MetadataReplica, PartitionReplica, ReplicaCreation, State, batches_of};
 
 /// The state replayed from the log after the checkpoint.
@@ -180,6 +180,9 @@ impl Replayed {
                     .all(|batch| batch.is_ok());
                 if !is_complete {
                     return Err("an entry ends in the middle of a record batch".to_owned());
+                }
+                if row.flags & FORCES_LEADER != 0 {
+                    restore.end_history();
                 }
                 restore.entry(&entry);
             }

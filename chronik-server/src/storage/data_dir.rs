@@ -125,6 +125,21 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
+    /// There is no node in the directory.
+    #[error("{} is not the data directory of a node; check `node.data_dir`", path.display())]
+    NoNode {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The cluster was recovered without this node.
+    #[error(
+        "the data directory {} is refused: its cluster was recovered without it, and its logs may contradict the cluster's; \
+         move it aside and start the node with an empty one (docs/recovery.md)", path.display()
+    )]
+    Barred {
+        /// The directory.
+        path: PathBuf,
+    },
     /// An I/O operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
@@ -144,6 +159,7 @@ impl DataDir {
         let path = config.node.data_dir.clone();
         create_directory(&path)?;
         let lock = Lock::take(&path)?;
+        check_not_barred(&path)?;
         rollback::complete(&path, config)?;
         let identity = match Identity::read(&path)? {
             Some(identity) => identity,
@@ -152,6 +168,29 @@ impl DataDir {
         check_owner(&path, &identity, config)?;
         permissions::restrict(&path);
         Ok((Self { path, _lock: lock }, identity))
+    }
+
+    /// Locks the directory of a stopped node, whichever node that is, and reads its identity. Creates no directory.
+    pub fn open_existing(config: &Config) -> Result<(Self, Identity), DataDirError> {
+        let path = config.node.data_dir.clone();
+        let no_node = || DataDirError::NoNode { path: path.clone() };
+        if !path.join(identity::FILE).exists() {
+            return Err(no_node());
+        }
+        let lock = Lock::take(&path)?;
+        check_not_barred(&path)?;
+        let identity = Identity::read(&path)?.ok_or_else(no_node)?;
+        check_cluster(&path, &identity, config)?;
+        Ok((Self { path, _lock: lock }, identity))
+    }
+
+    /// Records that the cluster was recovered without this directory, so that no later start serves from it, even out
+    /// of the cluster's reach. Returns the error with which the node stops.
+    pub fn mark_barred(&self) -> DataDirError {
+        let marked = create_directory(&self.path.join(BARRED_MARK));
+        marked.err().unwrap_or(DataDirError::Barred {
+            path: self.path.clone(),
+        })
     }
 
     /// Rejects a directory that is in use or not empty, without modifying it.
@@ -213,6 +252,8 @@ impl DataDir {
     }
 }
 
+/// An empty directory inside a data directory that a recovery has barred.
+const BARRED_MARK: &str = "barred";
 /// The directory of the log inside the data directory.
 const LOG_DIR: &str = "wal";
 /// The directory of snapshots inside the data directory.
@@ -255,21 +296,33 @@ fn create_identity(path: &Path, config: &Config) -> Result<Identity, DataDirErro
     Ok(identity)
 }
 
+fn check_not_barred(path: &Path) -> Result<(), DataDirError> {
+    match path.join(BARRED_MARK).exists() {
+        true => Err(DataDirError::Barred {
+            path: path.to_owned(),
+        }),
+        false => Ok(()),
+    }
+}
+
 fn check_owner(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDirError> {
-    let path = || path.to_owned();
     if identity.node_id != config.node.id {
         return Err(DataDirError::OtherNode {
-            path: path(),
+            path: path.to_owned(),
             found: identity.node_id,
             configured: config.node.id,
         });
     }
+    check_cluster(path, identity, config)
+}
+
+fn check_cluster(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDirError> {
     match &config.cluster.id {
         Some(configured)
             if *configured != identity.cluster_id && !identity.cluster_id.is_empty() =>
         {
             Err(DataDirError::OtherCluster {
-                path: path(),
+                path: path.to_owned(),
                 found: identity.cluster_id.clone(),
                 configured: configured.clone(),
             })

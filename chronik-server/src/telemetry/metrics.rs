@@ -97,6 +97,8 @@ metrics_table! {
         topics: Gauge = "chronik_topics";
         /// Partitions of all topics.
         partitions: Gauge = "chronik_partitions";
+        /// Recoveries from a lost majority in the history of the cluster; each may have lost records.
+        recoveries: Gauge = "chronik_recoveries";
         /// Topic creations and partition additions that this node rejected because of `cluster.max_partitions`.
         partition_cap_rejections: Counter = "chronik_partition_cap_rejections_total";
         /// Time to create a topic, by phase.

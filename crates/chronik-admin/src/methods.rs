@@ -162,6 +162,12 @@ pub const METHODS: &[Method] = &[
         "/v1/raft/change-member",
         "Adds, promotes or removes a member of a Raft group, and reports the effect on the quorum.",
     ),
+    destructive::<v1::RecoverRequest, v1::Recovery>(
+        "Raft",
+        "Recover",
+        "/v1/raft/recover",
+        "Continues partitions that have lost their majority from their best reachable replica; records may be lost.",
+    ),
     read::<v1::PlanRequest, v1::PlacementPlan>(
         "Placement",
         "Plan",

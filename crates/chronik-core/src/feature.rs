@@ -147,6 +147,7 @@ macro_rules! features {
 features! {
     NodeVersions V2 "registering each node's version and supported feature levels",
     ReplicaSizes V2 "reporting the size of each replica, to rebalance by bytes",
+    Recovery V2 "recovering from the loss of a majority",
 }
 
 /// A feature was used before the cluster reached its level.

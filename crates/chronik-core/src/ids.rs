@@ -36,6 +36,8 @@ const REMOVAL_COUNT_BITS: u32 = 11;
 const _: () = assert!(32 + INCARNATION_BITS + REMOVAL_COUNT_BITS < 64);
 
 impl ReplicaId {
+    pub const MAX_REMOVAL_COUNT: u32 = (1 << REMOVAL_COUNT_BITS) - 1;
+
     /// Incarnations start at 1, so no replica id is 0, which Raft uses for "none".
     pub fn new(node: NodeId, incarnation: u64) -> ReplicaId {
         assert!(

@@ -249,7 +249,7 @@ fn kept_directories(node: &Node) -> Vec<std::path::PathBuf> {
 }
 
 /// A topic of one partition on exactly these nodes.
-fn create_on(three: &Three, name: &'static str, nodes: &[usize]) {
+pub(super) fn create_on(three: &Three, name: &'static str, nodes: &[usize]) {
     let nodes = nodes.iter().map(|id| BrokerId(i32::try_from(*id).unwrap()));
     let assignment = CreatableReplicaAssignment::default().with_broker_ids(nodes.collect());
     let topic = CreatableTopic::default()

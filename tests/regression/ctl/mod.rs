@@ -13,6 +13,7 @@ mod output;
 mod raft;
 mod reassignments;
 mod records;
+mod recovery;
 mod rolling_restart;
 mod snapshots;
 

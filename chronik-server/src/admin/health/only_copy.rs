@@ -47,7 +47,7 @@ pub(in crate::admin) fn find_only_copy(
         count: holders.len() as u64,
         message: format!("{keep} {holds} of the data of cluster {original}: {lost} {state}"),
         hint: format!(
-            "do not wipe {keep}: back up the data directory, then follow docs/runbooks/cluster-down.md"
+            "do not wipe {keep}: back up the data directory, then use `chronik-server recover plan` (docs/recovery.md)"
         ),
         items: holders.iter().map(|(node, _)| node.to_string()).collect(),
     })

@@ -427,6 +427,9 @@ fn summarize_lag(group: &Group) -> GroupLag {
         lag: group.lag,
         behind: behind.count() as u64,
         below_start: offsets().filter(|offset| offset.below_start).count() as u64,
+        beyond_end: offsets()
+            .filter(|offset| offset.end.is_some_and(|end| offset.committed > end))
+            .count() as u64,
     }
 }
 
@@ -482,7 +485,7 @@ mod tests {
             offsets: vec![offset],
             ..Group::default()
         });
-        assert_eq!((lag.behind, lag.below_start), (0, 0));
+        assert_eq!((lag.behind, lag.below_start, lag.beyond_end), (0, 0, 1));
     }
 
     #[test]

@@ -1,19 +1,22 @@
-//! The `Raft` service: the status and history of Raft groups, leadership transfers and membership changes.
+//! The `Raft` service: the status and history of Raft groups, leadership transfers, membership changes and recovery.
 
 mod membership;
+mod recovery;
 
 use std::sync::Arc;
 
 use chronik_admin::v1::*;
 use chronik_admin::{AdminError, Code};
 use chronik_core::catalog::{Destination, Precondition, Reassignment, ReassignmentPlan};
+use chronik_core::feature::Feature;
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::growth;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::placement::submit_reassignments;
 use crate::admin::errors::{
-    PROPOSE_TIMEOUT, blocked, catalog_error, check_cluster, overloaded, propose_error, unknown_node,
+    PROPOSE_TIMEOUT, blocked, catalog_error, check_cluster, feature_disabled, overloaded,
+    propose_error, unknown_node,
 };
 use crate::admin::fanout::{Fanout, reports_of};
 use crate::admin::{health, history, names};
@@ -226,6 +229,40 @@ impl RaftService {
             before: Some(before),
             after: Some(after),
             operation_id,
+            dry_run: request.dry_run,
+        })
+    }
+
+    pub(in crate::admin) async fn recover(
+        &self,
+        request: RecoverRequest,
+    ) -> Result<Recovery, AdminError> {
+        let view = self.broker.view();
+        check_cluster(&view.catalog, request.expect.as_ref())?;
+        view.catalog
+            .require(Feature::Recovery)
+            .map_err(feature_disabled)?;
+        let responses = self.fanout.collect_reports().await?;
+        let plans = recovery::plan(&view, &reports_of(&responses), &request.partitions)?;
+        let partitions: Vec<_> = plans.iter().map(recovery::to_proto).collect();
+        if !request.dry_run && partitions != request.accepted {
+            let message = "the replicas are not in the state whose losses were accepted";
+            let hint = "chronikctl partition recover --all --dry-run";
+            return Err(AdminError::new(Code::Stale, message).hint(hint));
+        }
+        if !request.dry_run && !plans.is_empty() {
+            let recoveries = plans.iter().map(|plan| plan.recovery).collect();
+            let reassignments = self.broker.reassignments();
+            let result = reassignments.recover(recoveries, PROPOSE_TIMEOUT).await;
+            result.map_err(propose_error)?.map_err(catalog_error)?;
+            warn!(
+                request = request.request_id,
+                partitions = plans.len(),
+                "an operator recovered partitions that had lost their majority; records may be lost"
+            );
+        }
+        Ok(Recovery {
+            partitions,
             dry_run: request.dry_run,
         })
     }

@@ -27,6 +27,7 @@ macro_rules! for_each_method {
                 StepDown: step_down(StepDownRequest) -> Transfer;
                 Transfer: transfer(TransferRequest) -> Transfer;
                 ChangeMember: change_member(ChangeMemberRequest) -> MemberChange;
+                Recover: recover(RecoverRequest) -> Recovery;
             }
             Placement in placement {
                 Plan: plan(PlanRequest) -> PlacementPlan;

@@ -10,7 +10,7 @@ use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Entry;
 use chronik_core::raft::{Leadership, RaftAction};
 use chronik_wal::{SegmentChange, WalEvent};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::Shard;
 use crate::shard::acks::PendingAck;
@@ -370,7 +370,44 @@ impl Shard {
             if let Some(replica) = self.replicas.get_mut(group) {
                 replica.assign(topic, number);
             }
+            self.force_leadership_if_chosen(group);
         }
+    }
+
+    /// Makes the local replica the only voter of its partition if a recovery chose it and it has not done so yet. A
+    /// replica with pending writes is skipped, and retried with the next reconciliation.
+    pub(super) fn force_leadership_if_chosen(&mut self, group: GroupUid) {
+        let catalog = self.replicas.catalog();
+        let Some(chosen) = catalog.and_then(|catalog| catalog.recoveries.forced_leader(group))
+        else {
+            return;
+        };
+        let is_due = |replica: &&mut Replica| {
+            let raft = replica.group();
+            raft.replica() == chosen.replica.0
+                && raft.term() < chosen.term
+                && raft.last_index() > 0
+                && !raft.has_pending_writes()
+        };
+        let Some(replica) = self.replicas.get_mut(group).filter(is_due) else {
+            return;
+        };
+        let name = replica.name();
+        replica.mark_dirty();
+        let Some(partition) = replica.partition_mut() else {
+            return;
+        };
+        let settings = self.settings.of_group(group, chosen.replica);
+        let core = partition.core_mut();
+        let forced = core.force_leadership(&settings, chosen.term, &mut self.actions);
+        let end_offset = core.log().end_offset();
+        warn!(partition = %name, end_offset, "recovering from a lost majority: this replica is now the only voter, and any later records are lost");
+        self.log.write_forced_leader(group, forced, &self.replicas);
+        self.read_index.remove_group(group);
+        self.commit_notifier.remove_group(group);
+        self.catch_up.remove_group(group);
+        self.execute_actions(group);
+        self.replicas.touch(group);
     }
 
     fn create_replica(&mut self, group: GroupUid, creation: &ReplicaCreation, nodes: Vec<NodeId>) {

@@ -197,6 +197,8 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     // Apply the entries known to be committed before any replica is created from the catalog.
     shard.replicas.touch(GroupUid::META);
     shard.step_elections(election::Event::Started);
+    // Before any peer can ask whether it is still a member.
+    shard.publish_view();
     Ok(Started {
         thread: spawn(shard)?,
         shard: ShardRouter::new(sender, metrics),

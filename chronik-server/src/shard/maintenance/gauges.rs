@@ -22,6 +22,10 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
         metrics.catalog.topics.set_len(catalog.topics.len());
         metrics
             .catalog
+            .recoveries
+            .set_len(catalog.recoveries.events().len());
+        metrics
+            .catalog
             .partitions
             .set_len(catalog.partition_count());
     }

@@ -157,10 +157,13 @@ fn final_target(replica: &Replica, catalog: &Catalog) -> Target {
     let id = |node: NodeId| assignment.replica_on(node, catalog).0;
     let ids = |nodes: &[NodeId]| nodes.iter().copied().map(id).collect();
     match replica.uid() {
-        GroupUid::META => (
-            ids(&catalog.meta_voters),
-            catalog.meta_learners().map(id).collect(),
-        ),
+        GroupUid::META => {
+            // A lost node becomes a member again once it has been admitted with an empty data directory.
+            let may_join = |node: &NodeId| !catalog.is_lost(*node);
+            let voters = catalog.meta_voters.iter().copied().filter(may_join);
+            let learners = catalog.meta_learners().filter(may_join);
+            (voters.map(id).collect(), learners.map(id).collect())
+        }
         _ => (ids(assignment.nodes()), Vec::new()),
     }
 }

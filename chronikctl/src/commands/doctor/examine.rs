@@ -120,6 +120,7 @@ fn check_raft_groups(of: &Evidence) -> Vec<Cause> {
     let cause = |(problem, groups): (&str, Vec<&RaftGroup>)| {
         let what = match problem {
             "LEADERLESS" => "without a leader",
+            "MAJORITY_LOST" => "with too few reachable replicas to elect a leader",
             "UNDER_REPLICATED" => "under-replicated",
             "DAMAGED" => "with damaged data on a replica's disk",
             "LAGGING" => "with a lagging replica",
@@ -134,7 +135,10 @@ fn check_raft_groups(of: &Evidence) -> Vec<Cause> {
         let first = &groups[0].name;
         Cause::new(problem, format!("{count} {what}"))
             .with(shown)
-            .next(format!("chronikctl explain partition {first}"))
+            .next(match problem {
+                "MAJORITY_LOST" => explain::remedy_for_lost_majority(first),
+                _ => format!("chronikctl explain partition {first}"),
+            })
     };
     by_problem.into_iter().map(cause).collect()
 }
@@ -374,6 +378,13 @@ fn check_consumer_groups(of: &Evidence) -> Vec<Cause> {
             let partitions = plural(group.below_start, "partition");
             let message = format!(
                 "consumer group {name} missed records: they were deleted from {partitions} before it consumed them"
+            );
+            causes.push(Cause::new("OFFSET_OUT_OF_RANGE", message).next(next.clone()));
+        }
+        if group.beyond_end > 0 {
+            let partitions = plural(group.beyond_end, "partition");
+            let message = format!(
+                "consumer group {name} may skip records: its committed offsets are beyond the end of {partitions}"
             );
             causes.push(Cause::new("OFFSET_OUT_OF_RANGE", message).next(next.clone()));
         }

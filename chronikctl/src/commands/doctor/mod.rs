@@ -150,6 +150,7 @@ fn severity(code: &str) -> Severity {
         | "COMMIT_BEYOND_LEADER"
         | "ONLY_COPY"
         | "SINGLE_REPLICA"
+        | "MAJORITY_LOST"
         | "OTHER_CLUSTER"
         | "LEADERLESS"
         | "NODE_UNREACHABLE"

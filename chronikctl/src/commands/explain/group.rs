@@ -75,6 +75,20 @@ fn causes(before: &GroupDescription, after: &GroupDescription) -> Vec<Cause> {
             )])
             .next(format!("chronikctl topic describe {}", position.topic))
     }));
+    for position in &after.partitions {
+        let Some(end) = position.end.filter(|end| position.committed > *end) else {
+            continue;
+        };
+        let message = format!(
+            "committed offset {} is beyond the end of {}, {end}: new records below it may be skipped",
+            position.committed,
+            name(position)
+        );
+        causes.push(Cause::new("OFFSET_OUT_OF_RANGE", message).next(format!(
+            "chronikctl group seek {} --topic {} --partition {} --to {end}",
+            after.group, position.topic, position.partition
+        )));
+    }
     if after.members.is_empty() {
         return causes;
     }

@@ -15,6 +15,7 @@ use crate::output::{Report, Tone, plural};
 use crate::session::Session;
 
 pub(crate) use node::{DISK_FULL_PERCENT, node_causes};
+pub(crate) use partition::remedy_for_lost_majority;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Explain {

@@ -19,6 +19,8 @@ pub(crate) struct Args {
     partition: String,
 }
 
+const META: &str = "meta";
+
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let name = &args.partition;
     let (_, status) = status::fetch(session, name, true).await?;
@@ -51,6 +53,7 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
         let evidence = raft::evidence(problem, group);
         let next = match problem.as_str() {
             "DAMAGED" => remedy_for_damage(group),
+            "MAJORITY_LOST" => remedy_for_lost_majority(&group.name),
             _ => format!("{} {}", next(problem), group.name),
         };
         cause.with(evidence).next(next)
@@ -78,7 +81,30 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
             .filter(|one| one.group == group.name);
         own.map(|one| operation::reassignment_cause(operation.operation_id, one))
     });
-    problems.chain(unreachable).chain(reassignments).collect()
+    let metadata =
+        lost_metadata_majority(view).filter(|_| group.leader.is_none() && group.name != META);
+    problems
+        .chain(metadata)
+        .chain(unreachable)
+        .chain(reassignments)
+        .collect()
+}
+
+pub(crate) fn remedy_for_lost_majority(group: &str) -> String {
+    let command = match group {
+        META => "chronik-server recover plan FILE (docs/recovery.md)".to_owned(),
+        _ => format!("chronikctl partition recover {group} --dry-run"),
+    };
+    format!("start the nodes that are down; if their data is gone: {command}")
+}
+
+/// If the metadata log can elect no leader, its recovery also covers the partitions.
+fn lost_metadata_majority(view: &ClusterView) -> Option<Cause> {
+    let mut reasons = view.health.iter().flat_map(|health| &health.reasons);
+    let lost = reasons.find(|reason| {
+        reason.code == "MAJORITY_LOST" && reason.items.iter().any(|group| group == META)
+    })?;
+    Some(Cause::new("MAJORITY_LOST", lost.message.clone()).next(remedy_for_lost_majority(META)))
 }
 
 /// A damaged replica is replaced only while an undamaged one leads: otherwise it may be the best copy there is.
@@ -108,7 +134,14 @@ fn describe_problem(problem: &str, group: &RaftGroup) -> String {
         .iter()
         .filter(|view| view.reachable && voters.contains(&view.node_id));
     let (reachable_count, all) = (responses.count(), voters.len());
+    let is_majority_lost = group.problems.iter().any(|it| it == "MAJORITY_LOST");
     match problem {
+        "MAJORITY_LOST" => {
+            "too few replicas are left to elect a leader; a wiped node has no vote".to_owned()
+        }
+        "LEADERLESS" if is_majority_lost && (all == 0 || reachable_count > all / 2) => {
+            "no leader".to_owned()
+        }
         "LEADERLESS" if reachable_count > all / 2 => {
             format!(
                 "no leader, although {reachable_count} of {all} voters are reachable: an election should follow"

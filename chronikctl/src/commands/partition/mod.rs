@@ -4,6 +4,7 @@ mod describe;
 mod list;
 mod reassign;
 mod reassignments;
+mod recover;
 
 use clap::Subcommand;
 
@@ -14,6 +15,7 @@ use crate::session::Session;
 pub(crate) use describe::PartitionDescription;
 pub(crate) use list::PartitionList;
 pub(crate) use reassignments::ReassignmentList;
+pub(crate) use recover::PartitionRecovery;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Partition {
@@ -33,6 +35,11 @@ pub(crate) enum Partition {
         after_help = "Examples:\n  chronikctl partition reassign orders/3 --to 2,3,4 --dry-run\n  chronikctl partition reassign orders/3 --to 2,3,4 --yes"
     )]
     Reassign(reassign::Args),
+    /// Continues partitions that have lost their majority from the best remaining replica; records may be lost
+    #[command(
+        after_help = "Examples:\n  chronikctl partition recover --all --dry-run\n  chronikctl partition recover orders/3 --accept-data-loss"
+    )]
+    Recover(recover::Args),
 }
 
 pub(crate) async fn run(session: &Session, partition: &Partition) -> Result<Report, Failure> {
@@ -41,5 +48,6 @@ pub(crate) async fn run(session: &Session, partition: &Partition) -> Result<Repo
         Partition::Describe(args) => describe::run(session, args).await,
         Partition::Reassignments => reassignments::run(session).await,
         Partition::Reassign(args) => reassign::run(session, args).await,
+        Partition::Recover(args) => recover::run(session, args).await,
     }
 }

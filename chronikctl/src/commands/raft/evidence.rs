@@ -16,6 +16,7 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
     let unreachable = unreachable.map(|view| format!("node {} is unreachable", view.node_id));
     let progress = leader(group).into_iter().flat_map(|view| &view.progress);
     match problem {
+        "MAJORITY_LOST" => Vec::new(),
         "LEADERLESS" => {
             let describe = |view: &RaftView| match view.leader {
                 Some(leader) => format!("node {} considers node {leader} the leader", view.node_id),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Node, NodeVersion};
+use super::{Node, NodeVersion, PartitionRecovery};
 use crate::feature::{Feature, FeatureLevel};
 use crate::ids::{NodeId, TopicId};
 use crate::wire::{Reader, WireError, Writer};
@@ -61,6 +61,11 @@ pub enum Command {
         topic: TopicId,
         partition: u32,
         reassigned_at: u64,
+    },
+    /// Continues partitions that have lost their majority, each from one replica: all of them, or none.
+    RecoverPartitions {
+        at_ms: i64,
+        partitions: Vec<PartitionRecovery>,
     },
     /// Removes the node permanently.
     RemoveNode(NodeId),
@@ -185,6 +190,7 @@ impl Command {
     pub fn feature(&self) -> Option<Feature> {
         match self {
             Command::RegisterVersion(_) => Some(Feature::NodeVersions),
+            Command::RecoverPartitions { .. } => Some(Feature::Recovery),
             Command::Bootstrap { .. }
             | Command::FinalizeUpgrade { .. }
             | Command::Admit { .. }
@@ -277,6 +283,10 @@ impl Command {
             } => {
                 out.u8(10).raw(&topic.0).u32(*partition).u64(*reassigned_at);
             }
+            Command::RecoverPartitions { at_ms, partitions } => {
+                out.u8(88).i64(*at_ms).count(partitions.len());
+                partitions.iter().for_each(|one| one.encode(&mut out));
+            }
             Command::RemoveNode(node) => {
                 out.u8(11).u64(node.0);
             }
@@ -354,6 +364,10 @@ impl Command {
                 topic: TopicId(input.array()?),
                 partition: input.u32()?,
                 reassigned_at: input.u64()?,
+            },
+            88 => Command::RecoverPartitions {
+                at_ms: input.i64()?,
+                partitions: read_all(&mut input, 37, PartitionRecovery::decode)?,
             },
             11 => Command::RemoveNode(NodeId(input.u64()?)),
             // Legacy format from before stable replicas were recorded.

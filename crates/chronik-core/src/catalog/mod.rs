@@ -5,6 +5,7 @@
 pub mod command;
 pub mod name;
 mod reassignment;
+mod recovery;
 mod restore_cluster;
 pub mod topic_config;
 mod upgrade;
@@ -25,6 +26,7 @@ pub use command::{
     Command, Destination, DrainMark, NewTopic, Origin, Precondition, Proposal, Reassignment,
     ReassignmentPlan,
 };
+pub use recovery::{ForcedLeader, PartitionRecovery, Recoveries, RecoveryEvent};
 pub use upgrade::{NodeVersion, UpgradeError};
 
 /// The cluster metadata. `version` increases with every applied command.
@@ -50,6 +52,7 @@ pub struct Catalog {
     pub throttle: Option<u64>,
     /// Paused reassignment operations, identified by the catalog version at which they started.
     pub paused: OrdSet<u64>,
+    pub recoveries: Recoveries,
     /// The latest incarnation of each node that was ever a member.
     incarnations: OrdMap<NodeId, Incarnation>,
     next_uid: u64,
@@ -73,6 +76,8 @@ pub enum Ending {
     Removed,
     /// The node joined again with an empty data directory.
     Replaced,
+    /// A recovery declared the node lost.
+    Barred,
 }
 
 /// A node and the addresses advertised to clients and other nodes.
@@ -227,6 +232,7 @@ impl Default for Catalog {
             drained: OrdSet::new(),
             throttle: None,
             paused: OrdSet::new(),
+            recoveries: Recoveries::default(),
             incarnations: OrdMap::new(),
             next_uid: GroupUid::FIRST_PARTITION.0,
             next_producer_id: 1,
@@ -304,6 +310,7 @@ impl Catalog {
         let latest = self.incarnations.get(&node)?;
         match incarnation.cmp(&latest.incarnation) {
             Ordering::Greater => None,
+            _ if self.recoveries.is_barred(node, incarnation) => Some(Ending::Barred),
             _ if latest.has_ended => Some(Ending::Removed),
             Ordering::Less => Some(Ending::Replaced),
             Ordering::Equal => None,
@@ -409,6 +416,9 @@ impl Catalog {
                 is_paused,
             } => self.pause_reassignments(operation, is_paused),
             Command::SetMetaVoters { present, wanted } => self.set_meta_voters(&present, wanted),
+            Command::RecoverPartitions { at_ms, partitions } => {
+                self.recover_partitions(at_ms, &partitions)
+            }
             Command::TakeProducerIds { count } => {
                 let first = self.next_producer_id;
                 self.next_producer_id += i64::from(count);
@@ -452,6 +462,7 @@ impl Catalog {
             for version in self.versions.values() {
                 version.write(&mut out);
             }
+            self.recoveries.encode(&mut out);
         }
         out.finish()
     }
@@ -506,6 +517,7 @@ impl Catalog {
             for version in NodeVersion::read_all(&mut input)? {
                 catalog.versions.insert(version.node, version);
             }
+            catalog.recoveries = Recoveries::decode(&mut input)?;
         }
         input.end()?;
         Ok(catalog)
@@ -617,6 +629,9 @@ impl Catalog {
             Some(topic) => {
                 self.user_partitions -= topic.user_partitions();
                 self.clear_finished_pauses();
+                for partition in &topic.partitions {
+                    self.recoveries.forget_group(partition.group);
+                }
                 TopicOutcome::Deleted(topic)
             }
             None => TopicOutcome::Rejected(CatalogError::UnknownTopic),
@@ -677,7 +692,11 @@ impl Catalog {
     fn place(&mut self, replicas: Vec<NodeId>) -> Partition {
         let group = GroupUid(self.next_uid);
         self.next_uid += 1;
-        let initial_voters = replicas.iter().map(|node| self.replica_on(*node)).collect();
+        let voters = replicas.iter().map(|node| self.replica_on(*node));
+        // A barred replica will never vote. Its successor joins the group as a learner.
+        let (barred, others): (Vec<_>, Vec<_>) =
+            voters.partition(|voter| self.recoveries.is_barred(voter.node(), voter.incarnation()));
+        let initial_voters = if others.is_empty() { barred } else { others };
         Partition {
             group,
             replicas,

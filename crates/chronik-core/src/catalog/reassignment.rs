@@ -58,6 +58,18 @@ impl Partition {
         let left = self.removal_counts.iter().find(|(other, _)| *other == node);
         left.map_or(0, |(_, times)| *times)
     }
+
+    /// Makes the node destroy its replica of this group; a later one there has another id.
+    pub(super) fn count_removal(&mut self, node: NodeId) {
+        match self
+            .removal_counts
+            .iter_mut()
+            .find(|(other, _)| *other == node)
+        {
+            Some((_, times)) => *times += 1,
+            None => self.removal_counts.push((node, 1)),
+        }
+    }
 }
 
 impl Reassignment {
@@ -195,14 +207,7 @@ impl Catalog {
             return TopicOutcome::Rejected(CatalogError::NotReassigning);
         }
         for node in partition.removing() {
-            match partition
-                .removal_counts
-                .iter_mut()
-                .find(|(other, _)| *other == node)
-            {
-                Some((_, times)) => *times += 1,
-                None => partition.removal_counts.push((node, 1)),
-            }
+            partition.count_removal(node);
         }
         partition.original_replicas.clear();
         let moved = self.put(topic);

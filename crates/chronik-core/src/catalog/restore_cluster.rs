@@ -13,7 +13,7 @@ use crate::ids::{NodeId, ReplicaId};
 
 /// Number of producer ids to skip, because they may have been allocated after this catalog was saved and must not be
 /// reused.
-const SKIPPED_PRODUCER_IDS: i64 = 1_000_000;
+pub(super) const SKIPPED_PRODUCER_IDS: i64 = 1_000_000;
 
 impl Catalog {
     /// Returns the catalog of a new cluster of these `nodes`, in which `first` holds all data until the others join.
@@ -68,6 +68,7 @@ impl Catalog {
             drained: OrdSet::new(),
             throttle: self.throttle,
             paused: OrdSet::new(),
+            recoveries: super::Recoveries::default(),
             incarnations: OrdMap::unit(first, latest),
             next_uid: self.next_uid,
             next_producer_id: self.next_producer_id + SKIPPED_PRODUCER_IDS,

@@ -258,7 +258,18 @@ impl Log {
         replaced.for_each(|entry| entry.undo.clear());
     }
 
-    /// An injected fault.
+    /// The log ends at `last_index` for good. A replica that was still catching up after a snapshot has state from
+    /// entries that will never arrive: a resent batch must not count as their duplicate, and new records must not get
+    /// offsets that are already trimmed or replaced.
+    pub(super) fn end_history(&mut self, last_index: u64) {
+        if self.producers_as_of > last_index {
+            self.producers_as_of = last_index;
+            self.forget_producers();
+        }
+        let kept_offset = self.kept.as_ref().map_or(0, |(offset, _)| *offset);
+        self.end_offset = self.end_offset.max(self.start_offset).max(kept_offset);
+    }
+
     pub(super) fn forget_producers(&mut self) {
         self.keep_producers(0);
         self.recorded.iter_mut().for_each(|batch| batch.undo = None);

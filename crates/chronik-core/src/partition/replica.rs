@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Bytes, BytesMut};
 use chronik_fault::{Fault, Planted};
 use chronik_records::batch::{self, BatchHeader};
-use raft::eraftpb::Message;
+use raft::eraftpb::{Entry, Message};
 
 use super::control::Control;
 use super::log::{Appended, Log, Rejected};
 use super::validate::validate;
 use crate::raft::{
-    Install, InvalidMessage, Leadership, Persist, ProposeRejected, RaftAction, RaftGroup, Settings,
-    Trim,
+    HardState, Install, InvalidMessage, Leadership, Members, Persist, ProposeRejected, RaftAction,
+    RaftGroup, Settings, Trim,
 };
 use crate::wire::Writer;
 
@@ -169,6 +169,44 @@ impl<T> Replica<T> {
     pub fn step(&mut self, message: Message) -> Result<(), InvalidMessage> {
         validate(&self.group, &self.log, &message)?;
         self.group.step(message)
+    }
+
+    /// Makes this replica the only voter after the loss of a majority, commits its whole log, and starts an election
+    /// after `term`. Membership changes in the log that have not taken effect never will.
+    ///
+    /// The group must have no pending writes. Before it is drained again, the owner writes atomically the group's hard
+    /// state for `term`, the returned entry, and the group's members as of that entry.
+    pub fn force_leadership(
+        &mut self,
+        settings: &Settings,
+        term: u64,
+        out: &mut Vec<Action<T>>,
+    ) -> (HardState, Entry) {
+        assert!(
+            !self.group.has_pending_writes() && term > self.group.term(),
+            "a recovery starts from a durable log, in a later term"
+        );
+        let mut stored = self.group.stored();
+        self.log.end_history(stored.last_index);
+        let entry = Entry {
+            index: stored.last_index + 1,
+            term,
+            ..Entry::default()
+        };
+        let hard_state = HardState {
+            term,
+            vote: 0,
+            commit: entry.index,
+        };
+        stored.hard_state = hard_state;
+        stored.entry(&entry);
+        stored.members(entry.index, Members::of_voters(vec![settings.replica]));
+        self.log.entry(entry.index, epoch(term), &[]);
+        self.group = RaftGroup::new(settings, stored);
+        self.leadership_changed(out);
+        self.committed(entry.index, out);
+        self.group.campaign();
+        (hard_state, entry)
     }
 
     /// Entries up to `trim` are trimmed in storage; the next one begins at `offset`.

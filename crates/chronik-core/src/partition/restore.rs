@@ -63,6 +63,12 @@ impl Restore {
         self.log.entry(entry.index, epoch, batches);
     }
 
+    /// Replays what precedes the entry of [`Replica::force_leadership`].
+    pub fn end_history(&mut self) {
+        self.stored.end_history();
+        self.log.end_history(self.stored.last_index);
+    }
+
     pub fn install(&mut self, install: &Install) -> Result<(), WireError> {
         let before = self.stored.clone();
         self.stored.install(install);

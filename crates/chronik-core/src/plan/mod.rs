@@ -6,6 +6,7 @@ pub mod hold;
 pub mod membership;
 pub mod placement;
 pub mod rebalance;
+pub mod recovery;
 
 #[cfg(test)]
 mod tests;

@@ -42,7 +42,7 @@ pub use storage::{TermStart, Trim};
 pub use stored::{HardState, Stored, changes_members};
 pub use transfer::TransferRejected;
 pub use validate::InvalidMessage;
-pub(crate) use validate::MAX_POSITION;
+pub(crate) use validate::{MAX_POSITION, MAX_TERM};
 
 /// The settings of a Raft group: its identity in the cluster and the kind of its owner.
 #[derive(Clone, Debug)]
@@ -330,6 +330,11 @@ impl RaftGroup {
     pub fn is_caught_up(&self) -> bool {
         let applied = self.node.raft.raft_log.applied;
         self.confirmed_commit.is_some_and(|index| index <= applied)
+    }
+
+    /// Whether a [`RaftAction::Persist`] has not been reported as durable yet.
+    pub fn has_pending_writes(&self) -> bool {
+        !self.unpersisted.is_empty()
     }
 
     /// The last entry that is durable here.

@@ -90,6 +90,12 @@ impl Stored {
         self.changes.retain(|change| change.index > as_of);
     }
 
+    /// The rest of the log that a snapshot was taken from will never arrive, so later membership changes must not be
+    /// mistaken for those that the snapshot included.
+    pub fn end_history(&mut self) {
+        self.members_as_of = self.members_as_of.min(self.last_index);
+    }
+
     /// Replays a snapshot, which invalidates all earlier entries, including those above its trim point.
     pub fn install(&mut self, install: &Install) {
         *self = Stored {

@@ -13,7 +13,7 @@ const MAX_PLAUSIBLE_TERM: u64 = 1 << 30;
 /// Elections must still be possible from a term near that limit.
 const MAX_TERM_STEP: u64 = 1 << 16;
 /// A term is also a Kafka leader epoch, an `i32`.
-const MAX_TERM: u64 = i32::MAX as u64 - MAX_TERM_STEP;
+pub(crate) const MAX_TERM: u64 = i32::MAX as u64 - MAX_TERM_STEP;
 /// Far above any real log index or offset, and far below an overflow.
 pub(crate) const MAX_POSITION: u64 = 1 << 62;
 

@@ -104,6 +104,7 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
         "Raft.StepDown" => step_down(cluster, request.read()),
         "Raft.Transfer" => transfer(cluster, request.read()),
         "Raft.ChangeMember" => change_member(cluster, request.read()),
+        "Raft.Recover" => recover(cluster, request.read()),
         "Topics.List" => respond(TopicList::default()),
         "Configs.Diff" => respond(config_diff(cluster, request.read())),
         "Groups.Lag" => respond(group_lags()),
@@ -398,6 +399,28 @@ fn transfer_leadership(
             dry_run,
         }),
     }
+}
+
+fn recover(cluster: &FakeCluster, request: RecoverRequest) -> Outcome {
+    for name in &request.partitions {
+        find(cluster, name)?;
+    }
+    let lost = |name: &str, end_offset| RecoveredPartition {
+        partition: name.to_owned(),
+        node_id: 1,
+        end_offset,
+        discarded: vec![2, 3],
+    };
+    let mut partitions = vec![lost("orders/0", Some(100)), lost("orders/1", None)];
+    let names = &request.partitions;
+    partitions.retain(|one| names.is_empty() || names.contains(&one.partition));
+    let dry_run = request.dry_run;
+    mutate(cluster, "Raft.Recover", (request.expect, dry_run), || {
+        respond(Recovery {
+            partitions,
+            dry_run,
+        })
+    })
 }
 
 fn change_member(cluster: &FakeCluster, request: ChangeMemberRequest) -> Outcome {

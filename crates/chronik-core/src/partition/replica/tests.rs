@@ -171,3 +171,81 @@ fn a_leader_that_lost_and_regained_leadership_rejects_writes_of_its_old_epoch() 
         ]
     );
 }
+
+/// The settings of a replica that is rebuilt.
+fn settings_of(replica: u64) -> Settings {
+    Settings {
+        uid: crate::ids::GroupUid(9),
+        replica,
+        boot: 2,
+        election_ticks: 10,
+        heartbeat_ticks: 1,
+        applies_entries: false,
+        lag: Lag {
+            max_ticks: 40,
+            rejoin_ticks: 8,
+        },
+        planted: Planted::NOTHING,
+    }
+}
+
+/// Forces the first replica to lead. Checks that replaying what its owner writes gives the same state.
+fn force_first(three: &mut Three) {
+    let replica = &mut three.replicas[0];
+    let mut restore = Restore::decode(&replica.encode()).unwrap();
+    let (hard_state, entry) = replica.force_leadership(&settings_of(1), 1000, &mut Vec::new());
+    restore.end_history();
+    restore.entry(&entry);
+    assert!(restore.stored().members_as_of < entry.index);
+    restore.hard_state(hard_state);
+    restore.members(entry.index, replica.group().members());
+    let replayed: Replica<u32> = restore.into_replica(&settings_of(1));
+    assert_eq!(replayed.encode(), replica.encode());
+    three.exchange_messages(1);
+    assert!(three.replicas[0].group().is_serving());
+}
+
+#[test]
+fn a_forced_leader_commits_its_records_and_ignores_a_pending_membership_change() {
+    use crate::raft::Change;
+
+    let mut three = Three::new();
+    three.produce(1, 2);
+    three.exchange_messages(3);
+    three.produce(2, 2);
+    let changes = [Change::Voter(4), Change::Remove(2)];
+    three.replicas[0]
+        .group_mut()
+        .change_members(&changes)
+        .unwrap();
+    three.exchange_messages(1);
+    assert_eq!(three.replicas[0].log().high_watermark(), 1);
+    force_first(&mut three);
+    assert_eq!(three.replicas[0].log().high_watermark(), 2);
+
+    // The snapshot of a new replica covers the pending change, entry 5, so that it is ignored there too.
+    three.replicas[1] = Restore::joining().into_replica(&settings_of(2));
+    let leader = three.replicas[0].group_mut();
+    leader.change_members(&[Change::Learner(2)]).unwrap();
+    three.exchange_messages(2);
+    for replica in &three.replicas[..2] {
+        let members = replica.group().members();
+        assert_eq!((members.voters, members.learners), (vec![1], vec![2]));
+    }
+    assert!(three.replicas[1].group().members_as_of() > 5);
+}
+
+#[test]
+fn a_replica_that_was_catching_up_after_a_snapshot_can_be_forced_to_lead() {
+    let mut three = Three::new();
+    let mut install = three.replicas[0].snapshot().unwrap();
+    install.members_as_of = 500;
+    install.state = three.replicas[0].log().snapshot(500);
+    let mut restore = Restore::joining();
+    restore.install(&install).unwrap();
+    three.replicas[0] = restore.into_replica(&settings_of(1));
+    force_first(&mut three);
+    three.produce(1, 1);
+    three.exchange_messages(1);
+    assert_eq!(three.answers, [(1, Outcome::Appended { base_offset: 0 })]);
+}

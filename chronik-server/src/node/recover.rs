@@ -1,0 +1,370 @@
+//! `chronik-server recover plan | apply`: restarts a cluster from the stopped nodes that survived the loss of its
+//! metadata majority.
+//!
+//! The plan file holds what each survivor has, and every survivor derives the same new catalog from it. `apply` only
+//! replaces the metadata log with that catalog; the partitions follow it when the node starts.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chronik_core::ids::{GroupUid, NodeId};
+use chronik_core::plan::recovery::{ClusterPlan, PlanError, Survey, Survivor};
+use chronik_fault::Planted;
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+
+use super::server::log_options;
+use crate::clock;
+use crate::config::Config;
+use crate::shard::{StoppedLog, StoppedLogError};
+use crate::storage::data_dir::{DataDir, DataDirError, Identity};
+
+/// What the command line asks for.
+#[derive(Clone, Debug)]
+pub enum RecoverRequest {
+    /// Add this node to the plan file, and print the plan.
+    Plan(PathBuf),
+    Apply {
+        file: PathBuf,
+        accepts_data_loss: bool,
+    },
+}
+
+/// Why nothing was recovered.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct RecoverError(#[from] Cause);
+
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error(transparent)]
+    Log(#[from] StoppedLogError),
+    #[error(transparent)]
+    Plan(#[from] PlanError),
+    #[error("cannot {action} {}", path.display())]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error("{} is not a recovery plan of this version ({reason}); choose another file", path.display())]
+    NotAPlan { path: PathBuf, reason: String },
+    #[error(
+        "node {0} is not in the plan; add it with `recover plan` before applying the plan anywhere"
+    )]
+    NotInPlan(NodeId),
+    #[error(
+        "the plan is stale: the logs of node {0} have changed since it was made; run `recover plan` again"
+    )]
+    Stale(NodeId),
+    #[error(
+        "node {node} is not in the plan, but is still running at {address}; stop it, and add it with `recover plan` if it has its data"
+    )]
+    StillRunning { node: NodeId, address: String },
+    #[error(
+        "nothing was changed, because acknowledged records may be lost; add --accept-data-loss to carry out this plan:\n\n{0}"
+    )]
+    NoConsent(String),
+}
+
+const MAGIC: &[u8] = b"chronik recovery plan\n";
+/// Far above five survivors of `cluster.max_partitions` partitions each.
+const MAX_PLAN_BYTES: u64 = 256 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+const EXAMPLES: &str = "\
+Examples:
+  chronik-server --config chronik.toml recover plan recovery.plan
+      on each surviving node in turn, stopped, passing the file on: adds the node and prints what may be lost
+  chronik-server --config chronik.toml recover apply recovery.plan --accept-data-loss
+      on each surviving node, with the final file; it can be repeated
+
+See docs/recovery.md.";
+
+pub(super) fn command() -> Command {
+    let file = Arg::new("file")
+        .value_name("PLAN")
+        .help("The plan file")
+        .required(true)
+        .value_parser(value_parser!(PathBuf));
+    let consent = Arg::new("accept-data-loss")
+        .long("accept-data-loss")
+        .help("Confirm that the other nodes are lost, with every record that only they held")
+        .action(ArgAction::SetTrue);
+    Command::new("recover")
+        .about("Restart a cluster from its surviving nodes after a majority has lost its data")
+        .after_help(EXAMPLES)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .disable_help_subcommand(true)
+        .subcommand(
+            Command::new("plan")
+                .about("Add this stopped node to a plan file, and print what may be lost")
+                .arg(file.clone()),
+        )
+        .subcommand(
+            Command::new("apply")
+                .about("Carry out a plan on this stopped node")
+                .args([file, consent]),
+        )
+}
+
+pub(super) fn request(matches: &ArgMatches) -> RecoverRequest {
+    let (verb, chosen) = matches.subcommand().expect("clap requires a verb");
+    let file = chosen.get_one::<PathBuf>("file");
+    let file = file.expect("clap requires the file").clone();
+    match verb {
+        "apply" => RecoverRequest::Apply {
+            file,
+            accepts_data_loss: chosen.get_flag("accept-data-loss"),
+        },
+        _ => RecoverRequest::Plan(file),
+    }
+}
+
+/// Returns the text for the operator.
+pub fn run(config: &Config, request: &RecoverRequest) -> Result<String, RecoverError> {
+    let (data_dir, identity) = DataDir::open_existing(config).map_err(Cause::from)?;
+    let log = StoppedLog::open(log_options(config, Planted::NOTHING, &identity));
+    let log = log.map_err(Cause::from)?;
+    Ok(match request {
+        RecoverRequest::Plan(file) => add_to_plan(file, log.survivor().clone())?,
+        RecoverRequest::Apply {
+            file,
+            accepts_data_loss,
+        } => apply_plan(config, file, (&data_dir, identity), log, *accepts_data_loss)?,
+    })
+}
+
+fn add_to_plan(file: &Path, survivor: Survivor) -> Result<String, Cause> {
+    let earlier = file.exists().then(|| read_plan(file)).transpose()?;
+    let survey = match earlier {
+        // It may have been applied elsewhere, so reading it again must not make it another plan.
+        Some(survey) if survey.survivors.contains(&survivor) => survey,
+        earlier => {
+            let mut survivors = earlier.map_or(Vec::new(), |survey| survey.survivors);
+            // An entry of another cluster stays, so that the planner refuses the mix.
+            survivors.retain(|other| {
+                other.node() != survivor.node()
+                    || other.catalog.cluster_id != survivor.catalog.cluster_id
+            });
+            survivors.push(survivor);
+            Survey {
+                plan_id: uuid::Uuid::new_v4().as_u64_pair().1,
+                at_ms: clock::wall_ms(),
+                survivors,
+            }
+        }
+    };
+    let text = describe(&survey, &survey.plan()?);
+    write_plan(file, &survey).map_err(|source| Cause::Io {
+        action: "write",
+        path: file.to_owned(),
+        source,
+    })?;
+    let file = file.display();
+    Ok(format!(
+        "{text}\nNothing is recovered yet. If another node has survived, copy {file} there and run `recover plan` with it.\n\
+         Then run on every survivor, with the final file: chronik-server recover apply {file} --accept-data-loss\n"
+    ))
+}
+
+fn apply_plan(
+    config: &Config,
+    file: &Path,
+    (data_dir, mut identity): (&DataDir, Identity),
+    log: StoppedLog,
+    accepts_data_loss: bool,
+) -> Result<String, Cause> {
+    let survey = read_plan(file)?;
+    let plan = survey.plan()?;
+    let (now, node) = (log.survivor(), log.survivor().node());
+    if now.catalog.cluster_id != plan.catalog.cluster_id {
+        return Err(Cause::Plan(PlanError::OtherCluster {
+            node,
+            found: now.catalog.cluster_id.to_string(),
+            expected: plan.catalog.cluster_id.to_string(),
+        }));
+    }
+    let planned = survey.survivors.iter().find(|one| one.node() == node);
+    let planned = planned.ok_or(Cause::NotInPlan(node))?;
+    let mut events = now.catalog.recoveries.events().iter();
+    let is_applied = events.any(|event| event.plan_id == survey.plan_id);
+    let is_current = now.has_same_logs(planned) && now.metadata.term <= plan.snapshot.trim.term;
+    if !is_applied && !is_current {
+        return Err(Cause::Stale(node));
+    }
+    if !is_applied {
+        check_lost_nodes_are_down(config, &plan)?;
+    }
+    let text = describe(&survey, &plan);
+    if !accepts_data_loss {
+        return Err(Cause::NoConsent(text));
+    }
+    // Topics that were deleted in the part of the metadata log that this node has not applied.
+    let partitions = plan
+        .catalog
+        .topics
+        .values()
+        .flat_map(|topic| &topic.partitions);
+    let kept: BTreeSet<GroupUid> = partitions.map(|partition| partition.group).collect();
+    let is_deleted = |group: &GroupUid| !kept.contains(group) && now.partitions.contains_key(group);
+    let deleted: Vec<GroupUid> = planned
+        .partitions
+        .keys()
+        .copied()
+        .filter(is_deleted)
+        .collect();
+    // First, so that an older program refuses the directory instead of failing on its log.
+    if identity.feature_level < plan.catalog.feature_level {
+        identity.feature_level = plan.catalog.feature_level;
+        data_dir.write_identity(&identity)?;
+    }
+    log.rewrite((!is_applied).then_some(&plan.snapshot), &deleted)?;
+    let outcome = match is_applied {
+        true => "was already applied",
+        false => "is applied",
+    };
+    Ok(format!(
+        "{text}\nThe plan {outcome} on node {node}. Once it is applied on every survivor, start them.\n\
+         Before producers resume, run `chronikctl doctor`: it reports committed offsets beyond the new ends.\n\
+         Then start the lost nodes one by one, with empty data directories.\n"
+    ))
+}
+
+/// Catches a plan that leaves out a live node, whose data the recovery would give up. The configured address of a node
+/// wins, so that a copy of a cluster can be recovered while the original runs.
+fn check_lost_nodes_are_down(config: &Config, plan: &ClusterPlan) -> Result<(), Cause> {
+    for &node in plan.lost_nodes() {
+        let mut peers = config.cluster.peers.iter();
+        let configured = peers.find(|peer| NodeId(peer.id.into()) == node);
+        let stored = || Some(plan.catalog.nodes.get(&node)?.peer_address.clone());
+        let Some(address) = configured
+            .map(|peer| peer.endpoint.to_string())
+            .or_else(stored)
+        else {
+            continue;
+        };
+        let mut resolved = address.to_socket_addrs().into_iter().flatten();
+        if resolved.any(|socket| TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT).is_ok()) {
+            return Err(Cause::StillRunning { node, address });
+        }
+    }
+    Ok(())
+}
+
+fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
+    let list = |nodes: &[NodeId]| {
+        let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        nodes.join(", ")
+    };
+    let survivors: Vec<NodeId> = survey.survivors.iter().map(Survivor::node).collect();
+    let catalog = &plan.catalog;
+    let mut text = format!(
+        "plan {:016x} for cluster {}\n\
+         surviving nodes: {}\n\
+         lost nodes: {}; their data directories will be refused\n\
+         metadata: continues from node {} with {} topics; changes that it has not received are lost\n",
+        survey.plan_id,
+        catalog.cluster_id,
+        list(&survivors),
+        list(plan.lost_nodes()),
+        plan.metadata_source,
+        catalog.topics.len(),
+    );
+    let is_raised = |one: &Survivor| one.catalog.feature_level < catalog.feature_level;
+    if survey.survivors.iter().any(is_raised) {
+        let level = catalog.feature_level;
+        _ = writeln!(
+            text,
+            "feature level: raised to {level}; older versions can no longer run this cluster"
+        );
+    }
+    let unaffected = catalog.partition_count() - plan.partitions.len();
+    _ = writeln!(
+        text,
+        "partitions that keep their majority and lose nothing: {unaffected}"
+    );
+    for partition in &plan.partitions {
+        let (name, node) = (&partition.name, partition.recovery.replica.node());
+        let end = partition.end_offset;
+        _ = match partition.recovery.keeps_log {
+            true => writeln!(
+                text,
+                "{name}: continues from node {node}; any records from offset {end} on are lost"
+            ),
+            false => writeln!(
+                text,
+                "{name}: NO SURVIVING REPLICA; all records are lost, and it begins empty on node {node}"
+            ),
+        };
+    }
+    text
+}
+
+fn read_plan(path: &Path) -> Result<Survey, Cause> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(MAX_PLAN_BYTES).read_to_end(&mut bytes));
+    read.map_err(|source| Cause::Io {
+        action: "read",
+        path: path.to_owned(),
+        source,
+    })?;
+    decode_plan(&bytes).map_err(|reason| Cause::NotAPlan {
+        path: path.to_owned(),
+        reason,
+    })
+}
+
+fn decode_plan(bytes: &[u8]) -> Result<Survey, String> {
+    let parts = bytes
+        .strip_prefix(MAGIC)
+        .and_then(<[u8]>::split_first_chunk);
+    let (checksum, body) = parts.ok_or("it has no plan header")?;
+    if u32::from_le_bytes(*checksum) != crc32c::crc32c(body) {
+        return Err("it does not match its checksum".to_owned());
+    }
+    Survey::decode(body).map_err(|error| error.to_string())
+}
+
+fn encode_plan(survey: &Survey) -> Vec<u8> {
+    let body = survey.encode();
+    [MAGIC, &crc32c::crc32c(&body).to_le_bytes(), &body].concat()
+}
+
+/// Replaces the file atomically: it may be the only record of the other survivors.
+fn write_plan(path: &Path, survey: &Survey) -> io::Result<()> {
+    let mut unfinished = path.as_os_str().to_owned();
+    unfinished.push(".tmp");
+    let mut file = File::create(&unfinished)?;
+    file.write_all(&encode_plan(survey))?;
+    file.sync_all()?;
+    fs::rename(&unfinished, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn any_change_to_a_plan_file_is_refused(at: prop::sample::Index, flip in 1..=u8::MAX) {
+            let survey = Survey { plan_id: 1, at_ms: 2, survivors: Vec::new() };
+            let mut bytes = encode_plan(&survey);
+            prop_assert_eq!(decode_plan(&bytes), Ok(survey));
+            let at = at.index(bytes.len());
+            prop_assert!(decode_plan(&bytes[..at]).is_err());
+            bytes[at] ^= flip;
+            prop_assert!(decode_plan(&bytes).is_err());
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The log of a stopped node during an offline recovery: what its replicas hold, and the replacement of its metadata
+//! log.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_core::catalog::{Catalog, Proposal};
+use chronik_core::ids::{GroupUid, ReplicaId};
+use chronik_core::plan::recovery::{ReplicaLog, Survivor};
+use chronik_core::raft::{HardState, Install, Lag, Settings as GroupSettings, changes_members};
+use chronik_core::wire::WireError;
+use chronik_fault::Planted;
+use chronik_wal::{Kind, Record, Recovered, Task, WalEvent};
+
+use super::log_io::install_record;
+use super::recovery::Replay;
+use super::replica::{GroupName, MetadataReplica, State};
+
+/// An open log whose threads do not run yet.
+pub(crate) struct StoppedLog {
+    recovered: Recovered,
+    survivor: Survivor,
+    metadata_commit: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StoppedLogError {
+    #[error("the log cannot be opened")]
+    Open(#[from] chronik_wal::OpenError),
+    #[error("this version cannot decode the stored state of {group}")]
+    State {
+        group: GroupName,
+        #[source]
+        source: WireError,
+    },
+    #[error("the node has never received the metadata of a cluster; leave it out of the plan")]
+    NoMetadata,
+    #[error("the log could not be written; repeat the command once the disk works")]
+    Write(#[source] chronik_wal::WalError),
+    #[error("the log was not written; free some disk space, and repeat the command")]
+    NotWritten,
+}
+
+/// The log waits for space for as long as the disk is full.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl StoppedLog {
+    /// Reads the log as a start of the node would. The caller holds the lock of the data directory.
+    pub(crate) fn open(options: chronik_wal::Options) -> Result<StoppedLog, StoppedLogError> {
+        let directory = options.node_uuid;
+        let mut replay = Replay::default();
+        let recovered = chronik_wal::open(options, &mut replay)?;
+        let (mut metadata, mut partitions) = (None, BTreeMap::new());
+        for group in &recovered.groups {
+            let uid = GroupUid(group.uid);
+            let unreadable = |source| StoppedLogError::State {
+                group: GroupName::from_uid(uid),
+                source,
+            };
+            let rebuilt = replay.rebuild(group, |replica| idle_settings(uid, replica));
+            match rebuilt.map_err(unreadable)?.0 {
+                State::Metadata(replica) => {
+                    metadata = Some((latest_catalog(&replica).map_err(unreadable)?, replica));
+                }
+                State::Partition(replica) => {
+                    let log = ReplicaLog::of(replica.core().group(), replica.log().end_offset());
+                    partitions.insert(uid, log);
+                }
+            }
+        }
+        let metadata = metadata.filter(|(catalog, _)| !catalog.cluster_id.is_empty());
+        let (catalog, replica) = metadata.ok_or(StoppedLogError::NoMetadata)?;
+        Ok(StoppedLog {
+            recovered,
+            survivor: Survivor {
+                directory,
+                catalog,
+                metadata: ReplicaLog::of(replica.group(), 0),
+                partitions,
+            },
+            metadata_commit: replica.group().committed(),
+        })
+    }
+
+    pub(crate) fn survivor(&self) -> &Survivor {
+        &self.survivor
+    }
+
+    /// Replaces the metadata log with `snapshot`, if there is one, and destroys the replicas of `deleted`. Returns once
+    /// that is durable.
+    ///
+    /// The snapshot's record alone decides whether the node is recovered: the term before it changes no log, and the
+    /// replicas after it are only garbage.
+    pub(crate) fn rewrite(
+        self,
+        snapshot: Option<&Install>,
+        deleted: &[GroupUid],
+    ) -> Result<(), StoppedLogError> {
+        let mut records = Vec::new();
+        if let Some(snapshot) = snapshot {
+            let hard_state = HardState {
+                term: snapshot.trim.term,
+                vote: 0,
+                commit: self.metadata_commit,
+            };
+            records.push(Record::new(
+                Kind::HardState,
+                GroupUid::META.0,
+                hard_state.encode(),
+            ));
+            records.push(install_record(GroupUid::META, snapshot, None).0);
+        }
+        let destroy = |group: &GroupUid| Record::new(Kind::GroupDestroy, group.0, Bytes::new());
+        records.extend(deleted.iter().map(destroy));
+        if records.is_empty() {
+            return Ok(());
+        }
+        let (sender, outcome) = sync_channel(1);
+        let (writer, _reader, _index) = self.recovered.start(move |event| match event {
+            WalEvent::Durable(tasks) if !tasks.is_empty() => _ = sender.try_send(Ok(())),
+            WalEvent::Failed(error) => _ = sender.try_send(Err(StoppedLogError::Write(error))),
+            _ => {}
+        })?;
+        let written = match writer.submit(vec![Task { records, token: () }]) {
+            Ok(()) => outcome.recv_timeout(WRITE_TIMEOUT).ok(),
+            Err(_) => None,
+        };
+        writer.close();
+        written.unwrap_or(Err(StoppedLogError::NotWritten))
+    }
+}
+
+/// Applies the rest of the metadata log: the lost nodes may have committed all of it.
+fn latest_catalog(replica: &MetadataReplica) -> Result<Catalog, WireError> {
+    let mut catalog = replica.catalog().clone();
+    for entry in replica.group().unapplied() {
+        if !entry.data.is_empty() && !changes_members(entry) {
+            catalog.apply(Proposal::decode(&entry.data)?.command);
+        }
+    }
+    Ok(catalog)
+}
+
+/// The settings of a replica that is only inspected, and never ticked.
+fn idle_settings(uid: GroupUid, replica: ReplicaId) -> GroupSettings {
+    GroupSettings {
+        uid,
+        replica: replica.0,
+        boot: 0,
+        election_ticks: 2,
+        heartbeat_ticks: 1,
+        applies_entries: uid == GroupUid::META,
+        lag: Lag {
+            max_ticks: 1,
+            rejoin_ticks: 1,
+        },
+        planted: Planted::NOTHING,
+    }
+}

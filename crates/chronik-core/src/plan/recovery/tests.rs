@@ -1,0 +1,230 @@
+//! Tests of recovery plans, and of the catalogs that they lead to.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::catalog::{Command, Ending, NewTopic, Outcome, Partition, TopicOutcome};
+use crate::ids::TopicId;
+
+const FIVE: [u64; 5] = [1, 2, 3, 4, 5];
+/// The replicas of the partitions of the one topic.
+const PLACEMENT: [&[u64]; 3] = [&[1, 2, 3], &FIVE, &[4]];
+
+fn nodes(ids: &[u64]) -> Vec<NodeId> {
+    ids.iter().copied().map(NodeId).collect()
+}
+
+fn create_topic(catalog: &mut Catalog, name: &str) {
+    let topic = NewTopic {
+        name: name.to_owned(),
+        id: TopicId([name.len() as u8; 16]),
+        internal: false,
+        partitions: PLACEMENT.map(nodes).to_vec(),
+        configs: Vec::new(),
+    };
+    catalog.apply(Command::CreateTopics {
+        topics: vec![topic],
+        max_partitions: 100,
+    });
+}
+
+fn catalog(feature_level: FeatureLevel) -> Catalog {
+    let mut catalog = Catalog::default();
+    catalog.apply(Command::Bootstrap {
+        cluster_id: "green".to_owned(),
+        voters: nodes(&FIVE),
+        seen: Vec::new(),
+        feature_level,
+    });
+    create_topic(&mut catalog, "t");
+    catalog
+}
+
+fn log(node: u64, voters: &[u64], (last_term, last_index): (u64, u64)) -> ReplicaLog {
+    let replica = |node: &u64| ReplicaId::new(NodeId(*node), 1);
+    ReplicaLog {
+        replica: replica(&node),
+        term: last_term,
+        last_term,
+        last_index,
+        end_offset: last_index as i64 * 10,
+        members: Members::of_voters(voters.iter().map(|voter| replica(voter).0).collect()),
+    }
+}
+
+fn survivor(node: u64, end: (u64, u64)) -> Survivor {
+    let hosted = (1024..).zip(PLACEMENT);
+    let hosted = hosted.filter(|(_, voters)| voters.contains(&node));
+    Survivor {
+        directory: [node as u8; 16],
+        catalog: catalog(FeatureLevel::V1),
+        metadata: log(node, &FIVE, end),
+        partitions: hosted
+            .map(|(uid, voters)| (GroupUid(uid), log(node, voters, end)))
+            .collect(),
+    }
+}
+
+fn survey(survivors: Vec<Survivor>) -> Survey {
+    Survey {
+        plan_id: 7,
+        at_ms: 1,
+        survivors,
+    }
+}
+
+/// Node 1 has the longer logs, node 2 those of the later term.
+fn two_of_five() -> Survey {
+    survey(vec![survivor(1, (2, 90)), survivor(2, (3, 50))])
+}
+
+fn partition<'a>(catalog: &'a Catalog, topic: &str, number: usize) -> &'a Partition {
+    &catalog.topic(topic).unwrap().partitions[number]
+}
+
+#[test]
+fn the_latest_term_wins_a_majority_is_left_alone_and_the_rest_begins_empty() {
+    let plan = two_of_five().plan().unwrap();
+    assert_eq!(plan.metadata_source, NodeId(2));
+    assert_eq!(plan.snapshot.members.voters.len(), 2);
+    assert!(plan.snapshot.trim.index > 90 && plan.snapshot.trim.term > 1000);
+    let [kept, empty] = &plan.partitions[..] else {
+        panic!("{:?}", plan.partitions);
+    };
+    assert_eq!((&*kept.name, kept.end_offset), ("t/1", 500));
+    assert_eq!(kept.recovery.replica.node(), NodeId(2));
+    assert_eq!((&*empty.name, empty.recovery.keeps_log), ("t/2", false));
+
+    let catalog = &plan.catalog;
+    assert_eq!(&Catalog::decode(&plan.snapshot.state).unwrap(), catalog);
+    let removals =
+        |number| FIVE.map(|id| partition(catalog, "t", number).removal_count(NodeId(id)));
+    assert_eq!((removals(0), removals(1)), ([0; 5], [1, 0, 1, 1, 1]));
+    let (moved, node) = (partition(catalog, "t", 2), empty.recovery.replica.node());
+    assert_eq!(moved.replicas, [node]);
+    assert_eq!(moved.initial_voters, [catalog.replica_in(moved, node)]);
+}
+
+#[test]
+fn lost_incarnations_stay_barred_and_their_successors_are_not() {
+    let mut catalog = two_of_five().plan().unwrap().catalog;
+    let lost = NodeId(3);
+    create_topic(&mut catalog, "later");
+    assert_eq!(partition(&catalog, "later", 1).initial_voters.len(), 2);
+    let admit = Command::Admit {
+        node: lost,
+        directory: [9; 16],
+    };
+    let Outcome::Admitted { incarnation } = catalog.apply(admit) else {
+        panic!("not admitted");
+    };
+    assert_eq!(catalog.ending(lost, incarnation), None);
+    assert_eq!(catalog.ending(NodeId(1), 1), None);
+    // The lost majority may have admitted incarnation 2.
+    for old in [1, 2] {
+        assert_eq!(catalog.ending(lost, old), Some(Ending::Barred));
+    }
+    let ids = catalog.apply(Command::TakeProducerIds { count: 1 });
+    assert!(matches!(ids, Outcome::ProducerIds { first } if first > 1000));
+}
+
+#[test]
+fn unsuitable_survivors_are_refused() {
+    let error = |survivors| survey(survivors).plan().unwrap_err();
+    let one = |node| survivor(node, (2, 9));
+    assert_eq!(error(vec![]), PlanError::NoSurvivor);
+    assert_eq!(error(vec![one(1), one(2), one(3)]), PlanError::HasMajority);
+    assert_eq!(error(vec![one(1), one(1)]), PlanError::Duplicate(NodeId(1)));
+    let mut foreign = one(2);
+    foreign.catalog.cluster_id = "blue".into();
+    let refused = error(vec![one(1), foreign]);
+    assert!(matches!(refused, PlanError::OtherCluster { .. }));
+    let mut newer = survivor(2, (2, 10));
+    newer.catalog.apply(Command::Admit {
+        node: NodeId(1),
+        directory: [9; 16],
+    });
+    let refused = error(vec![one(1), newer]);
+    assert_eq!(refused, PlanError::FormerIncarnation(NodeId(1)));
+}
+
+#[test]
+fn a_joint_membership_needs_both_majorities() {
+    let mut logs = [1, 2].map(|node| log(node, &[1, 2, 3], (2, 9)));
+    assert!(has_majority(&logs));
+    for one in &mut logs {
+        one.members.voters_outgoing = log(1, &[1, 3, 4], (2, 9)).members.voters;
+    }
+    assert!(!has_majority(&logs));
+}
+
+#[test]
+fn a_recovery_that_is_committed_twice_takes_effect_once() {
+    for (number, logs) in [(0, vec![log(1, &[1, 2, 3], (2, 9))]), (2, Vec::new())] {
+        let mut catalog = catalog(FeatureLevel::V2);
+        let topic = catalog.topic("t").unwrap().clone();
+        let plan = plan_partition(&catalog, (&topic, number), logs, &[NodeId(1)], 0).unwrap();
+        let command = Command::RecoverPartitions {
+            at_ms: 1,
+            partitions: vec![plan.recovery],
+        };
+        assert_eq!(Command::decode(&command.encode()).unwrap(), command);
+        let too_early = self::catalog(FeatureLevel::V1).check_feature(&command);
+        assert!(too_early.is_err());
+        assert!(matches!(catalog.apply(command.clone()), Outcome::Topics(_)));
+        let once = (catalog.topics.clone(), catalog.recoveries.clone());
+        assert!(matches!(catalog.apply(command), Outcome::Rejected(_)));
+        assert_eq!((catalog.topics, catalog.recoveries), once);
+    }
+}
+
+#[test]
+fn different_plans_have_different_snapshot_positions() {
+    let other = Survey {
+        plan_id: 8,
+        ..two_of_five()
+    };
+    let position = |survey: Survey| survey.plan().unwrap().snapshot.trim.index;
+    assert_ne!(position(two_of_five()), position(other));
+}
+
+#[test]
+fn a_discarded_leader_cannot_finish_a_reassignment_that_removes_the_kept_replica() {
+    let mut catalog = catalog(FeatureLevel::V2);
+    let mut topic = (**catalog.topic("t").unwrap()).clone();
+    let (id, reassigned_at) = (topic.id, catalog.version);
+    let moving = &mut topic.partitions[0];
+    moving.original_replicas = std::mem::replace(&mut moving.replicas, nodes(&[2, 3, 4]));
+    moving.reassigned_at = reassigned_at;
+    let logs = vec![log(1, &[1, 2, 3], (2, 9))];
+    let plan = plan_partition(&catalog, (&topic, 0), logs, &[NodeId(1)], 0).unwrap();
+    catalog.topics.insert(topic.name.clone(), topic.into());
+    catalog.paused.insert(reassigned_at);
+    catalog.apply(Command::RecoverPartitions {
+        at_ms: 1,
+        partitions: vec![plan.recovery],
+    });
+    let finished = catalog.apply(Command::FinishReassignment {
+        topic: id,
+        partition: 0,
+        reassigned_at,
+    });
+    let rejected = TopicOutcome::Rejected(CatalogError::NotReassigning);
+    assert_eq!(finished, Outcome::Topics(vec![rejected]));
+    assert_eq!(partition(&catalog, "t", 0).removal_count(NodeId(1)), 0);
+    assert!(catalog.paused.is_empty());
+}
+
+proptest! {
+    #[test]
+    fn a_damaged_survey_is_decoded_without_a_panic(at: prop::sample::Index, byte: u8, cut: prop::sample::Index) {
+        let mut survey = two_of_five();
+        survey.survivors[0].catalog = survey.plan().unwrap().catalog;
+        let mut bytes = survey.encode().to_vec();
+        prop_assert_eq!(Survey::decode(&bytes), Ok(survey));
+        prop_assert!(Survey::decode(&bytes[..cut.index(bytes.len())]).is_err());
+        let at = at.index(bytes.len());
+        bytes[at] = byte;
+        _ = Survey::decode(&bytes);
+    }
+}
