@@ -228,7 +228,7 @@ fn partition_names(catalog: &Catalog) -> BTreeMap<GroupUid, GroupName> {
 }
 
 /// Applies the rest of the metadata log: the other nodes may have committed all of it.
-fn latest_catalog(replica: &MetadataReplica) -> Result<Catalog, WireError> {
+pub(super) fn latest_catalog(replica: &MetadataReplica) -> Result<Catalog, WireError> {
     let mut catalog = replica.catalog().clone();
     for entry in replica.group().unapplied() {
         if !entry.data.is_empty() && !changes_members(entry) {
@@ -239,7 +239,7 @@ fn latest_catalog(replica: &MetadataReplica) -> Result<Catalog, WireError> {
 }
 
 /// The settings of a replica that is only inspected, and never ticked.
-fn idle_settings(uid: GroupUid, replica: ReplicaId) -> GroupSettings {
+pub(super) fn idle_settings(uid: GroupUid, replica: ReplicaId) -> GroupSettings {
     GroupSettings {
         uid,
         replica: replica.0,

@@ -6,17 +6,16 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::catalog::{Catalog, Proposal};
-use chronik_core::ids::{GroupUid, ReplicaId};
+use chronik_core::ids::GroupUid;
 use chronik_core::plan::recovery::{ReplicaLog, Survivor};
-use chronik_core::raft::{HardState, Install, Lag, Settings as GroupSettings, changes_members};
+use chronik_core::raft::{HardState, Install};
 use chronik_core::wire::WireError;
-use chronik_fault::Planted;
 use chronik_wal::{Kind, Record, Recovered, Task, WalEvent};
 
 use super::log_io::install_record;
+use super::offline::{idle_settings, latest_catalog};
 use super::recovery::Replay;
-use super::replica::{GroupName, MetadataReplica, State};
+use super::replica::{GroupName, State};
 
 /// An open log whose threads do not run yet.
 pub(crate) struct StoppedLog {
@@ -129,33 +128,5 @@ impl StoppedLog {
         };
         writer.close();
         written.unwrap_or(Err(StoppedLogError::NotWritten))
-    }
-}
-
-/// Applies the rest of the metadata log: the lost nodes may have committed all of it.
-fn latest_catalog(replica: &MetadataReplica) -> Result<Catalog, WireError> {
-    let mut catalog = replica.catalog().clone();
-    for entry in replica.group().unapplied() {
-        if !entry.data.is_empty() && !changes_members(entry) {
-            catalog.apply(Proposal::decode(&entry.data)?.command);
-        }
-    }
-    Ok(catalog)
-}
-
-/// The settings of a replica that is only inspected, and never ticked.
-fn idle_settings(uid: GroupUid, replica: ReplicaId) -> GroupSettings {
-    GroupSettings {
-        uid,
-        replica: replica.0,
-        boot: 0,
-        election_ticks: 2,
-        heartbeat_ticks: 1,
-        applies_entries: uid == GroupUid::META,
-        lag: Lag {
-            max_ticks: 1,
-            rejoin_ticks: 1,
-        },
-        planted: Planted::NOTHING,
     }
 }
