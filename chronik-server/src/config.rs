@@ -21,14 +21,14 @@ use definition::config_table;
 pub use definition::{Definition, Mutability, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
 pub use value::{
-    AutoRebalance, Bootstrap, Endpoint, IoMode, LogFilter, LogFormat, Peer, Size,
+    AutoRebalance, Bootstrap, DiscoveryMode, Endpoint, IoMode, LogFilter, LogFormat, Peer, Size,
     SnapshotCompression, ValueError,
 };
 
 config_table! {
     /// Identity and data directory of this node.
     node: Node {
-        /// Id of this node, unique in its cluster; a data directory that belongs to another id is rejected.
+        /// Id of this node, unique in its cluster; a data directory that belongs to another id is rejected. `"ordinal"` takes the number that ends the host name, 2 on `chronik-2.example`.
         id: u32 = "1", range "0" to "2147483647", change Immutable;
         /// Rack or zone of this node, reported to clients so that they can fetch from a nearby replica; empty means none.
         rack: Option<String> = "", change Restart;
@@ -52,7 +52,7 @@ config_table! {
     peer: PeerTransport {
         /// Address on which other nodes of the cluster are served; port 0 selects a free port.
         listen: Endpoint = "127.0.0.1:9192", change Restart;
-        /// Address advertised to other nodes; empty means this node's entry in `cluster.peers`, or else the listening address.
+        /// Address advertised to other nodes; empty means this node's entry in `cluster.peers`, or else the listening address, with the host of `kafka.advertised` in place of a wildcard.
         advertised: Option<Endpoint> = "", change Restart;
         /// Interval between the heartbeats that nodes send each other.
         heartbeat_interval: Duration = "200ms", range "10ms" to "10s", change Restart;
@@ -70,8 +70,20 @@ config_table! {
     cluster: Cluster {
         /// Id of the cluster; empty means that it is generated at bootstrap. If set, a data directory of another cluster is rejected, and the cluster bootstraps only once all its nodes are reachable.
         id: Option<String> = "", change Immutable;
-        /// Nodes of the cluster as `ID@HOST:PEERPORT`, this one included; empty means a single node.
+        /// Nodes of the cluster as `ID@HOST:PEERPORT`, this one included; empty means a single node, unless `cluster.join` or DNS names others. If every address differs from the stored one, the cluster was moved and the stored addresses are never dialed again.
         peers: Vec<Peer> = "", change Restart;
+        /// Peer addresses of nodes of an existing cluster; one is enough. A node with this key never forms a new cluster: with an empty data directory it waits until it can join.
+        join: Vec<Endpoint> = "", change Restart;
+        /// Where the addresses of other nodes come from: `static` uses `cluster.peers` and `cluster.join`, `dns` the SRV records of `cluster.dns_service`.
+        discovery: DiscoveryMode = "static", change Restart;
+        /// DNS name with one SRV record for the peer listener of each node, like `_peer._tcp.chronik.example`. While lookups fail, the last answer, the stored addresses and `cluster.peers` are used.
+        dns_service: Option<String> = "", change Restart;
+        /// IP address and port of the DNS server to ask for `cluster.dns_service`; empty means the servers of `/etc/resolv.conf`.
+        dns_server: Option<Endpoint> = "", change Restart;
+        /// Interval between DNS lookups; at most one second while the node has no cluster.
+        dns_refresh: Duration = "30s", range "100ms" to "1h", change Restart;
+        /// Number of empty nodes in DNS that form a new cluster. All must see each other, and their ids must not exceed this number; further nodes join. Empty means that the node only joins.
+        expected_nodes: Option<u16> = "", range "2" to "15", change Restart;
         /// Which nodes of `cluster.peers` must be present and empty to form a new cluster: a `majority`, or `all`. Set `all` in production: with `majority`, two nodes that lost their disks form a new, empty cluster while the third is down.
         bootstrap: Bootstrap = "majority", change Restart;
         /// Replication factor of a new topic that does not specify one; empty means 3, or the number of nodes that the cluster has at that time if that is less.
@@ -204,6 +216,8 @@ pub struct Environment {
     pub variables: Vec<(String, OsString)>,
     /// `NO_COLOR` is set to something: see <https://no-color.org>.
     pub no_color: bool,
+    /// The name of this machine.
+    pub host_name: String,
     /// The faults that a test wants injected.
     pub chaos: chaos::FaultSettings,
 }
@@ -211,7 +225,13 @@ pub struct Environment {
 impl Environment {
     /// Reads the process environment, once, at start.
     pub fn of_this_process() -> Self {
-        let mut environment = Self::default();
+        let mut environment = Self {
+            host_name: rustix::system::uname()
+                .nodename()
+                .to_string_lossy()
+                .into_owned(),
+            ..Self::default()
+        };
         for (name, text) in std::env::vars_os() {
             let Ok(name) = name.into_string() else {
                 continue;
@@ -244,9 +264,25 @@ impl Environment {
 }
 
 impl Cluster {
-    /// How many nodes are configured.
+    /// How many nodes are configured. A node that only joins assumes enough for the usual replication factor.
     pub fn nodes(&self) -> usize {
-        self.peers.len().max(1)
+        let assumed = if self.uses_seeds() {
+            REPLICATION_FACTOR
+        } else {
+            1
+        };
+        let expected = self.expected_nodes.unwrap_or(assumed);
+        self.peers.len().max(expected.into())
+    }
+
+    /// Whether the node finds its cluster through addresses without node ids.
+    pub(crate) fn uses_seeds(&self) -> bool {
+        !self.join.is_empty() || self.discovery == DiscoveryMode::Dns
+    }
+
+    /// Whether the node forms a cluster of its own if its data directory is empty.
+    pub(crate) fn is_single_node(&self) -> bool {
+        self.peers.len() < 2 && !self.uses_seeds()
     }
 
     /// The default replication factor once all configured nodes have joined.
@@ -269,6 +305,21 @@ impl Config {
         let own_entry = || self.own_peer().map(|peer| &peer.endpoint);
         let advertised = self.peer.advertised.as_ref().or_else(own_entry);
         advertised.unwrap_or(&self.peer.listen)
+    }
+
+    /// The same once the peer listener is bound to `bound_port`, and without a wildcard.
+    pub(crate) fn advertised_peer_address(&self, bound_port: u16) -> Endpoint {
+        let address = self.peer_address();
+        let kafka = self.kafka.advertised.as_ref().unwrap_or(&self.kafka.listen);
+        let host = if address.is_wildcard() {
+            kafka
+        } else {
+            address
+        };
+        host.with_port(match address.port() {
+            0 => bound_port,
+            port => port,
+        })
     }
 
     /// This node's entry in the list of nodes.

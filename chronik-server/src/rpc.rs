@@ -1,5 +1,6 @@
 //! Requests between nodes other than Raft messages, such as bootstrap probes, joins and forwarded proposals.
 
+mod description;
 mod types;
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use chronik_core::wire::{Reader, WireError, Writer};
 use crate::peer::Peers;
 use crate::storage::DirectoryId;
 
+pub(crate) use description::NodeDescription;
 pub(crate) use types::{CleanLog, LeaderAndIsr, LostEntries};
 pub use types::{Quorum, QuorumMember};
 

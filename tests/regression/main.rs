@@ -27,6 +27,7 @@ mod cross_site;
 mod ctl;
 mod data_at_rest;
 mod data_dir_formats;
+mod discovery;
 mod docs_fresh;
 mod feature_levels;
 mod follower_fetch;

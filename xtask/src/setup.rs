@@ -39,6 +39,7 @@ pub(crate) const TO_TEST: &[Requirement] = &[
     program("curl", "curl"),
     program("kcat", "kcat"),
     program("tmux", "tmux"),
+    program("dnsmasq", "dnsmasq-base"),
     program("mkfs.ext4", "e2fsprogs"),
     Requirement {
         name: "a JDK, version 17 or later",

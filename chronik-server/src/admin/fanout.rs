@@ -77,7 +77,7 @@ impl Fanout {
         self.local.id()
     }
 
-    /// Returns all known members, from the catalog or, before there is one, from the configuration.
+    /// Returns all known members, from the catalog or, before there is one, those that this node dials.
     pub(super) fn members(&self) -> Vec<NodeId> {
         let view = self.broker.view();
         let catalog = &view.catalog;
@@ -85,7 +85,7 @@ impl Fanout {
         // A bootstrap voter may never have registered; a permanently removed node is still in the configuration but is
         // not a member.
         let expected = match catalog.cluster_id.is_empty() {
-            true => &self.broker.settings().peers,
+            true => &self.peers.members(),
             false => &catalog.meta_voters,
         };
         let mut members: Vec<NodeId> = registered.chain(expected.iter().copied()).collect();

@@ -40,7 +40,7 @@ impl Incarnations {
         }
     }
 
-    /// Whether this node exchanges Raft messages with that one: it is in the catalog or in `cluster.peers`.
+    /// Whether this node exchanges Raft messages with that one: it is in the catalog or in `cluster.peers`, or was discovered.
     pub(crate) fn is_peer(&self, node: NodeId) -> bool {
         self.peers.is_member(node)
     }

@@ -49,8 +49,6 @@ pub struct Settings {
     pub kafka_address: (String, u16),
     /// Differs on every start of the process.
     pub boot: u64,
-    /// The other nodes that the configuration names.
-    pub peers: Vec<NodeId>,
     pub auto_create_topics: bool,
     pub default_partitions: u32,
     /// None follows the number of nodes; see [`Topics::default_replication_factor`].

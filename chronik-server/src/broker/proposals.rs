@@ -194,7 +194,7 @@ impl Proposals {
 
     /// A node that just joined does not hear from the leader until it is registered, so it asks its peers.
     async fn forward_via_peers(&self, proposal: &Proposal) -> Result<(), ProposeError> {
-        for node in self.settings.peers.iter().copied() {
+        for node in self.peers.members() {
             match self.forward(node, proposal).await {
                 Err(ProposeError::NotLeader(Some(leader))) if leader != self.settings.node => {
                     return self.forward(leader, proposal).await;

@@ -9,17 +9,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_core::discovery::{self, Voter};
 use chronik_core::feature::UnsupportedLevel;
 use chronik_core::ids::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use crate::cluster::discovery::{Discovery, Probed};
 use crate::cluster::fencing::query_member_status;
 use crate::cluster::version::request_admission;
 use crate::config::{Bootstrap, Config};
 use crate::peer::Peers;
-use crate::rpc::{BootstrapState, MemberStatus, Reply, Request};
+use crate::rpc::{BootstrapState, MemberStatus, NodeDescription, Reply, Request};
 use crate::storage::DirectoryId;
 use crate::storage::data_dir::Identity;
 
@@ -72,7 +74,13 @@ impl<'a> Bootstrapper<'a> {
     pub(crate) async fn bootstrap_or_join(
         &self,
         identity: Identity,
+        discovery: &mut Discovery,
     ) -> Result<Identity, JoinError> {
+        if self.config.cluster.uses_seeds() {
+            return self
+                .bootstrap_or_join_through_seeds(identity, discovery)
+                .await;
+        }
         let mut majority_since = None;
         let mut logged_at: Option<Instant> = None;
         loop {
@@ -91,13 +99,103 @@ impl<'a> Bootstrapper<'a> {
                 Decision::Wait => majority_since = None,
             }
             let reason = self.waiting_reason(&identity, &states);
-            if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-                info!("{reason}");
-                logged_at = Some(Instant::now());
-            }
-            self.waiting_for.send_replace(Some(reason));
-            tokio::time::sleep(PROBE_INTERVAL).await;
+            self.wait(reason, &mut logged_at).await;
         }
+    }
+
+    /// The same with `cluster.join` or DNS, which give addresses without node ids.
+    async fn bootstrap_or_join_through_seeds(
+        &self,
+        identity: Identity,
+        discovery: &mut Discovery,
+    ) -> Result<Identity, JoinError> {
+        let cluster = &self.config.cluster;
+        let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
+        let may_bootstrap = cluster.join.is_empty() && !identity.awaits_rejoin();
+        let expected = cluster.expected_nodes.filter(|_| may_bootstrap);
+        let mut logged_at = None;
+        loop {
+            let answer = discovery.dns_answer();
+            let probed = discovery.probe_seeds().await;
+            let responses = || probed.iter().filter_map(|(_, node)| node.as_ref().ok());
+            let members = responses().filter(|node| {
+                matches!(node.state, BootstrapState::Member { .. }) && node.boot != self.boot
+            });
+            let members: Vec<&NodeDescription> = members.collect();
+            if members.iter().any(|member| member.node == me.0) {
+                return Err(JoinError::IdInUse);
+            }
+            let states = members.iter().map(|one| (one.node, one.state.clone()));
+            let states: BTreeMap<NodeId, BootstrapState> = states.collect();
+            if members.iter().all(|one| one.state == members[0].state) {
+                discovery.learn(members.iter().copied());
+            }
+            if let Some(joined) = self.try_join(&identity, &states).await? {
+                return Ok(joined);
+            }
+            let reports = probed
+                .iter()
+                .map(|(_, node)| Some(node.as_ref().ok()?.report()));
+            let reports: Vec<_> = reports
+                .chain(answer.unusable.iter().map(|_| None))
+                .collect();
+            let decision = expected.map(|nodes| discovery::decide(me, nodes.into(), &reports));
+            let (proposal, cause) = match decision {
+                Some(discovery::Decision::Bootstrap(voters)) => {
+                    discovery.learn(
+                        responses().filter(|one| voters.contains(&(one.node, one.directory))),
+                    );
+                    return Ok(self.form_discovered_cluster(identity, voters));
+                }
+                Some(discovery::Decision::Propose(voters)) => (
+                    voters,
+                    "the nodes in DNS do not all see each other yet".to_owned(),
+                ),
+                Some(discovery::Decision::Wait(cause)) => (Vec::new(), cause.to_string()),
+                None if may_bootstrap => (
+                    Vec::new(),
+                    "it forms none without `cluster.expected_nodes`".to_owned(),
+                ),
+                None => (Vec::new(), "it only joins an existing one".to_owned()),
+            };
+            discovery.propose_voters(proposal);
+            let mut reasons = vec![match states.is_empty() && !identity.awaits_rejoin() {
+                true => format!("the node has no data and waits for its cluster: {cause}"),
+                false => self.waiting_reason(&identity, &states),
+            }];
+            reasons.extend(answer.problems().cloned());
+            reasons.extend(probed.iter().filter_map(describe_failure));
+            self.wait(reasons.join("; "), &mut logged_at).await;
+        }
+    }
+
+    fn form_discovered_cluster(&self, identity: Identity, mut voters: Vec<Voter>) -> Identity {
+        let id = |node: NodeId| u32::try_from(node.0).expect("voters have small ids");
+        let bootstrap_voters: Vec<u32> = voters.iter().map(|(node, _)| id(*node)).collect();
+        info!(voters = ?bootstrap_voters, "bootstrapping a new cluster");
+        voters.retain(|(node, _)| id(*node) != self.config.node.id);
+        let seen = voters
+            .iter()
+            .map(|(node, directory)| (id(*node), *directory));
+        let identity = Identity {
+            incarnation: 1,
+            bootstrap_voters,
+            seen: seen.collect(),
+            ..identity
+        };
+        self.bootstrap_state
+            .send_replace(BootstrapState::Bootstrapping { seen: voters });
+        identity
+    }
+
+    /// Shows the reason to operators, and pauses before the next probe.
+    async fn wait(&self, reason: String, logged_at: &mut Option<Instant>) {
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            info!("{reason}");
+            *logged_at = Some(Instant::now());
+        }
+        self.waiting_for.send_replace(Some(reason));
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
 
     fn others(&self) -> impl Iterator<Item = NodeId> {
@@ -143,21 +241,21 @@ impl<'a> Bootstrapper<'a> {
             return Ok(None);
         };
         if let Some((node, other)) = members.iter().find(|(_, other)| other != id) {
-            warn!(%node, "the nodes of `cluster.peers` belong to two clusters, {id} and {other}; joining neither");
+            warn!(%node, "the other nodes belong to two clusters, {id} and {other}; joining neither");
             return Ok(None);
         }
         if let Some(configured) = &self.config.cluster.id
             && **configured != ***id
         {
             warn!(
-                "`cluster.id` is {configured}, but the nodes of `cluster.peers` belong to {id}: this node does not join"
+                "`cluster.id` is {configured}, but the other nodes belong to {id}: this node does not join"
             );
             return Ok(None);
         }
         if identity.awaits_rejoin() && identity.cluster_id != ***id {
             let own = &identity.cluster_id;
             warn!(
-                "this node was restored for cluster {own}, but the nodes of `cluster.peers` belong to {id}: it does not join"
+                "this node was restored for cluster {own}, but the other nodes belong to {id}: it does not join"
             );
             return Ok(None);
         }
@@ -307,6 +405,11 @@ impl<'a> Bootstrapper<'a> {
             }
         }
     }
+}
+
+fn describe_failure((address, response): &Probed) -> Option<String> {
+    let error = response.as_ref().err()?;
+    Some(format!("no node responds at {address} ({error})"))
 }
 
 /// Whether this node forms a new cluster.

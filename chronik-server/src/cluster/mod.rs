@@ -1,6 +1,8 @@
-//! This node's membership in its cluster: bootstrap or join, registration, fencing, and requests of other nodes.
+//! This node's membership in its cluster: discovery, bootstrap or join, registration, fencing, and requests of other nodes.
 
 pub(crate) mod bootstrap;
+pub(crate) mod discovery;
+mod dns;
 pub(crate) mod fencing;
 pub(crate) mod registration;
 pub(crate) mod request_handler;

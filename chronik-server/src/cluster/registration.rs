@@ -1,4 +1,4 @@
-//! Node registration: keeps this node's address registered in the catalog and tracks the addresses of the other nodes.
+//! Node registration: keeps this node's address registered in the catalog.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tracing::{error, info};
 
 use crate::broker::{Broker, View};
 use crate::cluster::fencing::query_member_status;
-use crate::peer::{ClusterIdentity, Member, Peers};
+use crate::peer::{ClusterIdentity, Peers};
 use crate::rpc::{BootstrapState, MemberStatus, Request};
 use crate::shard::NodeUpdate;
 use crate::storage::data_dir::{DataDir, Identity};
@@ -52,18 +52,16 @@ impl Registration {
         }
     }
 
-    /// Follows the catalog and broadcasts the shard's `updates` until the node stops. The `configured` nodes are used
-    /// until the catalog overrides them.
+    /// Follows the catalog and broadcasts the shard's `updates` until the node stops.
     pub(crate) async fn run(
         mut self,
-        configured: Vec<Member>,
         mut updates: mpsc::Receiver<NodeUpdate>,
         mut stopping: watch::Receiver<bool>,
     ) {
         let mut changes = self.broker.view_changes();
         loop {
             let view = changes.borrow_and_update().clone();
-            self.on_view_change(&view, &configured).await;
+            self.on_view_change(&view).await;
             let ending = view.catalog.ending(self.node.id, self.node.incarnation);
             let must_register = ending.is_none() && !self.is_registered(&view);
             let update = tokio::select! {
@@ -82,8 +80,8 @@ impl Registration {
         }
     }
 
-    /// Records the cluster id and the feature level, and updates the node addresses.
-    async fn on_view_change(&mut self, view: &Arc<View>, configured: &[Member]) {
+    /// Records the cluster id and the feature level.
+    async fn on_view_change(&mut self, view: &Arc<View>) {
         let cluster_id = &view.catalog.cluster_id;
         if self.identity.cluster_id.is_empty() && !cluster_id.is_empty() {
             self.identity.cluster_id = cluster_id.to_string();
@@ -106,17 +104,6 @@ impl Registration {
                 incarnation: self.identity.incarnation,
             });
         }
-        self.peers.set_members(Self::members(view, configured));
-    }
-
-    fn members(view: &View, configured: &[Member]) -> Vec<Member> {
-        let known = view.catalog.nodes.values().map(|node| Member {
-            node: node.id,
-            peer_address: node.peer_address.clone(),
-        });
-        let is_unknown = |member: &&Member| !view.catalog.nodes.contains_key(&member.node);
-        let configured = configured.iter().filter(is_unknown).cloned();
-        known.chain(configured).collect()
     }
 
     fn is_registered(&self, view: &View) -> bool {

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::broker::Broker;
 use crate::peer::{GroupMessage, Inbox, Liveness};
-use crate::rpc::{BootstrapState, Reply, Request};
+use crate::rpc::{BootstrapState, NodeDescription, Reply, Request};
 use crate::shard::{NodeUpdate, ShardRouter};
 
 /// Handles an encoded admin request that another node forwarded. The admin API is in a higher layer, so `node`
@@ -22,6 +22,7 @@ pub(crate) type AdminHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + 
 /// rejected.
 pub(crate) struct PeerRequestHandler {
     bootstrap_state: watch::Receiver<BootstrapState>,
+    description: watch::Receiver<NodeDescription>,
     /// Fingerprint of this node's configured peer list.
     peers_hash: u64,
     services: OnceLock<Services>,
@@ -38,10 +39,12 @@ struct Services {
 impl PeerRequestHandler {
     pub(crate) fn new(
         bootstrap_state: watch::Receiver<BootstrapState>,
+        description: watch::Receiver<NodeDescription>,
         peers_hash: u64,
     ) -> PeerRequestHandler {
         PeerRequestHandler {
             bootstrap_state,
+            description,
             peers_hash,
             services: OnceLock::new(),
             undelivered: Mutex::default(),
@@ -179,6 +182,16 @@ impl Inbox for PeerRequestHandler {
             Ok(reply.encode())
         }
         .boxed()
+    }
+
+    fn describe(&self) -> Bytes {
+        let state = self.bootstrap_state.borrow().clone();
+        let description = self.description.borrow().clone();
+        NodeDescription {
+            state,
+            ..description
+        }
+        .encode()
     }
 
     fn liveness(&self, change: Liveness) {

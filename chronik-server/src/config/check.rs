@@ -1,5 +1,6 @@
 //! Cross-key validation: each rule reports what is wrong with a combination of values and how to fix it.
 
+mod discovery;
 mod peers;
 
 use super::layers::{Layers, Problem};
@@ -23,6 +24,7 @@ pub(super) fn problems(config: &Config, layers: &Layers) -> Vec<Problem> {
         .into_iter()
         .flatten()
         .chain(peers::violations(config))
+        .chain(discovery::violations(config))
         .chain(colliding_listeners(config))
         .map(|(path, message)| Problem {
             origin: layers.origin_of(path),
@@ -91,7 +93,7 @@ fn advertised_address(config: &Config) -> Option<Violation> {
 fn replication_factor(config: &Config) -> Option<Violation> {
     let factor = config.cluster.replication_factor();
     let nodes = config.cluster.nodes();
-    (usize::from(factor) > nodes).then(|| {
+    (usize::from(factor) > nodes && !config.cluster.uses_seeds()).then(|| {
         let message = format!(
             "`cluster.default_replication_factor` = {factor} needs as many nodes, and there is {nodes}; write {nodes}"
         );

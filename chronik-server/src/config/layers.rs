@@ -142,6 +142,7 @@ pub(super) struct Layers {
     values: BTreeMap<&'static str, RawValue>,
     problems: Vec<Problem>,
     warnings: Vec<String>,
+    host_name: String,
 }
 
 /// A value as text, and where it was set.
@@ -202,6 +203,7 @@ impl Layers {
     }
 
     pub(super) fn add_environment(&mut self, environment: &Environment) {
+        self.host_name.clone_from(&environment.host_name);
         for (variable, text) in &environment.variables {
             match definition_of_variable(variable) {
                 Some(definition) => self.add_variable(definition, variable, text),
@@ -220,6 +222,7 @@ impl Layers {
     }
 
     pub(super) fn into_config(mut self) -> Result<(Config, Vec<String>), ConfigError> {
+        self.resolve_ordinal();
         let mut reader = Reader {
             values: &self.values,
             problems: Vec::new(),
@@ -242,6 +245,27 @@ impl Layers {
         Err(ConfigError::Invalid {
             problems: self.problems,
         })
+    }
+
+    /// Replaces `node.id = "ordinal"` with the number that ends the first label of the host name.
+    fn resolve_ordinal(&mut self) {
+        let id = self.values.get_mut("node.id");
+        let Some(id) = id.filter(|id| id.text == "ordinal") else {
+            return;
+        };
+        let label = self.host_name.split('.').next().unwrap_or_default();
+        let prefix = label.trim_end_matches(|character: char| character.is_ascii_digit());
+        id.text = label[prefix.len()..].to_owned();
+        if id.text.is_empty() {
+            self.problems.push(Problem {
+                origin: id.origin.clone(),
+                message: format!(
+                    "`node.id` = \"ordinal\" needs a host name that ends in a number, like \"chronik-2\", \
+                     but this is \"{label}\"; write the id as a number"
+                ),
+            });
+            self.values.remove("node.id");
+        }
     }
 
     fn add_file(&mut self, path: PathBuf) -> Result<(), ConfigError> {

@@ -23,6 +23,7 @@ fn load(
             .map(|(name, text)| ((*name).to_owned(), OsString::from(text)))
             .collect(),
         no_color: false,
+        host_name: "chronik-12.zone3.example".to_owned(),
         chaos: chaos::FaultSettings::default(),
     });
     layers.add_flags(
@@ -289,6 +290,40 @@ fn pointless_replica_counts_cause_warnings() {
         warnings[0].contains("while one node is down"),
         "{warnings:?}"
     );
+}
+
+#[test]
+fn the_ordinal_is_the_number_that_ends_the_host_name() {
+    let file = "node.id = \"ordinal\"";
+    assert_eq!(accepted(file).node.id, 12);
+    let mut nameless = Layers::default();
+    nameless.add_text("chronik.toml".into(), file);
+    let error = nameless.into_config().expect_err("no number").to_string();
+    assert!(error.ends_with("write the id as a number"), "{error}");
+}
+
+#[test]
+fn unusable_discovery_settings_are_rejected() {
+    for (keys, problem) in [
+        ("join = ['0.0.0.0:9192']", "cannot be connected to"),
+        ("join = ['a:9192']", "other machines cannot reach this node"),
+        ("discovery = 'dns'", "needs `cluster.dns_service`"),
+        ("expected_nodes = 3", "needs `cluster.discovery`"),
+        ("discovery = 'dns'\ndns_service = 'a..b'", "not a DNS name"),
+        (
+            "discovery = 'dns'\ndns_server = 'a:53'",
+            "needs an IP address",
+        ),
+    ] {
+        let error = rejection(&format!("[cluster]\n{keys}"));
+        assert!(error.contains(problem), "{error}");
+    }
+}
+
+#[test]
+fn a_wildcard_peer_listener_is_advertised_with_the_host_for_clients() {
+    let config = accepted("peer.listen = '0.0.0.0:0'\nkafka.advertised = 'a:9092'");
+    assert_eq!(config.advertised_peer_address(7).to_string(), "a:7");
 }
 
 #[test]

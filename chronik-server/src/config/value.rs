@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -127,6 +127,15 @@ pub enum AutoRebalance {
     Replicas,
 }
 
+/// Where the addresses of other nodes come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiscoveryMode {
+    /// The configuration.
+    Static,
+    /// SRV records.
+    Dns,
+}
+
 /// How snapshots are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotCompression {
@@ -192,6 +201,16 @@ impl Endpoint {
                 .host
                 .parse::<IpAddr>()
                 .is_ok_and(|address| address.is_loopback())
+    }
+
+    /// The address, if the host is an IP address.
+    pub(crate) fn socket_address(&self) -> Option<SocketAddr> {
+        Some(SocketAddr::new(self.host.parse().ok()?, self.port))
+    }
+
+    pub(super) fn with_port(&self, port: u16) -> Self {
+        let host = self.host.clone();
+        Self { host, port }
     }
 
     /// The same port on every address of the machine.
@@ -423,6 +442,7 @@ macro_rules! enum_value {
 enum_value!(IoMode, "auto, direct or buffered", "MODE", "auto" => Auto, "direct" => Direct, "buffered" => Buffered);
 enum_value!(Bootstrap, "majority or all", "NODES", "majority" => Majority, "all" => All);
 enum_value!(AutoRebalance, "off, leaders or replicas", "MODE", "off" => Off, "leaders" => Leaders, "replicas" => Replicas);
+enum_value!(DiscoveryMode, "static or dns", "MODE", "static" => Static, "dns" => Dns);
 enum_value!(SnapshotCompression, "zstd, gzip or none", "CODEC", "zstd" => Zstd, "gzip" => Gzip, "none" => None);
 enum_value!(LogFormat, "auto, human or json", "FORMAT", "auto" => Auto, "human" => Human, "json" => Json);
 

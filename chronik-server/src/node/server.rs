@@ -20,6 +20,7 @@ use crate::admin::{self, Admin, AdminServices, NodeInfo, Readiness, Rebalancer};
 use crate::backup::{self, Sources};
 use crate::broker::{self, Broker};
 use crate::cluster::bootstrap::{self, Bootstrapper, JoinError};
+use crate::cluster::discovery::Discovery;
 use crate::cluster::fencing::{FenceMonitor, Fenced};
 use crate::cluster::registration::Registration;
 use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler};
@@ -31,8 +32,8 @@ use crate::limits;
 use crate::node::peer_runtime::PeerRuntime;
 use crate::node::resources::{self, ConnectionCaps};
 use crate::node::watchdog::Watchdog;
-use crate::peer::{self, ClusterIdentity, Member, Peers, Transport};
-use crate::rpc::BootstrapState;
+use crate::peer::{self, ClusterIdentity, Peers, Transport};
+use crate::rpc::{BootstrapState, NodeDescription};
 use crate::shard::{self, Health, Membership, MetaBootstrap, NodeUpdate, SyncWatch};
 use crate::storage::DirectoryId;
 use crate::storage::data_dir::{DataDir, DataDirError, Identity};
@@ -110,7 +111,16 @@ pub async fn run(
 
     let (data_dir, identity) = DataDir::open(&config)?;
     let data_dir = Arc::new(data_dir);
-    let (peer_context, transport) = PeerContext::new(&config, &identity, caps, &metrics);
+    let (peer_context, transport) =
+        PeerContext::new(&config, &identity, &listeners.addresses, caps, &metrics);
+    let mut discovery = Discovery::new(
+        &config,
+        data_dir.clone(),
+        peer_context.peers.clone(),
+        peer_context.description.clone(),
+        peer_context.bootstrap_state.subscribe(),
+        metrics.clone(),
+    )?;
     let (closing, closed) = watch::channel(false);
     peer_runtime.spawn(transport.run(listeners.peer, peer_context.request_handler.clone(), closed));
     let started = tokio::select! {
@@ -131,6 +141,10 @@ pub async fn run(
         started.reader,
         metrics.clone(),
     );
+    // Only the catalog as it was stored shows that the cluster was moved, so it is read before any peer can change it.
+    // The shard has published it when it responds to its first request.
+    _ = shard.node_liveness().await;
+    discovery.follow_catalog(&broker.view().catalog).await?;
     let (groups, coordinators) =
         coordinator::new(broker.clone(), coordinator_options(&config, planted));
     let sources = Sources {
@@ -191,7 +205,10 @@ pub async fn run(
         metrics,
     ));
     let mut services = JoinSet::new();
-    services.spawn(named("lifecycle", lifecycle.run(exit, stopping.clone())));
+    services.spawn(named(
+        "lifecycle",
+        lifecycle.run(discovery, exit, stopping.clone()),
+    ));
     services.spawn(named("coordinator", coordinators.run(stopping.clone())));
     services.spawn(named("events", watch));
     services.spawn(named("rebalancer", rebalancer.run(stopping.clone())));
@@ -266,7 +283,7 @@ fn admin_handler(admin: Arc<AdminServices>) -> AdminHandler {
 /// Starts the watchdog, except in a single-node cluster: no other node could take over, so its clients may as well
 /// wait.
 fn start_watchdog(config: &Config, listening: &Addresses) -> Option<Watchdog> {
-    if !config.node.watchdog || config.cluster.peers.len() < 2 {
+    if !config.node.watchdog || config.cluster.is_single_node() {
         return None;
     }
     let watchdog = Watchdog::start(listening.kafka, config.peer.failure_timeout);
@@ -282,6 +299,7 @@ struct PeerContext {
     request_handler: Arc<PeerRequestHandler>,
     cluster_identity: watch::Sender<ClusterIdentity>,
     bootstrap_state: watch::Sender<BootstrapState>,
+    description: watch::Sender<NodeDescription>,
     sync_watch: Arc<SyncWatch>,
 }
 
@@ -289,6 +307,7 @@ impl PeerContext {
     fn new(
         config: &Config,
         identity: &Identity,
+        listening: &Addresses,
         caps: ConnectionCaps,
         metrics: &Arc<Metrics>,
     ) -> (Self, Transport) {
@@ -317,15 +336,17 @@ impl PeerContext {
             metrics: metrics.clone(),
         };
         let (peers, transport) = peer::new(options);
-        peers.set_members(configured_members(config));
+        let description = watch::Sender::new(describe_node(config, identity, listening, boot));
         let hash = bootstrap::peers_hash(config);
-        let request_handler = PeerRequestHandler::new(bootstrap_state.subscribe(), hash);
+        let request_handler =
+            PeerRequestHandler::new(bootstrap_state.subscribe(), description.subscribe(), hash);
         let peer_context = PeerContext {
             boot,
             peers,
             request_handler: Arc::new(request_handler),
             cluster_identity,
             bootstrap_state,
+            description,
             sync_watch,
         };
         (peer_context, transport)
@@ -352,11 +373,12 @@ impl NodeLifecycle {
     /// Runs until the node stops. Requests shutdown through `exit` if this process may not act as its node.
     async fn run(
         self,
+        mut discovery: Discovery,
         exit: oneshot::Sender<Result<Exit, ServerError>>,
         mut stopping: watch::Receiver<bool>,
     ) {
         let identity = tokio::select! {
-            identity = self.ensure_member() => identity,
+            identity = self.ensure_member(&mut discovery) => identity,
             _ = stopping.wait_for(|stopping| *stopping) => return,
         };
         let identity = match identity {
@@ -366,6 +388,12 @@ impl NodeLifecycle {
                 return;
             }
         };
+        let bootstrap_voters = identity.bootstrap_voters.clone();
+        let discovery = discovery.run(
+            &bootstrap_voters,
+            self.broker.view_changes(),
+            self.health.clone(),
+        );
         let monitor = FenceMonitor::new(
             identity.incarnation,
             self.broker.clone(),
@@ -405,14 +433,15 @@ impl NodeLifecycle {
             self.peer_context.bootstrap_state,
         );
         tokio::select! {
-            () = registration.run(configured_members(&self.config), self.updates, stopping) => {}
+            () = registration.run(self.updates, stopping) => {}
             () = fence => {}
             () = version => {}
+            Err(error) = discovery => error!(%error, "cannot record that the cluster was moved"),
         }
     }
 
     /// Returns once this node is a member of a cluster and has persisted its identity.
-    async fn ensure_member(&self) -> Result<Identity, ServerError> {
+    async fn ensure_member(&self, discovery: &mut Discovery) -> Result<Identity, ServerError> {
         if self.identity.incarnation > 0 {
             return Ok(self.identity.clone());
         }
@@ -423,7 +452,9 @@ impl NodeLifecycle {
             &self.peer_context.bootstrap_state,
             &self.waiting_for,
         );
-        let identity = bootstrapper.bootstrap_or_join(self.identity.clone()).await;
+        let identity = bootstrapper
+            .bootstrap_or_join(self.identity.clone(), discovery)
+            .await;
         let identity = identity.map_err(|error| match error {
             JoinError::IdInUse => ServerError::IdInUse(self.config.node.id),
             JoinError::UnsupportedLevel(level) => ServerError::UnsupportedLevel(level),
@@ -504,13 +535,29 @@ fn cluster_of(identity: &Identity) -> Option<Arc<str>> {
     (!identity.cluster_id.is_empty()).then(|| identity.cluster_id.as_str().into())
 }
 
-/// The nodes that the configuration names, this one included.
-fn configured_members(config: &Config) -> Vec<Member> {
-    let member = |peer: &crate::config::Peer| Member {
-        node: NodeId(peer.id.into()),
-        peer_address: peer.endpoint.to_string(),
-    };
-    config.cluster.peers.iter().map(member).collect()
+/// This node's response to probes until its catalog is read.
+fn describe_node(
+    config: &Config,
+    identity: &Identity,
+    listening: &Addresses,
+    boot: u64,
+) -> NodeDescription {
+    let node = NodeId(config.node.id.into());
+    let mut voters = seen(identity);
+    if !identity.bootstrap_voters.is_empty() {
+        voters.push((node, identity.node_uuid));
+        voters.sort_unstable();
+    }
+    NodeDescription {
+        node,
+        boot,
+        directory: identity.node_uuid,
+        peer_address: peer_address(config, listening),
+        state: bootstrap_state_of(identity),
+        voters,
+        catalog_version: 0,
+        members: Default::default(),
+    }
 }
 
 /// The three bound listeners.
@@ -657,15 +704,10 @@ pub(super) fn log_options(
 
 fn this_node(config: &Config, identity: &Identity, listening: &Addresses) -> Node {
     let (kafka_host, kafka_port) = kafka_address(config, listening);
-    let peer = config.peer_address();
-    let peer_port = match peer.port() {
-        0 => listening.peer.port(),
-        port => port,
-    };
     Node {
         id: NodeId(config.node.id.into()),
         incarnation: identity.incarnation,
-        peer_address: format!("{}:{peer_port}", peer.host()),
+        peer_address: peer_address(config, listening),
         kafka_host,
         kafka_port,
         rack: config.node.rack.clone(),
@@ -675,7 +717,6 @@ fn this_node(config: &Config, identity: &Identity, listening: &Addresses) -> Nod
 /// Returns the node information that is available to operators in any state.
 fn node_info(config: &Config, settings: Vec<Setting>, listening: &Addresses) -> NodeInfo {
     let (kafka_host, kafka_port) = kafka_address(config, listening);
-    let peer = config.peer_address();
     // A node that listens on a wildcard address is reached at the host advertised to clients.
     let listens_everywhere = |ip: IpAddr| ip.is_unspecified();
     let admin_host = match config.admin.listen.host() {
@@ -685,12 +726,19 @@ fn node_info(config: &Config, settings: Vec<Setting>, listening: &Addresses) -> 
     NodeInfo {
         node: NodeId(config.node.id.into()),
         kafka_address: format!("{kafka_host}:{kafka_port}"),
-        peer_address: format!("{}:{}", peer.host(), listening.peer.port()),
+        peer_address: peer_address(config, listening),
         admin_address: format!("{admin_host}:{}", listening.admin.port()),
         rack: config.node.rack.clone(),
         data_dir: config.node.data_dir.clone(),
         settings,
     }
+}
+
+/// Returns the address advertised to other nodes.
+fn peer_address(config: &Config, listening: &Addresses) -> String {
+    config
+        .advertised_peer_address(listening.peer.port())
+        .to_string()
 }
 
 /// Returns the address advertised to clients.
@@ -705,13 +753,10 @@ fn kafka_address(config: &Config, listening: &Addresses) -> (String, u16) {
 }
 
 fn broker_settings(config: &Config, listening: &Addresses, boot: u64) -> broker::Settings {
-    let others = config.cluster.peers.iter().map(|peer| peer.id);
-    let others = others.filter(|id| *id != config.node.id);
     broker::Settings {
         node: NodeId(config.node.id.into()),
         kafka_address: kafka_address(config, listening),
         boot,
-        peers: others.map(|id| NodeId(id.into())).collect(),
         auto_create_topics: config.topic.auto_create,
         default_partitions: config.topic.default_partitions,
         default_replication_factor: config.cluster.default_replication_factor.map(u32::from),

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper::http::uri::{PathAndQuery, Uri};
@@ -22,7 +23,7 @@ use tracing::{debug, error, info};
 use super::Lane;
 use super::backoff::Backoff;
 use super::codec::{FrameCodec, Received};
-use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame};
+use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, RequestBody};
 use super::limits::{
     BULK_PING, BULK_TIMEOUT, CALL_BYTES, CONTROL_TIMEOUT_FACTOR, STREAM_WINDOW_BYTES,
 };
@@ -30,8 +31,12 @@ use super::link::Link;
 use super::liveness::{Liveness, LivenessSignal};
 use super::transport::Shared;
 
-/// The only gRPC method.
+/// The gRPC method of a lane.
 pub(super) const PATH: &str = "/chronik.peer.v1.Peer/Stream";
+
+/// The gRPC method that needs no hello, and so no node id. A version without it responds with `Unimplemented`.
+pub(super) const DESCRIBE_PATH: &str = "/chronik.peer.v1.Peer/Describe";
+const DESCRIPTION_BYTES: usize = 1 << 20;
 
 /// Frame overhead on top of the body of a call.
 const FRAME_OVERHEAD_BYTES: usize = 4096;
@@ -108,8 +113,40 @@ async fn connect(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection,
         .map_err(|_| DialError::TimedOut(connect_timeout))?
 }
 
-async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, DialError> {
-    let address = &link.member().peer_address;
+/// Asks the node at an address to describe itself, on a connection of its own.
+pub(crate) async fn describe(address: &str, deadline: Duration) -> Result<Bytes, String> {
+    let response = timeout(deadline, request_description(address)).await;
+    let response = response.unwrap_or(Err(DialError::TimedOut(deadline)));
+    response.map_err(|error| match error {
+        DialError::Stream(status) if status.code() == Code::Unimplemented => {
+            "this is not the peer port of a node, or its version is too old".to_owned()
+        }
+        error => error.to_string(),
+    })
+}
+
+async fn request_description(address: &str) -> Result<Bytes, DialError> {
+    let (mut client, _driver) = open_client(address, DESCRIPTION_BYTES).await?;
+    let request = Request::new(PeerFrame::Request {
+        id: 0,
+        payload: RequestBody::Identity,
+    });
+    let path = PathAndQuery::from_static(DESCRIBE_PATH);
+    let response = client.unary(request, path, FrameCodec).await;
+    match response.map_err(DialError::Stream)?.into_inner().frame {
+        PeerFrame::Response {
+            outcome: Ok(description),
+            ..
+        } => Ok(description),
+        _ => Err(DialError::Unexpected),
+    }
+}
+
+/// Returns a gRPC client, and the task that drives its connection.
+async fn open_client(
+    address: &str,
+    max_frame_bytes: usize,
+) -> Result<(Grpc<Requests>, JoinSet<()>), DialError> {
     let tcp = TcpStream::connect(address)
         .await
         .map_err(DialError::Connect)?;
@@ -126,9 +163,15 @@ async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, Di
         }
     });
     let origin: Uri = format!("http://{address}").parse()?;
-    let mut client = Grpc::with_origin(Requests(requests), origin)
-        .max_decoding_message_size(CALL_BYTES + FRAME_OVERHEAD_BYTES);
+    let mut client =
+        Grpc::with_origin(Requests(requests), origin).max_decoding_message_size(max_frame_bytes);
     client.ready().await?;
+    Ok((client, driver))
+}
+
+async fn open(shared: &Shared, link: &Link, lane: Lane) -> Result<Connection, DialError> {
+    let address = &link.member().peer_address;
+    let (mut client, driver) = open_client(address, CALL_BYTES + FRAME_OVERHEAD_BYTES).await?;
     let metrics = &shared.options().metrics;
     let hello = Hello::new(lane, link.node(), shared.identity());
     let outgoing = link.outbox(lane).connect(hello, link.label(), metrics);

@@ -31,6 +31,7 @@ use tokio::sync::watch;
 use crate::telemetry::metrics::Metrics;
 
 pub use call::CallError;
+pub(crate) use dial::describe;
 pub use frame::Identity;
 pub use limits::Limits;
 pub use liveness::{Liveness, SuspectReason};
@@ -87,6 +88,11 @@ pub trait Inbox: Send + Sync + 'static {
 
     /// Handles a request that expects a response.
     fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
+
+    /// Describes this node to one that knows only its address.
+    fn describe(&self) -> Bytes {
+        Bytes::new()
+    }
 
     /// A node became alive or suspected, or messages to it were lost.
     fn liveness(&self, change: Liveness);

@@ -21,12 +21,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::body::Body;
-use tonic::server::{Grpc, StreamingService};
+use tonic::server::{Grpc, StreamingService, UnaryService};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, error};
 
 use super::codec::{FrameCodec, Received};
-use super::dial::PATH;
+use super::dial::{DESCRIBE_PATH, PATH};
 use super::frame::{Hello, Identity, NodeHeartbeat, PeerFrame, RequestBody};
 use super::limits::{
     CALLS_SERVED, CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES, REJECTION_FLUSH, RESPONSES,
@@ -95,6 +95,10 @@ async fn handle_http(
     activity: Activity,
     request: hyper::Request<Incoming>,
 ) -> Result<hyper::Response<Body>, Infallible> {
+    if request.uri().path() == DESCRIBE_PATH {
+        let mut grpc = Grpc::new(FrameCodec).max_decoding_message_size(DESCRIBE_REQUEST_BYTES);
+        return Ok(grpc.unary(Describe(shared), request).await);
+    }
     if request.uri().path() != PATH {
         let unknown = Status::unimplemented("this port is for the other nodes of the cluster");
         return Ok(unknown.into_http());
@@ -113,6 +117,21 @@ async fn handle_http(
             request,
         )
         .await)
+}
+
+const DESCRIBE_REQUEST_BYTES: usize = 4096;
+
+/// Responds to a node that knows only this node's address.
+struct Describe(Arc<Shared>);
+
+impl UnaryService<Received> for Describe {
+    type Response = PeerFrame;
+    type Future = std::future::Ready<Result<Response<PeerFrame>, Status>>;
+
+    fn call(&mut self, _: Request<Received>) -> Self::Future {
+        let outcome = Ok(self.0.inbox().describe());
+        std::future::ready(Ok(Response::new(PeerFrame::Response { id: 0, outcome })))
+    }
 }
 
 /// Signals on drop that the stream has ended, for any reason.

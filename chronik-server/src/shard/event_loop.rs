@@ -82,6 +82,7 @@ impl Shard {
     /// Runs until it receives a stop event or all senders are dropped.
     fn run(mut self) {
         self.flush();
+        self.publish_view();
         let stop_reply = loop {
             match self.inbox.recv_timeout(self.time_to_next_deadline()) {
                 Ok(event) => {

@@ -4,12 +4,14 @@ mod identity;
 mod lock;
 mod permissions;
 mod read_only;
+mod retired;
 mod rollback;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use chronik_core::discovery::RetiredAddresses;
 use chronik_core::feature::UnsupportedLevel;
 
 use crate::config::Config;
@@ -239,6 +241,18 @@ impl DataDir {
     /// Persists the cluster identity of this node.
     pub fn write_identity(&self, identity: &Identity) -> Result<(), DataDirError> {
         identity.write(&self.path)
+    }
+
+    /// Where the nodes were before their cluster was moved.
+    pub(crate) fn read_retired_addresses(&self) -> Result<RetiredAddresses, DataDirError> {
+        retired::read(&self.path)
+    }
+
+    pub(crate) fn write_retired_addresses(
+        &self,
+        addresses: &RetiredAddresses,
+    ) -> Result<(), DataDirError> {
+        retired::write(&self.path, addresses)
     }
 
     /// Records that the contents are an older copy. The next start moves them aside and rejoins the cluster empty.

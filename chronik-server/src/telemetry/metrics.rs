@@ -189,6 +189,14 @@ metrics_table! {
         breaker: Family<PeerNode, State> = "chronik_circuit_breaker_state";
     }
 
+    /// Discovery of other nodes through DNS.
+    discovery: DiscoveryMetrics {
+        /// Peer addresses in the last DNS answer.
+        dns_addresses: Gauge = "chronik_discovery_dns_addresses";
+        /// DNS lookups that failed or returned an unusable record.
+        dns_failures: Counter = "chronik_discovery_dns_failures_total";
+    }
+
     /// The shard threads, which own the Raft groups.
     shard: ShardMetrics {
         /// Time the shards spent working; a rate near 1 per thread means that they are the bottleneck.

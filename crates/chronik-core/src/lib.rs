@@ -12,6 +12,7 @@
 //! - [`compaction`]: which records a log keeps of each key.
 //! - [`coordinator`]: the interface of a state machine that is kept in an internal topic.
 //! - [`consumer_group`]: the classic group coordinator.
+//! - [`discovery`]: the addresses of members, and when nodes found through DNS form a cluster.
 //! - [`plan`]: replica placement, and the steps from a Raft group's current membership to its target.
 //! - [`throttle`]: the byte rate limit for reassignments.
 //! - [`wire`]: the small bounded reader and writer that the disk formats above share.
@@ -20,6 +21,7 @@ pub mod catalog;
 pub mod compaction;
 pub mod consumer_group;
 pub mod coordinator;
+pub mod discovery;
 pub mod election;
 pub mod feature;
 pub mod ids;

@@ -97,6 +97,21 @@ impl ChronikOptions {
         self.cluster_of(listeners, listeners.len())
     }
 
+    /// Like [`Self::cluster_at`], with settings for each node id that override all others, `cluster.peers` included.
+    pub fn cluster_with_settings(
+        &self,
+        listeners: &[Listeners],
+        settings_of: impl Fn(usize) -> Vec<(&'static str, String)>,
+    ) -> Result<Cluster, LocalError> {
+        let mut launches = self.launches(listeners)?;
+        for (launch, id) in launches.iter_mut().zip(1..) {
+            let settings = settings_of(id).into_iter();
+            let variables = settings.map(|(key, value)| (environment_name(key), value));
+            launch.environment.extend(variables);
+        }
+        Ok(cluster(launches, listeners))
+    }
+
     fn cluster_of(
         &self,
         listeners: &[Listeners],

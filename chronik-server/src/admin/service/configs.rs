@@ -16,8 +16,9 @@ use crate::admin::names::find_topic;
 use crate::broker::Broker;
 
 /// Keys whose values are specific to each node.
-const PER_NODE_KEYS: [&str; 9] = [
+const PER_NODE_KEYS: [&str; 10] = [
     "admin.listen",
+    "cluster.join",
     "kafka.advertised",
     "kafka.listen",
     "log.level",
@@ -179,7 +180,10 @@ fn diff_configs(configs: &[NodeConfig]) -> Vec<SettingDiff> {
             Some((config.node_id, setting.value.clone()))
         });
         let values: BTreeMap<u64, String> = values.collect();
-        let distinct: BTreeSet<&String> = values.values().collect();
+        // A node that only joins may leave out the keys that form a cluster.
+        let is_optional = matches!(name, "cluster.peers" | "cluster.expected_nodes");
+        let counts = |value: &&String| !is_optional || !value.is_empty();
+        let distinct: BTreeSet<&String> = values.values().filter(counts).collect();
         let is_everywhere = values.len() == configs.len();
         SettingDiff {
             name: name.to_owned(),

@@ -71,8 +71,8 @@ pub fn run(config: &Config, request: &RestoreRequest) -> Result<Restoration, Res
     let directory = &config.node.data_dir;
     DataDir::check_vacant(directory)?;
     if !request.new_cluster {
-        match (request.files.len(), config.cluster.nodes()) {
-            (1, 1) => return Err(RestoreRejected::Alone),
+        match (request.files.len(), config.cluster.is_single_node()) {
+            (1, true) => return Err(RestoreRejected::Alone),
             (1, _) => {}
             _ => return Err(RestoreRejected::TooMany),
         }

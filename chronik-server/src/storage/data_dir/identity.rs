@@ -40,14 +40,14 @@ impl Identity {
     /// one.
     pub(super) fn new(config: &Config) -> Self {
         let cluster_id = config.cluster.id.clone();
-        match config.cluster.nodes() {
-            1 => Self {
+        match config.cluster.is_single_node() {
+            true => Self {
                 cluster_id: cluster_id.unwrap_or_else(|| Uuid::new_v4().to_string()),
                 incarnation: 1,
                 bootstrap_voters: vec![config.node.id],
                 ..Self::unjoined(config)
             },
-            _ => Self::unjoined(config),
+            false => Self::unjoined(config),
         }
     }
 

@@ -31,7 +31,7 @@ const WRITES_MIN: f64 = 200.0;
 
 /// Returns all problems and informational findings.
 pub(super) fn examine(evidence: &Evidence) -> Vec<Cause> {
-    let checks: [fn(&Evidence) -> Vec<Cause>; 11] = [
+    let checks: [fn(&Evidence) -> Vec<Cause>; _] = [
         check_nodes,
         check_raft_groups,
         find_two_replica_partitions,
@@ -39,6 +39,7 @@ pub(super) fn examine(evidence: &Evidence) -> Vec<Cause> {
         check_elections,
         check_clocks,
         check_configs,
+        find_nodes_without_join_address,
         check_versions,
         check_reassignments,
         check_consumer_groups,
@@ -320,6 +321,31 @@ fn check_configs(of: &Evidence) -> Vec<Cause> {
         format!("{count} should be the same on all nodes"),
     );
     vec![cause.with(shown).next("chronikctl config diff")]
+}
+
+/// Members that would form a cluster of their own if they were started with an empty data directory.
+fn find_nodes_without_join_address(of: &Evidence) -> Vec<Cause> {
+    let setting = |name: &str, node: u64| {
+        let mut settings = of.configs.settings.iter();
+        let setting = settings.find(|setting| setting.name == name)?;
+        setting.values.get(&node).map(String::as_str)
+    };
+    let cause = |node: u64| {
+        let peers = setting("cluster.peers", node)?.matches('@').count();
+        let has_seeds = !setting("cluster.join", node)?.is_empty()
+            || setting("cluster.discovery", node)? == "dns";
+        let others = of.view.nodes.iter();
+        let others = others.filter(|row| row.node_id != node && !row.peer_address.is_empty());
+        let addresses: Vec<&String> = others.map(|row| &row.peer_address).collect();
+        (peers < 2 && !has_seeds && !addresses.is_empty()).then(|| {
+            let message = format!("node {node} would form a new, empty cluster if it lost its data directory");
+            Cause::new("NO_JOIN_ADDRESS", message)
+                .with(["its configuration names no other node".to_owned()])
+                .next(format!("add to the [cluster] section of node {node} and restart it: join = {addresses:?}"))
+        })
+    };
+    let nodes = of.view.nodes.iter().map(|row| row.node_id);
+    nodes.filter_map(cause).collect()
 }
 
 fn check_versions(of: &Evidence) -> Vec<Cause> {

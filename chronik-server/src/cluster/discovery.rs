@@ -1,0 +1,209 @@
+//! Tells the transport which nodes to connect to and where. It follows the catalog, and while that is not enough, asks
+//! the nodes at all known addresses who they are and whom they know.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::catalog::Catalog;
+use chronik_core::discovery::{AddressBook, Addresses, Sighting, Voter};
+use chronik_core::ids::NodeId;
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
+use tracing::{info, warn};
+
+use crate::broker::View;
+use crate::cluster::dns::{Answer, DnsWatch};
+use crate::config::Config;
+use crate::peer::{self, Member, Peers};
+use crate::rpc::{BootstrapState, NodeDescription};
+use crate::shard::Health;
+use crate::storage::data_dir::{DataDir, DataDirError};
+use crate::telemetry::metrics::Metrics;
+
+/// The owner of this node's address book.
+pub(crate) struct Discovery {
+    book: AddressBook,
+    join: Vec<String>,
+    /// The addresses of `cluster.peers`.
+    configured: Vec<String>,
+    /// `None` unless the node uses DNS.
+    dns: Option<watch::Receiver<Answer>>,
+    /// Dropping it ends the lookups.
+    _dns_task: JoinSet<()>,
+    /// What this node responds to the probes of others.
+    description: watch::Sender<NodeDescription>,
+    state: watch::Receiver<BootstrapState>,
+    peers: Peers,
+    data_dir: Arc<DataDir>,
+}
+
+/// An address, and the node that responded there or why none did.
+pub(crate) type Probed = (String, Result<NodeDescription, String>);
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between the probes of a member that lacks a metadata leader or a connection.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Discovery {
+    pub(crate) fn new(
+        config: &Config,
+        data_dir: Arc<DataDir>,
+        peers: Peers,
+        description: watch::Sender<NodeDescription>,
+        state: watch::Receiver<BootstrapState>,
+        metrics: Arc<Metrics>,
+    ) -> Result<Self, DataDirError> {
+        let configured = config.cluster.peers.iter();
+        let configured: Addresses = configured
+            .map(|peer| (NodeId(peer.id.into()), peer.endpoint.to_string()))
+            .collect();
+        let retired = data_dir.read_retired_addresses()?;
+        let mut dns_task = JoinSet::new();
+        let dns = DnsWatch::new(config, metrics).map(|task| {
+            let (sender, answer) = watch::channel(Answer::default());
+            dns_task.spawn(task.run(sender, state.clone()));
+            answer
+        });
+        let discovery = Self {
+            join: Vec::from_iter(config.cluster.join.iter().map(ToString::to_string)),
+            configured: configured.values().cloned().collect(),
+            book: AddressBook::new(NodeId(config.node.id.into()), configured, retired),
+            dns,
+            _dns_task: dns_task,
+            description,
+            state,
+            peers,
+            data_dir,
+        };
+        discovery.publish();
+        Ok(discovery)
+    }
+
+    /// Runs on a member until its shard stops. `bootstrap_voters` are trusted before they know the cluster's id.
+    pub(crate) async fn run(
+        mut self,
+        bootstrap_voters: &[u32],
+        mut views: watch::Receiver<Arc<View>>,
+        health: watch::Receiver<Health>,
+    ) -> Result<(), DataDirError> {
+        let mut ticks = tokio::time::interval(PROBE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut round = JoinSet::new();
+        views.mark_changed();
+        loop {
+            tokio::select! {
+                biased;
+                changed = views.changed() => {
+                    if changed.is_err() {
+                        return Ok(());
+                    }
+                    let view = views.borrow_and_update().clone();
+                    self.follow_catalog(&view.catalog).await?;
+                }
+                Some(Ok(probed)) = round.join_next() => self.learn_from_own_cluster(probed, bootstrap_voters),
+                _ = ticks.tick(), if round.is_empty() => {
+                    // A node hears a leader that has moved, although it cannot respond to it.
+                    if !health.borrow().has_metadata_leader || !self.peers.open_breakers().is_empty() {
+                        let mut addresses = self.seeds();
+                        addresses.extend(self.book.candidates());
+                        round.spawn(probe(addresses));
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) async fn follow_catalog(&mut self, catalog: &Catalog) -> Result<(), DataDirError> {
+        if self.book.follow_catalog(catalog) {
+            info!(
+                "`cluster.peers` has a new address for every node; the stored addresses are no longer dialed"
+            );
+            for node in self.book.nodes_without_address() {
+                warn!(
+                    "node {node} is missing from `cluster.peers` and is not dialed at its stored address; add it there"
+                );
+            }
+            let (data_dir, retired) = (self.data_dir.clone(), self.book.retired().clone());
+            let write = move || data_dir.write_retired_addresses(&retired);
+            let written = tokio::task::spawn_blocking(write).await;
+            written.expect("writing does not panic")?;
+        }
+        self.description.send_modify(|description| {
+            description.catalog_version = catalog.version;
+            description.members = self.book.registered_members();
+        });
+        self.publish();
+        Ok(())
+    }
+
+    /// Asks the nodes that the configuration and DNS name.
+    pub(crate) async fn probe_seeds(&self) -> Vec<Probed> {
+        probe(self.seeds()).await
+    }
+
+    /// The latest answer; an empty one without DNS.
+    pub(crate) fn dns_answer(&self) -> Answer {
+        let answer = self.dns.as_ref().map(|answer| answer.borrow().clone());
+        answer.unwrap_or_default()
+    }
+
+    /// Connects to these nodes, and to the members that they know.
+    pub(crate) fn learn<'a>(&mut self, nodes: impl Iterator<Item = &'a NodeDescription>) {
+        let sighting = |node: &NodeDescription| Sighting {
+            node: node.node,
+            address: node.peer_address.clone(),
+            catalog_version: node.catalog_version,
+            members: node.members.clone(),
+        };
+        self.book.learn(&Vec::from_iter(nodes.map(sighting)));
+        self.publish();
+    }
+
+    /// Publishes with which nodes this one would form a cluster.
+    pub(crate) fn propose_voters(&self, voters: Vec<Voter>) {
+        self.description
+            .send_modify(|description| description.voters = voters);
+    }
+
+    fn learn_from_own_cluster(&mut self, probed: Vec<Probed>, bootstrap_voters: &[u32]) {
+        let own = self.state.borrow().clone();
+        let is_own = |other: &&NodeDescription| match (&own, &other.state) {
+            (_, BootstrapState::Empty { .. }) => false,
+            (BootstrapState::Member { .. }, BootstrapState::Member { .. }) => own == other.state,
+            _ => (bootstrap_voters.iter()).any(|voter| NodeId((*voter).into()) == other.node),
+        };
+        let responses = probed.iter().filter_map(|(_, node)| node.as_ref().ok());
+        self.learn(responses.filter(is_own));
+    }
+
+    fn seeds(&self) -> BTreeSet<String> {
+        let answer = self.dns_answer();
+        let has_failed = answer.addresses.is_empty() && answer.failure.is_some();
+        let named = match self.dns.is_none() || has_failed {
+            true => &self.configured,
+            false => &answer.addresses,
+        };
+        let seeds = named.iter().chain(&self.join).cloned();
+        seeds.filter(|seed| self.book.may_probe(seed)).collect()
+    }
+
+    fn publish(&self) {
+        let members = self.book.members().into_iter();
+        let members = members.map(|(node, peer_address)| Member { node, peer_address });
+        self.peers.set_members(members.collect());
+    }
+}
+
+async fn probe(addresses: BTreeSet<String>) -> Vec<Probed> {
+    let probe_one = |address: String| async move {
+        let response = peer::describe(&address, PROBE_TIMEOUT).await;
+        let node = response.and_then(|bytes| {
+            NodeDescription::decode(&bytes).map_err(|error| format!("invalid response: {error}"))
+        });
+        (address, node)
+    };
+    join_all(addresses.into_iter().map(probe_one)).await
+}

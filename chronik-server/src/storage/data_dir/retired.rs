@@ -1,0 +1,75 @@
+//! The file that lists where the nodes were before their cluster was moved. Only a moved node has it.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use chronik_core::discovery::RetiredAddresses;
+use chronik_core::ids::NodeId;
+
+use super::{DataDirError, sync_directory};
+
+const FILE: &str = "retired-addresses";
+
+pub(super) fn read(directory: &Path) -> Result<RetiredAddresses, DataDirError> {
+    let path = directory.join(FILE);
+    let read = match fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(RetiredAddresses::new()),
+        text => text.and_then(|text| parse(&text)),
+    };
+    read.map_err(|source| DataDirError::Io {
+        action: "read",
+        path,
+        source,
+    })
+}
+
+/// Replaces the file atomically, even across a power failure.
+pub(super) fn write(directory: &Path, retired: &RetiredAddresses) -> Result<(), DataDirError> {
+    let path = directory.join(FILE);
+    let unfinished_path = path.with_extension("tmp");
+    let write = || -> io::Result<()> {
+        let mut unfinished = File::create(&unfinished_path)?;
+        unfinished.write_all(format(retired).as_bytes())?;
+        unfinished.sync_all()?;
+        fs::rename(&unfinished_path, &path)
+    };
+    write().map_err(|source| DataDirError::Io {
+        action: "write",
+        path: path.clone(),
+        source,
+    })?;
+    sync_directory(directory)
+}
+
+fn format(retired: &RetiredAddresses) -> String {
+    let line = |(node, address): &(NodeId, String)| format!("{}@{address}\n", node.0);
+    retired.iter().map(line).collect()
+}
+
+fn parse(text: &str) -> io::Result<RetiredAddresses> {
+    let entry = |line: &str| {
+        let (node, address) = line.split_once('@')?;
+        Some((NodeId(node.parse().ok()?), address.to_owned()))
+    };
+    let entries: Option<RetiredAddresses> = text.lines().map(entry).collect();
+    entries.ok_or_else(|| io::Error::other("every line must be ID@HOST:PORT"))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn addresses_round_trip_and_no_text_panics(
+            retired in prop::collection::btree_set((any::<u64>().prop_map(NodeId), "[!-~]{1,20}"), 0..5),
+            text in "[0-9@a:\n]{0,30}",
+        ) {
+            prop_assert_eq!(parse(&format(&retired)).ok(), Some(retired));
+            let _ = parse(&text);
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! How nodes find each other: at which address a member is dialed, and when nodes found through DNS form a cluster.
+
+mod addresses;
+mod bootstrap;
+
+pub use addresses::{AddressBook, Addresses, RetiredAddresses, Sighting};
+pub use bootstrap::{Decision, Report, Stage, Voter, Wait, decide};
