@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use super::server::log_options;
 use crate::clock;
 use crate::config::Config;
+use crate::shard::offline::{Found, OfflineError, OfflineLog};
 use crate::shard::{StoppedLog, StoppedLogError};
 use crate::storage::data_dir::{DataDir, DataDirError, Identity};
 
@@ -30,7 +32,8 @@ pub enum RecoverRequest {
     Plan(PathBuf),
     Apply {
         file: PathBuf,
-        accepts_data_loss: bool,
+        /// The nodes whose loss the operator accepts; none without `--accept-data-loss`.
+        accepted_loss: Option<BTreeSet<NodeId>>,
     },
 }
 
@@ -45,6 +48,8 @@ enum Cause {
     DataDir(#[from] DataDirError),
     #[error(transparent)]
     Log(#[from] StoppedLogError),
+    #[error(transparent)]
+    Verify(#[from] OfflineError),
     #[error(transparent)]
     Plan(#[from] PlanError),
     #[error("cannot {action} {}", path.display())]
@@ -61,7 +66,7 @@ enum Cause {
     )]
     NotInPlan(NodeId),
     #[error(
-        "the plan is stale: the logs of node {0} have changed since it was made; run `recover plan` again"
+        "the plan is stale: the logs of node {0} have changed since it was made; if no node has applied it yet, run `recover plan` again, and otherwise see docs/recovery.md"
     )]
     Stale(NodeId),
     #[error(
@@ -69,9 +74,13 @@ enum Cause {
     )]
     StillRunning { node: NodeId, address: String },
     #[error(
-        "nothing was changed, because acknowledged records may be lost; add --accept-data-loss to carry out this plan:\n\n{0}"
+        "nothing was changed, because acknowledged records may be lost; to carry out this plan, add --accept-data-loss, and name its lost nodes with --lost-nodes:\n\n{0}"
     )]
     NoConsent(String),
+    #[error(
+        "nothing was changed, because --lost-nodes must name exactly the lost nodes of the plan; is this the final file, with every survivor?\n\n{0}"
+    )]
+    OtherLoss(String),
 }
 
 const MAGIC: &[u8] = b"chronik recovery plan\n";
@@ -83,7 +92,7 @@ const EXAMPLES: &str = "\
 Examples:
   chronik-server --config chronik.toml recover plan recovery.plan
       on each surviving node in turn, stopped, passing the file on: adds the node and prints what may be lost
-  chronik-server --config chronik.toml recover apply recovery.plan --accept-data-loss
+  chronik-server --config chronik.toml recover apply recovery.plan --accept-data-loss --lost-nodes 1,2
       on each surviving node, with the final file; it can be repeated
 
 See docs/recovery.md.";
@@ -98,6 +107,13 @@ pub(super) fn command() -> Command {
         .long("accept-data-loss")
         .help("Confirm that the other nodes are lost, with every record that only they held")
         .action(ArgAction::SetTrue);
+    let lost_nodes = Arg::new("lost-nodes")
+        .long("lost-nodes")
+        .value_name("IDS")
+        .help("The nodes that are lost; a plan that gives up other nodes is refused")
+        .value_delimiter(',')
+        .action(ArgAction::Append)
+        .value_parser(value_parser!(u64));
     Command::new("recover")
         .about("Restart a cluster from its surviving nodes after a majority has lost its data")
         .after_help(EXAMPLES)
@@ -112,7 +128,7 @@ pub(super) fn command() -> Command {
         .subcommand(
             Command::new("apply")
                 .about("Carry out a plan on this stopped node")
-                .args([file, consent]),
+                .args([file, consent, lost_nodes]),
         )
 }
 
@@ -123,7 +139,10 @@ pub(super) fn request(matches: &ArgMatches) -> RecoverRequest {
     match verb {
         "apply" => RecoverRequest::Apply {
             file,
-            accepts_data_loss: chosen.get_flag("accept-data-loss"),
+            accepted_loss: chosen.get_flag("accept-data-loss").then(|| {
+                let nodes = chosen.get_many::<u64>("lost-nodes").into_iter().flatten();
+                nodes.copied().map(NodeId).collect()
+            }),
         },
         _ => RecoverRequest::Plan(file),
     }
@@ -132,15 +151,44 @@ pub(super) fn request(matches: &ArgMatches) -> RecoverRequest {
 /// Returns the text for the operator.
 pub fn run(config: &Config, request: &RecoverRequest) -> Result<String, RecoverError> {
     let (data_dir, identity) = DataDir::open_existing(config).map_err(Cause::from)?;
-    let log = StoppedLog::open(log_options(config, Planted::NOTHING, &identity));
-    let log = log.map_err(Cause::from)?;
+    let options = || log_options(config, Planted::NOTHING, &identity);
+    let log = StoppedLog::open(options()).map_err(Cause::from)?;
     Ok(match request {
-        RecoverRequest::Plan(file) => add_to_plan(file, log.survivor().clone())?,
+        RecoverRequest::Plan(file) => {
+            let mut survivor = log.survivor().clone();
+            drop(log);
+            mark_damaged_replicas(&options(), &mut survivor)?;
+            add_to_plan(file, survivor)?
+        }
         RecoverRequest::Apply {
             file,
-            accepts_data_loss,
-        } => apply_plan(config, file, (&data_dir, identity), log, *accepts_data_loss)?,
+            accepted_loss,
+        } => apply_plan(
+            config,
+            file,
+            (&data_dir, identity),
+            log,
+            accepted_loss.as_ref(),
+        )?,
     })
+}
+
+/// Reads every entry, because the other survivors delete their replicas in favor of the one that the plan keeps.
+fn mark_damaged_replicas(
+    options: &chronik_wal::Options,
+    survivor: &mut Survivor,
+) -> Result<(), Cause> {
+    let log = OfflineLog::open(options)?;
+    for replica in &log.replicas {
+        if let Some(partition) = survivor.partitions.get_mut(&replica.group().uid()) {
+            let read = log.read_replica(replica, &mut |found| match found {
+                Found::Gap(_) => ControlFlow::Break(()),
+                _ => ControlFlow::Continue(()),
+            });
+            partition.is_damaged = read.is_break();
+        }
+    }
+    Ok(())
 }
 
 fn add_to_plan(file: &Path, survivor: Survivor) -> Result<String, Cause> {
@@ -163,16 +211,22 @@ fn add_to_plan(file: &Path, survivor: Survivor) -> Result<String, Cause> {
             }
         }
     };
-    let text = describe(&survey, &survey.plan()?);
+    let plan = survey.plan()?;
+    let text = describe(&survey, &plan);
     write_plan(file, &survey).map_err(|source| Cause::Io {
         action: "write",
         path: file.to_owned(),
         source,
     })?;
     let file = file.display();
+    let lost: Vec<String> = plan.lost_nodes().iter().map(ToString::to_string).collect();
+    let lost = match lost.is_empty() {
+        true => String::new(),
+        false => format!(" --lost-nodes {}", lost.join(",")),
+    };
     Ok(format!(
         "{text}\nNothing is recovered yet. If another node has survived, copy {file} there and run `recover plan` with it.\n\
-         Then run on every survivor, with the final file: chronik-server recover apply {file} --accept-data-loss\n"
+         Only if none has, copy it to every survivor and run there: chronik-server recover apply {file} --accept-data-loss{lost}\n"
     ))
 }
 
@@ -181,7 +235,7 @@ fn apply_plan(
     file: &Path,
     (data_dir, mut identity): (&DataDir, Identity),
     log: StoppedLog,
-    accepts_data_loss: bool,
+    accepted_loss: Option<&BTreeSet<NodeId>>,
 ) -> Result<String, Cause> {
     let survey = read_plan(file)?;
     let plan = survey.plan()?;
@@ -202,26 +256,17 @@ fn apply_plan(
         return Err(Cause::Stale(node));
     }
     if !is_applied {
-        check_lost_nodes_are_down(config, &plan)?;
+        check_other_nodes_are_down(config, &survey, &plan)?;
     }
     let text = describe(&survey, &plan);
-    if !accepts_data_loss {
-        return Err(Cause::NoConsent(text));
+    match accepted_loss {
+        None => return Err(Cause::NoConsent(text)),
+        Some(nodes) if !nodes.iter().eq(plan.lost_nodes()) => return Err(Cause::OtherLoss(text)),
+        Some(_) => {}
     }
     // Topics that were deleted in the part of the metadata log that this node has not applied.
-    let partitions = plan
-        .catalog
-        .topics
-        .values()
-        .flat_map(|topic| &topic.partitions);
-    let kept: BTreeSet<GroupUid> = partitions.map(|partition| partition.group).collect();
-    let is_deleted = |group: &GroupUid| !kept.contains(group) && now.partitions.contains_key(group);
-    let deleted: Vec<GroupUid> = planned
-        .partitions
-        .keys()
-        .copied()
-        .filter(is_deleted)
-        .collect();
+    let mut deleted = deleted_groups(planned, &plan);
+    deleted.retain(|group| now.partitions.contains_key(group));
     // First, so that an older program refuses the directory instead of failing on its log.
     if identity.feature_level < plan.catalog.feature_level {
         identity.feature_level = plan.catalog.feature_level;
@@ -239,10 +284,33 @@ fn apply_plan(
     ))
 }
 
+/// The replicas of a survivor whose topics are not in the new catalog.
+fn deleted_groups(survivor: &Survivor, plan: &ClusterPlan) -> Vec<GroupUid> {
+    let partitions = plan
+        .catalog
+        .topics
+        .values()
+        .flat_map(|topic| &topic.partitions);
+    let kept: BTreeSet<GroupUid> = partitions.map(|partition| partition.group).collect();
+    let held = survivor.partitions.keys().copied();
+    held.filter(|group| !kept.contains(group)).collect()
+}
+
 /// Catches a plan that leaves out a live node, whose data the recovery would give up. The configured address of a node
 /// wins, so that a copy of a cluster can be recovered while the original runs.
-fn check_lost_nodes_are_down(config: &Config, plan: &ClusterPlan) -> Result<(), Cause> {
-    for &node in plan.lost_nodes() {
+fn check_other_nodes_are_down(
+    config: &Config,
+    survey: &Survey,
+    plan: &ClusterPlan,
+) -> Result<(), Cause> {
+    let peers = config
+        .cluster
+        .peers
+        .iter()
+        .map(|peer| NodeId(peer.id.into()));
+    let mut others: BTreeSet<NodeId> = peers.chain(plan.lost_nodes().iter().copied()).collect();
+    others.retain(|node| survey.survivors.iter().all(|one| one.node() != *node));
+    for node in others {
         let mut peers = config.cluster.peers.iter();
         let configured = peers.find(|peer| NodeId(peer.id.into()) == node);
         let stored = || Some(plan.catalog.nodes.get(&node)?.peer_address.clone());
@@ -270,7 +338,7 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
     let mut text = format!(
         "plan {:016x} for cluster {}\n\
          surviving nodes: {}\n\
-         lost nodes: {}; their data directories will be refused\n\
+         lost nodes: {}; their data directories will be refused, like those of nodes that joined unknown to the survivors\n\
          metadata: continues from node {} with {} topics; changes that it has not received are lost\n",
         survey.plan_id,
         catalog.cluster_id,
@@ -286,6 +354,15 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
             text,
             "feature level: raised to {level}; older versions can no longer run this cluster"
         );
+    }
+    for survivor in &survey.survivors {
+        let (node, count) = (survivor.node(), deleted_groups(survivor, plan).len());
+        if count > 0 {
+            _ = writeln!(
+                text,
+                "node {node}: deletes {count} replicas of topics whose deletion is in the metadata log"
+            );
+        }
     }
     let unaffected = catalog.partition_count() - plan.partitions.len();
     _ = writeln!(
@@ -305,6 +382,12 @@ fn describe(survey: &Survey, plan: &ClusterPlan) -> String {
                 "{name}: NO SURVIVING REPLICA; all records are lost, and it begins empty on node {node}"
             ),
         };
+        if partition.is_damaged {
+            _ = writeln!(
+                text,
+                "{name}: DAMAGED on node {node}, and cannot be replicated; first export any other replica with `wal dump`, because it is deleted"
+            );
+        }
     }
     text
 }

@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use chronik_check::history::Value;
+use chronik_check::{RecordVerifier, VerificationReport};
 use chronik_client::{Connection, text, topic_name};
 use chronik_local::wait::TimedOut;
 use chronik_local::{ChronikOptions, probe, wait, workspace_dir};
@@ -53,22 +55,25 @@ fn the_survivor_of_three_serves_its_records_refuses_an_old_disk_and_is_replicate
     assert_refused(&recover(&three, 3, "plan", &plan), "in use by another");
     three.cluster.node_mut(3).kill().unwrap();
 
+    let dumped = [0, 1, 2].map(|partition| dump(&three, 3, partition));
     let planned = recover(&three, 3, "plan", &plan);
-    assert!(planned.stdout.contains("lost nodes: 1, 2"), "{planned:?}");
+    assert!(planned.stdout.contains("--lost-nodes 1,2\n"), "{planned:?}");
     assert_eq!(recover(&three, 3, "plan", &plan).stdout, planned.stdout);
     let data_dir = three.cluster.node(3).data_dir().to_owned();
     let unconfirmed = recover_in(&three, &data_dir, &["apply", plan.to_str().unwrap()]);
     assert_refused(&unconfirmed, "--accept-data-loss");
+    assert_refused(&apply(&three, 3, &plan, "2"), "is this the final file");
     three.cluster.spawn(&[2]).unwrap();
     three.cluster.await_listening(&[2]).unwrap();
-    assert_refused(&recover(&three, 3, "apply", &plan), "is still running");
+    assert_refused(&apply(&three, 3, &plan, "1,2"), "is still running");
     three.cluster.node_mut(2).kill().unwrap();
     for outcome in ["is applied", "was already applied"] {
-        let applied = recover(&three, 3, "apply", &plan);
+        let applied = apply(&three, 3, &plan, "2,1");
         assert!(applied.stdout.contains(outcome), "{applied:?}");
     }
     three.cluster.node_mut(3).start().unwrap();
     let held = assert_recovered(&three, &planned.stdout, 3, &acknowledged);
+    assert_eq!(held, dumped);
     assert_eq!(read_with_kcat(&three, 0), held[0]);
     await_output(&three, &["doctor"], "beyond the end of 1 partition");
     let seek = format!("--partition 0 --to {}", held[0].len());
@@ -99,7 +104,7 @@ fn old_disks_that_return_as_a_majority_are_refused_once_they_reach_the_survivor(
     let acknowledged = kill_under_load(&mut three, 1, &[1, 2], |_| Ok(()));
     three.cluster.node_mut(3).stop().unwrap();
     let planned = recover(&three, 3, "plan", &plan);
-    let applied = recover(&three, 3, "apply", &plan);
+    let applied = apply(&three, 3, &plan, "1,2");
     assert_eq!(applied.code, 0, "{applied:?}");
 
     // Out of the survivor's reach they cannot know better.
@@ -122,6 +127,39 @@ fn old_disks_that_return_as_a_majority_are_refused_once_they_reach_the_survivor(
 }
 
 #[test]
+#[ignore = "full: grows a cluster first"]
+fn a_lagging_survivor_loses_only_what_it_lacks_and_refuses_a_node_that_it_never_knew() {
+    let dir = test_dir();
+    let cluster = tolerant_options(&dir).cluster_with_joiners(3, 1).unwrap();
+    let mut four = Three { cluster, dir };
+    four.cluster.spawn(&ALL).unwrap();
+    four.cluster.await_ready(&ALL).unwrap();
+    create(&four, TOPIC, 1, 3);
+    // Node 3 holds these, because it is part of the only majority.
+    let mut acknowledged = kill_under_load(&mut four, 1, &[2, 3], |_| Ok(()));
+    let early = acknowledged.clone();
+    four.cluster.node_mut(2).start().unwrap();
+    four.cluster.node_mut(4).start().unwrap();
+    let late = "999999999".to_owned();
+    acknowledged.insert((0, produce(&four, TOPIC, 0, &late)), late);
+    for id in [1, 2] {
+        four.cluster.node_mut(id).kill().unwrap();
+    }
+
+    let (dumped, plan) = (dump(&four, 3, 0), four.dir.path().join("plan"));
+    let planned = recover(&four, 3, "plan", &plan);
+    let applied = apply(&four, 3, &plan, "1,2");
+    assert_eq!(applied.code, 0, "{applied:?}");
+    four.cluster.node_mut(3).start().unwrap();
+    await_refusals(&mut four, &[4], 1);
+    let held = assert_recovered(&four, &planned.stdout, 1, &early).remove(0);
+    assert_eq!(held, dumped);
+    assert_eq!(verify(0, &acknowledged, &held).lost.count, 1);
+    replace_nodes(&mut four, &[1, 2, 4]);
+    assert_continues(&four, TOPIC, 0, &held);
+}
+
+#[test]
 #[ignore = "full: five nodes"]
 fn two_survivors_of_five_recover_with_one_plan_and_refuse_a_stale_or_foreign_one() {
     let mut five = start(5);
@@ -138,10 +176,12 @@ fn two_survivors_of_five_recover_with_one_plan_and_refuse_a_stale_or_foreign_one
     let before = read(&five, "majority", 0);
     let acknowledged = kill_under_load(&mut five, 2, &[3, 4, 5], |_| Ok(()));
     five.cluster.stop().unwrap();
-    assert_refused(&recover(&five, 1, "apply", &stale), "the plan is stale");
-    assert_refused(&recover(&five, 2, "apply", &stale), "not in the plan");
+    assert_refused(&apply(&five, 1, &stale, "2,3,4,5"), "the plan is stale");
+    assert_refused(&apply(&five, 2, &stale, "2,3,4,5"), "not in the plan");
 
+    let dumped = [0, 1].map(|partition| [1, 2].map(|id| dump(&five, id, partition)));
     assert_eq!(recover(&five, 1, "plan", &plan).code, 0);
+    assert_refused(&apply(&five, 1, &plan, "3,4,5"), "is this the final file");
     let planned = recover(&five, 2, "plan", &plan);
     assert!(
         planned.stdout.contains("gone/0: NO SURVIVING"),
@@ -159,12 +199,15 @@ fn two_survivors_of_five_recover_with_one_plan_and_refuse_a_stale_or_foreign_one
     }
 
     for id in [1, 2] {
-        let applied = recover(&five, id, "apply", &plan);
+        let applied = apply(&five, id, &plan, "3,4,5");
         assert_eq!(applied.code, 0, "{applied:?}");
     }
     five.cluster.spawn(&[1, 2]).unwrap();
     five.cluster.await_ready(&[1, 2]).unwrap();
     let held = assert_recovered(&five, &planned.stdout, 2, &acknowledged);
+    for (held, dumped) in held.iter().zip(&dumped) {
+        assert!(dumped.contains(held), "{held:?} is none of {dumped:?}");
+    }
     replace_nodes(&mut five, &[3, 4, 5]);
     assert_continues(&five, "majority", 0, &before);
     assert_continues(&five, "gone", 0, &[]);
@@ -248,8 +291,10 @@ fn a_cluster_at_feature_level_1_is_diagnosed_and_recovered_offline() {
     three.cluster.node_mut(1).kill().unwrap();
 
     let plan = three.dir.path().join("plan");
-    for verb in ["plan", "apply"] {
-        let ended = recover(&three, 1, verb, &plan);
+    for ended in [
+        recover(&three, 1, "plan", &plan),
+        apply(&three, 1, &plan, "2,3"),
+    ] {
         assert!(ended.stdout.contains("level: raised to 2"), "{ended:?}");
     }
     three.cluster.node_mut(1).start().unwrap();
@@ -367,7 +412,8 @@ fn assert_recovered(
         let end: usize = rest.split(' ').next().unwrap().parse().unwrap();
         let held = read(three, TOPIC, partition);
         assert_eq!(held.len(), end, "{line}: {held:?}");
-        assert!(held.is_sorted_by(|one, next| one < next), "{held:?}");
+        let report = verify(partition, acknowledged, &held);
+        assert!(report.is_clean(), "{name}: {report:?}");
         for ((_, offset), value) in acknowledged.range((partition, 0)..(partition + 1, 0)) {
             assert_eq!(held.get(*offset), Some(value), "{name} at {offset}");
         }
@@ -380,6 +426,36 @@ fn assert_recovered(
         held
     };
     (0..partitions).map(check).collect()
+}
+
+/// Gives the checker a partition's acknowledged and read records, whose values are their sequence numbers.
+fn verify(partition: usize, acknowledged: &Acknowledged, held: &[String]) -> VerificationReport {
+    let value = |text: &String| Value {
+        producer: 1,
+        incarnation: 0,
+        seq: text.parse().unwrap(),
+    };
+    let mut verifier = RecordVerifier::default();
+    for (_, text) in acknowledged.range((partition, 0)..(partition + 1, 0)) {
+        verifier.acknowledged(value(text));
+    }
+    for (offset, text) in (0..).zip(held) {
+        verifier.read(partition as u32, offset, value(text));
+    }
+    verifier.report()
+}
+
+/// The values that a stopped node holds, according to `wal dump`.
+fn dump(three: &Three, id: usize, partition: usize) -> Vec<String> {
+    let mut command = Command::new(server());
+    command.args(["wal", "dump", &format!("--partition={TOPIC}/{partition}")]);
+    let ended = run(command.arg(three.cluster.node(id).data_dir()), &three.dir);
+    assert_eq!(ended.code, 0, "{ended:?}");
+    let value = |line| {
+        let record: serde_json::Value = serde_json::from_str(line).unwrap();
+        record["value"].as_str().unwrap().to_owned()
+    };
+    ended.stdout.lines().map(value).collect()
 }
 
 /// Asserts that a partition holds exactly these records, and accepts more.
@@ -449,8 +525,13 @@ fn assert_refused(ended: &Ended, reason: &str) {
 }
 
 fn recover(three: &Three, id: usize, verb: &str, plan: &Path) -> Ended {
-    let mut arguments = vec![verb, plan.to_str().unwrap()];
-    arguments.extend((verb == "apply").then_some("--accept-data-loss"));
+    let arguments = [verb, plan.to_str().unwrap()];
+    recover_in(three, three.cluster.node(id).data_dir(), &arguments)
+}
+
+fn apply(three: &Three, id: usize, plan: &Path, lost: &str) -> Ended {
+    let plan = plan.to_str().unwrap();
+    let arguments = ["apply", plan, "--accept-data-loss", "--lost-nodes", lost];
     recover_in(three, three.cluster.node(id).data_dir(), &arguments)
 }
 
@@ -460,7 +541,7 @@ fn recover_in(three: &Three, data_dir: &Path, arguments: &[&str]) -> Ended {
     run(command.arg("recover").args(arguments), &three.dir)
 }
 
-/// Repeats the command while it is refused because a node is slow to report.
+/// Repeats the command while it is refused because a node is slow to report, or has only just failed.
 fn recover_online(three: &Three, arguments: &[&str]) -> Ended {
     let arguments = [&["partition", "recover", "--yes"], arguments].concat();
     let ended = wait::until("the reports of all live nodes", CHANGE_BOUND, || {

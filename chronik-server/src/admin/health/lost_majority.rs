@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use chronik_admin::v1::{LogEnd, RaftGroup};
-use chronik_core::ids::{GroupUid, ReplicaId};
+use chronik_admin::v1::{LogEnd, PendingVoters, RaftGroup};
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::plan::recovery::{ReplicaLog, has_majority};
 use chronik_core::raft::Members;
 
@@ -19,8 +19,9 @@ impl LeaderlessLogs {
         for replica in reports.flat_map(|report| &report.replicas) {
             let logs = groups.entry(GroupUid(replica.group_id));
             let logs = logs.or_insert(Some(Vec::new()));
+            let is_damaged = replica.view.as_ref().is_some_and(|it| it.damage.is_some());
             match (logs.as_mut(), &replica.log_end) {
-                (Some(logs), Some(end)) => logs.push(log_from_proto(end)),
+                (Some(logs), Some(end)) => logs.push(log_from_proto(end, is_damaged)),
                 _ => *logs = None,
             }
         }
@@ -43,13 +44,17 @@ pub(super) fn mark_lost_majorities(groups: &mut [RaftGroup], reports: &Reports<'
     let has_metadata_leader = groups
         .iter()
         .any(|group| is_metadata(group) && group.leader.is_some());
+    // The replicas of a live node that did not report may have a leader.
+    let is_report_missing = reports
+        .iter()
+        .any(|(node, report)| report.is_err() && find_node_that_reaches(reports, *node).is_some());
     for group in groups.iter_mut().filter(|group| group.leader.is_none()) {
         let Some(logs) = logs.get(GroupUid(group.group_id)) else {
             continue;
         };
         let is_recoverable = match is_metadata(group) {
             true => logs.iter().any(|log| log.last_index > 1),
-            false => has_metadata_leader,
+            false => has_metadata_leader && !is_report_missing,
         };
         if is_recoverable && !has_majority(logs) {
             group.problems.push("MAJORITY_LOST".to_owned());
@@ -57,7 +62,20 @@ pub(super) fn mark_lost_majorities(groups: &mut [RaftGroup], reports: &Reports<'
     }
 }
 
-fn log_from_proto(end: &LogEnd) -> ReplicaLog {
+/// Returns a node whose failure detector says that `node` is alive.
+pub(in crate::admin) fn find_node_that_reaches(
+    reports: &Reports<'_>,
+    node: NodeId,
+) -> Option<NodeId> {
+    reports.iter().find_map(|(other, report)| {
+        let mut peers = report.ok()?.status.as_ref()?.peers.iter();
+        peers
+            .any(|peer| peer.node_id == node.0 && peer.alive)
+            .then_some(*other)
+    })
+}
+
+fn log_from_proto(end: &LogEnd, is_damaged: bool) -> ReplicaLog {
     ReplicaLog {
         replica: ReplicaId(end.replica_id),
         term: end.term,
@@ -69,10 +87,13 @@ fn log_from_proto(end: &LogEnd) -> ReplicaLog {
             voters_outgoing: end.outgoing.clone(),
             ..Members::default()
         },
+        pending_voters: end.pending.iter().map(|it| it.voters.clone()).collect(),
+        is_damaged,
     }
 }
 
 pub(in crate::admin) fn log_end_to_proto(log: &ReplicaLog) -> LogEnd {
+    let pending = log.pending_voters.iter().cloned();
     LogEnd {
         replica_id: log.replica.0,
         term: log.term,
@@ -81,5 +102,6 @@ pub(in crate::admin) fn log_end_to_proto(log: &ReplicaLog) -> LogEnd {
         end_offset: log.end_offset,
         voters: log.members.voters.clone(),
         outgoing: log.members.voters_outgoing.clone(),
+        pending: pending.map(|voters| PendingVoters { voters }).collect(),
     }
 }

@@ -44,6 +44,7 @@ pub(crate) struct PartitionRecovery {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const STOP_WARNING: &str = "unreachable nodes must be stopped, and start again only without clients or with an empty data directory: until they learn of the recovery, they can acknowledge records that they then delete";
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let (client, status) = status::fetch(session, "meta", true).await?;
@@ -66,6 +67,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
     let mut plan = Plan::new(session, cluster_id, action);
     plan.status_command = "chronikctl raft status".to_owned();
     planned.iter().for_each(|one| plan.change(describe(one)));
+    plan.change(STOP_WARNING);
+    for one in planned.iter().filter(|one| one.damaged) {
+        let message = format!(
+            "the replica of {} on node {} is damaged, and the others would be deleted; see docs/recovery.md",
+            one.partition, one.node_id
+        );
+        plan.check("DAMAGED", false, message);
+    }
     if !args.accept_data_loss && !args.consent.dry_run {
         plan.changes.iter().for_each(|line| note(line));
         let message = "DATA_LOSS: nothing was changed, because acknowledged records may be lost";
@@ -148,6 +157,7 @@ fn render(cluster_id: &str, partitions: Vec<RecoveredPartition>, verified: bool)
     let lines = recovery.partitions.iter().map(describe);
     report.footers.extend(lines.map(|line| (Tone::Plain, line)));
     if !recovery.partitions.is_empty() {
+        report.footers.push((Tone::Plain, STOP_WARNING.to_owned()));
         let next = "`chronikctl doctor` reports committed offsets beyond the new ends";
         report.footers.push((Tone::Plain, next.to_owned()));
     }

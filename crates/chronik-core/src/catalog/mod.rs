@@ -307,10 +307,12 @@ impl Catalog {
 
     /// Whether this incarnation of a node has ended, and how. The answer never changes back, so any node may give it.
     pub fn ending(&self, node: NodeId, incarnation: u64) -> Option<Ending> {
+        if self.recoveries.is_barred(node, incarnation) {
+            return Some(Ending::Barred);
+        }
         let latest = self.incarnations.get(&node)?;
         match incarnation.cmp(&latest.incarnation) {
             Ordering::Greater => None,
-            _ if self.recoveries.is_barred(node, incarnation) => Some(Ending::Barred),
             _ if latest.has_ended => Some(Ending::Removed),
             Ordering::Less => Some(Ending::Replaced),
             Ordering::Equal => None,
@@ -552,8 +554,13 @@ impl Catalog {
     fn admit(&mut self, node: NodeId, directory: [u8; 16]) -> Outcome {
         let before = self.incarnations.get(&node);
         let incarnation = match before {
-            Some(latest) if latest.directory == directory => latest.incarnation,
-            before => before.map_or(0, |latest| latest.incarnation) + 1,
+            Some(latest) if latest.directory == directory && !self.is_lost(node) => {
+                latest.incarnation
+            }
+            before => {
+                let latest = before.map_or(0, |latest| latest.incarnation);
+                latest.max(self.recoveries.barred_up_to()) + 1
+            }
         };
         let latest = Incarnation {
             incarnation,

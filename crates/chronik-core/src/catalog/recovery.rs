@@ -20,8 +20,11 @@ use crate::wire::{Reader, WireError, Writer};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recoveries {
     events: Vector<RecoveryEvent>,
-    /// Each lost node's incarnations up to this one must never act as that node again.
-    barred: OrdMap<NodeId, u64>,
+    /// The nodes of the latest offline recovery, with their incarnations then.
+    survivors: OrdMap<NodeId, u64>,
+    /// Every other incarnation up to this one must never act as its node again, even if the survivors did not know that
+    /// node. Later admissions start above it.
+    barred_up_to: u64,
     leaders: OrdMap<GroupUid, ForcedLeader>,
 }
 
@@ -67,8 +70,12 @@ impl Recoveries {
     }
 
     pub fn is_barred(&self, node: NodeId, incarnation: u64) -> bool {
-        let newest = self.barred.get(&node);
-        newest.is_some_and(|newest| incarnation <= *newest)
+        (1..=self.barred_up_to).contains(&incarnation)
+            && self.survivors.get(&node) != Some(&incarnation)
+    }
+
+    pub(super) fn barred_up_to(&self) -> u64 {
+        self.barred_up_to
     }
 
     /// The outcome of the partition's latest recovery, if it had one.
@@ -90,9 +97,12 @@ impl Recoveries {
             out.u64(event.plan_id).i64(event.at_ms);
             super::command::write_replicas(out.u32(event.partitions), &event.lost_nodes);
         }
-        out.count(self.barred.len());
-        for (node, incarnation) in &self.barred {
+        out.count(self.survivors.len());
+        for (node, incarnation) in &self.survivors {
             out.u64(node.0).u64(*incarnation);
+        }
+        if !self.survivors.is_empty() {
+            out.u64(self.barred_up_to);
         }
         out.count(self.leaders.len());
         for (group, leader) in &self.leaders {
@@ -109,7 +119,12 @@ impl Recoveries {
                 lost_nodes: super::command::read_replicas(input)?,
             })
         })?;
-        let barred = read_all(input, 16, |input| Ok((NodeId(input.u64()?), input.u64()?)))?;
+        let survivors = read_all(input, 16, |input| Ok((NodeId(input.u64()?), input.u64()?)))?;
+        let barred_up_to = if survivors.is_empty() {
+            0
+        } else {
+            input.u64()?
+        };
         let leaders = read_all(input, 24, |input| {
             let (group, replica) = (GroupUid(input.u64()?), ReplicaId(input.u64()?));
             let term = read_term(input)?;
@@ -117,7 +132,8 @@ impl Recoveries {
         })?;
         Ok(Recoveries {
             events: events.into_iter().collect(),
-            barred: barred.into_iter().collect(),
+            survivors: survivors.into_iter().collect(),
+            barred_up_to,
             leaders: leaders.into_iter().collect(),
         })
     }
@@ -166,14 +182,18 @@ impl Catalog {
         // A bootstrap voter that never started, or a node that never registered, is in only some of these lists.
         let known = self.meta_voters.iter().copied().chain(self.meta_learners());
         let lost: BTreeSet<NodeId> = known.filter(|node| !survivors.contains(node)).collect();
+        let incarnations = self.incarnations.values().map(|latest| latest.incarnation);
+        let highest = incarnations.fold(self.recoveries.barred_up_to, u64::max);
+        let current = |node: &NodeId| (*node, self.incarnation(*node));
+        catalog.recoveries.survivors = survivors.iter().map(current).collect();
+        catalog.recoveries.barred_up_to = highest + SKIPPED_INCARNATIONS;
         for node in &lost {
             let barred = Incarnation {
-                incarnation: self.incarnation(*node) + SKIPPED_INCARNATIONS,
+                incarnation: catalog.recoveries.barred_up_to,
                 directory: [0; 16],
                 has_ended: false,
             };
             catalog.incarnations.insert(*node, barred);
-            catalog.recoveries.barred.insert(*node, barred.incarnation);
         }
         let mut learners = survivors
             .iter()

@@ -26,6 +26,10 @@ pub struct ReplicaLog {
     pub last_index: u64,
     pub end_offset: i64,
     pub members: Members,
+    /// The voters after each membership change in the log that is not in effect yet.
+    pub pending_voters: Vec<Vec<u64>>,
+    /// Some of its entries are known to be unreadable.
+    pub is_damaged: bool,
 }
 
 /// The recovery of a partition, as an operator sees it.
@@ -38,6 +42,8 @@ pub struct PartitionPlan {
     pub end_offset: i64,
     /// The nodes whose replicas are discarded.
     pub discarded: Vec<NodeId>,
+    /// The kept replica is damaged, and no intact one is as long.
+    pub is_damaged: bool,
 }
 
 /// What the data directory of a stopped node holds.
@@ -105,10 +111,14 @@ const SKIPPED_TERMS: u64 = 1000;
 const MAX_SKIPPED_METADATA_ENTRIES: u64 = 1_000_000;
 const SURVEY_VERSION: u8 = 1;
 
-/// Whether these replicas of one Raft group can elect a leader.
+/// Whether these replicas of one Raft group can elect a leader, and keep one through the membership changes in its log.
 pub fn has_majority(logs: &[ReplicaLog]) -> bool {
     let is_present = |voter: u64| logs.iter().any(|log| log.replica.0 == voter);
-    most_up_to_date(logs).is_some_and(|best| best.members.is_majority(is_present))
+    let is_majority =
+        |voters: &Vec<u64>| Members::of_voters(voters.clone()).is_majority(is_present);
+    most_up_to_date(logs).is_some_and(|best| {
+        best.members.is_majority(is_present) && best.pending_voters.iter().all(is_majority)
+    })
 }
 
 /// Returns the recovery of a partition, or none if it needs none. `logs` are its replicas on the `available` nodes, and
@@ -149,12 +159,13 @@ pub fn plan_partition(
         },
         end_offset: kept.map_or(0, |log| log.end_offset),
         discarded,
+        is_damaged: kept.is_some_and(|log| log.is_damaged),
     })
 }
 
 fn most_up_to_date<'a>(logs: impl IntoIterator<Item = &'a ReplicaLog>) -> Option<&'a ReplicaLog> {
     let logs = logs.into_iter().filter(|log| log.last_index > 0);
-    logs.max_by_key(|log| (log.last_term, log.last_index, log.replica))
+    logs.max_by_key(|log| (log.last_term, log.last_index, !log.is_damaged, log.replica))
 }
 
 /// Spreads partitions over the available nodes, drained ones only if there are no others.
@@ -181,6 +192,8 @@ impl ReplicaLog {
             last_index: group.last_index(),
             end_offset,
             members: group.members(),
+            pending_voters: group.pending_voters(),
+            is_damaged: false,
         }
     }
 
@@ -193,9 +206,18 @@ impl ReplicaLog {
         out.u64(self.replica.0).u64(self.term).u64(self.last_term);
         out.u64(self.last_index).i64(self.end_offset);
         self.members.encode(out);
+        out.count(self.pending_voters.len());
+        for voters in &self.pending_voters {
+            out.count(voters.len());
+            voters.iter().for_each(|voter| _ = out.u64(*voter));
+        }
+        out.u8(self.is_damaged.into());
     }
 
     fn decode(input: &mut Reader<'_>) -> Result<ReplicaLog, WireError> {
+        let voters = |input: &mut Reader<'_>| -> Result<Vec<u64>, WireError> {
+            (0..input.count(8)?).map(|_| input.u64()).collect()
+        };
         let log = ReplicaLog {
             replica: ReplicaId(input.u64()?),
             term: input.u64()?,
@@ -203,6 +225,10 @@ impl ReplicaLog {
             last_index: input.u64()?,
             end_offset: input.i64()?,
             members: Members::decode(input)?,
+            pending_voters: (0..input.count(4)?)
+                .map(|_| voters(input))
+                .collect::<Result<_, _>>()?,
+            is_damaged: input.u8()? != 0,
         };
         match log.last_index < MAX_POSITION {
             true => Ok(log),
@@ -216,7 +242,7 @@ impl Survivor {
         self.metadata.replica.node()
     }
 
-    /// Whether both are the same data directory with the same logs. Starting a node without a majority changes none.
+    /// Whether both are the same data directory with the same logs. A start changes the logs of sole voters.
     pub fn has_same_logs(&self, other: &Survivor) -> bool {
         let ends = |survivor: &Survivor| -> Vec<_> {
             let logs = survivor.partitions.iter();

@@ -170,6 +170,17 @@ pub(super) fn proposal(changes: &[Change]) -> ConfChangeV2 {
     proposal
 }
 
+/// The changes that an entry makes; none if it leaves a joint state.
+pub(super) fn changes_in(data: &[u8]) -> Vec<Change> {
+    let proposal = ConfChangeV2::parse_from_bytes(data).unwrap_or_default();
+    let change = |single: &ConfChangeSingle| match single.change_type {
+        ConfChangeType::AddNode => Change::Voter(single.node_id),
+        ConfChangeType::AddLearnerNode => Change::Learner(single.node_id),
+        ConfChangeType::RemoveNode => Change::Remove(single.node_id),
+    };
+    proposal.changes.iter().map(change).collect()
+}
+
 /// Parses the membership change of a committed entry.
 pub(super) fn committed(data: &[u8]) -> ConfChangeV2 {
     ConfChangeV2::parse_from_bytes(data).expect("the leader parsed this entry before it took it")

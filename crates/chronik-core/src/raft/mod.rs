@@ -285,6 +285,22 @@ impl RaftGroup {
         Members::from_raft(self.node.store().conf_state())
     }
 
+    /// Returns the voters after each membership change that is in the log, but not in effect yet.
+    pub fn pending_voters(&self) -> Vec<Vec<u64>> {
+        let as_of = self.members_as_of;
+        let entries: Vec<&Entry> = match self.applies_entries {
+            true => self.unapplied().collect(),
+            false => self.node.store().changes_after(as_of).collect(),
+        };
+        let is_pending = |entry: &&Entry| entry.index > as_of && changes_members(entry);
+        let mut latest = self.members();
+        let apply = |entry: &Entry| {
+            latest.voters = latest.voters_after(&members::changes_in(&entry.data));
+            latest.voters.clone()
+        };
+        entries.into_iter().filter(is_pending).map(apply).collect()
+    }
+
     /// Returns the index up to which membership changes are in effect.
     pub fn members_as_of(&self) -> u64 {
         self.members_as_of

@@ -410,6 +410,7 @@ fn recover(cluster: &FakeCluster, request: RecoverRequest) -> Outcome {
         node_id: 1,
         end_offset,
         discarded: vec![2, 3],
+        damaged: false,
     };
     let mut partitions = vec![lost("orders/0", Some(100)), lost("orders/1", None)];
     let names = &request.partitions;

@@ -1,6 +1,7 @@
 //! Plans the recovery of partitions that have lost their majority, from the reports of the reachable nodes.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use chronik_admin::v1::RecoveredPartition;
 use chronik_admin::{AdminError, Code};
@@ -9,9 +10,12 @@ use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::recovery::{PartitionPlan, plan_partition};
 
 use crate::admin::errors::blocked;
-use crate::admin::health::{LeaderlessLogs, Reports};
+use crate::admin::health::{LeaderlessLogs, Reports, find_node_that_reaches};
 use crate::admin::names::{find_partition, raw_ids};
 use crate::metadata::View;
+
+/// Longer than a quick restart.
+const MIN_DOWNTIME: Duration = Duration::from_secs(5);
 
 /// Plans the recovery of the named partitions, each of which must need it; without names, of all that need it.
 pub(super) fn plan(
@@ -31,7 +35,7 @@ pub(super) fn plan(
             "start the nodes that are down; if a majority is lost, use `chronik-server recover plan` (docs/recovery.md)",
         ));
     }
-    check_silent_nodes(view, reports)?;
+    check_missing_nodes_are_down(view, reports, Instant::now())?;
     let available = available_nodes(catalog, reports);
     let mut plans = Vec::new();
     for topic in catalog.topics.values() {
@@ -74,22 +78,33 @@ pub(super) fn to_proto(plan: &PartitionPlan) -> RecoveredPartition {
         node_id: plan.recovery.replica.node().0,
         end_offset: plan.recovery.keeps_log.then_some(plan.end_offset),
         discarded: raw_ids(&plan.discarded),
+        damaged: plan.is_damaged,
     }
 }
 
-/// The replicas of a node without a report would be deleted, so that node must be down and not merely slow or starting.
-fn check_silent_nodes(view: &View, reports: &Reports<'_>) -> Result<(), AdminError> {
+/// The replicas of a node without a report would be deleted, so that node must be down: not slow, restarting, or cut off
+/// from this node alone.
+fn check_missing_nodes_are_down(
+    view: &View,
+    reports: &Reports<'_>,
+    now: Instant,
+) -> Result<(), AdminError> {
     for (node, report) in reports {
-        if let Err(reason) = report
-            && !view.unreachable.contains_key(node)
-            && !view.catalog.is_lost(*node)
-        {
-            let message = format!(
-                "node {node} did not report its replicas ({reason}), but is not known to be down"
-            );
-            let hint = "repeat the command in a few seconds";
-            return Err(AdminError::new(Code::NotReady, message).hint(hint));
-        }
+        let Err(reason) = report else { continue };
+        let since = view.unreachable.get(node);
+        let is_down = since.is_some_and(|since| now.duration_since(*since) >= MIN_DOWNTIME);
+        let hint = match find_node_that_reaches(reports, *node) {
+            _ if view.catalog.is_lost(*node) => continue,
+            Some(other) => {
+                format!("node {other} still reaches it; check the network, and repeat the command")
+            }
+            None if is_down => continue,
+            None => "repeat the command in a few seconds".to_owned(),
+        };
+        let message = format!(
+            "node {node} did not report its replicas ({reason}), but is not known to be down"
+        );
+        return Err(AdminError::new(Code::NotReady, message).hint(hint));
     }
     Ok(())
 }
@@ -103,4 +118,36 @@ fn available_nodes(catalog: &Catalog, reports: &Reports<'_>) -> Vec<NodeId> {
         catalog.nodes.contains_key(&node) && status.incarnation == catalog.incarnation(node)
     });
     current.map(|status| NodeId(status.node_id)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_admin::v1::{NodeReport, NodeStatus, PeerLiveness};
+
+    use super::*;
+
+    #[test]
+    fn a_node_is_down_only_after_a_while_and_if_no_other_node_reaches_it() {
+        let (mut view, since) = (View::default(), Instant::now());
+        view.unreachable.insert(NodeId(3), since);
+        let is_down = |alive, downtime| {
+            let peer = PeerLiveness {
+                node_id: 3,
+                alive,
+                since_ms: None,
+            };
+            let report = NodeReport {
+                status: Some(NodeStatus {
+                    peers: vec![peer],
+                    ..NodeStatus::default()
+                }),
+                ..NodeReport::default()
+            };
+            let reports = Reports::from([(NodeId(1), Ok(&report)), (NodeId(3), Err("no route"))]);
+            check_missing_nodes_are_down(&view, &reports, since + downtime).is_ok()
+        };
+        assert!(is_down(false, MIN_DOWNTIME));
+        assert!(!is_down(true, MIN_DOWNTIME));
+        assert!(!is_down(false, MIN_DOWNTIME / 2));
+    }
 }

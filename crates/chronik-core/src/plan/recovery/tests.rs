@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::catalog::{Command, Ending, NewTopic, Outcome, Partition, TopicOutcome};
 use crate::ids::TopicId;
+use crate::raft::{Lag, Settings, Stored, eraftpb};
 
 const FIVE: [u64; 5] = [1, 2, 3, 4, 5];
 /// The replicas of the partitions of the one topic.
@@ -49,6 +50,8 @@ fn log(node: u64, voters: &[u64], (last_term, last_index): (u64, u64)) -> Replic
         last_index,
         end_offset: last_index as i64 * 10,
         members: Members::of_voters(voters.iter().map(|voter| replica(voter).0).collect()),
+        pending_voters: Vec::new(),
+        is_damaged: false,
     }
 }
 
@@ -126,6 +129,80 @@ fn lost_incarnations_stay_barred_and_their_successors_are_not() {
     }
     let ids = catalog.apply(Command::TakeProducerIds { count: 1 });
     assert!(matches!(ids, Outcome::ProducerIds { first } if first > 1000));
+}
+
+#[test]
+fn a_node_that_the_survivors_never_knew_is_barred_and_a_new_one_is_not() {
+    let mut catalog = two_of_five().plan().unwrap().catalog;
+    let (node, lagging) = (NodeId(6), catalog.clone());
+    assert_eq!(catalog.ending(node, 1), Some(Ending::Barred));
+    let directory = [9; 16];
+    let Outcome::Admitted { incarnation } = catalog.apply(Command::Admit { node, directory })
+    else {
+        panic!("not admitted");
+    };
+    for catalog in [catalog, lagging] {
+        assert_eq!(catalog.ending(node, 1), Some(Ending::Barred));
+        assert_eq!(catalog.ending(node, incarnation), None);
+    }
+}
+
+#[test]
+fn an_intact_replica_wins_a_tie_and_a_longer_damaged_one_is_reported() {
+    let kept = |last_index| {
+        let mut damaged = survivor(2, (2, last_index));
+        damaged
+            .partitions
+            .values_mut()
+            .for_each(|log| log.is_damaged = true);
+        let plan = survey(vec![survivor(1, (2, 9)), damaged]).plan().unwrap();
+        let partition = &plan.partitions[0];
+        (partition.recovery.replica.node().0, partition.is_damaged)
+    };
+    assert_eq!([kept(9), kept(10)], [(1, false), (2, true)]);
+}
+
+#[test]
+fn a_membership_change_that_is_only_in_the_log_needs_its_majority_too() {
+    let [one, two, four] = [1, 2, 4].map(|node| ReplicaId::new(NodeId(node), 1).0);
+    let mut change = eraftpb::ConfChangeV2::default();
+    change.changes.push(eraftpb::ConfChangeSingle {
+        node_id: four,
+        ..Default::default()
+    });
+    let entry = eraftpb::Entry {
+        entry_type: eraftpb::EntryType::EntryConfChangeV2,
+        term: 1,
+        index: 2,
+        data: protobuf::Message::write_to_bytes(&change).unwrap().into(),
+        ..Default::default()
+    };
+    for applies_entries in [false, true] {
+        let log_of = |replica| {
+            let mut stored = Stored::new(log(1, &[1, 2, 3], (1, 1)).members.voters);
+            match applies_entries {
+                true => stored.unapplied_entry(&entry),
+                false => stored.entry(&entry),
+            }
+            let settings = Settings {
+                uid: GroupUid(1024),
+                replica,
+                boot: 0,
+                election_ticks: 2,
+                heartbeat_ticks: 1,
+                applies_entries,
+                lag: Lag {
+                    max_ticks: 1,
+                    rejoin_ticks: 1,
+                },
+                planted: chronik_fault::Planted::NOTHING,
+            };
+            ReplicaLog::of(&RaftGroup::new(&settings, stored), 0)
+        };
+        assert!(!has_majority(&[one, two].map(log_of)));
+        let promoted = log(4, &[1, 2, 3], (1, 1));
+        assert!(has_majority(&[log_of(one), log_of(two), promoted]));
+    }
 }
 
 #[test]
@@ -220,6 +297,8 @@ proptest! {
     fn a_damaged_survey_is_decoded_without_a_panic(at: prop::sample::Index, byte: u8, cut: prop::sample::Index) {
         let mut survey = two_of_five();
         survey.survivors[0].catalog = survey.plan().unwrap().catalog;
+        survey.survivors[0].metadata.pending_voters = vec![vec![1, 2], Vec::new()];
+        survey.survivors[0].metadata.is_damaged = true;
         let mut bytes = survey.encode().to_vec();
         prop_assert_eq!(Survey::decode(&bytes), Ok(survey));
         prop_assert!(Survey::decode(&bytes[..cut.index(bytes.len())]).is_err());
