@@ -205,6 +205,10 @@ impl Request {
             1 => Request::Probe {
                 peers: input.u64()?,
             },
+            // True only for a test's stand-in for an older program.
+            64 if FeatureLevel::newest() == FeatureLevel::V1 => {
+                return Err(input.unknown("request type", 64));
+            }
             tag @ (2 | 64) => Request::Join {
                 directory: input.array()?,
                 levels: match tag {
@@ -213,9 +217,14 @@ impl Request {
                 },
             },
             3 => {
-                return Ok(Request::Propose(Proposal::decode(
-                    &bytes[input.position()..],
-                )?));
+                let proposal = Proposal::decode(&bytes[input.position()..])?;
+                return match &proposal.command {
+                    // Only old logs hold these, and they cannot be encoded again.
+                    Command::Reassign(plan) if plan.is_legacy => {
+                        Err(input.unknown("request type", 3))
+                    }
+                    _ => Ok(Request::Propose(proposal)),
+                };
             }
             4 => Request::LeaderAndIsr(
                 (0..input.count(16)?)

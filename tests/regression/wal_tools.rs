@@ -84,6 +84,16 @@ fn an_export_of_a_killed_node_is_loaded_again_with_every_field() {
     assert_eq!(exported.code, 0, "{exported:?}");
     assert_eq!(column(&exported, "offset"), Vec::from_iter(1..30));
     assert_eq!(column(&exported, "key")[0], json!({"hex": "ff00"}));
+    let export_group = |uid| {
+        wal(
+            &dir,
+            &data,
+            &["dump", &format!("--partition=unknown:{uid}")],
+        )
+    };
+    // The node may have created an internal topic first.
+    let mut groups = (1024..1024 + rows.len()).map(export_group);
+    assert!(groups.any(|group| group.stdout == exported.stdout));
     fs::write(dir.path().join("export"), &exported.stdout).unwrap();
     let closed =
         "{ server wal dump $DATA --partition filler/0; echo $? > code; } | head -c 1; cat code";
@@ -102,7 +112,7 @@ fn an_export_of_a_killed_node_is_loaded_again_with_every_field() {
     );
 
     node.start().unwrap();
-    let compare = "ctl produce copy --from-dump --file export
+    let compare = "ctl produce copy --from-dump --uncommitted include --file export
         for topic in orders copy; do
             kcat -b $BROKER -C -t $topic -p 1 -e -q -f '%T %K %k %S %s %h\n' > $topic.txt
         done
@@ -165,8 +175,12 @@ fn damage_is_named_and_the_other_records_are_exported() {
     }
     fs::remove_file(data.join("wal/0000000001.seg")).unwrap();
     expect_damage("DAMAGED orders/0, offsets 0 to 2:", &[3, 4, 5]);
-    let closed = "{ server wal verify $DATA || echo $? > code; } | true; cat code";
-    assert_eq!(succeed(&dir, &node, closed), "1\n");
+    for verb in ["verify", "dump", "dump --partition orders/0"] {
+        let closed = format!(
+            "echo 0 > code; {{ server wal {verb} $DATA || echo $? > code; }} | true; cat code"
+        );
+        assert_eq!(succeed(&dir, &node, &closed), "1\n", "{verb}");
+    }
 }
 
 #[test]

@@ -99,6 +99,9 @@ pub(super) fn propose_error(error: ProposeError) -> AdminError {
         ProposeError::Stopping => Code::NotReady,
         ProposeError::DiskFull => Code::Overloaded,
         ProposeError::FeatureDisabled(disabled) => return feature_disabled(*disabled),
+        ProposeError::UpgradeBlocked(reason) => {
+            return blocked("UPGRADE_BLOCKED", reason.clone()).hint("chronikctl upgrade status");
+        }
     };
     AdminError::new(code, error.to_string()).hint("chronikctl raft status --group meta")
 }

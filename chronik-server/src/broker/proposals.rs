@@ -225,6 +225,11 @@ impl Proposals {
         {
             Some(Reply::Accepted) => Ok(()),
             Some(Reply::NotLeader(leader)) => Err(ProposeError::NotLeader(leader)),
+            Some(Reply::Rejected(reason))
+                if matches!(proposal.command, Command::FinalizeUpgrade { .. }) =>
+            {
+                Err(ProposeError::UpgradeBlocked(reason))
+            }
             Some(Reply::Rejected(_)) => Err(ProposeError::DiskFull),
             _ => Err(ProposeError::TimedOut),
         }

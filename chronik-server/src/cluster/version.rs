@@ -23,13 +23,15 @@ pub(super) async fn request_admission(
     timeout: Duration,
 ) -> Option<Reply> {
     let join = |levels| Request::Join { directory, levels };
-    match join(None).send(peers, member, timeout).await? {
+    let reply = match join(None).send(peers, member, timeout).await? {
         Reply::Rejected(reason) if reason == LEVELS_REQUIRED => {
             let levels = Some(LevelRange::supported());
             join(levels).send(peers, member, timeout).await
         }
         reply => Some(reply),
-    }
+    };
+    // Such a refusal would end the process, and cannot be true.
+    reply.filter(|reply| !matches!(reply, Reply::UnsupportedLevel(level) if LevelRange::supported().contains(*level)))
 }
 
 /// Keeps this node's version registered, once the feature level allows that. Never returns.

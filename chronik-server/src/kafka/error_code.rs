@@ -170,7 +170,9 @@ impl From<&ProposeError> for ErrorCode {
             ProposeError::NotLeader(_) | ProposeError::Stopping => ErrorCode::NotController,
             ProposeError::TimedOut => ErrorCode::RequestTimedOut,
             ProposeError::DiskFull => ErrorCode::KafkaStorageError,
-            ProposeError::FeatureDisabled(_) => ErrorCode::UnsupportedVersion,
+            ProposeError::FeatureDisabled(_) | ProposeError::UpgradeBlocked(_) => {
+                ErrorCode::UnsupportedVersion
+            }
         }
     }
 }

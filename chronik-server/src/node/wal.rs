@@ -3,15 +3,16 @@
 mod dump;
 mod verify;
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use chronik_core::ids::GroupUid;
 use chronik_wal::OpenError;
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::resources;
-use crate::shard::offline::{OfflineError, OfflineLog};
+use crate::shard::offline::OfflineLog;
 use crate::storage::data_dir::{DataDirError, ReadOnlyDir};
 use crate::telemetry::logging;
 
@@ -27,8 +28,24 @@ pub struct WalRequest {
 pub enum Verb {
     Verify,
     List,
-    /// Print the records of this topic and partition.
-    Export(String, usize),
+    /// Print the records of this partition.
+    Export(Selection),
+}
+
+#[derive(Clone, Debug)]
+pub enum Selection {
+    Named(String, usize),
+    /// For a partition that the node's catalog does not name.
+    Group(GroupUid),
+}
+
+impl Display for Selection {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Selection::Named(topic, number) => write!(out, "{topic}/{number}"),
+            Selection::Group(uid) => write!(out, "unknown:{}", uid.0),
+        }
+    }
 }
 
 /// Why a directory could not be read, or not completely.
@@ -43,13 +60,13 @@ enum Cause {
     #[error("a node is running on {}; stop it first, or use `chronikctl doctor`", .0.display())]
     Running(PathBuf),
     #[error(
-        "this node has no replica of {0}/{1}; `chronik-server wal dump` without --partition lists those that it has"
+        "this node has no replica of {0}; `chronik-server wal dump` without --partition lists those that it has"
     )]
-    NoReplica(String, usize),
+    NoReplica(Selection),
     #[error(transparent)]
     DataDir(DataDirError),
-    #[error(transparent)]
-    Log(#[from] OfflineError),
+    #[error("the log cannot be opened")]
+    Log(#[from] OpenError),
     #[error("cannot write the output")]
     Output(#[from] io::Error),
     #[error("the data directory is damaged; see docs/damaged-data.md")]
@@ -77,7 +94,7 @@ Examples:
   chronik-server wal dump /var/lib/chronik
       list the partitions and their offsets
   chronik-server wal dump /var/lib/chronik --partition orders/0 > orders-0.jsonl
-      export the records; load them with: chronikctl produce orders --from-dump --file orders-0.jsonl
+      export the records; load them with: chronikctl produce orders --from-dump --uncommitted include --file orders-0.jsonl
 
 Exit codes: 0 no damage found, 1 damaged or failed, 2 a running node, or no such data directory or partition.
 See docs/damaged-data.md.";
@@ -108,10 +125,14 @@ pub(super) fn command() -> Command {
 }
 
 fn parse_partition(text: &str) -> Result<Verb, &'static str> {
-    let parts = text.rsplit_once('/');
-    let verb = parts
-        .and_then(|(topic, number)| Some(Verb::Export(topic.to_owned(), number.parse().ok()?)));
-    verb.ok_or("expected a topic and a partition number, like orders/0")
+    let selection = match text.strip_prefix("unknown:") {
+        Some(uid) => uid.parse().ok().map(GroupUid).map(Selection::Group),
+        None => text.rsplit_once('/').and_then(|(topic, number)| {
+            Some(Selection::Named(topic.to_owned(), number.parse().ok()?))
+        }),
+    };
+    let verb = selection.map(Verb::Export);
+    verb.ok_or("expected a partition like orders/0, or unknown:1024 for one that has no name")
 }
 
 pub(super) fn request(matches: &ArgMatches) -> WalRequest {
@@ -154,13 +175,19 @@ pub fn run(path: &Path, verb: &Verb) -> Result<(), WalError> {
     let outcome = match verb {
         Verb::Verify => verify::verify(path, identity, &log),
         Verb::List => dump::list_replicas(&log),
-        Verb::Export(topic, number) => dump::export_records(&log, topic, *number),
+        Verb::Export(selection) => dump::export_records(&log, selection),
     };
     match outcome {
         // The reader has read enough.
         Err(Cause::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         outcome => Ok(outcome?),
     }
+}
+
+/// Describes the damage that was met while the log was opened.
+fn describe_problems(log: &OfflineLog) -> impl Iterator<Item = String> {
+    let groups = log.undecodable.iter().map(|group| logging::chain(group));
+    log.wal.problems.iter().map(describe_problem).chain(groups)
 }
 
 /// Describes damage to a file, without the remedy that a starting node suggests.

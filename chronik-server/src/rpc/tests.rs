@@ -1,6 +1,6 @@
 //! Requests between nodes survive an encoding round trip, and no input harms the decoder.
 
-use chronik_core::catalog::{Command, Origin};
+use chronik_core::catalog::Origin;
 use chronik_core::ids::{GroupUid, ReplicaId};
 use proptest::prelude::*;
 
@@ -104,6 +104,18 @@ fn requests_and_replies_round_trip() {
         Reply::Admin(Bytes::from_static(b"a response")),
     ] {
         assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
+    }
+}
+
+#[test]
+fn a_forwarded_command_that_decodes_can_be_encoded() {
+    for tag in 0..=u8::MAX {
+        for zeros in 0..64 {
+            let bytes = [&[VERSION, 3][..], &[0; 16], &[2, tag], &vec![0; zeros]].concat();
+            if let Ok(request) = Request::decode(&bytes) {
+                assert_eq!(Request::decode(&request.encode()), Ok(request));
+            }
+        }
     }
 }
 

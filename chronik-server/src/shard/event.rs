@@ -421,6 +421,9 @@ pub enum ProposeError {
     DiskFull,
     #[error(transparent)]
     FeatureDisabled(#[from] FeatureDisabled),
+    /// Why the metadata leader does not raise the feature level.
+    #[error("{0}")]
+    UpgradeBlocked(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

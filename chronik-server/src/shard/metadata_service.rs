@@ -14,7 +14,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::event::ProposeError;
 use super::readiness::Readiness;
-use super::replica::{Replica, ReplicaTable};
+use super::replica::{MetadataReplica, Replica, ReplicaTable};
 use crate::metadata::{GroupStatus, View};
 use crate::rpc::LeaderAndIsr;
 use crate::storage::DirectoryId;
@@ -143,6 +143,9 @@ impl MetadataService {
         let replica = replicas
             .get_mut(GroupUid::META)
             .ok_or(ProposeError::NotLeader(None))?;
+        if let Some(metadata) = replica.metadata().filter(|it| it.group().is_leader()) {
+            check_upgrade(metadata, &proposal.command)?;
+        }
         if replica.group_mut().propose([proposal.encode()]).is_err() {
             return Err(ProposeError::NotLeader(replica.leader()));
         }
@@ -387,6 +390,24 @@ impl PendingCreation {
             .at(TopicPhase::Total)
             .observe(self.caller.since.elapsed());
         let _ = self.caller.reply.send(self.outcome);
+    }
+}
+
+/// An older program cannot decode `FinalizeUpgrade`, so the leader appends it only if it is certain to succeed.
+pub(super) fn check_upgrade(
+    leader: &MetadataReplica,
+    command: &Command,
+) -> Result<(), ProposeError> {
+    let Command::FinalizeUpgrade { level, nodes } = command else {
+        return Ok(());
+    };
+    // An unapplied entry may admit a node. The proposer tries again.
+    if leader.applied() < leader.group().last_index() {
+        return Err(ProposeError::NotLeader(None));
+    }
+    match leader.catalog().upgrade_blockers(*level, nodes).first() {
+        Some(blocker) => Err(ProposeError::UpgradeBlocked(blocker.to_string())),
+        None => Ok(()),
     }
 }
 

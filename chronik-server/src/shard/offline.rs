@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{ControlFlow, Range};
 
-use chronik_core::catalog::{Catalog, Proposal};
+use chronik_core::catalog::{Catalog, Command, Proposal};
 use chronik_core::ids::{GroupUid, ReplicaId};
 use chronik_core::raft::{Lag, RaftGroup, Settings as GroupSettings, changes_members};
 use chronik_core::wire::WireError;
@@ -14,7 +14,7 @@ use chronik_wal::{OpenError, ReadError, ReadOnlyLog, Row, StoredEntry};
 
 use super::log_io::stored_entry;
 use super::recovery::Replay;
-use super::replica::{GroupName, MetadataReplica, State, batches_of};
+use super::replica::{GroupName, MetadataReplica, ReplicaCreation, State, batches_of};
 use crate::limits::LARGE_BATCH_BYTES;
 
 /// What the log of a stopped node holds.
@@ -22,10 +22,14 @@ pub(crate) struct OfflineLog {
     pub(crate) wal: ReadOnlyLog,
     /// The metadata log, then the partitions by name.
     pub(crate) replicas: Vec<OfflineReplica>,
+    /// The Raft groups that are missing from `replicas`.
+    pub(crate) undecodable: Vec<Undecodable>,
 }
 
 pub(crate) struct OfflineReplica {
     pub(crate) name: GroupName,
+    /// The partition's number, which is known even if its topic is not.
+    pub(crate) number: usize,
     pub(crate) offsets: Range<i64>,
     /// The records below it are committed. Later ones may be too: the commit index is written lazily.
     pub(crate) high_watermark: i64,
@@ -33,15 +37,10 @@ pub(crate) struct OfflineReplica {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OfflineError {
-    #[error("the log cannot be opened")]
-    Open(#[from] OpenError),
-    #[error("this version cannot decode the stored state of {group}")]
-    State {
-        group: GroupName,
-        #[source]
-        source: WireError,
-    },
+#[error("{group}: this version cannot decode its stored state")]
+pub(crate) struct Undecodable {
+    group: GroupName,
+    source: WireError,
 }
 
 /// One step through a replica's log.
@@ -63,32 +62,41 @@ const MISSING: &str = "the entries are in a damaged frame or in a missing segmen
 const UNREPLAYED: &str = "the entries are in or after a damaged frame that no checkpoint covers";
 
 impl OfflineLog {
-    pub(crate) fn open(options: &chronik_wal::Options) -> Result<OfflineLog, OfflineError> {
+    pub(crate) fn open(options: &chronik_wal::Options) -> Result<OfflineLog, OpenError> {
         let mut replay = Replay::default();
         let wal = chronik_wal::open_read_only(options, &mut replay)?;
         let mut names = BTreeMap::new();
-        let mut replicas = Vec::new();
+        let (mut replicas, mut undecodable) = (Vec::new(), Vec::new());
         // The metadata group has the lowest uid, so the names are known before the first partition.
         for group in &wal.groups {
             let uid = GroupUid(group.uid);
             let name = names.remove(&uid).unwrap_or(GroupName::from_uid(uid));
-            let unreadable = |source| OfflineError::State {
-                group: name.clone(),
-                source,
+            let mut rebuild = || {
+                let (state, _) = replay.rebuild(group, |replica| idle_settings(uid, replica))?;
+                if let State::Metadata(replica) = &state {
+                    names = partition_names(replica)?;
+                }
+                let number = ReplicaCreation::decode(&group.create)?.partition as usize;
+                Ok(OfflineReplica::new(name.clone(), number, state))
             };
-            let rebuilt = replay.rebuild(group, |replica| idle_settings(uid, replica));
-            let (state, _) = rebuilt.map_err(unreadable)?;
-            if let State::Metadata(replica) = &state {
-                names = partition_names(&latest_catalog(replica).map_err(unreadable)?);
+            match rebuild() {
+                Ok(replica) => replicas.push(replica),
+                Err(source) => undecodable.push(Undecodable {
+                    group: name,
+                    source,
+                }),
             }
-            replicas.push(OfflineReplica::new(name, state));
         }
         replicas.sort_by(|left, right| {
             left.name
                 .topic_partition()
                 .cmp(&right.name.topic_partition())
         });
-        Ok(OfflineLog { wal, replicas })
+        Ok(OfflineLog {
+            wal,
+            replicas,
+            undecodable,
+        })
     }
 
     /// Passes the entries and records of a replica's log to `visit` in order, and the gaps between them.
@@ -144,7 +152,7 @@ impl OfflineLog {
 }
 
 impl OfflineReplica {
-    fn new(name: GroupName, state: State) -> OfflineReplica {
+    fn new(name: GroupName, number: usize, state: State) -> OfflineReplica {
         let (offsets, high_watermark) = match &state {
             State::Metadata(_) => (0..0, 0),
             State::Partition(replica) => {
@@ -158,6 +166,7 @@ impl OfflineReplica {
         };
         OfflineReplica {
             name,
+            number,
             offsets,
             high_watermark,
             state,
@@ -218,24 +227,45 @@ impl fmt::Display for Gap {
     }
 }
 
-fn partition_names(catalog: &Catalog) -> BTreeMap<GroupUid, GroupName> {
-    let names = catalog.topics.values().flat_map(|topic| {
+/// Names the partitions that exist at any point of the rest of the metadata log, of which the other nodes may have
+/// committed any part. A name that was used again belongs to the newer partition.
+pub(super) fn partition_names(
+    replica: &MetadataReplica,
+) -> Result<BTreeMap<GroupUid, GroupName>, WireError> {
+    let mut catalog = replica.catalog().clone();
+    let mut topics = BTreeMap::new();
+    for command in unapplied_commands(replica) {
+        let command = command?;
+        if let Command::DeleteTopics(ids) = &command {
+            let deleted = ids.iter().filter_map(|id| catalog.topic_by_id(*id));
+            topics.extend(deleted.map(|topic| (topic.name.clone(), topic.clone())));
+        }
+        catalog.apply(command);
+    }
+    topics.extend(catalog.topics);
+    let names = topics.values().flat_map(|topic| {
         let partitions = topic.partitions.iter().enumerate();
         partitions
             .map(|(number, one)| (one.group, GroupName::Partition(topic.name.clone(), number)))
     });
-    names.collect()
+    Ok(names.collect())
 }
 
 /// Applies the rest of the metadata log: the other nodes may have committed all of it.
 pub(super) fn latest_catalog(replica: &MetadataReplica) -> Result<Catalog, WireError> {
     let mut catalog = replica.catalog().clone();
-    for entry in replica.group().unapplied() {
-        if !entry.data.is_empty() && !changes_members(entry) {
-            catalog.apply(Proposal::decode(&entry.data)?.command);
-        }
+    for command in unapplied_commands(replica) {
+        catalog.apply(command?);
     }
     Ok(catalog)
+}
+
+fn unapplied_commands(
+    replica: &MetadataReplica,
+) -> impl Iterator<Item = Result<Command, WireError>> {
+    let entries = replica.group().unapplied();
+    let proposals = entries.filter(|entry| !entry.data.is_empty() && !changes_members(entry));
+    proposals.map(|entry| Ok(Proposal::decode(&entry.data)?.command))
 }
 
 /// The settings of a replica that is only inspected, and never ticked.

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use chronik_core::catalog::{Catalog, Command, Origin, Proposal};
+use chronik_core::catalog::{Catalog, Command, NewTopic, NodeVersion, Origin, Proposal};
+use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId, TopicId};
 use chronik_core::partition::{Acks, Action, Control, Restore};
 use chronik_core::raft::{Lag, RaftAction, RaftGroup, Settings, Stored};
@@ -14,7 +15,9 @@ use proptest::prelude::*;
 use tokio::sync::oneshot;
 
 use super::acks::Ticket;
-use super::event::Append;
+use super::event::{Append, ProposeError};
+use super::metadata_service::check_upgrade;
+use super::offline::partition_names;
 use super::recovery::{Replay, Replayed};
 use super::replica::{MetadataReplica, PartitionReplica, Replica, ReplicaCreation, State};
 
@@ -196,7 +199,7 @@ fn a_recreated_replica_inherits_nothing_from_its_predecessor() {
 #[test]
 fn the_catalog_is_recovered_with_its_unapplied_proposals() {
     let command = Command::Bootstrap {
-        feature_level: chronik_core::feature::FeatureLevel::V1,
+        feature_level: FeatureLevel::V1,
         cluster_id: "c".to_owned(),
         voters: vec![NodeId(7)],
         seen: Vec::new(),
@@ -220,6 +223,79 @@ fn the_catalog_is_recovered_with_its_unapplied_proposals() {
     let metadata = after.metadata().expect("the metadata group");
     assert_eq!((metadata.catalog(), metadata.applied()), (&catalog, 2));
     assert_eq!(after.group().unapplied().len(), 1);
+}
+
+/// The leader of a cluster of one node at level 1, which has applied these commands.
+fn metadata_leader(commands: Vec<Command>) -> Replica {
+    let mut catalog = Catalog::default();
+    catalog.apply(Command::Bootstrap {
+        feature_level: FeatureLevel::V1,
+        cluster_id: "c".to_owned(),
+        voters: vec![NodeId(7)],
+        seen: Vec::new(),
+    });
+    commands.into_iter().for_each(|one| _ = catalog.apply(one));
+    let group = RaftGroup::new(&settings(GroupUid::META, ME), Stored::new(vec![ME.0]));
+    let replica = MetadataReplica::new(group, catalog, 2);
+    leader(State::Metadata(Box::new(replica)))
+}
+
+fn propose(replica: &mut Replica, command: Command) {
+    let origin = Origin { boot: 1, number: 1 };
+    let entry = Proposal { origin, command }.encode();
+    let proposed = replica.group_mut().propose([entry]);
+    proposed.expect("the only voter leads");
+}
+
+#[test]
+fn the_leader_appends_no_upgrade_that_could_be_rejected() {
+    let finalize = Command::FinalizeUpgrade {
+        level: FeatureLevel::V2,
+        nodes: vec![NodeVersion {
+            node: NodeId(7),
+            incarnation: 1,
+            version: "v".to_owned(),
+            levels: LevelRange::supported(),
+        }],
+    };
+    let check = |replica: &Replica| check_upgrade(replica.metadata().expect("metadata"), &finalize);
+    let admit = Command::Admit {
+        node: NodeId(4),
+        directory: [4; 16],
+    };
+    let mut replica = metadata_leader(Vec::new());
+    assert_eq!(check(&replica), Ok(()));
+    propose(&mut replica, admit.clone());
+    assert_eq!(check(&replica), Err(ProposeError::NotLeader(None)));
+    let admitted = check(&metadata_leader(vec![admit]));
+    assert!(matches!(admitted, Err(ProposeError::UpgradeBlocked(_))));
+}
+
+#[test]
+fn a_partition_keeps_its_name_offline_if_its_deletion_may_be_uncommitted() {
+    let create = |id: u8| Command::CreateTopics {
+        topics: vec![NewTopic {
+            id: TopicId([id; 16]),
+            name: "orders".to_owned(),
+            internal: false,
+            partitions: vec![vec![NodeId(7)]],
+            configs: Default::default(),
+        }],
+        max_partitions: 9,
+    };
+    let mut replica = metadata_leader(vec![create(1)]);
+    let first = GroupUid::FIRST_PARTITION;
+    // A name never stands for two Raft groups.
+    for (command, named) in [
+        (Command::DeleteTopics(vec![TopicId([1; 16])]), first),
+        (create(2), GroupUid(first.0 + 1)),
+    ] {
+        propose(&mut replica, command);
+        replica.drain(&mut Vec::new());
+        let stopped = restart(&replica);
+        let names = partition_names(stopped.metadata().expect("metadata")).expect("valid entries");
+        assert_eq!(Vec::from_iter(names.into_keys()), [named]);
+    }
 }
 
 proptest! {

@@ -15,13 +15,15 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use self::dump::DumpReader;
+use self::dump::{DumpReader, Uncommitted};
 use super::CommandOutput;
 use super::topic::{find, leaders};
 use crate::clock;
 use crate::exit::{Failure, Verdict};
 use crate::kafka::{self, Kafka, check, is_retriable, topic_name};
-use crate::output::{Cell, Column, PROGRESS_DELAY, Progress, Report, Rows, Table, Tone, plural};
+use crate::output::{
+    Cell, Column, PROGRESS_DELAY, Progress, Report, Rows, Table, Tone, note, plural,
+};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -38,8 +40,11 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// The input is an export of `chronik-server wal dump`; records keep key, headers, time and partition
-    #[arg(long, conflicts_with = "key")]
+    #[arg(long, conflicts_with = "key", requires = "uncommitted")]
     from_dump: bool,
+    /// What to do with exported records that are not known to be committed
+    #[arg(long, value_name = "ACTION", requires = "from_dump")]
+    uncommitted: Option<Uncommitted>,
     /// Print a row for each batch
     #[arg(short, long)]
     verbose: bool,
@@ -113,7 +118,7 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
         topic: args.topic.clone(),
         ..Produced::default()
     };
-    let mut dump = DumpReader::default();
+    let mut dump = DumpReader::new(args.uncommitted.unwrap_or(Uncommitted::Include));
     let mut read_batch = || match args.from_dump {
         true => dump.next_batch(&mut input),
         false => Ok(next_batch(&mut input, args.key.as_deref())?.map(encode_lines)),
@@ -141,6 +146,9 @@ pub(crate) async fn run(session: &Session, args: &Args) -> Result<CommandOutput,
         }
     }
     progress.end();
+    if let Some(summary) = dump.describe_uncommitted() {
+        note(&summary);
+    }
     Ok(report(&kafka.cluster_id, &produced, args.verbose).into())
 }
 

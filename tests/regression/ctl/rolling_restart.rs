@@ -10,7 +10,7 @@ use crate::idempotent_producers::Load;
 
 #[test]
 fn the_metadata_leader_is_last_ctrl_c_spares_the_command_and_two_replicas_are_refused() {
-    let three = Three::start();
+    let mut three = Three::start();
     let restart = ["cluster", "rolling-restart", "-o", "json", "--exec"];
     let metadata_leader =
         || three.data(&["cluster", "status", "-o", "json"])["metadata_leader"].take();
@@ -44,8 +44,15 @@ fn the_metadata_leader_is_last_ctrl_c_spares_the_command_and_two_replicas_are_re
         .args(restart)
         .args([script, "--yes"]);
     let interrupted = run(&mut command, &three.dir);
+    let resume = interrupted.stdout.split("--resume ").nth(1).unwrap_or("");
+    let resume = resume.split('"').next().unwrap();
+    let early = three.run(&[&restart[..], &["true", "--dry-run", "--resume", resume]].concat());
     fs::write(three.dir.path().join("exited"), "").unwrap();
     assert_eq!(interrupted.code, 130, "{interrupted:?}");
+    assert!(
+        early.code == 11 && early.stdout.contains("still running"),
+        "{early:?}"
+    );
     for part in ["is left to finish", "--resume 20"] {
         assert!(interrupted.stdout.contains(part), "{interrupted:?}");
     }
@@ -54,6 +61,17 @@ fn the_metadata_leader_is_last_ctrl_c_spares_the_command_and_two_replicas_are_re
         finished.exists().then_some(())
     })
     .unwrap();
+
+    // A resumed run begins with the node that the stopped one left down.
+    three.cluster.node_mut(3).stop().unwrap();
+    let time = resume.split(',').next().unwrap();
+    let plan = wait::until("a plan while node 3 is down", CHANGE_BOUND, || {
+        let plan = three.run(&[&restart[..], &["true", "--dry-run", "--resume", time]].concat());
+        (plan.code == 0).then_some(plan)
+    });
+    let first = plan.unwrap().data()["changes"][0].to_string();
+    assert!(first.contains("restart node 3 "), "{first}");
+    three.cluster.node_mut(3).start().unwrap();
 
     three.data(&[
         "topic", "create", "pair", "-p", "1", "-r", "2", "--yes", "-o", "json",

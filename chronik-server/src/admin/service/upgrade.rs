@@ -69,7 +69,7 @@ impl UpgradeService {
         })?;
         let (catalog, nodes) = self.collect_versions().await?;
         let command = Command::FinalizeUpgrade { level, nodes };
-        // An older program cannot decode the command, so one that would be rejected must not enter the log.
+        // This node's catalog may be stale, so the metadata leader checks again.
         validate(&catalog, command.clone())?;
         if !request.dry_run && level > catalog.feature_level {
             let proposals = self.broker.proposals();

@@ -6,14 +6,14 @@ use std::ops::ControlFlow;
 use chronik_core::ids::GroupUid;
 use serde::Serialize;
 
-use super::{Cause, describe_problem, note};
-use crate::shard::offline::{Found, OfflineLog};
+use super::{Cause, Selection, describe_problems, note};
+use crate::shard::offline::{Found, OfflineLog, OfflineReplica};
 use crate::storage::snapshot::hex;
 
 /// One exported record.
 #[derive(Serialize)]
 struct Line<'a> {
-    topic: &'a str,
+    topic: Option<&'a str>,
     partition: usize,
     offset: i64,
     /// Whether this node knows that the record is committed.
@@ -54,7 +54,7 @@ pub(super) fn list_replicas(log: &OfflineLog) -> Result<(), Cause> {
         let name = match (replica.name.topic_partition(), group.uid()) {
             (Some(_), _) => replica.name.to_string(),
             (None, GroupUid::META) => "(metadata)".to_owned(),
-            (None, uid) => format!("(unknown:{uid})"),
+            (None, uid) => Selection::Group(uid).to_string(),
         };
         let offset = |offset: i64| match group.uid() {
             GroupUid::META => "-".to_owned(),
@@ -70,27 +70,36 @@ pub(super) fn list_replicas(log: &OfflineLog) -> Result<(), Cause> {
             log.wal.bytes(group.uid().0).to_string(),
         ]);
     }
+    // Damage is the result even if the pipe is closed.
+    let printed = print_table(&rows);
+    report_problems(log)?;
+    Ok(printed?)
+}
+
+fn print_table(rows: &[[String; 7]]) -> io::Result<()> {
     let widths: [usize; 7] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
     let mut out = BufWriter::new(io::stdout().lock());
-    for [name, numbers @ ..] in &rows {
+    for [name, numbers @ ..] in rows {
         write!(out, "{name:0$}", widths[0])?;
         for (number, width) in numbers.iter().zip(&widths[1..]) {
             write!(out, "  {number:>width$}")?;
         }
         writeln!(out)?;
     }
-    out.flush()?;
-    report_problems(log)
+    out.flush()
 }
 
-pub(super) fn export_records(log: &OfflineLog, topic: &str, partition: usize) -> Result<(), Cause> {
-    let mut replicas = log.replicas.iter();
-    let Some(replica) = replicas.find(|one| one.name.topic_partition() == Some((topic, partition)))
-    else {
-        report_problems(log)?;
-        return Err(Cause::NoReplica(topic.to_owned(), partition));
+pub(super) fn export_records(log: &OfflineLog, selection: &Selection) -> Result<(), Cause> {
+    let is_selected = |one: &&OfflineReplica| match selection {
+        Selection::Named(topic, number) => one.name.topic_partition() == Some((topic, *number)),
+        Selection::Group(uid) => one.group().uid() == *uid && *uid != GroupUid::META,
     };
+    let Some(replica) = log.replicas.iter().find(is_selected) else {
+        report_problems(log)?;
+        return Err(Cause::NoReplica(selection.clone()));
+    };
+    let topic = replica.name.topic_partition().map(|(topic, _)| topic);
     let mut out = BufWriter::new(io::stdout().lock());
     let (mut records, mut uncommitted, mut has_gap) = (0u64, 0u64, false);
     let exported = log.read_replica(replica, &mut |found| {
@@ -105,7 +114,7 @@ pub(super) fn export_records(log: &OfflineLog, topic: &str, partition: usize) ->
                 let headers = record.headers();
                 let line = Line {
                     topic,
-                    partition,
+                    partition: replica.number,
                     offset,
                     committed: offset < replica.high_watermark,
                     timestamp_ms: match header.is_log_append_time() {
@@ -127,10 +136,15 @@ pub(super) fn export_records(log: &OfflineLog, topic: &str, partition: usize) ->
         }
         ControlFlow::Continue(())
     });
-    exported.break_value().map_or_else(|| out.flush(), Err)?;
-    note(format_args!(
-        "records exported: {records}; not known to be committed: {uncommitted}"
-    ));
+    let printed = exported.break_value().map_or_else(|| out.flush(), Err);
+    match printed {
+        Ok(()) => note(format_args!(
+            "records exported: {records}; not known to be committed: {uncommitted}"
+        )),
+        // Damage is the result even if the pipe is closed.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
+        Err(error) => return Err(error.into()),
+    }
     report_problems(log)?;
     match has_gap {
         true => Err(Cause::Incomplete),
@@ -145,11 +159,10 @@ fn write_line(out: &mut impl Write, line: &Line<'_>) -> io::Result<()> {
 
 /// Fails if the replay met damage, which may hide entries of any partition.
 fn report_problems(log: &OfflineLog) -> Result<(), Cause> {
-    for problem in &log.wal.problems {
-        note(format_args!("DAMAGED {}", describe_problem(problem)));
+    let mut outcome = Ok(());
+    for problem in describe_problems(log) {
+        note(format_args!("DAMAGED {problem}"));
+        outcome = Err(Cause::Incomplete);
     }
-    match log.wal.problems.is_empty() {
-        true => Ok(()),
-        false => Err(Cause::Incomplete),
-    }
+    outcome
 }

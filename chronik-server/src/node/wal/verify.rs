@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::{Cause, describe_problem, note};
+use super::{Cause, describe_problem, describe_problems, note};
 use crate::shard::offline::{Found, OfflineLog};
 use crate::storage::data_dir::{Identity, RESTORED_FILE};
 use crate::storage::snapshot::{self, SnapshotDir};
@@ -28,11 +28,9 @@ pub(super) fn verify(path: &Path, identity: &Identity, log: &OfflineLog) -> Resu
         output_error: None,
         progress_at: Instant::now(),
     };
-    for problem in &log.wal.problems {
-        report.add_damage(describe_problem(problem));
-    }
+    describe_problems(log).for_each(|problem| report.add_damage(problem));
     let restored = Some(path.join(RESTORED_FILE)).filter(|file| file.exists());
-    if log.replicas.is_empty() && identity.incarnation > 0 && restored.is_none() {
+    if log.wal.groups.is_empty() && identity.incarnation > 0 && restored.is_none() {
         report.add_damage("the metadata log is missing");
     }
     let records = check_replicas(log, &mut report);

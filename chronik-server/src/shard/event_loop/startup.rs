@@ -118,8 +118,18 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
     );
     let settings = settings(&start);
     let (health, health_receiver) = HealthMonitor::new(Readiness::new(leaderless_timeout(&start)));
-    let groups = recovered.groups.clone();
-    let restored = restored_state(&start, &groups, settings.max_batch_bytes)?;
+    // Before the writer starts: the log of a newer version must stay as it is.
+    let mut states = Vec::new();
+    for group in &recovered.groups {
+        let uid = GroupUid(group.uid);
+        let rebuilt = replay.rebuild(group, |replica| settings.of_group(uid, replica));
+        let (state, nodes) = rebuilt.map_err(|source| StartError::State {
+            group: GroupName::from_uid(uid),
+            source,
+        })?;
+        states.push((uid, state, nodes));
+    }
+    let restored = restored_state(&start, &recovered.groups, settings.max_batch_bytes)?;
     let (sender, inbox) = chronik_inbox::inbox(INBOX_EVENTS);
     let wal_events = sender.clone();
     let (writer, reader, index) = recovered.start(move |event| {
@@ -183,13 +193,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
         metrics: metrics.clone(),
         settings,
     };
-    for group in groups {
-        let uid = GroupUid(group.uid);
-        let rebuilt = replay.rebuild(&group, |replica| shard.settings.of_group(uid, replica));
-        let (state, nodes) = rebuilt.map_err(|source| StartError::State {
-            group: GroupName::from_uid(uid),
-            source,
-        })?;
+    for (uid, state, nodes) in states {
         let mut replica = Replica::new(state, nodes, shard.metadata.register_group(uid));
         shard.health.readiness().add_replica(&mut replica);
         shard.replicas.insert(replica);

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use chronik_admin::Code;
 use chronik_admin::v1::{ClusterView, NodeRow};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process, waitid,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep;
@@ -28,9 +30,9 @@ pub(crate) struct Args {
     /// Shell command that restarts one node; it gets $NODE_ID and $NODE_HOST
     #[arg(long, value_name = "CMD")]
     exec: String,
-    /// Skip the nodes that have started since this time, which a stopped run prints
-    #[arg(long, value_name = "TIME", value_parser = past_time)]
-    resume: Option<u64>,
+    /// Skip the nodes that have started since TIME, unless process PID still runs; a stopped run prints both
+    #[arg(long, value_name = "TIME[,PID]", value_parser = parse_resume)]
+    resume: Option<Resume>,
     /// How long to wait for each step: the safety check, the command, and the node's return
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
     within: Duration,
@@ -44,6 +46,14 @@ pub(crate) struct RollingRestart {
     restarted: Vec<u64>,
 }
 
+/// What a stopped run hands to the next one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Resume {
+    began_ms: u64,
+    /// The command that was left running, and may still stop its node.
+    command: Option<Pid>,
+}
+
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 fn past_time(text: &str) -> Result<u64, String> {
@@ -51,27 +61,66 @@ fn past_time(text: &str) -> Result<u64, String> {
     time.ok_or_else(|| format!("{text:?} is not a past time like 2026-11-21T18:55:40Z"))
 }
 
+fn parse_resume(text: &str) -> Result<Resume, String> {
+    let parse_pid = |text: &str| {
+        let positive = text.parse().ok().filter(|number| *number > 0);
+        let pid = positive.and_then(Pid::from_raw);
+        pid.ok_or_else(|| format!("{text:?} is not a process id"))
+    };
+    let (time, command) = match text.split_once(',') {
+        Some((time, pid)) => (time, Some(parse_pid(pid)?)),
+        None => (text, None),
+    };
+    let began_ms = past_time(time)?;
+    Ok(Resume { began_ms, command })
+}
+
+fn resume_flag(began_ms: u64, command: Option<&Child>) -> String {
+    let pid = command.map_or(String::new(), |child| format!(",{}", child.id()));
+    format!("--resume {}{pid}", clock::rfc3339(began_ms))
+}
+
+/// Two commands at once could stop two nodes.
+fn check_command_ended(resume: Resume) -> Result<(), Failure> {
+    let Some(pid) = resume.command.filter(|pid| test_kill_process(*pid).is_ok()) else {
+        return Ok(());
+    };
+    let pid = pid.as_raw_nonzero();
+    let message = format!(
+        "OPERATION_RUNNING: the command of the stopped run is still running as process {pid}"
+    );
+    let hint = format!(
+        "wait until it has ended; if that is another program by now, use {}",
+        resume_flag(resume.began_ms, None)
+    );
+    Err(Failure::new(Code::Blocked, message).hint(hint))
+}
+
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let now_ms = clock::wall_ms();
-    let began_ms = args.resume.unwrap_or(now_ms);
+    args.resume.map_or(Ok(()), check_command_ended)?;
+    let began_ms = args.resume.map_or(now_ms, |resume| resume.began_ms);
     let (_, view) = node::view(session).await?;
     let is_done = |row: &&NodeRow| started_within(row, now_ms.saturating_sub(began_ms));
     let (done, mut pending): (Vec<&NodeRow>, Vec<&NodeRow>) = view.nodes.iter().partition(is_done);
     pending.sort_by_key(|row| restart_order(&view, row));
     let action = format!("restart {}", plural(pending.len() as u64, "node"));
     let mut plan = Plan::new(session, &view.cluster_id, action);
-    let unreachable = view.nodes.iter().find(|row| !row.reachable);
+    let mut down = view.nodes.iter().filter(|row| !row.reachable);
+    let unreachable = down.next();
+    // The stopped run may have left one node down, which goes first.
+    let is_allowed = unreachable.is_none() || (args.resume.is_some() && down.next().is_none());
     let message = unreachable.map_or("all nodes are reachable".to_owned(), |row| {
         format!("node {} is unreachable", row.node_id)
     });
-    plan.check("NODE_UNREACHABLE", unreachable.is_none(), message);
+    plan.check("NODE_UNREACHABLE", is_allowed, message);
     let (_, groups) = status::fetch(session, "", true).await?;
     for row in &pending {
         // Waiting resolves the other risks.
         if let Some((check, message)) = restart_check::find_lasting_risk(row.node_id, &groups) {
             let message = format!("node {}: {message}", row.node_id);
             if !args.consent.force_unsafe {
-                let hint = "give it three replicas, or accept with --force-unsafe that it is unavailable during the restart";
+                let hint = "use three nodes and `chronikctl topic set-replication-factor`, or accept the unavailability with --force-unsafe";
                 return Err(Failure::new(Code::Blocked, format!("{check}: {message}")).hint(hint));
             }
             plan.check(check, false, message);
@@ -79,16 +128,14 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         plan.change(format!("restart node {} on {}", row.node_id, host_of(row)));
     }
     let act = async {
-        let resume = format!(
-            "repeat the command with --resume {}",
-            clock::rfc3339(began_ms)
-        );
         let mut running = None;
         let outcome = tokio::select! {
             biased;
             Ok(()) = tokio::signal::ctrl_c() => None,
-            outcome = Box::pin(restart_all(session, args, &done, pending, &mut running)) => Some(outcome),
+            outcome = Box::pin(restart_all(session, args, began_ms, &done, pending, &mut running)) => Some(outcome),
         };
+        let flag = resume_flag(began_ms, running.as_ref().map(|(_, child)| child));
+        let resume = format!("repeat the command with {flag}");
         let outcome = outcome.unwrap_or_else(|| Err(describe_interruption(running)));
         let restarted = outcome.map_err(|failure| failure.hint(resume))?;
         let line = format!(
@@ -109,6 +156,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 async fn restart_all(
     session: &Session,
     args: &Args,
+    began_ms: u64,
     done: &[&NodeRow],
     mut pending: Vec<&NodeRow>,
     running: &mut Option<(u64, Child)>,
@@ -143,7 +191,7 @@ async fn restart_all(
             restarted.len() + 1
         ));
         let began = Instant::now();
-        run_command(args, row, running).await?;
+        run_command(args, began_ms, row, running).await?;
         wait_for(args, id, Code::Deadline, async || {
             why_not_back(session, id, Some(began)).await
         })
@@ -167,6 +215,7 @@ fn describe_interruption(running: Option<(u64, Child)>) -> Failure {
 /// `running` holds the node and its command while that runs.
 async fn run_command(
     args: &Args,
+    began_ms: u64,
     row: &NodeRow,
     running: &mut Option<(u64, Child)>,
 ) -> Result<(), Failure> {
@@ -190,6 +239,11 @@ async fn run_command(
         .spawn()
         .map_err(|error| failed(error.to_string()))?;
     let (_, child) = running.insert((id, child));
+    // A run that is killed cannot print this at its end.
+    note(&format!(
+        "if this run is cut off, repeat it with {}",
+        resume_flag(began_ms, Some(child))
+    ));
     let began = Instant::now();
     loop {
         match child
@@ -197,7 +251,10 @@ async fn run_command(
             .map_err(|error| failed(error.to_string()))?
         {
             Some(status) if status.success() => break,
-            Some(status) => return Err(failed(status.to_string())),
+            Some(status) => {
+                *running = None;
+                return Err(failed(status.to_string()));
+            }
             None if is_stopped(child) => {
                 _ = kill_process_group(Pid::from_child(child), Signal::KILL);
                 return Err(failed("it tried to use the terminal and was killed; it must not prompt for a password".to_owned()));
@@ -297,4 +354,20 @@ fn host_of(row: &NodeRow) -> &str {
     let address = row.peer_address.as_str();
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_matches(['[', ']'])
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn only_a_positive_process_id_is_resumed(pid: i32, other in ".*") {
+            let resume = parse_resume(&format!("2020-01-01T00:00:00Z,{pid}"));
+            prop_assert_eq!(resume.is_ok(), pid > 0);
+            _ = parse_resume(&other);
+        }
+    }
 }

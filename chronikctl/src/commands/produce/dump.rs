@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::{BATCH_BYTES, BATCH_RECORDS, InputBatch};
 use crate::exit::Failure;
+use crate::output::plural;
 
 /// Far above the line of any record that a broker accepts uncompressed.
 const MAX_LINE_BYTES: u64 = 256 << 20;
@@ -14,6 +15,7 @@ const MAX_LINE_BYTES: u64 = 256 << 20;
 #[derive(Deserialize)]
 struct Line {
     partition: u32,
+    committed: Option<bool>,
     timestamp_ms: i64,
     key: Option<Field>,
     value: Option<Field>,
@@ -49,15 +51,44 @@ impl TryFrom<EncodedField> for Field {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Uncommitted {
+    /// Lose no acknowledged record, but perhaps load some that failed or were retried
+    Include,
+    /// Load only committed records, but perhaps lose some that were acknowledged
+    Skip,
+}
+
 /// The position in a dump.
-#[derive(Default)]
 pub(super) struct DumpReader {
+    uncommitted: Uncommitted,
+    uncommitted_lines: u64,
     lines_read: u64,
     /// A line that did not belong to the previous batch, with its length.
     pending: Option<Result<(Line, usize), Failure>>,
 }
 
 impl DumpReader {
+    pub(super) fn new(uncommitted: Uncommitted) -> DumpReader {
+        DumpReader {
+            uncommitted,
+            uncommitted_lines: 0,
+            lines_read: 0,
+            pending: None,
+        }
+    }
+
+    /// Says how many of the lines so far were not known to be committed, if any.
+    pub(super) fn describe_uncommitted(&self) -> Option<String> {
+        let action = match self.uncommitted {
+            Uncommitted::Include => "included",
+            Uncommitted::Skip => "skipped",
+        };
+        let records = plural(self.uncommitted_lines, "record");
+        (self.uncommitted_lines > 0)
+            .then(|| format!("{action} {records} not known to be committed"))
+    }
+
     /// Returns consecutive records of one partition. An invalid line fails only after the records before it.
     pub(super) fn next_batch(
         &mut self,
@@ -70,6 +101,12 @@ impl DumpReader {
             let Some(next) = next.or_else(|| self.read_line(input).transpose()) else {
                 break;
             };
+            if let Ok((line, _)) = &next
+                && line.committed == Some(false)
+                && self.uncommitted == Uncommitted::Skip
+            {
+                continue;
+            }
             let fits = |(line, len): &(Line, usize)| {
                 partition == Some(line.partition) && bytes + len <= BATCH_BYTES
             };
@@ -106,13 +143,14 @@ impl DumpReader {
             return Ok(None);
         }
         self.lines_read += 1;
-        let line = serde_json::from_slice(&text).map_err(|error| {
+        let line: Line = serde_json::from_slice(&text).map_err(|error| {
             let (number, reason) = (self.lines_read, error.to_string());
             let reason = reason.rsplit_once(" at line ").map_or(&*reason, |(reason, _)| reason);
             Failure::usage(format!(
                 "line {number} is not a record of `chronik-server wal dump` ({reason}); only the lines before it were produced"
             ))
         })?;
+        self.uncommitted_lines += u64::from(line.committed == Some(false));
         Ok(Some((line, len)))
     }
 }
@@ -146,7 +184,7 @@ mod tests {
         let text: String = lines
             .map(|(partition, value)| line(partition, value))
             .concat();
-        let (mut reader, mut input) = (DumpReader::default(), text.as_bytes());
+        let (mut reader, mut input) = (DumpReader::new(Uncommitted::Include), text.as_bytes());
         for (partition, records) in [(0, 2), (1, 1), (1, 1)] {
             let batch = reader.next_batch(&mut input).unwrap().unwrap();
             assert_eq!((batch.partition, batch.records), (Some(partition), records));
@@ -155,16 +193,31 @@ mod tests {
         assert!(failure.error.message.starts_with("line 5 "), "{failure:?}");
     }
 
+    #[test]
+    fn uncommitted_records_are_included_or_skipped_and_counted() {
+        let text = [r#""a","committed":true"#, r#""b","committed":false"#];
+        let text = text.map(|value| line(0, value)).concat();
+        for (action, records, summary) in [
+            (Uncommitted::Include, 2, "included 1 record "),
+            (Uncommitted::Skip, 1, "skipped 1 record "),
+        ] {
+            let mut reader = DumpReader::new(action);
+            let batch = reader.next_batch(&mut text.as_bytes()).unwrap().unwrap();
+            assert_eq!(batch.records, records);
+            assert!(reader.describe_uncommitted().unwrap().starts_with(summary));
+        }
+    }
+
     proptest! {
         #[test]
         fn any_value_is_loaded_and_no_damage_panics(value: Vec<u8>, at: prop::sample::Index, byte: u8) {
             let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
             let mut text = line(0, &format!(r#"{{"hex":"{hex}"}}"#)).into_bytes();
-            let batch = DumpReader::default().next_batch(&mut &text[..]).unwrap().unwrap();
+            let batch = DumpReader::new(Uncommitted::Include).next_batch(&mut &text[..]).unwrap().unwrap();
             let (records, _) = decode(batch.encoded, 0).unwrap();
             prop_assert_eq!(records[0].value.as_deref(), Some(&value[..]));
             *at.get_mut(&mut text) = byte;
-            _ = DumpReader::default().next_batch(&mut &text[..]);
+            _ = DumpReader::new(Uncommitted::Include).next_batch(&mut &text[..]);
         }
     }
 }

@@ -571,7 +571,7 @@ fn four_nodes() -> Catalog {
     catalog
 }
 
-fn node(id: u64, incarnation: u64) -> Node {
+pub(super) fn node(id: u64, incarnation: u64) -> Node {
     Node {
         id: NodeId(id),
         incarnation,

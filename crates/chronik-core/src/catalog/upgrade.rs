@@ -26,6 +26,10 @@ pub enum UpgradeError {
     },
     #[error("node {0} has not reported its feature levels; start it, or decommission it")]
     NotReported(NodeId),
+    #[error(
+        "node {0} has not finished joining; start a node with this id, with an empty data directory if need be, and then keep or decommission it"
+    )]
+    NotRegistered(NodeId),
     #[error("node {node} supports only feature {levels}, not level {level}; upgrade it first")]
     Unsupported {
         node: NodeId,
@@ -75,7 +79,8 @@ impl Catalog {
         let find_blocker = |node: NodeId| {
             let is_of_node = |it: &&NodeVersion| it.node == node && self.is_current(it);
             match reported.iter().find(is_of_node).map(|it| it.levels) {
-                None => Some(UpgradeError::NotReported(node)),
+                None if self.nodes.contains_key(&node) => Some(UpgradeError::NotReported(node)),
+                None => Some(UpgradeError::NotRegistered(node)),
                 Some(levels) if levels.contains(level) => None,
                 Some(levels) => Some(UpgradeError::Unsupported {
                     node,
@@ -84,13 +89,9 @@ impl Catalog {
                 }),
             }
         };
-        // A bootstrap voter may never have registered.
-        let members: BTreeSet<&NodeId> = self.nodes.keys().chain(&self.meta_voters).collect();
-        members
-            .into_iter()
-            .copied()
-            .filter_map(find_blocker)
-            .collect()
+        // An admitted node is a learner before it registers, and its levels are not checked again.
+        let members: BTreeSet<NodeId> = self.members().chain(self.meta_learners()).collect();
+        members.into_iter().filter_map(find_blocker).collect()
     }
 
     pub(super) fn finalize_upgrade(
@@ -171,7 +172,7 @@ mod tests {
     fn the_level_rises_only_if_every_member_supports_it_and_never_falls() {
         let mut catalog = two_nodes_at_level_1();
         let absent = catalog.apply(finalize(V2, &[version(1, V2)]));
-        assert_eq!(absent, rejected(UpgradeError::NotReported(NodeId(2))));
+        assert_eq!(absent, rejected(UpgradeError::NotRegistered(NodeId(2))));
         let older = catalog.apply(finalize(V2, &[version(1, V2), version(2, V1)]));
         let unsupported = UpgradeError::Unsupported {
             node: NodeId(2),
@@ -203,7 +204,22 @@ mod tests {
             directory: [7; 16],
         });
         let stale = catalog.apply(finalize(V2, &[version(1, V2), version(2, V2)]));
-        assert_eq!(stale, rejected(UpgradeError::NotReported(NodeId(2))));
+        assert_eq!(stale, rejected(UpgradeError::NotRegistered(NodeId(2))));
+    }
+
+    #[test]
+    fn an_admitted_node_blocks_until_it_has_registered_and_is_removed() {
+        let (mut catalog, node) = (two_nodes_at_level_1(), NodeId(4));
+        let raise = || finalize(V2, &[version(1, V2), version(2, V2)]);
+        let directory = [7; 16];
+        catalog.apply(Command::Admit { node, directory });
+        let joining = rejected(UpgradeError::NotRegistered(node));
+        assert_eq!(catalog.apply(raise()), joining);
+        catalog.apply(Command::RegisterNode(crate::catalog::tests::node(4, 1)));
+        let absent = rejected(UpgradeError::NotReported(node));
+        assert_eq!(catalog.apply(raise()), absent);
+        catalog.apply(Command::RemoveNode(node));
+        assert_eq!(catalog.apply(raise()), Outcome::Done);
     }
 
     #[test]

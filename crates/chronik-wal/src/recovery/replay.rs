@@ -119,12 +119,16 @@ impl<'a> Replay<'a> {
         if self.next_lsn <= self.checkpoint_lsn {
             self.salvage.tolerate(self.lost_frames())?;
         }
-        if self.salvage.is_read_only() {
-            return Ok(());
+        // Damage that is noted already explains missing entries better.
+        if self.salvage.problems.is_empty()
+            && let Some((group, first, last)) = self.manifest.missing_entries()
+        {
+            let missing = OpenError::MissingEntries { group, first, last };
+            self.salvage.tolerate(missing)?;
         }
-        match self.manifest.missing_entries() {
-            Some((group, first, last)) => Err(OpenError::MissingEntries { group, first, last }),
-            None => self.write_rebuilt_index_files(),
+        match self.salvage.is_read_only() {
+            true => Ok(()),
+            false => self.write_rebuilt_index_files(),
         }
     }
 

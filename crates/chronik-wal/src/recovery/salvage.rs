@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rustix::io::Errno;
+
 use crate::error::OpenError;
 use crate::format::frame::RecordHeader;
 use crate::read::index::Index;
@@ -40,8 +42,13 @@ impl Salvage {
     /// Notes damage, or returns it if the replay must not go on.
     pub(super) fn tolerate(&mut self, error: OpenError) -> Result<(), OpenError> {
         let is_damage = match &error {
-            OpenError::Corrupt { .. } | OpenError::ForeignNode { .. } => true,
-            OpenError::Io { source, .. } => source.kind() != std::io::ErrorKind::PermissionDenied,
+            OpenError::Corrupt { .. }
+            | OpenError::ForeignNode { .. }
+            | OpenError::MissingEntries { .. } => true,
+            OpenError::Io { source, .. } => !matches!(
+                Errno::from_io_error(source),
+                Some(Errno::ACCESS | Errno::PERM | Errno::MFILE | Errno::NFILE | Errno::NOMEM)
+            ),
             _ => false,
         };
         if !(self.is_read_only && is_damage) {
