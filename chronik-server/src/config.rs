@@ -86,7 +86,7 @@ config_table! {
         expected_nodes: Option<u16> = "", range "2" to "15", change Restart;
         /// Which nodes of `cluster.peers` must be present and empty to form a new cluster: a `majority`, or `all`. Set `all` in production: with `majority`, two nodes that lost their disks form a new, empty cluster while the third is down.
         bootstrap: Bootstrap = "majority", change Restart;
-        /// Replication factor of a new topic that does not specify one; empty means 3, or the number of nodes that the cluster has at that time if that is less.
+        /// Replication factor of a new topic that does not specify one; empty means 3, or the number of nodes that are not drained at that time if that is less. A single node that a second one has joined keeps 1.
         default_replication_factor: Option<u16> = "", range "1" to "15", change Restart;
         /// Number of replicas that must hold a record before a produce request with acks=all is acknowledged; empty means a majority of the default replication factor. A partition with fewer replicas needs all that it has.
         min_insync_replicas: Option<u16> = "", range "1" to "15", change Restart;
@@ -98,11 +98,11 @@ config_table! {
 
     /// Automatic rebalancing; see docs/growing.md.
     rebalance: Rebalance {
-        /// What is balanced without a command. `leaders`: preferred leaders are spread over the nodes and get leadership back. `replicas`: replicas are moved too, by count and by bytes. `off`: nothing; leadership stays where a failure or a restart left it.
+        /// What is balanced without a command. `leaders`: preferred leaders are spread over the nodes. `replicas`: replicas are moved too, by count and by bytes. `off`: no assignment is changed. In every mode, leadership returns to the preferred leader.
         auto: AutoRebalance = "leaders", change Restart;
         /// Time between two checks by the metadata leader. It acts only while the cluster is healthy and no operation runs.
         interval: Duration = "1m", range "100ms" to "1d", change Restart;
-        /// How long a partition is left alone after it was created or reassigned, by an operator or automatically. Adding, draining or removing a node ends all holds.
+        /// How long a partition is left alone after it was created or reassigned, by an operator or automatically. Adding, draining or removing a node ends all earlier holds; a restart of the metadata leader starts them again.
         hold: Duration = "1d", range "0s" to "365d", change Restart;
         /// Bytes per second that each node may send for an automatic operation, unless `chronikctl rebalance throttle` has set a limit.
         throttle: Size = "50MiB", range "1KiB" to "64GiB", change Restart;

@@ -73,7 +73,6 @@ fn elect_leaders_moves_leadership() {
 fn a_fourth_node_replaces_a_decommissioned_one() {
     let dir = test_dir();
     let mut cluster = ChronikOptions::new(server(), dir.path())
-        .with("rebalance.interval", "1d")
         .cluster_with_joiners(3, 1)
         .unwrap();
     cluster.spawn(&[1, 2, 3]).unwrap();

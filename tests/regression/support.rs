@@ -180,12 +180,11 @@ pub(crate) fn test_dir() -> TestDir {
 }
 
 /// Options for nodes whose failure detector tolerates a few seconds of silence, because test machines occasionally
-/// stall that long. A dead node is still detected immediately. No automatic operation competes with those of a slow test.
+/// stall that long. A dead node is still detected immediately.
 pub(crate) fn tolerant_options(dir: &TestDir) -> ChronikOptions {
     ChronikOptions::new(server(), dir.path())
         .with("peer.failure_timeout", "5s")
         .with("raft.election_ticks", "20")
-        .with("rebalance.interval", "1d")
 }
 
 /// Returns a node's counter. Only a series with labels may be missing: it appears with its first event.

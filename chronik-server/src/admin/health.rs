@@ -24,7 +24,7 @@ pub(super) type Reports<'a> = BTreeMap<NodeId, Result<&'a NodeReport, &'a str>>;
 /// A member that has been behind for this long counts as lagging.
 const MAX_LAG_MS: u64 = 5_000;
 /// Disk usage above this percentage is reported as a health problem.
-const DISK_FULL_PERCENT: u32 = 90;
+pub(super) const DISK_FULL_PERCENT: u32 = 90;
 /// Number of examples listed in a reason.
 const EXAMPLES: usize = 5;
 

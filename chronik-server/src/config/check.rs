@@ -5,13 +5,12 @@ mod peers;
 
 use super::layers::{Layers, Problem};
 use super::value::Endpoint;
-use super::{Config, Size};
+use super::{Config, REPLICATION_FACTOR, Size};
 
 /// Every rule that the configuration breaks.
 pub(super) fn problems(config: &Config, layers: &Layers) -> Vec<Problem> {
     let violations = [
         advertised_address(config),
-        replication_factor(config),
         in_sync_replicas(config),
         metadata_replicas(config),
         election_timeout(config),
@@ -52,6 +51,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     });
     even.into_iter()
         .chain(no_tolerance)
+        .chain(too_few_nodes(config))
         .chain(peers::warning(config))
         .collect()
 }
@@ -90,20 +90,24 @@ fn advertised_address(config: &Config) -> Option<Violation> {
     }
 }
 
-fn replication_factor(config: &Config) -> Option<Violation> {
+/// Only a warning: the cluster may have grown beyond the configured nodes.
+fn too_few_nodes(config: &Config) -> Option<String> {
     let factor = config.cluster.replication_factor();
     let nodes = config.cluster.nodes();
     (usize::from(factor) > nodes && !config.cluster.uses_seeds()).then(|| {
-        let message = format!(
-            "`cluster.default_replication_factor` = {factor} needs as many nodes, and there is {nodes}; write {nodes}"
-        );
-        ("cluster.default_replication_factor", message)
+        format!(
+            "`cluster.default_replication_factor` = {factor} exceeds the configured nodes ({nodes}): \
+             topics cannot be created with it until the cluster has {factor}"
+        )
     })
 }
 
 fn in_sync_replicas(config: &Config) -> Option<Violation> {
     let minimum = config.cluster.in_sync_minimum();
-    let factor = config.cluster.replication_factor();
+    let factor = config
+        .cluster
+        .default_replication_factor
+        .unwrap_or(REPLICATION_FACTOR);
     (minimum > factor).then(|| {
         let message = format!(
             "`cluster.min_insync_replicas` = {minimum} exceeds `cluster.default_replication_factor` = {factor}: \

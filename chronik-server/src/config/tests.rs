@@ -174,12 +174,8 @@ fn cross_key_errors_suggest_a_value() {
             "`raft.election_ticks` = 8 is less than four times",
         ),
         (
-            "[cluster]\nmin_insync_replicas = 2\n",
-            "line 2: `cluster.min_insync_replicas` = 2 exceeds",
-        ),
-        (
-            "[cluster]\ndefault_replication_factor = 3\n",
-            "there is 1; write 1",
+            "[cluster]\nmin_insync_replicas = 4\n",
+            "line 2: `cluster.min_insync_replicas` = 4 exceeds",
         ),
         (
             "[kafka]\nlisten = \"0.0.0.0:9092\"\n",
@@ -324,6 +320,17 @@ fn unusable_discovery_settings_are_rejected() {
 fn a_wildcard_peer_listener_is_advertised_with_the_host_for_clients() {
     let config = accepted("peer.listen = '0.0.0.0:0'\nkafka.advertised = 'a:9092'");
     assert_eq!(config.advertised_peer_address(7).to_string(), "a:7");
+}
+
+#[test]
+fn the_first_node_of_a_grown_cluster_accepts_the_usual_replica_counts() {
+    accepted("[cluster]\nmin_insync_replicas = 2\n");
+    let (_, warnings) =
+        load("[cluster]\ndefault_replication_factor = 3\n", &[], &[]).expect("valid");
+    assert!(
+        warnings[0].contains("until the cluster has 3"),
+        "{warnings:?}"
+    );
 }
 
 #[test]

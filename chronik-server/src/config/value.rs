@@ -119,11 +119,11 @@ pub enum Bootstrap {
 /// What the cluster balances by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoRebalance {
-    /// Nothing.
+    /// Nothing; leadership still returns to preferred leaders.
     Off,
-    /// Leadership; no data is copied.
+    /// Preferred leaders; no data is copied.
     Leaders,
-    /// Leadership and replicas.
+    /// Preferred leaders and replicas.
     Replicas,
 }
 

@@ -25,7 +25,7 @@ use crate::cluster::fencing::{FenceMonitor, Fenced};
 use crate::cluster::registration::Registration;
 use crate::cluster::request_handler::{AdminHandler, PeerRequestHandler};
 use crate::cluster::version;
-use crate::config::{AutoRebalance, Config, Endpoint, IoMode, Loaded, Setting};
+use crate::config::{Config, Endpoint, IoMode, Loaded, Setting};
 use crate::coordinator;
 use crate::kafka::{self, KafkaContext};
 use crate::limits;
@@ -670,7 +670,6 @@ async fn recover(
         compaction_interval: config.compaction.check_interval,
         key_bytes: config.compaction.dedupe_buffer_bytes.in_memory(),
         min_insync_replicas: config.cluster.in_sync_minimum().into(),
-        balances_leaders: config.rebalance.auto != AutoRebalance::Off,
         snapshot_log_entries: config.raft.snapshot_log_entries,
         restored: Restored::of(&config.node.data_dir, identity),
         metrics,

@@ -480,7 +480,7 @@ impl Shard {
             self.shed_leadership();
             self.broadcast_updates();
         }
-        if tick.balance && self.settings.balances_leaders {
+        if tick.balance {
             self.step_elections(election::Event::BalanceLeaders);
         }
     }

@@ -14,8 +14,6 @@ pub(crate) struct Settings {
     pub(crate) boot: u64,
     pub(crate) election_ticks: usize,
     pub(crate) heartbeat_ticks: usize,
-    /// Whether leadership returns to preferred leaders.
-    pub(crate) balances_leaders: bool,
     /// A process that stalled for this long may have been deposed as leader.
     pub(crate) stall_timeout: Duration,
     /// A replica that lags longer leaves the ISR, and must stay in sync for the second period to rejoin it.

@@ -49,8 +49,14 @@ impl Listeners {
 }
 
 impl ChronikOptions {
-    /// `dir` holds the data directory and the log file; it must exist.
+    /// Options for a test: automatic rebalancing does not compete with its operations, however slow the machine is. `dir`
+    /// holds the data directory and the log file; it must exist.
     pub fn new(program: impl Into<PathBuf>, dir: impl Into<PathBuf>) -> Self {
+        Self::with_server_defaults(program, dir).with("rebalance.interval", "1d")
+    }
+
+    /// As [`Self::new`], with no setting changed.
+    pub fn with_server_defaults(program: impl Into<PathBuf>, dir: impl Into<PathBuf>) -> Self {
         Self {
             program: program.into(),
             dir: dir.into(),

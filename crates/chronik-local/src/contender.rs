@@ -89,9 +89,10 @@ impl Contender {
                 })
                 .cluster(self.nodes)?,
             Kind::Chronik => settings
-                .fold(ChronikOptions::new(server, dir), |options, (key, value)| {
-                    options.with(key, value)
-                })
+                .fold(
+                    ChronikOptions::with_server_defaults(server, dir),
+                    |options, (key, value)| options.with(key, value),
+                )
                 .cluster(self.nodes)?,
         };
         cluster.spawn(&cluster.ids())?;

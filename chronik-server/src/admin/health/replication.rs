@@ -34,7 +34,7 @@ pub(in crate::admin) fn check_replication(catalog: &Catalog, health: &mut Health
             Some(topic) => raise_command(&topic.name),
             None => format!("chronikctl raft status --group {META}"),
         };
-        let message = "the metadata log or an internal topic has one replica, so one node's failure can stop the cluster; it grows once three nodes are reachable";
+        let message = "the metadata log or an internal topic has one replica, so one node's failure can stop the cluster; it grows once three nodes are reachable, unless an operator has reduced it";
         health.healthy = false;
         health
             .reasons

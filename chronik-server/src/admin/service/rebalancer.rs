@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_admin::AdminError;
-use chronik_admin::v1::HealthRequest;
+use chronik_admin::v1::{Disk, HealthRequest};
 use chronik_core::catalog::{Catalog, Destination, Precondition, Reassignment, ReassignmentPlan};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::plan::growth;
@@ -21,6 +21,7 @@ use tracing::{debug, info};
 use super::AdminServices;
 use super::placement::submit_reassignments;
 use crate::admin::errors::{PROPOSE_TIMEOUT, catalog_error, propose_error};
+use crate::admin::health::DISK_FULL_PERCENT;
 use crate::admin::names::replica_list;
 use crate::broker::Broker;
 use crate::config::{self, AutoRebalance};
@@ -180,8 +181,9 @@ impl Rebalancer {
             throttle: sets_throttle.then_some(Some(self.settings.throttle.bytes())),
             ..to_plan(catalog, &changes)
         };
-        let operation = submit_reassignments(&self.broker, plan).await?;
+        // A proposal that times out may still be committed.
         self.has_set_throttle |= sets_throttle;
+        let operation = submit_reassignments(&self.broker, plan).await?;
         self.metrics.rebalance.operations.increment();
         self.metrics.rebalance.partitions.add(changes.len() as u64);
         info!(
@@ -195,33 +197,49 @@ impl Rebalancer {
 
     /// Assumes that all nodes are reachable; otherwise the cluster is unhealthy and the plan is dropped.
     async fn plan(&self, catalog: &Catalog) -> Result<Vec<Change>, AdminError> {
-        let Some(holds) = &self.holds else {
+        let Some(holds) = self
+            .holds
+            .as_ref()
+            .filter(|holds| !holds.has_cancellation(catalog))
+        else {
             return Ok(Vec::new());
         };
         let layout = Layout::from_catalog(catalog, |node| !catalog.drained.contains(&node));
         let mut layout = layout.restricted_to(catalog, |_, partition| !holds.is_held(partition));
-        let mut goal = Goal::Leaders;
-        if self.settings.auto == AutoRebalance::Replicas {
-            goal = Goal::Balance;
-            let sizes = self.partition_sizes().await?;
-            for assignment in &mut layout.partitions {
-                assignment.bytes = sizes.get(&assignment.group).copied().unwrap_or(0);
-            }
-        }
-        let planned = tokio::task::spawn_blocking(move || rebalance::plan(&layout, goal)).await;
-        Ok(planned.ok().and_then(Result::ok).unwrap_or_default())
+        let (goal, free) = match self.settings.auto {
+            AutoRebalance::Replicas => (Goal::Balance, self.measure(&mut layout).await?),
+            _ => (Goal::Leaders, BTreeMap::new()),
+        };
+        let planned = tokio::task::spawn_blocking(move || {
+            let mut changes = rebalance::plan(&layout, goal).unwrap_or_default();
+            layout.retain_fitting(&mut changes, free);
+            changes
+        });
+        Ok(planned.await.unwrap_or_default())
     }
 
-    /// The size of each partition's largest replica.
-    async fn partition_sizes(&self) -> Result<BTreeMap<GroupUid, u64>, AdminError> {
+    /// Gives each partition the size of its largest replica, and returns the bytes that each node can take.
+    async fn measure(&self, layout: &mut Layout) -> Result<BTreeMap<NodeId, u64>, AdminError> {
         let responses = self.admin.fanout.collect_reports().await?;
-        let reports = responses.values().flat_map(|response| &response.result);
-        let mut sizes = BTreeMap::new();
-        for replica in reports.flat_map(|report| &report.replicas) {
-            let size = sizes.entry(GroupUid(replica.group_id)).or_insert(0);
-            *size = replica.log_bytes.max(*size);
+        let (mut sizes, mut free) = (BTreeMap::new(), BTreeMap::new());
+        for (node, response) in &responses {
+            let Ok(report) = &response.result else {
+                continue;
+            };
+            for replica in &report.replicas {
+                let size = sizes.entry(GroupUid(replica.group_id)).or_insert(0);
+                *size = replica.log_bytes.max(*size);
+            }
+            let disk = report
+                .status
+                .as_ref()
+                .and_then(|status| status.disk.as_ref());
+            free.extend(disk.map(|disk| (*node, bytes_until_full(disk))));
         }
-        Ok(sizes)
+        for assignment in &mut layout.partitions {
+            assignment.bytes = sizes.get(&assignment.group).copied().unwrap_or(0);
+        }
+        Ok(free)
     }
 
     async fn remove_throttle(&mut self, catalog: &Catalog) -> Result<(), AdminError> {
@@ -237,6 +255,12 @@ impl Rebalancer {
         }
         Ok(())
     }
+}
+
+/// The bytes that a disk can take before the cluster is unhealthy.
+fn bytes_until_full(disk: &Disk) -> u64 {
+    let percent_until = |limit: u32| u64::from(limit.saturating_sub(disk.used_percent));
+    disk.available_bytes / percent_until(100).max(1) * percent_until(DISK_FULL_PERCENT + 1)
 }
 
 fn to_plan(catalog: &Catalog, changes: &[Change]) -> ReassignmentPlan {

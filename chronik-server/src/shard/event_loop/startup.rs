@@ -58,7 +58,6 @@ pub(crate) struct Start {
     pub(crate) compaction_interval: Duration,
     pub(crate) key_bytes: usize,
     pub(crate) min_insync_replicas: u32,
-    pub(crate) balances_leaders: bool,
     pub(crate) snapshot_log_entries: u64,
     /// The snapshot that this node was restored from, if any.
     pub(crate) restored: Option<Restored>,
@@ -243,7 +242,6 @@ fn settings(start: &Start) -> Settings {
         boot: start.boot,
         election_ticks: start.election_ticks,
         heartbeat_ticks: start.heartbeat_ticks,
-        balances_leaders: start.balances_leaders,
         stall_timeout: (start.tick * start.election_ticks as u32).min(start.failure_timeout),
         lag_ticks: in_ticks(start.lag_max),
         lag_rejoin_ticks: in_ticks(ISR_REJOIN_AFTER.min(start.lag_max)),

@@ -40,7 +40,13 @@ pub(crate) fn plan_changes(
         let (mut voters, learners) = target;
         // An unavailable replica must not block the others from catching up.
         voters.sort_by_key(|voter| !is_available(*voter));
-        let Some(changes) = membership::next_step(
+        // The metadata log has no record of its earlier voters; after a recovery, its target omits the lost nodes.
+        let next_step = match group.uid() == GroupUid::META || replica.assignment().grows_from_one()
+        {
+            true => membership::next_growth_step,
+            false => membership::next_step,
+        };
+        let Some(changes) = next_step(
             &group.members(),
             &voters,
             &learners,
@@ -123,7 +129,7 @@ fn used_slots(replicas: &ReplicaTable, is_alive: &impl Fn(NodeId) -> bool) -> us
 }
 
 /// A reassignment paused by an operator uses no catch-up slot, and neither does an unavailable learner, which may never
-/// come back.
+/// come back, or one that only waits for a second learner.
 fn uses_slot(
     replica: &Replica,
     replicas: &ReplicaTable,
@@ -132,8 +138,14 @@ fn uses_slot(
     let is_paused = replicas
         .catalog()
         .is_some_and(|catalog| replica.assignment().is_paused(catalog));
-    let mut learners = replica.group().members().learners.into_iter();
-    !is_paused && learners.any(|learner| is_available(learner, replicas, is_alive))
+    let group = replica.group();
+    let is_waiting = |learner| {
+        replica.assignment().grows_from_one()
+            && membership::is_caught_up(learner, &group.peers(), group.committed())
+    };
+    let mut learners = group.members().learners.into_iter();
+    !is_paused
+        && learners.any(|learner| is_available(learner, replicas, is_alive) && !is_waiting(learner))
 }
 
 /// Whether a replica's node is alive and the replica belongs to its current incarnation.

@@ -17,6 +17,7 @@ pub(crate) struct Assignment {
     removals: Vec<(NodeId, u32)>,
     reassignment: Option<u64>,
     adding: Vec<NodeId>,
+    grows_from_one: bool,
 }
 
 /// A Raft group as log lines and errors name it.
@@ -46,6 +47,7 @@ impl Assignment {
             .is_reassigning()
             .then_some(partition.reassigned_at);
         self.adding = partition.adding();
+        self.grows_from_one = partition.replication_factor() == 1 && partition.replicas.len() > 1;
     }
 
     pub(super) fn name(&self, group: GroupUid) -> GroupName {
@@ -73,6 +75,12 @@ impl Assignment {
     /// The nodes that the ongoing reassignment adds.
     pub(crate) fn adding(&self) -> &[NodeId] {
         &self.adding
+    }
+
+    /// Whether the ongoing reassignment adds to a single replica. False for a recovered partition, which has one voter too
+    /// but needs a second copy as soon as one node is back.
+    pub(crate) fn grows_from_one(&self) -> bool {
+        self.grows_from_one
     }
 
     /// Whether an operator has paused the ongoing reassignment.

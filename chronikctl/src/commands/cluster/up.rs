@@ -63,7 +63,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
         None => free_listeners(args.nodes)?,
     };
     let program = local::server_program(session, args.program.as_deref())?;
-    let options = ChronikOptions::new(program, &directory);
+    let options = ChronikOptions::with_server_defaults(program, &directory);
     let launches = match listeners.as_slice() {
         [one] => vec![options.launch(*one).map_err(start_failure)?],
         several => options.launches(several).map_err(start_failure)?,

@@ -52,6 +52,11 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
             bytes_per_second: Some(DEFAULT_BYTES_PER_SECOND),
         });
     }
+    if throttle.is_some_and(|limit| limit.bytes_per_second.is_some()) {
+        note(
+            "the throttle also applies to later operations, until: chronikctl rebalance throttle none",
+        );
+    }
     let action = match &args.topic {
         Some(topic) => format!("set the replication factor of {topic} to {replicas}"),
         None => format!("raise the replication factor of all topics to {replicas}"),

@@ -14,16 +14,22 @@ pub const FAULT_TOLERANT_REPLICAS: usize = 3;
 
 /// The replication factor of a new topic if neither the topic nor the configuration has one.
 pub fn default_factor(catalog: &Catalog) -> usize {
-    catalog.members().count().clamp(1, FAULT_TOLERANT_REPLICAS)
+    match eligible_nodes(catalog).count() {
+        // A cluster that works without its second node must not come to depend on it.
+        2 if catalog.meta_voters.len() == 1 => 1,
+        nodes => nodes.clamp(1, FAULT_TOLERANT_REPLICAS),
+    }
 }
 
 /// How many replicas the metadata log and the internal topics should have at least; `max` is the configured limit.
 pub fn target_replicas(catalog: &Catalog, max: usize) -> usize {
+    round_down_to_odd(eligible_nodes(catalog).count().min(max))
+}
+
+/// The nodes that may get replicas.
+pub(super) fn eligible_nodes(catalog: &Catalog) -> impl Iterator<Item = NodeId> {
     let members = catalog.members();
-    let nodes = members
-        .filter(|node| !catalog.drained.contains(node))
-        .count();
-    round_down_to_odd(nodes.min(max))
+    members.filter(|node| !catalog.drained.contains(node))
 }
 
 /// Whether anything is below its target, even if too few nodes are reachable to change that now.
@@ -91,8 +97,16 @@ pub fn plan_internal_topics(
 /// A partition stays as it is if an operator has removed replicas from it, or has cancelled its growth.
 fn should_grow(topic: &Topic, partition: &Partition, target: usize) -> bool {
     let (replicas, previous) = (&partition.replicas, &partition.stable_replicas);
-    let is_chosen = previous.len() > replicas.len() || previous == replicas;
-    topic.internal && replicas.len() < target && !partition.is_reassigning() && !is_chosen
+    let is_pinned =
+        || previous.len() > replicas.len() || previous == replicas || was_shrunk(partition);
+    topic.internal && replicas.len() < target && !partition.is_reassigning() && !is_pinned()
+}
+
+/// Every move overwrites the previous replicas. But a partition that has been on three nodes has had its chance to grow.
+fn was_shrunk(partition: &Partition) -> bool {
+    let former = partition.removal_counts.iter().map(|(node, _)| node);
+    let all: BTreeSet<&NodeId> = former.chain(&partition.replicas).collect();
+    partition.replicas.len() < FAULT_TOLERANT_REPLICAS && all.len() >= FAULT_TOLERANT_REPLICAS
 }
 
 fn round_down_to_odd(count: usize) -> usize {

@@ -2,11 +2,12 @@
 //!
 //! A partition that was created or reassigned is held until the hold time has passed or the set of nodes changes. That
 //! keeps an operator's choice, and stops the rebalancer from moving a partition back and forth. Every node tracks this in
-//! memory; after a restart, the hold of every partition that was ever reassigned starts again.
+//! memory; after a restart, the hold of every partition starts again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::growth;
 use crate::catalog::{Catalog, Partition};
 use crate::ids::{GroupUid, NodeId};
 
@@ -17,7 +18,9 @@ const SAMPLES: u32 = 16;
 #[derive(Clone, Debug)]
 pub struct Holds {
     duration: Duration,
-    nodes: Vec<NodeId>,
+    nodes: BTreeSet<NodeId>,
+    /// The catalog version at the latest observation.
+    version: u64,
     /// What was created or reassigned up to here is no longer held.
     released: Position,
     /// Later positions and when they were observed, oldest first.
@@ -36,10 +39,11 @@ impl Holds {
     pub fn new(duration: Duration, catalog: &Catalog) -> Holds {
         Holds {
             duration,
-            nodes: eligible_nodes(catalog),
+            nodes: growth::eligible_nodes(catalog).collect(),
+            version: catalog.version,
             released: Position {
                 version: 0,
-                next_group: catalog.next_group(),
+                next_group: GroupUid(0),
             },
             samples: VecDeque::new(),
         }
@@ -51,12 +55,17 @@ impl Holds {
             version: catalog.version,
             next_group: catalog.next_group(),
         };
-        let nodes = eligible_nodes(catalog);
+        let nodes: BTreeSet<NodeId> = growth::eligible_nodes(catalog).collect();
         if nodes != self.nodes {
             self.nodes = nodes;
-            self.released = position;
+            // The moves of a drain arrive with its mark. They stay held, or the drain could not be rolled back.
+            self.released = Position {
+                version: self.version,
+                ..position
+            };
             self.samples.clear();
         }
+        self.version = catalog.version;
         let newest = self.samples.back();
         if newest.is_none_or(|(at, _)| now >= *at + self.duration / SAMPLES) {
             self.samples.push_back((now, position));
@@ -71,13 +80,13 @@ impl Holds {
         partition.reassigned_at > self.released.version
             || partition.group >= self.released.next_group
     }
-}
 
-fn eligible_nodes(catalog: &Catalog) -> Vec<NodeId> {
-    let members = catalog.members();
-    let mut nodes: Vec<NodeId> = members
-        .filter(|node| !catalog.drained.contains(node))
-        .collect();
-    nodes.sort_unstable();
-    nodes
+    /// Whether an operator has cancelled an operation within the hold time. Rebalancing then stops altogether, or it would
+    /// move other partitions instead.
+    pub fn has_cancellation(&self, catalog: &Catalog) -> bool {
+        let mut partitions = catalog.topics.values().flat_map(|topic| &topic.partitions);
+        partitions.any(|partition| {
+            partition.stable_replicas == partition.replicas && self.is_held(partition)
+        })
+    }
 }

@@ -3,6 +3,7 @@
 //! A replica starts as a learner and becomes a voter only once it has caught up; the voter that it replaces leaves in
 //! the same step, through a joint state, so that the number of reachable voters never drops.
 
+use super::growth::FAULT_TOLERANT_REPLICAS;
 use crate::catalog::Catalog;
 use crate::ids::{GroupUid, NodeId};
 use crate::raft::{Change, Members, Peer};
@@ -20,18 +21,11 @@ pub fn next_step(
     if members.is_joint() || wanted.is_empty() {
         return None;
     }
-    let is_ready = |replica: u64| {
-        let peer = peers.iter().find(|peer| peer.replica == replica);
-        // A peer that never responded counts as active at first, and is not far behind in a short log.
-        peer.is_some_and(|peer| {
-            peer.is_active && peer.matched > 0 && peer.matched + MAX_PROMOTION_LAG >= committed
-        })
-    };
     let is_learner = |replica: &&u64| members.learners.contains(replica);
     let ready = wanted
         .iter()
         .filter(is_learner)
-        .find(|replica| is_ready(**replica));
+        .find(|replica| is_caught_up(**replica, peers, committed));
     let leaving = members.voters.iter().find(|voter| !wanted.contains(voter));
     // A caught-up learner is promoted without waiting for other learners, which may never catch up.
     if let Some(ready) = ready {
@@ -60,6 +54,37 @@ pub fn next_step(
             unwanted.map(|learner| vec![Change::Remove(*learner)])
         }
     }
+}
+
+/// As [`next_step`], for a group that may be growing from a single replica. Its first two learners are promoted together:
+/// with two voters, the loss of the new node would stop a group that worked without it.
+pub fn next_growth_step(
+    members: &Members,
+    wanted: &[u64],
+    learners: &[u64],
+    peers: &[Peer],
+    committed: u64,
+) -> Option<Vec<Change>> {
+    if members.is_joint() || members.voters.len() > 1 || wanted.len() < FAULT_TOLERANT_REPLICAS {
+        return next_step(members, wanted, learners, peers, committed);
+    }
+    let mut ready = wanted.iter().filter(|replica| {
+        members.learners.contains(replica) && is_caught_up(**replica, peers, committed)
+    });
+    match (ready.next(), ready.next()) {
+        (Some(first), Some(second)) => Some(vec![Change::Voter(*first), Change::Voter(*second)]),
+        // Without peers, no learner counts as caught up.
+        _ => next_step(members, wanted, learners, &[], committed),
+    }
+}
+
+/// Whether a learner is close enough to the leader's commit index to become a voter.
+pub fn is_caught_up(replica: u64, peers: &[Peer], committed: u64) -> bool {
+    let peer = peers.iter().find(|peer| peer.replica == replica);
+    // A peer that never responded counts as active at first, and is not far behind in a short log.
+    peer.is_some_and(|peer| {
+        peer.is_active && peer.matched > 0 && peer.matched + MAX_PROMOTION_LAG >= committed
+    })
 }
 
 /// Returns the target voters and learners of a group whose reassignment is paused: its current ones. `present` maps a

@@ -151,6 +151,27 @@ impl Layout {
         shares
     }
 
+    /// Drops the changes whose copies exceed the `free` bytes of their targets. Replicas that leave a node free nothing,
+    /// since they may be the last to go.
+    pub fn retain_fitting(&self, changes: &mut Vec<Change>, mut free: BTreeMap<NodeId, u64>) {
+        let sizes: BTreeMap<GroupUid, u64> = self
+            .partitions
+            .iter()
+            .map(|one| (one.group, one.bytes))
+            .collect();
+        changes.retain(|change| {
+            let bytes = sizes.get(&change.group).copied().unwrap_or(0);
+            let is_target = |node: &NodeId| change.to.contains(node) && !change.from.contains(node);
+            let fits = free
+                .iter()
+                .all(|(node, free)| !is_target(node) || bytes <= *free);
+            for (_, free) in free.iter_mut().filter(|(node, _)| fits && is_target(node)) {
+                *free -= bytes;
+            }
+            fits
+        });
+    }
+
     /// The layout once all changes are done.
     #[must_use]
     pub fn after(&self, changes: &[Change]) -> Layout {
@@ -199,7 +220,7 @@ pub fn plan(layout: &Layout, goal: Goal) -> Result<Vec<Change>, PlanError> {
 struct Draft<'a> {
     nodes: &'a BTreeMap<NodeId, Option<String>>,
     partitions: Vec<Assignment>,
-    holds: BTreeMap<NodeId, usize>,
+    replica_counts: BTreeMap<NodeId, usize>,
     /// Replicas of a topic on a node.
     of_topic: BTreeMap<(usize, NodeId), usize>,
 }
@@ -209,12 +230,12 @@ impl<'a> Draft<'a> {
         let mut draft = Draft {
             nodes: &layout.nodes,
             partitions: layout.partitions.clone(),
-            holds: layout.nodes.keys().map(|node| (*node, 0)).collect(),
+            replica_counts: layout.nodes.keys().map(|node| (*node, 0)).collect(),
             of_topic: BTreeMap::new(),
         };
         for assignment in &layout.partitions {
             for node in &assignment.replicas {
-                *draft.holds.entry(*node).or_default() += 1;
+                *draft.replica_counts.entry(*node).or_default() += 1;
                 *draft.of_topic.entry((assignment.topic, *node)).or_default() += 1;
             }
         }
@@ -270,17 +291,20 @@ impl<'a> Draft<'a> {
         targets.retain(|node| is_target(*node));
         targets.sort_by_key(|node| self.load(*node));
         let mut sources: Vec<NodeId> = self.nodes.keys().copied().collect();
-        sources.sort_by_key(|node| (usize::MAX - self.holds[node], *node));
+        sources.sort_by_key(|node| (usize::MAX - self.replica_counts[node], *node));
         let pairs = sources.iter().flat_map(|source| {
             let targets = targets.iter();
             targets.map(move |target| (*source, *target))
         });
         // A difference of one is acceptable: a move would only reverse it.
         let mut uneven: Vec<(NodeId, NodeId)> = pairs
-            .filter(|(source, target)| self.holds[source] >= self.holds[target] + 2)
+            .filter(|(source, target)| {
+                self.replica_counts[source] >= self.replica_counts[target] + 2
+            })
             .collect();
-        uneven
-            .sort_by_key(|(source, target)| usize::MAX - (self.holds[source] - self.holds[target]));
+        uneven.sort_by_key(|(source, target)| {
+            usize::MAX - (self.replica_counts[source] - self.replica_counts[target])
+        });
         uneven.into_iter().find_map(|(source, target)| {
             let at = self.best_to_move(source, target)?;
             Some((at, source, target))
@@ -404,7 +428,7 @@ impl<'a> Draft<'a> {
     fn add_replica(&mut self, at: usize, target: NodeId) {
         let assignment = &mut self.partitions[at];
         assignment.replicas.push(target);
-        *self.holds.entry(target).or_default() += 1;
+        *self.replica_counts.entry(target).or_default() += 1;
         *self.of_topic.entry((assignment.topic, target)).or_default() += 1;
     }
 
@@ -423,7 +447,7 @@ impl<'a> Draft<'a> {
         let source = source.expect("it has replicas");
         let assignment = &mut self.partitions[at];
         assignment.replicas.retain(|node| *node != source);
-        *self.holds.entry(source).or_default() -= 1;
+        *self.replica_counts.entry(source).or_default() -= 1;
         *self.of_topic.entry((assignment.topic, source)).or_default() -= 1;
     }
 
@@ -515,8 +539,8 @@ impl<'a> Draft<'a> {
         let position = assignment.replicas.iter().position(|node| *node == source);
         assignment.replicas[position.expect("it holds a replica")] = target;
         let topic = assignment.topic;
-        *self.holds.entry(source).or_default() -= 1;
-        *self.holds.entry(target).or_default() += 1;
+        *self.replica_counts.entry(source).or_default() -= 1;
+        *self.replica_counts.entry(target).or_default() += 1;
         *self.of_topic.entry((topic, source)).or_default() -= 1;
         *self.of_topic.entry((topic, target)).or_default() += 1;
     }
@@ -529,7 +553,7 @@ impl<'a> Draft<'a> {
     }
 
     fn load(&self, node: NodeId) -> (usize, NodeId) {
-        (self.holds.get(&node).copied().unwrap_or(0), node)
+        (self.replica_counts.get(&node).copied().unwrap_or(0), node)
     }
 
     fn is_eligible(&self, node: NodeId) -> bool {

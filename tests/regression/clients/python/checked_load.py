@@ -1,9 +1,9 @@
 """An idempotent librdkafka producer and a consumer group under steady load, and a final check of records and offsets.
 
-checked_load.py BOOTSTRAP TOPIC PARTITIONS. The record at offset N of each partition must have the value N. A second
-group commits once at the start and then stays idle. After a line WORD on its input, prints "passed WORD" once the group
-has consumed newer records from every partition. At the end of its input it checks everything and prints "verified N".
-Any error ends it with "FAIL".
+checked_load.py BOOTSTRAP TOPIC PARTITIONS. The record at offset N of each partition must have the value N. After a line
+WORD on its input, prints "passed WORD" once the group has consumed newer records from every partition, and two new groups
+have committed offsets that they never change again. At the end of its input it checks everything and prints
+"verified N". Any error ends it with "FAIL".
 """
 
 import queue
@@ -70,6 +70,22 @@ def committed(bootstrap, group, topic, partitions):
     return [row.offset for row in rows]
 
 
+def current_brokers(producer, topic):
+    """The node that the clients started with may be gone."""
+    brokers = producer.list_topics(topic, BOUND_SECONDS).brokers.values()
+    return ",".join(f"{broker.host}:{broker.port}" for broker in brokers)
+
+
+def commit_once(bootstrap, name, topic, offsets):
+    """Returns the offsets by group. Consecutive names fall into different partitions of the offsets topic."""
+    groups = {f"{name}-{number}": offsets for number in range(2)}
+    for group in groups:
+        consumer = idle_group(bootstrap, group)
+        commit(consumer, [TopicPartition(topic, at, offset) for at, offset in enumerate(offsets)])
+        consumer.close()
+    return groups
+
+
 def listen(lines):
     for line in sys.stdin:
         lines.put(line.strip())
@@ -77,8 +93,8 @@ def listen(lines):
 
 
 def run_load(producer, reader, topic, partitions):
-    """Returns the number of records in each partition."""
-    lines, failures, marks = queue.SimpleQueue(), [], []
+    """Returns the number of records in each partition, and the offsets of the idle groups."""
+    lines, failures, marks, idle = queue.SimpleQueue(), [], [], {}
     threading.Thread(target=listen, args=[lines], daemon=True).start()
 
     def on_delivery(error, message):
@@ -99,31 +115,30 @@ def run_load(producer, reader, topic, partitions):
                 break
             marks.append((word, sent + 20))
         if reader.has_read(marks[0][1] if marks else 0) and marks:
-            print(f"passed {marks.pop(0)[0]}", flush=True)
+            word, _ = marks.pop(0)
+            idle |= commit_once(current_brokers(producer, topic), word, topic, list(reader.next))
+            print(f"passed {word}", flush=True)
     check(producer.flush(BOUND_SECONDS) == 0 and not failures, f"records were not acknowledged: {failures[:3]}")
-    return sent
+    return sent, idle
 
 
 def main(bootstrap, topic, partitions):
-    idle = idle_group(bootstrap, "idle")
-    idle_offsets = [at + 1 for at in range(partitions)]
-    commit(idle, [TopicPartition(topic, at, offset) for at, offset in enumerate(idle_offsets)])
-    idle.close()
-
     producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True})
     active = Reader(bootstrap, "active", partitions)
     active.consumer.subscribe([topic])
-    sent = run_load(producer, active, topic, partitions)
+    sent, idle = run_load(producer, active, topic, partitions)
     until("the group to consume everything", lambda: active.has_read(sent))
     commit(active.consumer, [TopicPartition(topic, at, sent) for at in range(partitions)])
 
-    # The node that the clients started with may be gone.
-    brokers = producer.list_topics(topic, BOUND_SECONDS).brokers.values()
-    bootstrap = ",".join(f"{broker.host}:{broker.port}" for broker in brokers)
-    found = committed(bootstrap, "idle", topic, partitions)
-    check(found == idle_offsets, f"the idle group has the offsets {found}")
-    found = committed(bootstrap, "active", topic, partitions)
-    check(min(found) > 0, f"the active group has the offsets {found}")
+    bootstrap = current_brokers(producer, topic)
+    for group, offsets in idle.items():
+        found = committed(bootstrap, group, topic, partitions)
+        check(found == offsets, f"the group {group} committed {offsets} and has {found}")
+    # After a rebalance the group may read records again, and commit lower offsets on its way.
+    until(
+        "the final offsets of the active group",
+        lambda: active.has_read(sent) and committed(bootstrap, "active", topic, partitions) == [sent] * partitions,
+    )
     again = Reader(bootstrap, "read-back", partitions)
     again.consumer.assign([TopicPartition(topic, at, 0) for at in range(partitions)])
     until("all records", lambda: again.has_read(sent))

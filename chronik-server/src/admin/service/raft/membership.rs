@@ -119,7 +119,7 @@ pub(super) fn check_metadata_voters(
         return Ok(());
     }
     let message = format!(
-        "the metadata log keeps {target} voters in this cluster and would grow back; first promote another node, or drain this one if the cluster is to shrink"
+        "the metadata log keeps {target} voters in this cluster and would grow back; first promote another node, or, if the cluster is to shrink, drain nodes until fewer than {target} remain"
     );
     Err(blocked("TOO_FEW_VOTERS", message).hint(format!(
         "chronikctl raft member promote NODE --group {META}"

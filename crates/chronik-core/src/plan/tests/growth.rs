@@ -7,8 +7,10 @@ use crate::catalog::{
     Catalog, Command, Destination, NewTopic, Precondition, Reassignment, ReassignmentPlan,
 };
 use crate::ids::{NodeId, TopicId};
-use crate::plan::growth;
 use crate::plan::hold::Holds;
+use crate::plan::rebalance::{self, Goal, Layout};
+use crate::plan::{growth, membership};
+use crate::raft::{Change, Members, Peer};
 
 const TOPIC: TopicId = TopicId([7; 16]);
 
@@ -77,7 +79,6 @@ fn replicas_grow_to_odd_numbers_on_reachable_nodes() {
         let changes = growth::plan_internal_topics(&catalog, max, is_alive);
         assert_eq!(changes.first().map(|change| change.to.len()), expected);
         assert_eq!(growth::is_needed(&catalog, max), nodes > 2);
-        assert_eq!(growth::default_factor(&catalog) as u64, nodes.min(3));
     }
 }
 
@@ -120,8 +121,113 @@ fn a_placement_is_held_until_it_expires_or_the_nodes_change() {
     start(&mut catalog, on(&[2]));
     finish(&mut catalog);
     assert!(is_held_at(30, &catalog) && is_held_at(53, &catalog));
-    let restarted = Holds::new(hours(24), &catalog);
-    assert!(restarted.is_held(&catalog.topics["__offsets"].partitions[0]));
     catalog.drained.insert(NodeId(3));
     assert!(!is_held_at(53, &catalog));
+}
+
+#[test]
+fn a_restart_holds_a_created_partition_again() {
+    let mut catalog = grown_to(3);
+    create_internal_topic(&mut catalog);
+    let holds = Holds::new(Duration::from_secs(60), &catalog);
+    assert!(holds.is_held(&catalog.topics["__offsets"].partitions[0]));
+}
+
+#[test]
+fn the_moves_of_a_drain_stay_held() {
+    let mut catalog = grown_to(3);
+    create_internal_topic(&mut catalog);
+    let mut holds = Holds::new(Duration::from_secs(60), &catalog);
+    start(&mut catalog, on(&[2]));
+    catalog.drained.insert(NodeId(1));
+    holds.observe(Duration::ZERO, &catalog);
+    assert!(holds.is_held(&catalog.topics["__offsets"].partitions[0]));
+}
+
+#[test]
+fn a_cancellation_counts_until_its_hold_expires() {
+    let hold = Duration::from_secs(60);
+    let mut catalog = grown_to(3);
+    create_internal_topic(&mut catalog);
+    let mut holds = Holds::new(hold, &catalog);
+    start(&mut catalog, on(&[2]));
+    assert!(!holds.has_cancellation(&catalog));
+    start(&mut catalog, Destination::Cancel);
+    finish(&mut catalog);
+    for now in [Duration::ZERO, hold] {
+        holds.observe(now, &catalog);
+        assert_eq!(holds.has_cancellation(&catalog), now < hold);
+    }
+}
+
+#[test]
+fn a_moved_partition_grows_unless_it_was_shrunk_before() {
+    let shrunk: &[&[u64]] = &[&[1, 2, 3], &[1], &[2]];
+    let only_moved: &[&[u64]] = &[&[2], &[1]];
+    for (assignments, grows) in [(shrunk, false), (only_moved, true)] {
+        let mut catalog = grown_to(3);
+        create_internal_topic(&mut catalog);
+        for nodes in assignments {
+            start(&mut catalog, on(nodes));
+            finish(&mut catalog);
+        }
+        assert_eq!(
+            growth::plan_internal_topics(&catalog, 3, |_| true).len(),
+            usize::from(grows)
+        );
+    }
+}
+
+#[test]
+fn the_default_factor_ignores_drained_nodes_and_a_lone_second_node() {
+    for (nodes, factor) in [(1, 1), (2, 1), (3, 3), (4, 3)] {
+        assert_eq!(growth::default_factor(&grown_to(nodes)), factor);
+    }
+    let mut catalog = grown_to(3);
+    catalog.meta_voters = vec![NodeId(1), NodeId(2), NodeId(3)];
+    catalog.drained.insert(NodeId(3));
+    assert_eq!(growth::default_factor(&catalog), 2);
+}
+
+#[test]
+fn one_voter_becomes_three_in_one_step() {
+    let peer = |replica| Peer {
+        replica,
+        matched: 9,
+        is_active: true,
+    };
+    let next = |learners: &[u64], wanted: &[u64], peers: &[Peer]| {
+        let mut members = Members::of_voters(vec![1]);
+        members.learners = learners.to_vec();
+        membership::next_growth_step(&members, wanted, &[], peers, 9)
+    };
+    assert_eq!(
+        next(&[2], &[1, 2, 3], &[peer(2)]),
+        Some(vec![Change::Learner(3)])
+    );
+    assert_eq!(next(&[2, 3], &[1, 2, 3], &[peer(2)]), None);
+    let both = Some(vec![Change::Voter(2), Change::Voter(3)]);
+    assert_eq!(next(&[2, 3], &[1, 2, 3], &[peer(2), peer(3)]), both);
+    assert_eq!(next(&[2, 3], &[2, 3, 4], &[peer(2), peer(3)]), both);
+    // The metadata log after a recovery, with the first replacement node.
+    assert_eq!(
+        next(&[2], &[1, 2], &[peer(2)]),
+        Some(vec![Change::Voter(2)])
+    );
+}
+
+#[test]
+fn copies_that_do_not_fit_are_dropped() {
+    let mut catalog = grown_to(2);
+    create_internal_topic(&mut catalog);
+    let mut layout = Layout::from_catalog(&catalog, |_| true);
+    layout.partitions[0].bytes = 10;
+    let mut second = layout.partitions[0].clone();
+    second.group = catalog.next_group();
+    layout.partitions.push(second);
+    for (free, fitting) in [(9, 0), (19, 1), (20, 2)] {
+        let mut changes = rebalance::plan(&layout, Goal::Drain(NodeId(1))).expect("a plan");
+        layout.retain_fitting(&mut changes, [(NodeId(1), 0), (NodeId(2), free)].into());
+        assert_eq!(changes.len(), fitting);
+    }
 }
