@@ -9,7 +9,7 @@ use std::time::Duration;
 use chronik_local::{Cluster, Launch, Listeners, Process, free_port, probe, wait};
 
 use crate::ctl::{self, Ended};
-use crate::idempotent_producers::Load;
+use crate::idempotent_producers::{AckLog, Load};
 use crate::reassignment::finish;
 use crate::support::{TestDir, counter, test_dir, tolerant_options};
 
@@ -45,7 +45,7 @@ fn nodes_form_a_cluster_as_their_records_appear_and_outlive_the_dns_server() {
     cluster.node_mut(2).start().unwrap();
     let has_failed = || (counter(cluster.node(2), DNS_FAILURES) > 0).then_some(());
     wait::until("a failed lookup", BOUND, has_failed).unwrap();
-    assert_records(&dir, &cluster, "orders", load.stop().sent);
+    assert_records(&dir, &cluster, "orders", &load.stop());
     finish(cluster, &[]);
 }
 
@@ -73,7 +73,7 @@ fn two_disjoint_answers_form_no_second_cluster() {
     second.serve(&at);
     cluster.await_ready(&all).unwrap();
     await_brokers(&cluster, &all);
-    assert_records(&dir, &cluster, "orders", load.stop().sent);
+    assert_records(&dir, &cluster, "orders", &load.stop());
     finish(cluster, &[]);
 }
 
@@ -90,12 +90,15 @@ fn nodes_that_return_on_other_addresses_find_each_other_through_dns() {
     for listeners in &mut at {
         listeners.peer.set_port(free_port().unwrap());
     }
-    let mut cluster = nodes(&dir, &at, |_| dns_settings(dns.port));
+    let mut settings = dns_settings(dns.port);
+    settings.retain(|(key, _)| *key != "cluster.dns_refresh");
+    settings.push(("cluster.dns_refresh", "1h".to_owned()));
+    let mut cluster = nodes(&dir, &at, |_| settings.clone());
     cluster.spawn(&THREE).unwrap();
     await_reason(&cluster, &THREE, "no leader");
     dns.serve(&at);
     cluster.await_ready(&THREE).unwrap();
-    assert_records(&dir, &cluster, "orders", load.stop().sent);
+    assert_records(&dir, &cluster, "orders", &load.stop());
     finish(cluster, &[]);
 }
 
@@ -162,13 +165,30 @@ fn a_node_with_a_join_address_joins_and_never_forms_a_cluster() {
     assert!(findings.contains("NO_JOIN_ADDRESS: node 1 "), "{findings}");
     assert_eq!(findings.matches("NO_JOIN_ADDRESS").count(), 1, "{findings}");
     assert!(!findings.contains("CONFIGS_DIFFER"), "{findings}");
-    assert_records(&dir, &cluster, "orders", load.stop().sent);
+    assert_records(&dir, &cluster, "orders", &load.stop());
     finish(cluster, &[]);
 
     let mut cluster = nodes(&dir, &at, |_| join_settings(&at[1]));
     cluster.node_mut(1).wipe().unwrap();
     cluster.spawn(&[1]).unwrap();
     await_reason(&cluster, &[1], "it only joins an existing one");
+    finish(cluster, &[]);
+}
+
+#[test]
+fn a_listed_node_with_a_join_address_does_not_count_towards_a_new_cluster() {
+    let (dir, at) = (test_dir(), free_listeners(3));
+    let mut cluster = nodes(&dir, &at, |id| match id {
+        1 => vec![("cluster.join", at[2].peer.to_string())],
+        _ => Vec::new(),
+    });
+    cluster.spawn(&[1, 2]).unwrap();
+    wait::until("node 1 to reject the probe", BOUND, || {
+        let log = std::fs::read_to_string(cluster.node(2).log()).ok()?;
+        log.contains("does not count towards").then_some(())
+    })
+    .unwrap();
+    await_reason(&cluster, &[2], "no response from nodes 1 and 3");
     finish(cluster, &[]);
 }
 
@@ -198,16 +218,20 @@ fn a_node_that_was_down_finds_a_metadata_leader_that_joined_meanwhile() {
     .unwrap();
     cluster.node_mut(3).start().unwrap();
     await_brokers(&cluster, &[1, 2, 3, 4]);
-    assert_records(&dir, &cluster, "orders", load.stop().sent);
+    assert_records(&dir, &cluster, "orders", &load.stop());
     finish(cluster, &[]);
 }
 
 #[test]
 fn all_nodes_restart_on_new_addresses_and_never_dial_the_old_ones() {
-    let (dir, old, new) = (test_dir(), free_listeners(3), free_listeners(3));
+    let (dir, old, mut new) = (test_dir(), free_listeners(3), free_listeners(3));
+    // The producer must find the cluster again; the test of a copy changes these too.
+    for (new, old) in new.iter_mut().zip(&old) {
+        new.kafka = old.kafka;
+    }
     let mut cluster = nodes(&dir, &old, |_| Vec::new());
     cluster.start().unwrap();
-    let before = start_load(&cluster, "before").stop().sent;
+    let across = start_load(&cluster, "across");
     finish(cluster, &[]);
 
     // These stand for the original of a copy, to which a forgotten `cluster.join` points too.
@@ -222,15 +246,55 @@ fn all_nodes_restart_on_new_addresses_and_never_dial_the_old_ones() {
     cluster.node_mut(1).stop().unwrap();
     cluster.node_mut(1).start().unwrap();
     cluster.node_mut(3).start().unwrap();
-    let after = start_load(&cluster, "after").stop().sent;
-    assert_records(&dir, &cluster, "before", before);
-    assert_records(&dir, &cluster, "after", after);
+    let after = start_load(&cluster, "after").stop();
+    assert_records(&dir, &cluster, "across", &across.stop());
+    assert_records(&dir, &cluster, "after", &after);
     finish(cluster, &[]);
     for listener in original {
         listener.set_nonblocking(true).unwrap();
         let dialed = listener.accept().map_err(|error| error.kind());
         assert_eq!(dialed.err(), Some(ErrorKind::WouldBlock));
     }
+}
+
+#[test]
+#[ignore = "full: six nodes"]
+fn a_copy_on_new_addresses_does_not_reach_its_running_original() {
+    let (dir, old) = (test_dir(), free_listeners(3));
+    let mut original = nodes(&dir, &old, |_| Vec::new());
+    original.start().unwrap();
+    let before = start_load(&original, "before").stop();
+    original.stop().unwrap();
+
+    let (copy_dir, new) = (test_dir(), free_listeners(3));
+    let mut copy = nodes(&copy_dir, &new, |_| {
+        vec![("cluster.join", old[0].peer.to_string())]
+    });
+    for id in THREE {
+        let paths = [original.node(id).data_dir(), copy.node(id).data_dir()];
+        let copied = ctl::run(Command::new("cp").arg("-aT").args(paths), &dir);
+        assert_eq!(copied.code, 0, "{}", copied.stderr);
+    }
+    original.start().unwrap();
+    let on_original = start_load(&original, "original");
+    copy.start().unwrap();
+    await_addresses(&copy, &new);
+    let on_copy = start_load(&copy, "copy").stop();
+
+    for (cluster, at, topic, acks, absent) in [
+        (&original, &old, "original", on_original.stop(), "copy"),
+        (&copy, &new, "copy", on_copy, "original"),
+    ] {
+        await_addresses(cluster, at);
+        assert_records(&dir, cluster, "before", &before);
+        assert_records(&dir, cluster, topic, &acks);
+        for id in THREE {
+            let topics = cluster.metadata(id, None).unwrap().topics;
+            assert!(topics.iter().all(|one| one.name != absent), "{topics:?}");
+        }
+    }
+    finish(copy, &[]);
+    finish(original, &[]);
 }
 
 /// A DNS server that listens on loopback only and forwards nothing. Dropping it kills it.
@@ -337,6 +401,17 @@ fn await_brokers(cluster: &Cluster, nodes: &[usize]) {
     }
 }
 
+/// Waits until each node sends clients to these addresses alone.
+fn await_addresses(cluster: &Cluster, at: &[Listeners]) {
+    for node in cluster.ids() {
+        let known = cluster.await_metadata(node, "the addresses", |metadata| {
+            let is_listed = |port| at.iter().any(|at| i32::from(at.kafka.port()) == port);
+            (metadata.brokers.iter()).all(|broker| is_listed(broker.port))
+        });
+        known.unwrap();
+    }
+}
+
 /// Creates a topic on the first three nodes, and starts an idempotent producer of librdkafka on it.
 fn start_load(cluster: &Cluster, topic: &str) -> Load {
     await_brokers(cluster, &THREE);
@@ -347,18 +422,21 @@ fn start_load(cluster: &Cluster, topic: &str) -> Load {
     load
 }
 
-/// Reads the topic with kcat: each of the `sent` records must be there once and in order.
-fn assert_records(dir: &TestDir, cluster: &Cluster, topic: &str, sent: u64) {
+/// Reads the topic with kcat: it must hold exactly the acknowledged records, in order and at the acknowledged offsets.
+fn assert_records(dir: &TestDir, cluster: &Cluster, topic: &str, log: &AckLog) {
     let mut kcat = Command::new("kcat");
     kcat.args(["-C", "-e", "-q", "-b", &cluster.bootstrap(), "-t", topic]);
-    let read = ctl::run(&mut kcat, dir);
+    let read = ctl::run(kcat.args(["-f", "%p %o %s\n"]), dir);
     assert_eq!(read.code, 0, "{}", read.stderr);
     for partition in 0..PARTITIONS {
-        let prefix = format!("librdkafka {partition} ");
-        let numbers = read.stdout.lines();
-        let numbers = numbers.filter_map(|line| line.strip_prefix(&prefix)?.parse().ok());
-        let expected = 0..sent / u64::try_from(PARTITIONS).unwrap();
-        assert_eq!(numbers.collect::<Vec<u64>>(), Vec::from_iter(expected));
+        let prefix = format!("{partition} ");
+        let records = read.stdout.lines();
+        let records = records.filter_map(|line| line.strip_prefix(&prefix));
+        let expected = (0..log.sent / u64::try_from(PARTITIONS).unwrap()).map(|number| {
+            let offset = log.acks[&(partition, number)];
+            format!("{offset} {} {partition} {number}", log.name)
+        });
+        assert_eq!(Vec::from_iter(records), Vec::from_iter(expected));
     }
 }
 

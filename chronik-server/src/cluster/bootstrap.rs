@@ -112,7 +112,16 @@ impl<'a> Bootstrapper<'a> {
         let cluster = &self.config.cluster;
         let me = (NodeId(self.config.node.id.into()), identity.node_uuid);
         let may_bootstrap = cluster.join.is_empty() && !identity.awaits_rejoin();
+        let first = u64::from(cluster.first_node_id);
         let expected = cluster.expected_nodes.filter(|_| may_bootstrap);
+        let voter_ids = expected.map(|nodes| first..=first + u64::from(nodes) - 1);
+        let restored_for = identity.awaits_rejoin().then_some(&identity.cluster_id);
+        let own_cluster = cluster.id.as_ref().or(restored_for);
+        // An outdated record may lead to another cluster, whose nodes have the same ids.
+        let is_foreign = |node: &NodeDescription| match (&node.state, own_cluster) {
+            (BootstrapState::Member { cluster_id }, Some(own)) => **cluster_id != **own,
+            _ => false,
+        };
         let mut logged_at = None;
         loop {
             let answer = discovery.dns_answer();
@@ -121,13 +130,14 @@ impl<'a> Bootstrapper<'a> {
             let members = responses().filter(|node| {
                 matches!(node.state, BootstrapState::Member { .. }) && node.boot != self.boot
             });
-            let members: Vec<&NodeDescription> = members.collect();
-            if members.iter().any(|member| member.node == me.0) {
+            let members: Vec<&NodeDescription> = members.filter(|node| !is_foreign(node)).collect();
+            let is_one_cluster = members.iter().all(|one| one.state == members[0].state);
+            if is_one_cluster && members.iter().any(|member| member.node == me.0) {
                 return Err(JoinError::IdInUse);
             }
             let states = members.iter().map(|one| (one.node, one.state.clone()));
             let states: BTreeMap<NodeId, BootstrapState> = states.collect();
-            if members.iter().all(|one| one.state == members[0].state) {
+            if is_one_cluster {
                 discovery.learn(members.iter().copied());
             }
             if let Some(joined) = self.try_join(&identity, &states).await? {
@@ -139,12 +149,13 @@ impl<'a> Bootstrapper<'a> {
             let reports: Vec<_> = reports
                 .chain(answer.unusable.iter().map(|_| None))
                 .collect();
-            let decision = expected.map(|nodes| discovery::decide(me, nodes.into(), &reports));
+            let decision = (voter_ids.clone()).map(|ids| discovery::decide(me, ids, &reports));
             let (proposal, cause) = match decision {
                 Some(discovery::Decision::Bootstrap(voters)) => {
                     discovery.learn(
                         responses().filter(|one| voters.contains(&(one.node, one.directory))),
                     );
+                    discovery.propose_voters(voters.clone());
                     return Ok(self.form_discovered_cluster(identity, voters));
                 }
                 Some(discovery::Decision::Propose(voters)) => (
@@ -164,6 +175,13 @@ impl<'a> Bootstrapper<'a> {
                 false => self.waiting_reason(&identity, &states),
             }];
             reasons.extend(answer.problems().cloned());
+            let foreign = responses().filter(|node| is_foreign(node));
+            reasons.extend(foreign.map(|node| {
+                format!(
+                    "the node at {} belongs to another cluster",
+                    node.peer_address
+                )
+            }));
             reasons.extend(probed.iter().filter_map(describe_failure));
             self.wait(reasons.join("; "), &mut logged_at).await;
         }

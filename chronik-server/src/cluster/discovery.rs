@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::catalog::Catalog;
-use chronik_core::discovery::{AddressBook, Addresses, Sighting, Voter};
+use chronik_core::discovery::{AddressBook, Addresses, ProbeResponse, Voter};
 use chronik_core::ids::NodeId;
 use futures_util::future::join_all;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
@@ -31,6 +31,8 @@ pub(crate) struct Discovery {
     configured: Vec<String>,
     /// `None` unless the node uses DNS.
     dns: Option<watch::Receiver<Answer>>,
+    /// Asks for a lookup before `cluster.dns_refresh` has passed.
+    lookup_wanted: Arc<Notify>,
     /// Dropping it ends the lookups.
     _dns_task: JoinSet<()>,
     /// What this node responds to the probes of others.
@@ -62,9 +64,10 @@ impl Discovery {
             .collect();
         let retired = data_dir.read_retired_addresses()?;
         let mut dns_task = JoinSet::new();
+        let lookup_wanted = Arc::new(Notify::new());
         let dns = DnsWatch::new(config, metrics).map(|task| {
             let (sender, answer) = watch::channel(Answer::default());
-            dns_task.spawn(task.run(sender, state.clone()));
+            dns_task.spawn(task.run(sender, state.clone(), lookup_wanted.clone()));
             answer
         });
         let discovery = Self {
@@ -72,6 +75,7 @@ impl Discovery {
             configured: configured.values().cloned().collect(),
             book: AddressBook::new(NodeId(config.node.id.into()), configured, retired),
             dns,
+            lookup_wanted,
             _dns_task: dns_task,
             description,
             state,
@@ -82,10 +86,9 @@ impl Discovery {
         Ok(discovery)
     }
 
-    /// Runs on a member until its shard stops. `bootstrap_voters` are trusted before they know the cluster's id.
+    /// Runs on a member until its shard stops.
     pub(crate) async fn run(
         mut self,
-        bootstrap_voters: &[u32],
         mut views: watch::Receiver<Arc<View>>,
         health: watch::Receiver<Health>,
     ) -> Result<(), DataDirError> {
@@ -103,10 +106,11 @@ impl Discovery {
                     let view = views.borrow_and_update().clone();
                     self.follow_catalog(&view.catalog).await?;
                 }
-                Some(Ok(probed)) = round.join_next() => self.learn_from_own_cluster(probed, bootstrap_voters),
+                Some(Ok(probed)) = round.join_next() => self.learn_from_own_cluster(probed),
                 _ = ticks.tick(), if round.is_empty() => {
-                    // A node hears a leader that has moved, although it cannot respond to it.
+                    // A follower receives messages from a leader that has moved, although it cannot respond.
                     if !health.borrow().has_metadata_leader || !self.peers.open_breakers().is_empty() {
+                        self.lookup_wanted.notify_one();
                         let mut addresses = self.seeds();
                         addresses.extend(self.book.candidates());
                         round.spawn(probe(addresses));
@@ -117,15 +121,23 @@ impl Discovery {
     }
 
     pub(crate) async fn follow_catalog(&mut self, catalog: &Catalog) -> Result<(), DataDirError> {
-        if self.book.follow_catalog(catalog) {
+        let was_moving = self.book.is_moving();
+        let without_address = self.book.nodes_without_address();
+        let has_changed = self.book.follow_catalog(catalog);
+        if self.book.is_moving() && !was_moving {
             info!(
-                "`cluster.peers` has a new address for every node; the stored addresses are no longer dialed"
+                "`cluster.peers` has a new address for every node; the stored addresses are no longer dialed, \
+                 and `cluster.join` and DNS are ignored until all nodes have registered"
             );
-            for node in self.book.nodes_without_address() {
+        }
+        for node in self.book.nodes_without_address() {
+            if !without_address.contains(&node) {
                 warn!(
                     "node {node} is missing from `cluster.peers` and is not dialed at its stored address; add it there"
                 );
             }
+        }
+        if has_changed {
             let (data_dir, retired) = (self.data_dir.clone(), self.book.retired().clone());
             let write = move || data_dir.write_retired_addresses(&retired);
             let written = tokio::task::spawn_blocking(write).await;
@@ -152,13 +164,13 @@ impl Discovery {
 
     /// Connects to these nodes, and to the members that they know.
     pub(crate) fn learn<'a>(&mut self, nodes: impl Iterator<Item = &'a NodeDescription>) {
-        let sighting = |node: &NodeDescription| Sighting {
+        let response = |node: &NodeDescription| ProbeResponse {
             node: node.node,
             address: node.peer_address.clone(),
             catalog_version: node.catalog_version,
             members: node.members.clone(),
         };
-        self.book.learn(&Vec::from_iter(nodes.map(sighting)));
+        self.book.learn(&Vec::from_iter(nodes.map(response)));
         self.publish();
     }
 
@@ -168,12 +180,14 @@ impl Discovery {
             .send_modify(|description| description.voters = voters);
     }
 
-    fn learn_from_own_cluster(&mut self, probed: Vec<Probed>, bootstrap_voters: &[u32]) {
+    fn learn_from_own_cluster(&mut self, probed: Vec<Probed>) {
         let own = self.state.borrow().clone();
+        let voters = self.description.borrow().voters.clone();
         let is_own = |other: &&NodeDescription| match (&own, &other.state) {
             (_, BootstrapState::Empty { .. }) => false,
             (BootstrapState::Member { .. }, BootstrapState::Member { .. }) => own == other.state,
-            _ => (bootstrap_voters.iter()).any(|voter| NodeId((*voter).into()) == other.node),
+            // A bootstrap voter does not know the cluster's id yet.
+            _ => voters.contains(&(other.node, other.directory)),
         };
         let responses = probed.iter().filter_map(|(_, node)| node.as_ref().ok());
         self.learn(responses.filter(is_own));
@@ -181,12 +195,8 @@ impl Discovery {
 
     fn seeds(&self) -> BTreeSet<String> {
         let answer = self.dns_answer();
-        let has_failed = answer.addresses.is_empty() && answer.failure.is_some();
-        let named = match self.dns.is_none() || has_failed {
-            true => &self.configured,
-            false => &answer.addresses,
-        };
-        let seeds = named.iter().chain(&self.join).cloned();
+        let seeds = self.configured.iter().chain(&self.join).cloned();
+        let seeds = seeds.chain(answer.addresses);
         seeds.filter(|seed| self.book.may_probe(seed)).collect()
     }
 

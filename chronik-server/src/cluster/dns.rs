@@ -11,7 +11,7 @@ use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::RData;
 use hickory_resolver::proto::rr::rdata::SRV;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
 
 use crate::config::Config;
@@ -43,13 +43,15 @@ enum LookupError {
     NoRecords,
     #[error("it has {0} SRV records, more than the limit of {MAX_RECORDS}")]
     TooManyRecords(usize),
+    #[error("none of its records is usable: {0}")]
+    NoUsableRecord(String),
     #[error("no valid response from the DNS server: {0}")]
     Resolver(#[from] NetError),
 }
 
 const MAX_RECORDS: usize = 256;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest refresh interval of a node that is waiting for its cluster.
+/// The longest refresh interval of a node that is waiting for its cluster or has lost contact with a member.
 const REFRESH_WITHOUT_CLUSTER: Duration = Duration::from_secs(1);
 
 impl DnsWatch {
@@ -69,6 +71,7 @@ impl DnsWatch {
         self,
         answer: watch::Sender<Answer>,
         state: watch::Receiver<BootstrapState>,
+        lookup_wanted: Arc<Notify>,
     ) {
         loop {
             let before = answer.borrow().clone();
@@ -89,11 +92,13 @@ impl DnsWatch {
                 info!(addresses = ?next.addresses, "peer addresses from DNS");
                 answer.send_replace(next);
             }
-            let pause = match *state.borrow() {
-                BootstrapState::Member { .. } => self.refresh,
-                _ => self.refresh.min(REFRESH_WITHOUT_CLUSTER),
-            };
+            let pause = self.refresh.min(REFRESH_WITHOUT_CLUSTER);
             tokio::time::sleep(pause).await;
+            let is_member = matches!(*state.borrow(), BootstrapState::Member { .. });
+            if is_member {
+                let rest = self.refresh.saturating_sub(pause);
+                _ = tokio::time::timeout(rest, lookup_wanted.notified()).await;
+            }
         }
     }
 
@@ -129,6 +134,9 @@ impl DnsWatch {
         answer.addresses.sort();
         answer.addresses.dedup();
         answer.unusable.sort();
+        if answer.addresses.is_empty() {
+            return Err(LookupError::NoUsableRecord(answer.unusable.swap_remove(0)));
+        }
         Ok(answer)
     }
 

@@ -23,8 +23,8 @@ pub(crate) type AdminHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + 
 pub(crate) struct PeerRequestHandler {
     bootstrap_state: watch::Receiver<BootstrapState>,
     description: watch::Receiver<NodeDescription>,
-    /// Fingerprint of this node's configured peer list.
-    peers_hash: u64,
+    /// Fingerprint of this node's configured peer list; `None` if it never forms a cluster from that list.
+    peers_hash: Option<u64>,
     services: OnceLock<Services>,
     /// Liveness changes not yet delivered to the shard, because it did not exist yet or its queue was full.
     undelivered: Mutex<BTreeMap<NodeId, Liveness>>,
@@ -40,7 +40,7 @@ impl PeerRequestHandler {
     pub(crate) fn new(
         bootstrap_state: watch::Receiver<BootstrapState>,
         description: watch::Receiver<NodeDescription>,
-        peers_hash: u64,
+        peers_hash: Option<u64>,
     ) -> PeerRequestHandler {
         PeerRequestHandler {
             bootstrap_state,
@@ -76,18 +76,21 @@ impl PeerRequestHandler {
     }
 
     fn handle_probe(&self, peers_hash: u64) -> Reply {
-        // Nodes that bootstrap a cluster must agree on its peer list; a joining node may be new to all members.
-        let is_member = matches!(
-            *self.bootstrap_state.borrow(),
-            BootstrapState::Member { .. }
-        );
-        if peers_hash != self.peers_hash && !is_member {
-            return Reply::Rejected(
+        let state = self.bootstrap_state.borrow().clone();
+        let reason = match (&state, self.peers_hash) {
+            // The sender would count this node towards the majority that forms a new cluster.
+            (BootstrapState::Empty { .. }, None) => {
+                "the node has `cluster.join` or uses DNS, so it does not count towards a new cluster of `cluster.peers`"
+            }
+            // Nodes that bootstrap a cluster must agree on its peer list; a joining node may be new to all members.
+            (BootstrapState::Empty { .. } | BootstrapState::Bootstrapping { .. }, Some(own))
+                if own != peers_hash =>
+            {
                 "`cluster.peers` differs between the nodes: configure the same list on every node"
-                    .to_owned(),
-            );
-        }
-        Reply::BootstrapState(self.bootstrap_state.borrow().clone())
+            }
+            _ => return Reply::BootstrapState(state),
+        };
+        Reply::Rejected(reason.to_owned())
     }
 }
 

@@ -247,7 +247,7 @@ impl Layers {
         })
     }
 
-    /// Replaces `node.id = "ordinal"` with the number that ends the first label of the host name.
+    /// Replaces `node.id = "ordinal"` with the number that ends the first label of the host name. Ordinals begin at 0.
     fn resolve_ordinal(&mut self) {
         let id = self.values.get_mut("node.id");
         let Some(id) = id.filter(|id| id.text == "ordinal") else {
@@ -265,7 +265,11 @@ impl Layers {
                 ),
             });
             self.values.remove("node.id");
+            return;
         }
+        let (text, origin) = ("0".to_owned(), id.origin.clone());
+        let first = self.values.entry("cluster.first_node_id");
+        first.or_insert(RawValue { text, origin });
     }
 
     fn add_file(&mut self, path: PathBuf) -> Result<(), ConfigError> {

@@ -292,6 +292,7 @@ fn pointless_replica_counts_cause_warnings() {
 fn the_ordinal_is_the_number_that_ends_the_host_name() {
     let file = "node.id = \"ordinal\"";
     assert_eq!(accepted(file).node.id, 12);
+    assert_eq!(accepted(file).cluster.first_node_id, 0);
     let mut nameless = Layers::default();
     nameless.add_text("chronik.toml".into(), file);
     let error = nameless.into_config().expect_err("no number").to_string();
@@ -314,6 +315,13 @@ fn unusable_discovery_settings_are_rejected() {
         let error = rejection(&format!("[cluster]\n{keys}"));
         assert!(error.contains(problem), "{error}");
     }
+}
+
+#[test]
+fn a_node_in_dns_must_not_advertise_loopback_for_a_wildcard_listener() {
+    let dns = "cluster.discovery = 'dns'\ncluster.dns_service = 'a'";
+    let error = rejection(&format!("peer.listen = '0.0.0.0:9192'\n{dns}"));
+    assert!(error.contains("set `peer.advertised`"), "{error}");
 }
 
 #[test]

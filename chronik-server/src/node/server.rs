@@ -337,7 +337,7 @@ impl PeerContext {
         };
         let (peers, transport) = peer::new(options);
         let description = watch::Sender::new(describe_node(config, identity, listening, boot));
-        let hash = bootstrap::peers_hash(config);
+        let hash = (!config.cluster.uses_seeds()).then(|| bootstrap::peers_hash(config));
         let request_handler =
             PeerRequestHandler::new(bootstrap_state.subscribe(), description.subscribe(), hash);
         let peer_context = PeerContext {
@@ -388,12 +388,7 @@ impl NodeLifecycle {
                 return;
             }
         };
-        let bootstrap_voters = identity.bootstrap_voters.clone();
-        let discovery = discovery.run(
-            &bootstrap_voters,
-            self.broker.view_changes(),
-            self.health.clone(),
-        );
+        let discovery = discovery.run(self.broker.view_changes(), self.health.clone());
         let monitor = FenceMonitor::new(
             identity.incarnation,
             self.broker.clone(),

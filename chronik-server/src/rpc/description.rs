@@ -26,6 +26,8 @@ pub(crate) struct NodeDescription {
 
 /// Each member costs the receiver two connections.
 const MAX_MEMBERS: usize = 1024;
+/// The longest host name, a colon and a port.
+const MAX_ADDRESS_BYTES: usize = 260;
 
 impl NodeDescription {
     pub(crate) fn encode(&self) -> Bytes {
@@ -55,7 +57,7 @@ impl NodeDescription {
             node,
             boot,
             directory,
-            peer_address: input.text()?,
+            peer_address: read_address(input)?,
             state: match input.u8()? {
                 0 => BootstrapState::Empty { directory },
                 1 => BootstrapState::Bootstrapping {
@@ -70,7 +72,7 @@ impl NodeDescription {
             catalog_version: input.u64()?,
             members: match input.count(8)? {
                 count @ 0..=MAX_MEMBERS => (0..count)
-                    .map(|_| Ok((read_node(input)?, input.text()?)))
+                    .map(|_| Ok((read_node(input)?, read_address(input)?)))
                     .collect::<Result<_, WireError>>()?,
                 count => return Err(input.unknown("number of members", count as u64)),
             },
@@ -102,6 +104,14 @@ fn read_voters(input: &mut Reader<'_>) -> Result<Vec<Voter>, WireError> {
     (0..input.count(24)?)
         .map(|_| Ok((read_node(input)?, input.array()?)))
         .collect()
+}
+
+fn read_address(input: &mut Reader<'_>) -> Result<String, WireError> {
+    let address: String = input.text()?;
+    match address.len() {
+        0..=MAX_ADDRESS_BYTES => Ok(address),
+        length => Err(input.unknown("address length", length as u64)),
+    }
 }
 
 fn read_node(input: &mut Reader<'_>) -> Result<NodeId, WireError> {

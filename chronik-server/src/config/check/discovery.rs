@@ -4,7 +4,13 @@ use super::Violation;
 use crate::config::{Config, DiscoveryMode, Endpoint};
 
 pub(super) fn violations(config: &Config) -> Vec<Violation> {
-    let rules = [join(config), mode(config), service(config), server(config)];
+    let rules = [
+        join(config),
+        mode(config),
+        advertised(config),
+        service(config),
+        server(config),
+    ];
     rules.into_iter().flatten().collect()
 }
 
@@ -43,6 +49,18 @@ fn mode(config: &Config) -> Option<Violation> {
     ];
     let (key, _) = keys.into_iter().find(|(_, is_set)| *is_set)?;
     Some((key, format!("`{key}` needs `cluster.discovery` = \"dns\"")))
+}
+
+/// Such a node would respond to probes and form a cluster whose members cannot connect to it.
+fn advertised(config: &Config) -> Option<Violation> {
+    let own = config.advertised_peer_address(config.peer.listen.port());
+    let is_derived = config.peer_address().is_wildcard();
+    (config.cluster.discovery == DiscoveryMode::Dns && is_derived && own.is_loopback()).then(|| {
+        let message = format!(
+            "the nodes in DNS cannot reach this node at \"{own}\"; set `peer.advertised` to an address that they can reach"
+        );
+        ("cluster.discovery", message)
+    })
 }
 
 fn service(config: &Config) -> Option<Violation> {

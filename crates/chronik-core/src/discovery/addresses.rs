@@ -1,7 +1,7 @@
 //! Chooses the address of each member from the catalog, `cluster.peers` and what other nodes report.
 //!
 //! The catalog is the authority, but it can only be updated over working connections. So it is overruled in two cases:
-//! another node knows better, or the operator has moved the whole cluster.
+//! another node has a newer catalog, or the operator has moved the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +14,13 @@ pub type Addresses = BTreeMap<NodeId, String>;
 /// Where nodes were before their cluster was moved. The original of a copied cluster may still run there.
 pub type RetiredAddresses = BTreeSet<(NodeId, String)>;
 
+/// Retires every address of a node but the configured one, until the catalog shows the node there. A local catalog that
+/// lags behind has yet to learn of some addresses of the original.
+const ANY_ADDRESS: &str = "*";
+
 /// What a node of this cluster reported when it was asked directly.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sighting {
+pub struct ProbeResponse {
     pub node: NodeId,
     /// The address that it advertises.
     pub address: String,
@@ -62,7 +66,7 @@ impl AddressBook {
         }
     }
 
-    /// Takes in a new state of the local catalog. Returns whether it retired addresses, which must then be persisted:
+    /// Takes in a new state of the local catalog. Returns whether the retired addresses changed and must be persisted:
     /// once some nodes have registered again, the catalog no longer shows that the cluster was moved.
     pub fn follow_catalog(&mut self, catalog: &Catalog) -> bool {
         let nodes = catalog.nodes.values();
@@ -79,44 +83,64 @@ impl AddressBook {
         });
         self.forget_removed();
 
-        self.retire_if_moved()
+        let was_retired = self.retired.clone();
+        self.retire_if_moved();
+        self.reinstate_addresses(&before);
+        self.retired != was_retired
     }
 
-    fn retire_if_moved(&mut self) -> bool {
+    fn retire_if_moved(&mut self) {
         let is_starting = std::mem::take(&mut self.is_starting);
         let is_listed = |node: &NodeId| self.configured.contains_key(node);
         let lists_another = (self.stored.keys()).any(|node| *node != self.me && is_listed(node));
         let lists_me = is_listed(&self.me) && self.stored.contains_key(&self.me);
         if !(lists_me && lists_another && self.has_only_new_addresses()) {
-            return false;
+            return;
         }
         // A later catalog may be an old state that a wiped node replays, and an unlisted node may never have moved.
         let stored = self.stored.clone().into_iter();
-        let mut retired = self.retired.clone();
-        retired.extend(stored.filter(|(node, _)| is_starting || is_listed(node)));
-        retired.retain(|(node, address)| self.configured.get(node) != Some(address));
-        let has_changed = retired != self.retired;
-        self.retired = retired;
-        has_changed
+        let stored = stored.filter(|(node, _)| is_starting || is_listed(node));
+        let listed = self.configured.keys();
+        let listed = listed.map(|node| (*node, ANY_ADDRESS.to_owned()));
+        self.retired.extend(stored.chain(listed));
+    }
+
+    /// Ends the retirement of a configured address, and of one to which a node moved from its configured address.
+    fn reinstate_addresses(&mut self, stored_before: &Addresses) {
+        self.retired.retain(|(node, address)| {
+            let Some(listed) = self.configured.get(node) else {
+                return address != ANY_ADDRESS;
+            };
+            let stored = self.stored.get(node);
+            if address == ANY_ADDRESS {
+                return stored != Some(listed);
+            }
+            let has_returned = stored_before.get(node) == Some(listed) && stored == Some(address);
+            address != listed && !has_returned
+        });
     }
 
     /// Takes in the responses to one round of probes.
-    pub fn learn(&mut self, sightings: &[Sighting]) {
-        let is_original = |one: &&Sighting| self.is_retired(one.node, &one.address);
-        let mut sightings = Vec::from_iter(sightings.iter().filter(|one| !is_original(one)));
-        let newest = sightings.iter().max_by_key(|one| one.catalog_version);
+    pub fn learn(&mut self, responses: &[ProbeResponse]) {
+        let mut responses = Vec::from_iter(responses.iter().filter(|one| !self.is_original(one)));
+        let newest = responses.iter().max_by_key(|one| one.catalog_version);
         if let Some(newest) = newest.filter(|one| one.catalog_version > self.catalog_version) {
+            // Otherwise a faulty node could add members in every round.
+            self.learned.retain(|node, _| {
+                let is_admitted = self.admitted.as_ref().is_some_and(|all| all.contains(node));
+                is_admitted || newest.members.contains_key(node)
+            });
             for (node, address) in &newest.members {
                 let known = self.learned.get(node);
-                let is_news = known.is_none_or(|own| own.catalog_version < newest.catalog_version);
-                if is_news && !self.is_retired(*node, address) {
+                let is_newer = known.is_none_or(|own| own.catalog_version < newest.catalog_version);
+                if is_newer && !self.is_retired(*node, address) {
                     self.remember(*node, address, newest.catalog_version);
                 }
             }
         }
         // Of two processes with one id, the registered one is remembered last and wins.
-        sightings.sort_by_key(|one| self.stored.get(&one.node) == Some(&one.address));
-        for one in sightings {
+        responses.sort_by_key(|one| self.stored.get(&one.node) == Some(&one.address));
+        for one in responses {
             let version = one.catalog_version.max(self.catalog_version);
             self.remember(one.node, &one.address, version);
         }
@@ -150,7 +174,12 @@ impl AddressBook {
     pub fn may_probe(&self, address: &str) -> bool {
         let mut retired = self.retired.iter();
         self.configured.values().any(|listed| listed == address)
-            || retired.all(|(_, old)| old != address)
+            || !self.is_moving() && retired.all(|(_, old)| old != address)
+    }
+
+    /// Whether the cluster was moved and a listed member has not registered its new address yet.
+    pub fn is_moving(&self) -> bool {
+        (self.stored.keys()).any(|node| self.has_retired_entry(*node, ANY_ADDRESS))
     }
 
     /// The nodes of the catalog that cannot be dialed, because their address is retired and no other one is known.
@@ -180,7 +209,21 @@ impl AddressBook {
         stored.all(|(node, address)| self.configured.get(node) != Some(address))
     }
 
+    /// Whether the response comes from the cluster of which this one is a copy.
+    fn is_original(&self, response: &ProbeResponse) -> bool {
+        let mut members = response.members.iter();
+        self.is_retired(response.node, &response.address)
+            || members.any(|(node, address)| self.has_retired_entry(*node, address))
+    }
+
     fn is_retired(&self, node: NodeId, address: &str) -> bool {
+        let is_other = |listed: &String| listed != address;
+        self.has_retired_entry(node, address)
+            || self.has_retired_entry(node, ANY_ADDRESS)
+                && self.configured.get(&node).is_some_and(is_other)
+    }
+
+    fn has_retired_entry(&self, node: NodeId, address: &str) -> bool {
         self.retired.contains(&(node, address.to_owned()))
     }
 
@@ -238,9 +281,9 @@ mod tests {
         AddressBook::new(NodeId(1), addresses(configured), RetiredAddresses::new())
     }
 
-    fn sighting(address: &str, catalog_version: u64, members: &str) -> Sighting {
+    fn response(address: &str, catalog_version: u64, members: &str) -> ProbeResponse {
         let (node, address) = addresses(address).pop_first().unwrap();
-        Sighting {
+        ProbeResponse {
             node,
             address,
             catalog_version,
@@ -261,10 +304,11 @@ mod tests {
         assert!(book.follow_catalog(&catalog(5, "a1 a2 a3 a4")));
         assert_eq!(book.members(), addresses("b1 b2 b3"));
         let mut book = AddressBook::new(NodeId(1), addresses("b1 b2 b3"), book.retired().clone());
-        assert!(!book.follow_catalog(&catalog(7, "b1 b2 a3 a4")));
-        book.learn(&[sighting("b2", 8, "b1 b2 a3 a4")]);
+        book.follow_catalog(&catalog(7, "b1 b2 a3 a4"));
+        book.learn(&[response("b2", 8, "b1 b2 a3 a4")]);
         assert_eq!(book.members(), addresses("b1 b2 b3"));
         assert_eq!(Vec::from_iter(book.candidates()), ["b2", "b3"]);
+        book.follow_catalog(&catalog(8, "b1 b2 b3 a4"));
         book.follow_catalog(&catalog(9, "b1 b2 c3 b4"));
         assert_eq!(book.members(), addresses("b1 b2 c3 b4"));
     }
@@ -274,12 +318,62 @@ mod tests {
         let mut book = book_of_node_1("b1 b2");
         book.follow_catalog(&catalog(5, "a1 a2 a3"));
         assert_eq!(book.nodes_without_address(), [NodeId(3)]);
-        assert!(!book.may_probe("a2") && book.may_probe("c2"));
-        book.learn(&[sighting("a2", 9, "a1 a2 a3 a4")]);
+        assert!(!book.may_probe("a2") && book.may_probe("b2"));
+        book.learn(&[response("a2", 9, "a1 a2 a3 a4")]);
         assert_eq!(book.members(), addresses("b1 b2"));
         let mut book = AddressBook::new(NodeId(1), addresses("a1 a2"), book.retired().clone());
         assert!(book.follow_catalog(&catalog(7, "b1 b2")));
         assert!(!book.is_retired(NodeId(2), "a2") && !book.may_probe("b2"));
+    }
+
+    #[test]
+    fn a_copy_that_lagged_behind_dials_no_address_that_it_learns_while_catching_up() {
+        let listed = "b1 b2 b3 b4";
+        let mut book = book_of_node_1(listed);
+        book.follow_catalog(&catalog(5, "a1 a2 a3"));
+        let mut book = AddressBook::new(NodeId(1), addresses(listed), book.retired().clone());
+        book.follow_catalog(&catalog(9, "b1 b2 c3 a4"));
+        book.learn(&[response("b2", 10, "b1 b2 c3 a4")]);
+        assert_eq!(book.members(), addresses(listed));
+        assert_eq!(Vec::from_iter(book.candidates()), ["b2", "b3", "b4"]);
+    }
+
+    #[test]
+    fn a_copy_ignores_a_node_that_joined_the_original_later() {
+        let mut book = book_of_node_1("b1 b2");
+        book.follow_catalog(&catalog(5, "a1 a2"));
+        assert!(!book.may_probe("a3"));
+        assert!(book.follow_catalog(&catalog(7, "b1 b2")));
+        assert!(book.may_probe("a3"));
+        book.learn(&[response("a3", 9, "a1 a2 a3")]);
+        assert_eq!(book.members(), addresses("b1 b2"));
+    }
+
+    #[test]
+    fn a_single_node_can_return_to_its_retired_address() {
+        let mut book = book_of_node_1("b1 b2");
+        book.follow_catalog(&catalog(5, "a1 a2"));
+        book.follow_catalog(&catalog(7, "b1 b2"));
+        assert!(book.follow_catalog(&catalog(8, "b1 a2")));
+        assert_eq!(book.members(), addresses("b1 a2"));
+    }
+
+    #[test]
+    fn correcting_an_outdated_list_reinstates_the_addresses_that_it_retired() {
+        let mut book = book_of_node_1("b1 a2 a3");
+        book.follow_catalog(&catalog(5, "a1 b2 b3"));
+        let mut book = AddressBook::new(NodeId(1), addresses("b1 b2 b3"), book.retired().clone());
+        book.follow_catalog(&catalog(5, "a1 b2 b3"));
+        book.learn(&[response("b2", 9, "b2 b3 b4")]);
+        assert_eq!(book.members(), addresses("b1 b2 b3 b4"));
+    }
+
+    #[test]
+    fn reported_members_replace_those_reported_before() {
+        let mut book = book_of_node_1("");
+        book.learn(&[response("a2", u64::MAX, "a2 a3")]);
+        book.learn(&[response("a2", u64::MAX, "a2 a4")]);
+        assert_eq!(book.members(), addresses("a2 a4"));
     }
 
     #[test]
@@ -295,8 +389,8 @@ mod tests {
     fn a_newer_catalog_of_another_node_counts_until_the_local_one_has_caught_up() {
         let mut book = book_of_node_1("");
         book.follow_catalog(&catalog(5, "a1 a2"));
-        book.learn(&[sighting("a2", 4, "a1 a2 a9")]);
-        book.learn(&[sighting("a2", 9, "a1 a2 a3 b4")]);
+        book.learn(&[response("a2", 4, "a1 a2 a9")]);
+        book.learn(&[response("a2", 9, "a1 a2 a3 b4")]);
         book.follow_catalog(&catalog(6, "a1 a2 a4"));
         assert_eq!(book.members(), addresses("a1 a2 a3 b4"));
         book.follow_catalog(&catalog(10, "a1 a2 c4"));
@@ -307,9 +401,9 @@ mod tests {
     fn a_second_process_does_not_displace_a_registered_one_that_responds() {
         let mut book = book_of_node_1("");
         book.follow_catalog(&catalog(5, "a1 a2"));
-        book.learn(&[sighting("a2", 5, ""), sighting("b2", 5, "")]);
+        book.learn(&[response("a2", 5, ""), response("b2", 5, "")]);
         assert_eq!(book.members(), addresses("a1 a2"));
-        book.learn(&[sighting("b2", 5, ""), sighting("a7", 5, "")]);
+        book.learn(&[response("b2", 5, ""), response("a7", 5, "")]);
         assert_eq!(book.members(), addresses("a1 b2"));
     }
 }

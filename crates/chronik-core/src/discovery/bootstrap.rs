@@ -2,12 +2,13 @@
 //!
 //! Two rules prevent a second cluster:
 //!
-//! - The `n` bootstrap voters have ids of at most `n`. Any two such sets share all but one of their nodes, so disjoint
-//!   answers cannot both contain one.
-//! - A node publishes its set first and reads the others afterwards, and it bootstraps only if every voter reports the
-//!   same set. So two voters of one set never bootstrap with different sets.
+//! - The ids of the bootstrap voters are configured, and every one of them must be present and empty. So no answer that
+//!   lacks a surviving voter forms a cluster.
+//! - A node publishes its set of data directories first and reads the others afterwards, and it bootstraps only if every
+//!   voter reports the same set, or a voter has seen that.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use crate::ids::NodeId;
 
@@ -18,7 +19,7 @@ pub type Voter = (NodeId, [u8; 16]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     Empty,
-    /// It has decided on its voters for good.
+    /// Its voters are final.
     Bootstrapping,
     Member,
 }
@@ -52,21 +53,34 @@ pub enum Wait {
     #[error("two nodes have the id {0}; give one of them another `node.id`")]
     DuplicateId(NodeId),
     #[error(
-        "a new cluster needs {expected} nodes with ids up to {expected} (`cluster.expected_nodes`), and {found} of the {named} in DNS have such an id"
+        "a new cluster needs the nodes {} to {} (`cluster.first_node_id`, `cluster.expected_nodes`), and {found} of the {named} in DNS have such an id",
+        .ids.start(),
+        .ids.end()
     )]
     TooFew {
         found: usize,
         named: usize,
-        expected: usize,
+        ids: RangeInclusive<u64>,
     },
-    #[error("this node is not among the nodes in DNS that form the cluster")]
+    #[error("other nodes form the cluster without this node's data directory; it joins afterwards")]
     NotVoter,
 }
 
-/// `reports` has one entry per address, `None` without a response. All of them, this node's own included, were
-/// requested after this node last changed its proposal.
-pub fn decide(me: Voter, expected: usize, reports: &[Option<Report>]) -> Decision {
-    let voters = match choose_voters(me, expected, reports) {
+/// `ids` are those of the bootstrap voters. `reports` has one entry per address, `None` without a response. All of them,
+/// this node's own included, were requested after this node last changed its proposal.
+pub fn decide(me: Voter, ids: RangeInclusive<u64>, reports: &[Option<Report>]) -> Decision {
+    let at_stage = |stage| (reports.iter().flatten()).find(move |report| report.stage == stage);
+    if at_stage(Stage::Member).is_some() {
+        return Decision::Wait(Wait::ClusterExists);
+    }
+    // That node counts on this one, even if a third voter has lost its data directory since.
+    if let Some(Report { voters, .. }) = at_stage(Stage::Bootstrapping) {
+        return match voters.contains(&me) && voters.iter().map(|(node, _)| node.0).eq(ids) {
+            true => Decision::Bootstrap(voters.clone()),
+            false => Decision::Wait(Wait::NotVoter),
+        };
+    }
+    let voters = match choose_voters(me, ids, reports) {
         Ok(voters) => voters,
         Err(reason) => return Decision::Wait(reason),
     };
@@ -82,13 +96,9 @@ pub fn decide(me: Voter, expected: usize, reports: &[Option<Report>]) -> Decisio
 
 fn choose_voters(
     me: Voter,
-    expected: usize,
+    ids: RangeInclusive<u64>,
     reports: &[Option<Report>],
 ) -> Result<Vec<Voter>, Wait> {
-    let at_stage = |stage| (reports.iter().flatten()).find(move |report| report.stage == stage);
-    if at_stage(Stage::Member).is_some() {
-        return Err(Wait::ClusterExists);
-    }
     if reports.contains(&None) {
         return Err(Wait::Unreachable);
     }
@@ -99,19 +109,10 @@ fn choose_voters(
         }
     }
     let named = nodes.len();
-    let mut voters = match at_stage(Stage::Bootstrapping) {
-        Some(decided) => decided.voters.clone(),
-        None => nodes.into_iter().collect(),
-    };
-    voters.retain(|(node, _)| node.0 <= expected as u64);
-    voters.truncate(expected);
+    let voters = Vec::from_iter(nodes.into_iter().filter(|(node, _)| ids.contains(&node.0)));
     let found = voters.len();
-    if found < expected {
-        return Err(Wait::TooFew {
-            found,
-            named,
-            expected,
-        });
+    if found < ids.clone().count() {
+        return Err(Wait::TooFew { found, named, ids });
     }
     voters.contains(&me).then_some(voters).ok_or(Wait::NotVoter)
 }
@@ -152,9 +153,9 @@ mod tests {
             if let Some(other) = pending.pop() {
                 return reports.push(Some(self.published[other].clone()));
             }
-            let own = &mut self.published[node];
+            let (own, ids) = (&mut self.published[node], 1..=self.expected as u64);
             if own.stage == Stage::Empty {
-                (own.stage, own.voters) = match decide(own.sender, self.expected, reports) {
+                (own.stage, own.voters) = match decide(own.sender, ids, reports) {
                     Decision::Bootstrap(voters) => (Stage::Bootstrapping, voters),
                     Decision::Propose(voters) => (Stage::Empty, voters),
                     Decision::Wait(_) => (Stage::Empty, Vec::new()),
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_complete_answer_forms_a_cluster_of_the_lowest_ids() {
+    fn a_complete_answer_forms_a_cluster_of_the_configured_ids() {
         let mut world = World::new(3);
         (0..300).for_each(|step| world.step(step % NODES, 0b111_1110));
         let voters = world.clusters()[0].iter().map(|(node, _)| node.0);
@@ -188,7 +189,7 @@ mod tests {
         let empty = World::new(2).published;
         let decide_with = |third: Option<Report>| {
             let reports = [Some(empty[0].clone()), Some(empty[1].clone()), third];
-            decide(empty[0].sender, 2, &reports)
+            decide(empty[0].sender, 0..=1, &reports)
         };
         let third = |node, stage| Report {
             sender: (NodeId(node), [9; 16]),
@@ -202,6 +203,25 @@ mod tests {
         ] {
             assert_eq!(decide_with(third), Decision::Wait(reason));
         }
+    }
+
+    #[test]
+    fn an_answer_without_one_voter_forms_no_cluster_with_a_further_node() {
+        let mut world = World::new(3);
+        (0..300).for_each(|step| world.step(step % NODES, 0b111_1101));
+        assert!(world.clusters().is_empty());
+    }
+
+    #[test]
+    fn a_voter_that_is_wiped_during_the_bootstrap_does_not_stop_the_others() {
+        let mut world = World::new(3);
+        let voters = Vec::from_iter(world.published[1..=3].iter().map(|one| one.sender));
+        (world.published[1].stage, world.published[1].voters) =
+            (Stage::Bootstrapping, voters.clone());
+        world.published[3].sender.1 = [9; 16];
+        (0..300).for_each(|step| world.step(step % NODES, 0b1110));
+        assert_eq!(world.clusters(), [&voters]);
+        assert_eq!(world.published[3].stage, Stage::Empty);
     }
 
     /// Mostly answers that could form a cluster of three.

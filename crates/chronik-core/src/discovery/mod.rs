@@ -3,5 +3,5 @@
 mod addresses;
 mod bootstrap;
 
-pub use addresses::{AddressBook, Addresses, RetiredAddresses, Sighting};
+pub use addresses::{AddressBook, Addresses, ProbeResponse, RetiredAddresses};
 pub use bootstrap::{Decision, Report, Stage, Voter, Wait, decide};
