@@ -21,7 +21,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use super::server::log_options;
 use crate::clock;
 use crate::config::Config;
-use crate::shard::offline::{Found, OfflineError, OfflineLog};
+use crate::shard::offline::{Found, OfflineLog};
 use crate::shard::{StoppedLog, StoppedLogError};
 use crate::storage::data_dir::{DataDir, DataDirError, Identity};
 
@@ -48,8 +48,8 @@ enum Cause {
     DataDir(#[from] DataDirError),
     #[error(transparent)]
     Log(#[from] StoppedLogError),
-    #[error(transparent)]
-    Verify(#[from] OfflineError),
+    #[error("the log cannot be opened")]
+    Verify(#[from] chronik_wal::OpenError),
     #[error(transparent)]
     Plan(#[from] PlanError),
     #[error("cannot {action} {}", path.display())]
