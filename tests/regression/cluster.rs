@@ -137,6 +137,11 @@ fn one_node_of_three_reports_no_quorum() {
     .unwrap();
     let mut wire = Wire::connect_to(three.node(2).kafka_address());
     assert_ne!(try_create(&mut wire, "refused", 1), 0);
+    // A client must not stay with a node that has no cluster.
+    wait::until("a closed connection", CHANGE_BOUND, || {
+        (!wire.gets_response(9, &MetadataRequest::default())).then_some(())
+    })
+    .unwrap();
     // Another node makes a majority.
     three.spawn(&[1]).unwrap();
     three.await_ready(&[1, 2]).unwrap();

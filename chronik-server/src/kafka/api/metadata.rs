@@ -86,10 +86,13 @@ pub(in crate::kafka) async fn handle(
         .with_cluster_authorized_operations(operations(cluster_operations, CLUSTER_OPERATIONS))
 }
 
-/// Whether a client is refreshing its metadata from this node while the node is isolated. librdkafka asks the node that
-/// it used last, and would stay with this one although other nodes lead by now.
+/// Whether a client is refreshing its metadata from this node while the node is isolated or has not joined a cluster.
+/// librdkafka asks the node that it used last, and would stay with this one although other nodes lead.
 pub(in crate::kafka) fn is_refresh_on_isolated_node(context: &RequestContext) -> bool {
-    may_be_refreshing(context) && context.broker().view().is_isolated()
+    may_be_refreshing(context) && {
+        let view = context.broker().view();
+        view.is_isolated() || view.catalog.nodes.is_empty()
+    }
 }
 
 /// Whether the connection is old enough that its client may be refreshing metadata after losing another connection.
