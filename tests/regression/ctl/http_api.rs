@@ -92,7 +92,7 @@ fn the_examples_of_the_guide_work() {
 }
 
 /// Mutating requests that even a healthy cluster may legitimately reject.
-const MAY_BE_REJECTED: [&str; 8] = [
+const MAY_BE_REJECTED: [&str; 9] = [
     "/v1/placement/apply",
     "/v1/placement/cancel",
     "/v1/placement/pause",
@@ -100,6 +100,7 @@ const MAY_BE_REJECTED: [&str; 8] = [
     "/v1/placement/resume",
     "/v1/placement/rollback",
     "/v1/raft/change-member",
+    "/v1/raft/recover",
     "/v1/raft/transfer",
 ];
 
@@ -116,6 +117,7 @@ fn valid_request(path: &str) -> (&'static str, &'static str) {
             "",
             r#"{"group":"orders/0","node_id":1,"change":"add","dry_run":true}"#,
         ),
+        "/v1/raft/recover" => ("", r#"{"partitions":["orders/0"],"dry_run":true}"#),
         "/v1/node/log-level" => ("", r#"{"level":"info"}"#),
         "/v1/placement/remove-node" => ("", r#"{"node_id":3,"dry_run":true}"#),
         "/v1/placement/throttle" => ("", r#"{"bytes_per_second":1048576,"dry_run":true}"#),
