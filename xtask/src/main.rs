@@ -1,11 +1,11 @@
 //! The developer's commands: thin wrappers around the packages, cargo and third-party tools.
 
 mod bench;
-mod ci;
 mod compat;
 mod docs;
 mod down;
 mod fuzz;
+mod regress;
 mod setup;
 mod sim;
 mod test;
@@ -31,8 +31,8 @@ enum Command {
     Down,
     /// Run the lints and tests that every change must pass
     Test(test::Options),
-    /// Run the nightly checks: the tests, longer fuzzing, and the third-party client suites
-    Ci,
+    /// Run a regression tier and write one report; can be resumed
+    Regress(regress::Options),
     /// Run a third-party client's own test suite against a node
     Compat(compat::Options),
     /// Send the admin API of three nodes thousands of requests generated from its OpenAPI document
@@ -52,7 +52,7 @@ fn main() -> ExitCode {
         Command::Up(options) => up::run(&options),
         Command::Down => down::run(),
         Command::Test(options) => test::run(&options),
-        Command::Ci => ci::run(),
+        Command::Regress(options) => regress::run(&options),
         Command::Compat(options) => compat::run("compat", &options.arguments),
         Command::Schemathesis(options) => compat::run("schemathesis", &options.arguments),
         Command::Bench(options) => bench::run(&options),

@@ -1,0 +1,187 @@
+//! The table of steps: which command each tier runs, and for how long at most.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+use xtask::XtaskError;
+
+use self::Tier::{Nightly, Pr, Soak};
+
+#[derive(Clone, Copy, PartialEq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Tier {
+    Pr,
+    Nightly,
+    Soak,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Step {
+    pub(super) name: &'static str,
+    pub(super) tiers: &'static [Tier],
+    /// A shell command, run in the root of the checkout. `{target}` is the build directory, `{bin}` that of the release
+    /// binaries, `{out}` a directory for this attempt, and `{n}` is `amount` times `--scale`.
+    pub(super) command: &'static str,
+    pub(super) minutes: u32,
+    pub(super) amount: u32,
+    /// Added to the time limit, times `--scale`.
+    pub(super) scaled_minutes: u32,
+    /// Earlier steps that must have succeeded.
+    pub(super) needs: &'static [&'static str],
+    /// Files in the build directory that must be unchanged when the run is resumed.
+    pub(super) builds: &'static [&'static str],
+    /// Whether a failure gets one rerun, to tell failed from flaky.
+    pub(super) is_rerun: bool,
+}
+
+/// `chronik-chaos` always gets `--resume`: `{out}` holds results only if this attempt was interrupted.
+#[rustfmt::skip]
+pub(super) const STEPS: &[Step] = &[
+    Step::new("test", 60, "cargo xtask test").in_tiers(&[Pr]),
+
+    Step::new("build", 90, "cargo build --release --locked --workspace --bins")
+        .in_tiers(&[Nightly, Soak])
+        .building(&["release/chronik-server", "release/chronik-chaos", "release/chronik-bench"]),
+    Step::new("build-chaos", 60, "cargo build --profile chaos --locked -p chronik-server --features chronik-server/chaos")
+        .building(&["chaos/chronik-server"]),
+
+    Step::new("test-full", 180, "cargo xtask test --full"),
+    Step::new("simulator", 20, "cargo xtask sim --seeds {n}").scaled(2000, 30),
+    Step::new("simulator-mutants", 45, "cargo xtask sim --mutants"),
+    Step::new("fuzz", 40, "cargo xtask fuzz --seconds {n}").scaled(60, 40).without_rerun(),
+
+    Step::released("chaos-pr", 45, "{bin}/chronik-chaos run --suite pr --resume --out {out}"),
+    Step::released("chaos-nightly", 75, "{bin}/chronik-chaos run --suite nightly --resume --out {out}"),
+    Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --resume --out {out}"),
+    Step::released("chaos-failover", 30, "{bin}/chronik-chaos run --suite failover --resume --out {out}"),
+    Step::new("chaos-clock", 10, "{bin}/chronik-chaos run clock-jumps --server {target}/chaos/chronik-server --out {out}")
+        .needing(&["build", "build-chaos"]),
+    Step::released("chaos-random", 15, "{bin}/chronik-chaos fuzz --duration {n}s --profile swarm --resume --out {out}")
+        .scaled(3600, 60)
+        .without_rerun(),
+    Step::new("chaos-mutants", 90, "{bin}/chronik-chaos selftest --mutants all --server {target}/chaos/chronik-server --resume --out {out}")
+        .needing(&["build", "build-chaos"]),
+
+    Step::released("java-1", 60, "cargo xtask compat java --server {bin}/chronik-server"),
+    Step::released("java-3", 60, "cargo xtask compat java --nodes 3 --server {bin}/chronik-server"),
+    Step::released("kafka-python-1", 45, "cargo xtask compat kafka-python --server {bin}/chronik-server"),
+    Step::released("kafka-python-3", 45, "cargo xtask compat kafka-python --nodes 3 --server {bin}/chronik-server"),
+    Step::released("librdkafka-1", 90, "cargo xtask compat librdkafka --server {bin}/chronik-server"),
+    Step::released("librdkafka-3", 90, "cargo xtask compat librdkafka --nodes 3 --server {bin}/chronik-server"),
+    Step::released("schemathesis", 30, "cargo xtask schemathesis --server {bin}/chronik-server"),
+
+    // The script confirms a regression with a rerun of its own.
+    Step::released("performance-produce", 20, "sh xtask/performance.sh {bin} {out} baseline produce-5k").without_rerun(),
+    Step::released("performance-topics", 20, "sh xtask/performance.sh {bin} {out} topics create-3-partitions").without_rerun(),
+
+    Step::released("soak", 30, "{bin}/chronik-chaos run everything --duration {n}s --out {out}")
+        .in_tiers(&[Soak])
+        .scaled(24 * 3600, 26 * 60)
+        .without_rerun(),
+];
+
+/// Returns the steps of a tier in their order, or one of them with the steps that it needs.
+pub(super) fn select(
+    table: &[Step],
+    tier: Tier,
+    only: Option<&str>,
+) -> Result<Vec<Step>, XtaskError> {
+    let mut steps = table.to_vec();
+    steps.retain(|step| step.tiers.contains(&tier));
+    if let Some(name) = only {
+        let Some(&chosen) = steps.iter().find(|step| step.name == name) else {
+            return Err(XtaskError::Refused(format!(
+                "the tier {tier} has no step `{name}`; list its steps with: cargo xtask regress --tier {tier} --list"
+            )));
+        };
+        steps.retain(|step| step.name == name || chosen.needs.contains(&step.name));
+    }
+    Ok(steps)
+}
+
+impl Step {
+    /// A step of the nightly tier.
+    pub(super) const fn new(name: &'static str, minutes: u32, command: &'static str) -> Self {
+        Self {
+            name,
+            tiers: &[Nightly],
+            command,
+            minutes,
+            amount: 0,
+            scaled_minutes: 0,
+            needs: &[],
+            builds: &[],
+            is_rerun: true,
+        }
+    }
+
+    /// A step of the nightly tier that uses the release binaries.
+    const fn released(name: &'static str, minutes: u32, command: &'static str) -> Self {
+        Self::new(name, minutes, command).needing(&["build"])
+    }
+
+    const fn in_tiers(self, tiers: &'static [Tier]) -> Self {
+        Self { tiers, ..self }
+    }
+
+    pub(super) const fn needing(self, needs: &'static [&'static str]) -> Self {
+        Self { needs, ..self }
+    }
+
+    pub(super) const fn building(self, builds: &'static [&'static str]) -> Self {
+        Self { builds, ..self }
+    }
+
+    const fn scaled(self, amount: u32, scaled_minutes: u32) -> Self {
+        Self {
+            amount,
+            scaled_minutes,
+            ..self
+        }
+    }
+
+    const fn without_rerun(self) -> Self {
+        Self {
+            is_rerun: false,
+            ..self
+        }
+    }
+
+    pub(super) fn time_limit(&self, scale: f64) -> Duration {
+        let minutes = f64::from(self.minutes) + f64::from(self.scaled_minutes) * scale;
+        Duration::from_secs_f64(minutes * 60.0)
+    }
+
+    pub(super) fn command_line(&self, scale: f64, target_dir: &Path, out: &Path) -> String {
+        let amount = (f64::from(self.amount) * scale).round().max(1.0);
+        self.command
+            .replace("{n}", &amount.to_string())
+            .replace("{bin}", "{target}/release")
+            .replace("{target}", &quote_path(target_dir))
+            .replace("{out}", &quote_path(out))
+    }
+}
+
+fn quote_path(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    if text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+    {
+        return text.into_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+impl fmt::Display for Tier {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Pr => "pr",
+            Nightly => "nightly",
+            Soak => "soak",
+        })
+    }
+}
