@@ -8,7 +8,7 @@ mod retired;
 mod rollback;
 
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use chronik_core::discovery::RetiredAddresses;
@@ -343,6 +343,24 @@ fn check_cluster(path: &Path, identity: &Identity, config: &Config) -> Result<()
         }
         _ => Ok(()),
     }
+}
+
+/// Replaces a file of the directory atomically, even across a power failure.
+fn replace_file(directory: &Path, name: &str, text: &str) -> Result<(), DataDirError> {
+    let path = directory.join(name);
+    let unfinished_path = directory.join(format!("{name}.tmp"));
+    let write = || -> io::Result<()> {
+        let mut unfinished = fs::File::create(&unfinished_path)?;
+        unfinished.write_all(text.as_bytes())?;
+        unfinished.sync_all()?;
+        fs::rename(&unfinished_path, &path)
+    };
+    write().map_err(|source| DataDirError::Io {
+        action: "write",
+        path: path.clone(),
+        source,
+    })?;
+    sync_directory(directory)
 }
 
 fn sync_directory(path: &Path) -> Result<(), DataDirError> {

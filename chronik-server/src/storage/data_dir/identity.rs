@@ -1,14 +1,14 @@
 //! The identity of a data directory: a small file that is written atomically.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use chronik_core::feature::{FeatureLevel, LevelRange, UnsupportedLevel};
 use toml::de::{DeTable, DeValue};
 use uuid::Uuid;
 
-use super::{DataDirError, sync_directory};
+use super::{DataDirError, replace_file};
 use crate::config::Config;
 
 /// The file in the data directory.
@@ -127,20 +127,7 @@ impl Identity {
 
     /// Writes the identity atomically, even across a power failure.
     pub(super) fn write(&self, directory: &Path) -> Result<(), DataDirError> {
-        let path = directory.join(FILE);
-        let unfinished_path = directory.join("meta.toml.tmp");
-        let write = || -> io::Result<()> {
-            let mut unfinished = File::create(&unfinished_path)?;
-            unfinished.write_all(with_checksum(&self.text()).as_bytes())?;
-            unfinished.sync_all()?;
-            fs::rename(&unfinished_path, &path)
-        };
-        write().map_err(|source| DataDirError::Io {
-            action: "write",
-            path: path.clone(),
-            source,
-        })?;
-        sync_directory(directory)
+        replace_file(directory, FILE, &with_checksum(&self.text()))
     }
 
     fn text(&self) -> String {

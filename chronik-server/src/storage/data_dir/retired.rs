@@ -1,13 +1,13 @@
 //! The file that lists where the nodes were before their cluster was moved. Only a moved node has it.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use chronik_core::discovery::RetiredAddresses;
 use chronik_core::ids::NodeId;
 
-use super::{DataDirError, sync_directory};
+use super::{DataDirError, replace_file};
 
 const FILE: &str = "retired-addresses";
 
@@ -26,20 +26,7 @@ pub(super) fn read(directory: &Path) -> Result<RetiredAddresses, DataDirError> {
 
 /// Replaces the file atomically, even across a power failure.
 pub(super) fn write(directory: &Path, retired: &RetiredAddresses) -> Result<(), DataDirError> {
-    let path = directory.join(FILE);
-    let unfinished_path = path.with_extension("tmp");
-    let write = || -> io::Result<()> {
-        let mut unfinished = File::create(&unfinished_path)?;
-        unfinished.write_all(format(retired).as_bytes())?;
-        unfinished.sync_all()?;
-        fs::rename(&unfinished_path, &path)
-    };
-    write().map_err(|source| DataDirError::Io {
-        action: "write",
-        path: path.clone(),
-        source,
-    })?;
-    sync_directory(directory)
+    replace_file(directory, FILE, &format(retired))
 }
 
 fn format(retired: &RetiredAddresses) -> String {
