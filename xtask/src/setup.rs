@@ -41,6 +41,8 @@ pub(crate) const TO_TEST: &[Requirement] = &[
     program("tmux", "tmux"),
     program("dnsmasq", "dnsmasq-base"),
     program("mkfs.ext4", "e2fsprogs"),
+    program("prometheus", "prometheus"),
+    program("prometheus-alertmanager", "prometheus-alertmanager"),
     Requirement {
         name: "a JDK, version 17 or later",
         debian_package: "default-jdk-headless",
