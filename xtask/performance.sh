@@ -1,9 +1,9 @@
 #!/bin/sh
 # The performance verdict of `cargo xtask regress`: five runs of one workload against the stored baseline.
-# Usage, in the root of the checkout: performance.sh BIN_DIR OUT_DIR SUITE WORKLOAD
+# Usage, in the root of the checkout: performance.sh BIN_DIR SERVER OUT_DIR SUITE WORKLOAD
 set -eu
 
-bench=$1/chronik-bench server=$1/chronik-server out=$2 suite=$3 workload=$4
+bench=$1/chronik-bench server=$2 out=$3 suite=$4 workload=$5
 baseline=.chronik/regress/baselines/$workload
 inconclusive=4
 
@@ -19,6 +19,15 @@ compare() {
 }
 
 measure first
+python3 - "$out"/first/results > "$out/figures.json" <<'END'
+import json, pathlib, statistics, sys
+runs = [json.loads(path.read_text()) for path in pathlib.Path(sys.argv[1]).glob("*/result.json")]
+latencies = [run["latency_us"] for run in runs]
+print(json.dumps({
+    "operations per second": statistics.median(run["throughput"]["headline_per_second"] for run in runs),
+    "p99, ms": statistics.median(latency["by_tag"][latency["headline"]]["p99"] for latency in latencies) / 1000,
+}))
+END
 if [ ! -d "$baseline" ]; then
     # `baseline save` refuses runs that are unfit as a baseline; `compare` reads only result directories.
     "$bench" baseline save "$workload" "$out/first/results" --baselines "$out/first/check" || exit $inconclusive

@@ -164,6 +164,9 @@ pub(crate) struct RunArguments {
     /// All built-in scenarios with this tag.
     #[arg(long, conflicts_with = "scenarios")]
     pub(crate) suite: Option<String>,
+    /// Runs only this share of the scenarios, for example 0.1; the checkout's commit decides which.
+    #[arg(long, value_name = "SHARE", default_value_t = 1.0, value_parser = parse_share)]
+    pub(crate) sample: f64,
     /// Overrides the scenario's number of nodes; the replication factor is capped to it.
     #[arg(long)]
     pub(crate) nodes: Option<u32>,
@@ -194,6 +197,9 @@ pub(crate) struct SelftestArguments {
     /// Also plants these bugs into a real server, by number or name; `all` selects every one.
     #[arg(long, value_delimiter = ',')]
     pub(crate) mutants: Option<Vec<String>>,
+    /// Runs only this share of the mutants, for example 0.1; the checkout's commit decides which.
+    #[arg(long, value_name = "SHARE", default_value_t = 1.0, value_parser = parse_share)]
+    pub(crate) sample: f64,
     /// Kills this program during these faults and checks that nothing is left behind; `all` selects every one.
     #[arg(long, value_delimiter = ',')]
     pub(crate) killed: Option<Vec<String>>,
@@ -203,6 +209,14 @@ pub(crate) struct SelftestArguments {
     /// Writes the detection matrix as a page to this file.
     #[arg(long)]
     pub(crate) write: Option<PathBuf>,
+}
+
+fn parse_share(text: &str) -> Result<f64, &'static str> {
+    let share = text
+        .parse()
+        .ok()
+        .filter(|share| *share > 0.0 && *share <= 1.0);
+    share.ok_or("expected a number above 0 and at most 1")
 }
 
 #[derive(Clone, Debug, Args)]

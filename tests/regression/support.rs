@@ -118,6 +118,12 @@ pub(crate) fn choice(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
+/// What a program with a cleared environment needs in order to count for `cargo xtask coverage`.
+pub(crate) fn coverage_environment() -> Option<(&'static str, String)> {
+    const NAME: &str = "LLVM_PROFILE_FILE";
+    choice(NAME).map(|path| (NAME, path))
+}
+
 /// The server of this checkout.
 pub(crate) fn server() -> PathBuf {
     built("chronik-server")

@@ -2,6 +2,7 @@
 
 mod bench;
 mod compat;
+mod coverage;
 mod docs;
 mod down;
 mod fuzz;
@@ -43,6 +44,8 @@ enum Command {
     Fuzz(fuzz::Options),
     /// Simulate clusters under faults, over many seeds
     Sim(sim::Options),
+    /// Measure the line coverage of the tests
+    Coverage(coverage::Options),
     /// Regenerate the reference documents
     Docs,
 }
@@ -58,6 +61,7 @@ fn main() -> ExitCode {
         Command::Bench(options) => bench::run(&options),
         Command::Fuzz(options) => fuzz::run(&options),
         Command::Sim(options) => sim::run(&options),
+        Command::Coverage(options) => coverage::run(&options),
         Command::Docs => docs::run(),
     };
     match outcome {

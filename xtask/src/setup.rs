@@ -58,6 +58,26 @@ pub(crate) const TO_TEST: &[Requirement] = &[
     },
 ];
 
+/// To build librdkafka's own tests, which skip some cases without these headers.
+pub(crate) const TO_RUN_CLIENT_SUITES: &[Requirement] = &[
+    Requirement {
+        name: "the headers of RapidJSON",
+        debian_package: "rapidjson-dev",
+        program: "test",
+        probe: &["-f", "/usr/include/rapidjson/document.h"],
+    },
+    Requirement {
+        name: "the headers of zstd",
+        debian_package: "libzstd-dev",
+        program: "test",
+        probe: &["-f", "/usr/include/zstd.h"],
+    },
+];
+
+/// Must have the major version of the compiler's LLVM (`rustc -vV`) to read its profiles.
+pub(crate) const LLVM_COV: &str = "llvm-cov-22";
+pub(crate) const TO_MEASURE_COVERAGE: &[Requirement] = &[program(LLVM_COV, "llvm-22")];
+
 pub(crate) fn install_missing(requirements: &[Requirement]) -> Outcome {
     let missing = missing(requirements);
     if missing.is_empty() {
@@ -103,7 +123,7 @@ impl Requirement {
     }
 }
 
-fn find(program: &str) -> Option<PathBuf> {
+pub(crate) fn find(program: &str) -> Option<PathBuf> {
     env::split_paths(&step::search_path())
         .map(|dir| dir.join(program))
         .find(|path| path.is_file())

@@ -12,7 +12,7 @@ use crate::{Outcome, fuzz, setup};
 const DENY_VERSION: &str = "0.20.2";
 const FUZZ_SECONDS: u32 = 15;
 /// The simulator target only exists with this feature.
-const SIMULATOR: &str = "chronik-core/plant";
+pub(crate) const SIMULATOR: &str = "chronik-core/plant";
 
 #[derive(Args)]
 #[command(after_help = "Examples:

@@ -12,6 +12,7 @@ use super::launch::launch;
 use crate::cli::RunOptions;
 use crate::output;
 use crate::run::Plan;
+use crate::seed::Rng;
 use crate::verdict::Verdict;
 
 /// Directory of stored results, next to the directories of runs.
@@ -45,6 +46,20 @@ impl Campaign {
 
     pub(crate) fn commit(&self) -> &str {
         self.store.commit()
+    }
+
+    /// Returns a share of the items in their order, at least one; the same ones when the command is resumed.
+    pub(crate) fn sample<T>(&self, items: Vec<T>, share: f64) -> Vec<T> {
+        let count = (items.len() as f64 * share).ceil() as usize;
+        let mut is_chosen: Vec<bool> = (0..items.len()).map(|index| index < count).collect();
+        Rng::new(0, self.commit()).shuffle(&mut is_chosen);
+        if count < items.len() {
+            output::stderr_line(format!("running a sample: {count} of {}", items.len()));
+        }
+        let pairs = items.into_iter().zip(is_chosen);
+        pairs
+            .filter_map(|(item, is_chosen)| is_chosen.then_some(item))
+            .collect()
     }
 
     /// Returns the result stored by an earlier attempt at this command, or executes the run now.

@@ -12,6 +12,7 @@ pub(crate) fn run(arguments: &RunArguments) -> CommandResult {
     let options = &arguments.options;
     let scenarios = chosen(arguments)?;
     let campaign = Campaign::open(&name_of(arguments), options)?;
+    let scenarios = campaign.sample(scenarios, arguments.sample);
     let mut all = Vec::new();
     for round in 1..=arguments.times {
         for (scenario, position) in scenarios.iter().zip(1..) {

@@ -152,6 +152,7 @@ pub(crate) fn command(dir: &TestDir) -> Command {
     let mut command = Command::new(chronikctl());
     command
         .env_clear()
+        .envs(crate::support::coverage_environment())
         .env("HOME", dir.path())
         .env(
             "PATH",

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use xtask::XtaskError;
 
 use super::json_lines;
-use super::state::{Plan, Verdict};
+use super::state::{Figures, Plan, Verdict};
 use crate::Outcome;
 
 const TREND_RUNS: usize = 20;
@@ -18,10 +18,11 @@ pub(super) struct Entry {
     pub(super) steps: BTreeMap<String, Sample>,
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Sample {
     pub(super) outcome: Verdict,
     pub(super) seconds: u64,
+    pub(super) figures: Figures,
 }
 
 pub(super) struct History {
@@ -49,7 +50,7 @@ impl History {
         json_lines::append(&self.path, &entry)
     }
 
-    /// Returns the last results of a step before this run, at the same scale on the same kind of machine, oldest first.
+    /// Returns the last results of a step before this run, with the same options on the same kind of machine, oldest first.
     pub(super) fn list_samples(&self, plan: &Plan, step: &str) -> Vec<Sample> {
         let earlier = self
             .entries
@@ -57,7 +58,8 @@ impl History {
             .take_while(|entry| entry.run.id != plan.id);
         let mut samples: Vec<Sample> = earlier
             .filter(|entry| entry.run.machine == plan.machine && entry.run.scale == plan.scale)
-            .filter_map(|entry| entry.steps.get(step).copied())
+            .filter(|entry| entry.run.server == plan.server)
+            .filter_map(|entry| entry.steps.get(step).cloned())
             .filter(|sample| sample.outcome != Verdict::NotRun)
             .collect();
         samples.split_off(samples.len().saturating_sub(TREND_RUNS))

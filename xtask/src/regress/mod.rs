@@ -40,9 +40,13 @@ pub(crate) struct Options {
     /// Run only this step, and the builds that it needs
     #[arg(long, value_name = "STEP")]
     only: Option<String>,
-    /// Multiply the duration of fuzzing, simulation and the soak by this factor [default: 1]
+    /// Multiply the duration of fuzzing, simulation and the soak by this factor; below 1, also run only this share of
+    /// the chaos scenarios and mutants [default: 1]
     #[arg(long, value_name = "F", value_parser = parse_scale)]
     scale: Option<f64>,
+    /// A chronik-server to test instead of this checkout's release build
+    #[arg(long, value_name = "PATH", conflicts_with = "resume")]
+    server: Option<PathBuf>,
     /// A shell command to run unless every step passed; $REGRESS_DIR names the result directory
     #[arg(long, value_name = "COMMAND")]
     notify: Option<String>,
@@ -52,15 +56,11 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Outcome {
-    let (tier, scale) = (
-        options.tier.unwrap_or(Tier::Pr),
-        options.scale.unwrap_or(1.0),
-    );
-    let steps = || steps::select(STEPS, tier, options.only.as_deref());
     if options.list {
-        for step in steps()? {
-            let limit = format_duration(step.time_limit(scale));
-            let command = step.command_line(scale, &target_dir(), Path::new("OUT"));
+        let plan = create_plan(options)?;
+        for step in steps::select(STEPS, plan.tier, plan.only.as_deref())? {
+            let limit = format_duration(step.time_limit(plan.scale));
+            let command = step.command_line(&plan, &target_dir(), Path::new("OUT"));
             output::line(&format!("{:<22} {limit:<12} {command}", step.name));
         }
         return Ok(());
@@ -74,21 +74,16 @@ pub(crate) fn run(options: &Options) -> Outcome {
             state
         }
         None => {
-            // A mistyped step name must not leave a result directory behind.
-            steps()?;
-            let plan = Plan {
-                id: format!("{}-{tier}", timestamp()),
-                tier,
-                only: options.only.clone(),
-                scale,
-                checkout: describe_checkout()?,
-                machine: describe_machine(),
-            };
+            let plan = create_plan(options)?;
             State::create(&root.join(&plan.id), plan)?
         }
     };
     // Here and not in a step, which has no terminal for the password of sudo.
     setup::install_missing(setup::TO_TEST)?;
+    if state.plan().tier == Tier::Nightly && state.plan().only.is_none() {
+        setup::install_missing(setup::TO_RUN_CLIENT_SUITES)?;
+        setup::install_missing(setup::TO_MEASURE_COVERAGE)?;
+    }
     let runner = Runner {
         table: STEPS,
         target_dir: target_dir(),
@@ -97,6 +92,22 @@ pub(crate) fn run(options: &Options) -> Outcome {
         debugger: "gdb -batch -nx -ex 'thread apply all bt' -p",
     };
     runner.run(state)
+}
+
+/// Checks the options, so that a mistake leaves no result directory behind.
+fn create_plan(options: &Options) -> Result<Plan, XtaskError> {
+    let tier = options.tier.unwrap_or(Tier::Pr);
+    steps::select(STEPS, tier, options.only.as_deref())?;
+    let find = |path: &PathBuf| fs::canonicalize(path).map_err(XtaskError::file("find", path));
+    Ok(Plan {
+        id: format!("{}-{tier}", timestamp()),
+        tier,
+        only: options.only.clone(),
+        scale: options.scale.unwrap_or(1.0),
+        server: options.server.as_ref().map(find).transpose()?,
+        checkout: describe_checkout()?,
+        machine: describe_machine(),
+    })
 }
 
 fn parse_scale(text: &str) -> Result<f64, &'static str> {
@@ -129,7 +140,7 @@ fn describe_checkout() -> Result<String, XtaskError> {
         return Ok("no-commit".to_owned());
     }
     let commit = git(&["rev-parse", "--short=10", "HEAD"])?;
-    // The `compat` steps rewrite their tracked result files.
+    // Editing a document does not prevent resuming.
     let changes = git(&["diff", "HEAD", "--", "*.rs", "*.toml", "*.lock", "*.proto"])?;
     Ok(match changes.as_str() {
         "" => commit.trim().to_owned(),

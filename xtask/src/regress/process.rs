@@ -17,6 +17,8 @@ use super::state::Exit;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const DEBUGGER_TIMEOUT: Duration = Duration::from_secs(30);
 const DEBUGGED_PROCESSES_MAX: usize = 20;
+const BUNDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const BUNDLES_MAX: usize = 6;
 
 /// A running command; dropping it kills its process group.
 pub(super) struct Group {
@@ -73,6 +75,40 @@ impl Group {
             }
             thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// Asks the nodes of the group for support bundles. Each is asked, because a hung one may not answer.
+    pub(super) fn write_bundles(&self, target_dir: &Path, out: &Path) -> Result<(), XtaskError> {
+        let programs =
+            ["release", "debug"].map(|profile| target_dir.join(profile).join("chronikctl"));
+        let Some(chronikctl) = programs.iter().find(|program| program.is_file()) else {
+            return Ok(());
+        };
+        let nodes = self.list_members().into_iter().filter_map(|pid| {
+            let command = read_proc(&format!("{pid}/cmdline"));
+            let mut rest = command
+                .split('\0')
+                .skip_while(|word| *word != "--admin-listen");
+            Some((pid, rest.nth(1)?.to_owned()))
+        });
+        let network = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
+        for (pid, address) in nodes.take(BUNDLES_MAX) {
+            // `chronik-chaos` gives each node a network namespace.
+            let enter = match network(&pid.to_string()) == network("self") {
+                true => String::new(),
+                false => format!("nsenter --target {pid} --net"),
+            };
+            let script = format!(
+                r#"{enter} "$CTL" --admin "$ADDRESS" bundle create --to "$OUT/bundle-{pid}.tar.gz""#
+            );
+            let environment = [
+                ("CTL", chronikctl.as_path()),
+                ("ADDRESS", Path::new(&address)),
+                ("OUT", out),
+            ];
+            Self::spawn(&script, &environment, &out.join("bundles.log"))?.wait(BUNDLE_TIMEOUT)?;
+        }
+        Ok(())
     }
 
     /// Writes the state of every thread of the group, then the output of `debugger PID` for each process.

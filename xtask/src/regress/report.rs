@@ -11,7 +11,7 @@ use xtask::XtaskError;
 use super::format_duration;
 use super::history::{Entry, History, Sample};
 use super::state::{Attempt, Exit, Plan, State, Verdict};
-use super::steps::Step;
+use super::steps::{Step, quote_path};
 use crate::Outcome;
 
 const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:70em;margin:2em auto;padding:0 1em}\
@@ -23,7 +23,8 @@ const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:70em;marg
 #[derive(Serialize)]
 pub(super) struct Report {
     run: Plan,
-    finished: bool,
+    /// The step that runs now, or that ran when the runner was interrupted.
+    running: Option<&'static str>,
     steps: Vec<Row>,
 }
 
@@ -39,8 +40,18 @@ struct Row {
 }
 
 impl Report {
-    pub(super) fn new(state: &State, steps: &[Step], history: &History, finished: bool) -> Self {
+    pub(super) fn new(
+        state: &State,
+        steps: &[Step],
+        history: &History,
+        running: Option<&'static str>,
+    ) -> Self {
         let plan = state.plan();
+        let server = plan
+            .server
+            .as_ref()
+            .map(|path| format!(" --server {}", quote_path(path)))
+            .unwrap_or_default();
         let row = |step: &Step| {
             let attempts = state.attempts_of(step.name);
             Row {
@@ -48,7 +59,7 @@ impl Report {
                 outcome: Verdict::of(&attempts),
                 seconds: attempts.last().map_or(0, |attempt| attempt.seconds),
                 repeat: format!(
-                    "cargo xtask regress --tier {} --only {} --scale {}",
+                    "cargo xtask regress --tier {} --only {} --scale {}{server}",
                     plan.tier, step.name, plan.scale
                 ),
                 attempts,
@@ -57,7 +68,7 @@ impl Report {
         };
         Self {
             run: plan.clone(),
-            finished,
+            running,
             steps: steps.iter().map(row).collect(),
         }
     }
@@ -73,7 +84,10 @@ impl Report {
             .filter(|&verdict| self.count(verdict) > 0)
             .map(|verdict| format!("{} {}", self.count(verdict), verdict.name()))
             .collect();
-        let unfinished = if self.finished { "" } else { " (unfinished)" };
+        let unfinished = self
+            .running
+            .map(|step| format!(" (unfinished, at {step})"))
+            .unwrap_or_default();
         format!("{}{unfinished}: {}", self.run.tier, counts.join(", "))
     }
 
@@ -129,6 +143,26 @@ impl Report {
             .filter(|row| !matches!(row.outcome, Verdict::Passed | Verdict::NotRun))
     }
 
+    /// Step, name, value, previous value and earlier median of every figure.
+    fn list_figures(&self) -> Vec<[String; 5]> {
+        let mut table = Vec::new();
+        for row in &self.steps {
+            for (name, value) in row.sample().figures {
+                let earlier = row
+                    .earlier
+                    .iter()
+                    .filter_map(|sample| sample.figures.get(&name));
+                let mut earlier: Vec<f64> = earlier.copied().collect();
+                let previous = earlier.last().copied();
+                earlier.sort_by(f64::total_cmp);
+                let median = earlier.get(earlier.len() / 2).copied();
+                let [value, previous, median] = [Some(value), previous, median].map(format_figure);
+                table.push([row.name.to_owned(), name, value, previous, median]);
+            }
+        }
+        table
+    }
+
     fn render_markdown(&self) -> String {
         let mut text = format!("# {}\n\n{}\n\n", self.headline(), self.describe_run());
         text.push_str("| step | outcome | time | trend |\n|---|---|---|---|\n");
@@ -140,6 +174,12 @@ impl Report {
                 row.name,
                 row.describe_trend()
             );
+        }
+        if !self.list_figures().is_empty() {
+            text.push_str("\n| step | figure | value | previous run | median of earlier runs |\n|---|---|---|---|---|\n");
+        }
+        for cells in self.list_figures() {
+            _ = writeln!(text, "| {} |", cells.join(" | "));
         }
         for row in self.problems() {
             let details = row.describe_problem().replace('\n', "\n    ");
@@ -194,7 +234,10 @@ impl Report {
                 "<tr><td>{name}<td class='{outcome}'><b>{outcome}</b><td>{time}<td>{bars}<td>{trend}<td>"
             );
             for (Attempt { dir, exit, .. }, label) in row.attempts.iter().zip(["log", "rerun"]) {
-                _ = write!(text, "<a href='{dir}/output.log'>{label}</a> ");
+                _ = write!(
+                    text,
+                    "<a href='{dir}/output.log'>{label}</a> <a href='{dir}/'>files</a> "
+                );
                 if *exit == Exit::Timeout {
                     _ = write!(text, "<a href='{dir}/hang.txt'>stacks</a> ");
                 }
@@ -210,6 +253,17 @@ impl Report {
                 row.name
             );
         }
+        if !self.list_figures().is_empty() {
+            text.push_str("<h2>Figures</h2><table><tr><th>step<th>figure<th>value<th>previous run<th>median of earlier runs</tr>\n");
+            for cells in self.list_figures() {
+                _ = writeln!(
+                    text,
+                    "<tr><td>{}</tr>",
+                    cells.map(|cell| escape(&cell)).join("<td>")
+                );
+            }
+            text.push_str("</table>\n");
+        }
         text + "</html>\n"
     }
 }
@@ -219,6 +273,11 @@ impl Row {
         Sample {
             outcome: self.outcome,
             seconds: self.seconds,
+            figures: self
+                .attempts
+                .last()
+                .map(|attempt| attempt.figures.clone())
+                .unwrap_or_default(),
         }
     }
 
@@ -258,7 +317,10 @@ impl Row {
             .iter()
             .fold(1, |longest, sample| sample.seconds.max(longest));
         let mut text = String::new();
-        for Sample { outcome, seconds } in samples {
+        for Sample {
+            outcome, seconds, ..
+        } in samples
+        {
             let (outcome, time, height) = (
                 outcome.name(),
                 format_seconds(seconds),
@@ -290,6 +352,12 @@ impl Row {
         }
         text.trim_end().to_owned()
     }
+}
+
+fn format_figure(value: Option<f64>) -> String {
+    value.map_or_else(String::new, |value| {
+        ((value * 1000.0).round() / 1000.0).to_string()
+    })
 }
 
 fn format_seconds(seconds: u64) -> String {

@@ -1,6 +1,6 @@
 //! Executes the steps that a run has not finished yet, and keeps its reports current.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use super::format_duration;
 use super::history::History;
 use super::process::Group;
 use super::report::Report;
-use super::state::{Attempt, Exit, State, Verdict, digest_file};
+use super::state::{Attempt, Exit, Figures, State, Verdict, digest_file};
 use super::steps::{self, Step};
 use crate::Outcome;
 
@@ -42,14 +42,14 @@ impl Runner<'_> {
         for (step, number) in steps.iter().zip(1..) {
             let label = format!("[{number}/{}] {}", steps.len(), step.name);
             while is_due(step, &state) {
-                Report::new(&state, &steps, &history, false).write(&dir)?;
+                Report::new(&state, &steps, &history, Some(step.name)).write(&dir)?;
                 let attempt = self.run_attempt(step, &state, &label)?;
                 state.record(attempt)?;
             }
             let verdict = Verdict::of(&state.attempts_of(step.name));
             output::line(&format!("{label}: {}", verdict.name()));
         }
-        let report = Report::new(&state, &steps, &history, true);
+        let report = Report::new(&state, &steps, &history, None);
         report.write(&dir)?;
         history.append(report.history_entry())?;
         output::line(&format!("Report: {}", dir.join("report.html").display()));
@@ -71,7 +71,7 @@ impl Runner<'_> {
         let out = state.dir().join(&dir);
         fs::create_dir_all(&out).map_err(XtaskError::file("create", &out))?;
         let log = out.join("output.log");
-        let command = step.command_line(scale, &self.target_dir, &out);
+        let command = step.command_line(state.plan(), &self.target_dir, &out);
         output::line(&format!("{label}: {command}\n  log: {}", log.display()));
 
         let (started, limit) = (Instant::now(), step.time_limit(scale));
@@ -90,6 +90,7 @@ impl Runner<'_> {
         };
         let seconds = started.elapsed().as_secs();
         if exit == Exit::Timeout {
+            group.write_bundles(&self.target_dir, &out)?;
             group.write_stacks(self.debugger, &out.join("hang.txt"))?;
         }
         drop(group);
@@ -102,6 +103,7 @@ impl Runner<'_> {
             dir,
             excerpt: String::new(),
             binaries: Default::default(),
+            figures: read_figures(&out.join("figures.json")),
         };
         if exit == Exit::Code(0) {
             for path in step.builds.iter().map(|file| self.target_dir.join(file)) {
@@ -146,6 +148,17 @@ fn is_due(step: &Step, state: &State) -> bool {
         [first] => step.is_rerun && first.exit.deserves_rerun(),
         _ => false,
     }
+}
+
+/// Figures are optional, and a step that failed may have left half a file.
+fn read_figures(path: &Path) -> Figures {
+    let json = fs::read(path).unwrap_or_default();
+    let values: BTreeMap<String, serde_json::Value> =
+        serde_json::from_slice(&json).unwrap_or_default();
+    let numbers = values
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value.as_f64()?)));
+    numbers.collect()
 }
 
 fn read_last_line(log: &Path) -> Option<String> {

@@ -23,6 +23,8 @@ pub(super) struct Plan {
     pub(super) tier: Tier,
     pub(super) only: Option<String>,
     pub(super) scale: f64,
+    /// Replaces the release build of the server.
+    pub(super) server: Option<PathBuf>,
     pub(super) checkout: String,
     pub(super) machine: String,
 }
@@ -40,7 +42,11 @@ pub(super) struct Attempt {
     pub(super) excerpt: String,
     /// Digests of the binaries that the step built.
     pub(super) binaries: BTreeMap<PathBuf, String>,
+    pub(super) figures: Figures,
 }
+
+/// The measurements that a step left in its `figures.json`.
+pub(super) type Figures = BTreeMap<String, f64>;
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -192,7 +198,10 @@ impl Exit {
         match self {
             Self::Code(code) => format!("exit code {code}"),
             Self::Signal(signal) => format!("killed by signal {signal}"),
-            Self::Timeout => "exceeded its time limit; stacks are in hang.txt".to_owned(),
+            Self::Timeout => {
+                "exceeded its time limit; see hang.txt and the support bundles next to it"
+                    .to_owned()
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use xtask::XtaskError;
 
 use self::Tier::{Nightly, Pr, Soak};
+use super::state::Plan;
 
 #[derive(Clone, Copy, PartialEq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -23,7 +24,8 @@ pub(super) struct Step {
     pub(super) name: &'static str,
     pub(super) tiers: &'static [Tier],
     /// A shell command, run in the root of the checkout. `{target}` is the build directory, `{bin}` that of the release
-    /// binaries, `{out}` a directory for this attempt, and `{n}` is `amount` times `--scale`.
+    /// binaries, `{server}` the server under test, `{out}` a directory for this attempt, `{n}` is `amount` times `--scale`,
+    /// and `{share}` is `--scale` up to 1. The report shows the numbers that the command leaves in `{out}/figures.json`.
     pub(super) command: &'static str,
     pub(super) minutes: u32,
     pub(super) amount: u32,
@@ -53,29 +55,31 @@ pub(super) const STEPS: &[Step] = &[
     Step::new("simulator-mutants", 45, "cargo xtask sim --mutants"),
     Step::new("fuzz", 40, "cargo xtask fuzz --seconds {n}").scaled(60, 40).without_rerun(),
 
-    Step::released("chaos-pr", 45, "{bin}/chronik-chaos run --suite pr --resume --out {out}"),
-    Step::released("chaos-nightly", 75, "{bin}/chronik-chaos run --suite nightly --resume --out {out}"),
-    Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --resume --out {out}"),
-    Step::released("chaos-failover", 30, "{bin}/chronik-chaos run --suite failover --resume --out {out}"),
+    Step::released("chaos-pr", 45, "{bin}/chronik-chaos run --suite pr --sample {share} --server {server} --resume --out {out}"),
+    Step::released("chaos-nightly", 75, "{bin}/chronik-chaos run --suite nightly --sample {share} --server {server} --resume --out {out}"),
+    Step::released("chaos-single", 15, "{bin}/chronik-chaos run --suite single --sample {share} --server {server} --resume --out {out}"),
+    Step::released("chaos-failover", 30, "{bin}/chronik-chaos run --suite failover --sample {share} --server {server} --resume --out {out}"),
     Step::new("chaos-clock", 10, "{bin}/chronik-chaos run clock-jumps --server {target}/chaos/chronik-server --out {out}")
         .needing(&["build", "build-chaos"]),
-    Step::released("chaos-random", 15, "{bin}/chronik-chaos fuzz --duration {n}s --profile swarm --resume --out {out}")
+    Step::released("chaos-random", 15, "{bin}/chronik-chaos fuzz --duration {n}s --profile swarm --server {server} --resume --out {out}")
         .scaled(3600, 60)
         .without_rerun(),
-    Step::new("chaos-mutants", 90, "{bin}/chronik-chaos selftest --mutants all --server {target}/chaos/chronik-server --resume --out {out}")
+    Step::new("chaos-mutants", 90, "{bin}/chronik-chaos selftest --mutants all --sample {share} --server {target}/chaos/chronik-server --resume --out {out}")
         .needing(&["build", "build-chaos"]),
 
-    Step::released("java-1", 60, "cargo xtask compat java --server {bin}/chronik-server"),
-    Step::released("java-3", 60, "cargo xtask compat java --nodes 3 --server {bin}/chronik-server"),
-    Step::released("kafka-python-1", 45, "cargo xtask compat kafka-python --server {bin}/chronik-server"),
-    Step::released("kafka-python-3", 45, "cargo xtask compat kafka-python --nodes 3 --server {bin}/chronik-server"),
-    Step::released("librdkafka-1", 90, "cargo xtask compat librdkafka --server {bin}/chronik-server"),
-    Step::released("librdkafka-3", 90, "cargo xtask compat librdkafka --nodes 3 --server {bin}/chronik-server"),
-    Step::released("schemathesis", 30, "cargo xtask schemathesis --server {bin}/chronik-server"),
+    Step::released("java-1", 60, "cargo xtask compat java --server {server}"),
+    Step::released("java-3", 60, "cargo xtask compat java --nodes 3 --server {server}"),
+    Step::released("kafka-python-1", 45, "cargo xtask compat kafka-python --server {server}"),
+    Step::released("kafka-python-3", 45, "cargo xtask compat kafka-python --nodes 3 --server {server}"),
+    Step::released("librdkafka-1", 90, "cargo xtask compat librdkafka --server {server}"),
+    Step::released("librdkafka-3", 90, "cargo xtask compat librdkafka --nodes 3 --server {server}"),
+    Step::released("schemathesis", 30, "cargo xtask schemathesis --server {server}"),
 
     // The script confirms a regression with a rerun of its own.
-    Step::released("performance-produce", 20, "sh xtask/performance.sh {bin} {out} baseline produce-5k").without_rerun(),
-    Step::released("performance-topics", 20, "sh xtask/performance.sh {bin} {out} topics create-3-partitions").without_rerun(),
+    Step::released("performance-produce", 20, "sh xtask/performance.sh {bin} {server} {out} baseline produce-5k").without_rerun(),
+    Step::released("performance-topics", 20, "sh xtask/performance.sh {bin} {server} {out} topics create-3-partitions").without_rerun(),
+
+    Step::new("coverage", 90, "cargo xtask coverage --out {out}").without_rerun(),
 
     Step::released("soak", 30, "{bin}/chronik-chaos run everything --duration {n}s --out {out}")
         .in_tiers(&[Soak])
@@ -155,9 +159,15 @@ impl Step {
         Duration::from_secs_f64(minutes * 60.0)
     }
 
-    pub(super) fn command_line(&self, scale: f64, target_dir: &Path, out: &Path) -> String {
-        let amount = (f64::from(self.amount) * scale).round().max(1.0);
+    pub(super) fn command_line(&self, plan: &Plan, target_dir: &Path, out: &Path) -> String {
+        let amount = (f64::from(self.amount) * plan.scale).round().max(1.0);
+        let server = plan.server.as_deref().map(quote_path);
         self.command
+            .replace("{share}", &plan.scale.min(1.0).to_string())
+            .replace(
+                "{server}",
+                server.as_deref().unwrap_or("{bin}/chronik-server"),
+            )
             .replace("{n}", &amount.to_string())
             .replace("{bin}", "{target}/release")
             .replace("{target}", &quote_path(target_dir))
@@ -165,7 +175,7 @@ impl Step {
     }
 }
 
-fn quote_path(path: &Path) -> String {
+pub(super) fn quote_path(path: &Path) -> String {
     let text = path.to_string_lossy();
     if text
         .chars()

@@ -36,16 +36,20 @@ fn create_runner<'a>(root: &Path, table: &'a [Step]) -> Runner<'a> {
     }
 }
 
-fn create_state(root: &Path, id: &str) -> State {
-    let plan = Plan {
+fn create_test_plan(id: &str) -> Plan {
+    Plan {
         id: id.to_owned(),
         tier: Tier::Nightly,
         only: None,
         scale: 1.0,
+        server: None,
         checkout: CHECKOUT.to_owned(),
         machine: "test".to_owned(),
-    };
-    State::create(&root.join(id), plan).unwrap()
+    }
+}
+
+fn create_state(root: &Path, id: &str) -> State {
+    State::create(&root.join(id), create_test_plan(id)).unwrap()
 }
 
 fn run_table(root: &Path, id: &str, table: &[Step]) -> Outcome {
@@ -212,6 +216,23 @@ fn the_history_shows_new_failures_and_flaky_steps() {
 }
 
 #[test]
+fn figures_are_shown_next_to_those_of_earlier_runs() {
+    let root = create_root();
+    let root = root.path();
+    for (id, command) in [
+        ("one", r#"echo '{"p99": 1.5}' > {out}/figures.json"#),
+        ("torn", r#"echo '{"p99' > {out}/figures.json"#),
+        (
+            "two",
+            r#"echo '{"p99": 2, "unknown": null}' > {out}/figures.json"#,
+        ),
+    ] {
+        run_table(root, id, &[step("a", command)]).unwrap();
+    }
+    assert_contains(&read(root, "two/summary.md"), "| a | p99 | 2 | 1.5 | 1.5 |");
+}
+
+#[test]
 fn steps_have_unique_names_and_follow_the_builds_that_they_use() {
     for tier in [Tier::Pr, Tier::Nightly, Tier::Soak] {
         let mut earlier = Vec::new();
@@ -223,7 +244,7 @@ fn steps_have_unique_names_and_follow_the_builds_that_they_use() {
                 "{name}"
             );
             assert_eq!(
-                step.command.contains("{bin}"),
+                step.command.contains("{bin}") || step.command.contains("{server}"),
                 step.needs.contains(&"build"),
                 "{name}"
             );
@@ -240,11 +261,13 @@ fn only_selects_a_step_with_its_builds_and_scale_shortens_it() {
         Vec::from_iter(steps.iter().map(|step| step.name)),
         ["build", "soak"]
     );
-    let command = steps[1].command_line(0.5, Path::new("t"), Path::new("o"));
-    assert_eq!(
-        command,
-        "t/release/chronik-chaos run everything --duration 43200s --out o"
-    );
+    let plan = Plan {
+        scale: 0.5,
+        ..create_test_plan("run")
+    };
+    let command = steps[1].command_line(&plan, Path::new("t"), Path::new("o"));
+    assert_contains(&command, "t/release/chronik-chaos ");
+    assert_contains(&command, " --duration 43200s ");
     assert_eq!(format_duration(steps[1].time_limit(0.5)), "13h 30m");
     assert!(steps::select(STEPS, Tier::Pr, Some("soak")).is_err());
     assert!(

@@ -40,7 +40,7 @@ pub(crate) fn selftest(arguments: &SelftestArguments, options: &RunOptions) -> C
     };
     let campaign = Campaign::open("selftest", &options)?;
     let mut rows = Vec::new();
-    for case in cases {
+    for case in campaign.sample(cases, arguments.sample) {
         let row = test_mutant(&campaign, case, &options)?;
         output::line(row.summary());
         is_good &= row.is_caught();

@@ -103,7 +103,7 @@ fn names(results: &[CaseResult], is_wanted: impl Fn(Verdict) -> bool) -> Vec<&st
         .collect()
 }
 
-/// Results for Chronik are stored in the checkout; those for Apache Kafka are for comparison only.
+/// Only the results for this checkout's own server are stored in the checkout.
 fn save(suite: &str, options: &Options, results: &[CaseResult]) -> Outcome {
     let mut csv = String::from("case,result,seconds\n");
     for result in results {
@@ -115,9 +115,10 @@ fn save(suite: &str, options: &Options, results: &[CaseResult]) -> Outcome {
         ));
     }
     let mark = lists::mark(options.nodes);
-    let path = match options.target {
-        Target::Chronik => lists::dir(suite).join(format!("results{mark}.csv")),
-        Target::Kafka => step::work_dir("compat")?.join(format!("{suite}-kafka{mark}.csv")),
+    let path = match (options.target, &options.server) {
+        (Target::Chronik, None) => lists::dir(suite).join(format!("results{mark}.csv")),
+        (Target::Chronik, Some(_)) => step::work_dir("compat")?.join(format!("{suite}{mark}.csv")),
+        (Target::Kafka, _) => step::work_dir("compat")?.join(format!("{suite}-kafka{mark}.csv")),
     };
     Ok(fs::write(&path, csv).map_err(XtaskError::file("write", &path))?)
 }

@@ -139,6 +139,7 @@ impl TestEnv {
         let mut command = Command::new(chronikctl());
         command
             .env_clear()
+            .envs(crate::support::coverage_environment())
             .env("HOME", self.dir.path())
             .env("USER", "alice")
             .env(
