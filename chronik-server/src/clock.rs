@@ -7,16 +7,21 @@ use chronik_fault::{Fault, Planted};
 use crate::chaos::clock_offset_ms;
 
 /// Milliseconds since the Unix epoch, as in Kafka timestamps.
+pub fn wall_ms() -> i64 {
+    wall_us().div_euclid(1000)
+}
+
+/// Microseconds since the Unix epoch.
 #[expect(
     clippy::disallowed_methods,
     reason = "this is the one reader of the wall clock"
 )]
-pub fn wall_ms() -> i64 {
+pub fn wall_us() -> i64 {
     let since_epoch = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
-    let ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX);
-    ms.saturating_add(clock_offset_ms())
+    let us = i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX);
+    us.saturating_add(clock_offset_ms().saturating_mul(1000))
 }
 
 /// The monotonic time used by timers.

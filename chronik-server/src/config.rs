@@ -21,8 +21,8 @@ use definition::config_table;
 pub use definition::{Definition, Mutability, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
 pub use value::{
-    AutoRebalance, Bootstrap, DiscoveryMode, Endpoint, IoMode, LogFilter, LogFormat, Peer, Size,
-    SnapshotCompression, ValueError,
+    AutoRebalance, Bootstrap, CollectorUrl, DiscoveryMode, Endpoint, IoMode, LogFilter, LogFormat,
+    Peer, Size, SnapshotCompression, ValueError,
 };
 
 config_table! {
@@ -208,6 +208,14 @@ config_table! {
         level: LogFilter = "info", change Restart;
         /// Format of log lines: `human`, `json`, or `auto`, which is human on a terminal and JSON otherwise.
         format: LogFormat = "auto", change Restart;
+    }
+
+    /// Export of traces to an OpenTelemetry collector; see docs/tracing.md.
+    tracing: Tracing {
+        /// URL of a collector that accepts OTLP over HTTP, like `http://localhost:4318`; without a path, `/v1/traces` is added. Empty turns tracing off.
+        endpoint: Option<CollectorUrl> = "", change Restart;
+        /// Fraction of requests that are traced. For an admin call with a `traceparent` header the caller decides instead, also at 0.
+        sample_ratio: f64 = "0.01", range "0" to "1", change Restart;
     }
 }
 

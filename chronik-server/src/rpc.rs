@@ -1,6 +1,7 @@
 //! Requests between nodes other than Raft messages, such as bootstrap probes, joins and forwarded proposals.
 
 mod description;
+mod traced;
 mod types;
 
 use std::sync::Arc;
@@ -12,10 +13,12 @@ use chronik_core::feature::{FeatureLevel, LevelRange};
 use chronik_core::ids::{GroupUid, NodeId};
 use chronik_core::wire::{Reader, WireError, Writer};
 
-use crate::peer::Peers;
+use crate::peer::{CallError, Peers};
 use crate::storage::DirectoryId;
+use crate::telemetry::traces::{ErrorName, Span, TraceContext, VariantName};
 
 pub(crate) use description::NodeDescription;
+pub(crate) use traced::split_context;
 pub(crate) use types::{CleanLog, LeaderAndIsr, LostEntries};
 pub use types::{Quorum, QuorumMember};
 
@@ -128,8 +131,37 @@ const VERSION: u8 = 2;
 impl Request {
     /// Sends the request to a node; none without a readable reply in time.
     pub(crate) async fn send(&self, peers: &Peers, to: NodeId, timeout: Duration) -> Option<Reply> {
-        let reply = peers.call(to, self.encode(), timeout).await.ok()?;
-        Reply::decode(&reply).ok()
+        self.call(peers, to, timeout).await.ok().flatten()
+    }
+
+    /// Like [`Request::send`], with the reason why no reply arrived. The receiver continues the current trace.
+    pub(crate) async fn call(
+        &self,
+        peers: &Peers,
+        to: NodeId,
+        timeout: Duration,
+    ) -> Result<Option<Reply>, CallError> {
+        let span = Span::for_call(format_args!("peer/{}", VariantName(self)));
+        span.set_number("chronik.peer.id", to.0);
+        let send = |request, timeout| peers.call(to, request, timeout);
+        let sent = traced::send_with_context(span.context(), self.encode(), timeout, send);
+        let reply = span.run(sent).await;
+        let reply = reply.map(|reply| Reply::decode(&reply).ok());
+        match &reply {
+            Ok(Some(reply)) => reply.record_failure(&span),
+            Ok(None) => span.fail("UNREADABLE_REPLY"),
+            Err(error) => span.fail(ErrorName(error)),
+        }
+        reply
+    }
+
+    /// Starts the receiver's span, if the sender traces the request.
+    pub(crate) fn start_span(&self, parent: Option<TraceContext>, from: NodeId) -> Span {
+        let start =
+            |parent| Span::for_remote_parent(format_args!("peer/{}", VariantName(self)), parent);
+        let span = parent.map(start).unwrap_or_default();
+        span.set_number("chronik.peer.id", from.0);
+        span
     }
 
     /// Whether a node that is not a member may send it: to join, or to learn that it was removed.
@@ -276,6 +308,13 @@ impl Request {
 }
 
 impl Reply {
+    /// Fails the request's span if this reply is a refusal.
+    pub(crate) fn record_failure(&self, span: &Span) {
+        if matches!(self, Reply::NotLeader(_) | Reply::Rejected(_)) {
+            span.fail(ErrorName(self));
+        }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Writer::new();
         out.u8(VERSION);

@@ -48,6 +48,7 @@ mod state_limits;
 mod steady_state;
 mod storage;
 mod topic_configs;
+mod traces;
 mod upgrade;
 mod validation;
 mod wal_tools;

@@ -131,10 +131,10 @@ impl Fanout {
         let request = PeerRequest {
             request: Some(request.into_request()),
         };
-        let request = Request::Admin(request.encode_to_vec().into()).encode();
-        let reply = self.peers.call(node, request, timeout).await;
+        let request = Request::Admin(request.encode_to_vec().into());
+        let reply = request.call(&self.peers, node, timeout).await;
         let reply = reply.map_err(|error| unreachable_node(node, &error))?;
-        let Ok(Reply::Admin(response)) = Reply::decode(&reply) else {
+        let Some(Reply::Admin(response)) = reply else {
             let message = format!("node {node} is starting");
             return Err(AdminError::new(Code::NotReady, message));
         };

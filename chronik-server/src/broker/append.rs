@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::{AppendError, Appended};
 use crate::shard::event::Append;
+use crate::telemetry::traces::PhaseStart;
 
 /// An in-flight append. Dropping it discards the result but does not cancel the append.
 #[derive(Debug)]
@@ -26,6 +27,13 @@ pub struct Appends {
 impl Appends {
     pub(crate) fn into_batches(self) -> Vec<Append> {
         self.batches
+    }
+
+    /// Has the shard note when it takes the batches pushed so far from its inbox, which it does in one step.
+    pub fn note_dequeue(&mut self, start: PhaseStart) {
+        if let Some(first) = self.batches.first_mut() {
+            first.dequeued = start;
+        }
     }
 
     /// Batches pushed from now on are rejected unless their partition has this leader epoch.
@@ -56,6 +64,7 @@ impl Appends {
             batch: bytes,
             acks,
             expected_epoch: self.expected_epoch,
+            dequeued: PhaseStart::default(),
             reply: sender,
         });
         Ok(PendingAppend { reply })

@@ -13,6 +13,7 @@ use super::{Bounds, ReadError, ReadPartition, ReadSession, Source};
 use crate::shard::ShardRouter;
 use crate::shard::event::{Data, DataEvent, Found, Read, Waiter};
 use crate::telemetry::metrics::{FetchPhase, Metrics, Operation};
+use crate::telemetry::traces::Span;
 
 #[derive(Clone, Copy, Debug)]
 pub struct FetchLimits {
@@ -63,21 +64,25 @@ impl Fetcher {
         partitions: Vec<ReadPartition>,
         limits: FetchLimits,
         read_session: &mut ReadSession,
+        span: &Span,
     ) -> Vec<Result<Fetched, ReadError>> {
         let deadline = Instant::now() + limits.max_wait;
         loop {
             let may_wait =
                 !limits.max_wait.is_zero() && limits.min_bytes > 0 && Instant::now() < deadline;
             let waiter = may_wait.then(|| Waiter::new(limits.min_bytes as u64));
+            span.start_phase("fetch.plan");
             let found = self
                 .plan_reads(&partitions, limits.source, limits.max_bytes, waiter.clone())
                 .await;
 
             let Some(waiter) = waiter.filter(|waiter| !waiter.is_satisfied()) else {
+                span.start_phase("fetch.read");
                 return self.load(found, &partitions, read_session).await;
             };
             // After a wakeup or a timeout, read again, the last time without a waiter. This node may have lost
             // leadership since the first read, so it has to check again.
+            span.start_phase("fetch.wait");
             let waiting_since = Instant::now();
             let waiting = self.metrics.fetch.waiting.raise();
             let _ = tokio::time::timeout_at(deadline, waiter.woken()).await;

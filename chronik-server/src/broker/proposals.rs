@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use chronik_core::catalog::{CatalogError, Command, Origin, Outcome, Proposal};
+use chronik_core::catalog::{CatalogError, Command, Origin, Outcome, Proposal, TopicOutcome};
 use chronik_core::feature::LevelRange;
 use chronik_core::ids::NodeId;
 use tokio::sync::oneshot;
@@ -19,6 +19,7 @@ use crate::rpc::{LEVELS_REQUIRED, Reply, Request};
 use crate::shard::ShardRouter;
 use crate::shard::event::ControlEvent;
 use crate::storage::DirectoryId;
+use crate::telemetry::traces::{ErrorName, Span, VariantName};
 
 /// A commit takes milliseconds; after this long the proposal may have been lost in a leader failure.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,10 +76,15 @@ impl Proposals {
             reply,
         });
         let proposal = Proposal { origin, command };
-        match timeout_at(deadline, self.send_until_applied(&proposal, outcome)).await {
-            Ok(result) => result,
-            Err(_) => Err(ProposeError::TimedOut),
-        }
+        let span = Span::for_operation("metadata/propose");
+        span.set_text("chronik.metadata.command", VariantName(&proposal.command));
+        let applied = timeout_at(deadline, self.send_until_applied(&proposal, outcome, &span));
+        let result = span
+            .run(applied)
+            .await
+            .unwrap_or(Err(ProposeError::TimedOut));
+        record_failure(&span, &result);
+        result
     }
 
     /// Proposes a command that either succeeds without a result or is rejected.
@@ -158,10 +164,12 @@ impl Proposals {
         &self,
         proposal: &Proposal,
         mut outcome: oneshot::Receiver<Outcome>,
+        span: &Span,
     ) -> Result<Outcome, ProposeError> {
         let mut leaders = self.metadata.leader_changes();
         loop {
             leaders.mark_unchanged();
+            span.start_phase("propose.send");
             let (pause, is_sent) = match self.send(proposal).await {
                 Ok(()) => (RESEND_INTERVAL, true),
                 Err(ProposeError::NotLeader(_) | ProposeError::TimedOut) => {
@@ -169,6 +177,10 @@ impl Proposals {
                 }
                 Err(error) => return Err(error),
             };
+            span.start_phase(match is_sent {
+                true => "propose.commit",
+                false => "propose.backoff",
+            });
             tokio::select! {
                 outcome = &mut outcome => return outcome.map_err(|_| ProposeError::Stopping),
                 Ok(()) = leaders.changed(), if !is_sent => {}
@@ -217,12 +229,8 @@ impl Proposals {
     }
 
     async fn forward(&self, leader: NodeId, proposal: &Proposal) -> Result<(), ProposeError> {
-        let request = Request::Propose(proposal.clone()).encode();
-        let response = self.peers.call(leader, request, FORWARD_TIMEOUT).await;
-        match response
-            .ok()
-            .and_then(|response| Reply::decode(&response).ok())
-        {
+        let request = Request::Propose(proposal.clone());
+        match request.send(&self.peers, leader, FORWARD_TIMEOUT).await {
             Some(Reply::Accepted) => Ok(()),
             Some(Reply::NotLeader(leader)) => Err(ProposeError::NotLeader(leader)),
             Some(Reply::Rejected(reason))
@@ -233,5 +241,20 @@ impl Proposals {
             Some(Reply::Rejected(_)) => Err(ProposeError::DiskFull),
             _ => Err(ProposeError::TimedOut),
         }
+    }
+}
+
+fn record_failure(span: &Span, result: &Result<Outcome, ProposeError>) {
+    match result {
+        Err(error) => span.fail(ErrorName(error)),
+        Ok(Outcome::Rejected(error)) => span.fail(ErrorName(error)),
+        Ok(Outcome::Topics(topics)) => {
+            for topic in topics {
+                if let TopicOutcome::Rejected(error) = topic {
+                    span.fail(ErrorName(error));
+                }
+            }
+        }
+        Ok(_) => {}
     }
 }

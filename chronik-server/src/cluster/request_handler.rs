@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::broker::Broker;
 use crate::peer::{GroupMessage, Inbox, Liveness};
-use crate::rpc::{BootstrapState, NodeDescription, Reply, Request};
+use crate::rpc::{self, BootstrapState, NodeDescription, Reply, Request};
 use crate::shard::{NodeUpdate, ShardRouter};
 
 /// Handles an encoded admin request that another node forwarded. The admin API is in a higher layer, so `node`
@@ -103,7 +103,8 @@ impl Inbox for PeerRequestHandler {
     }
 
     fn call(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let request = match Request::decode(&request) {
+        let (parent, request) = rpc::split_context(&request);
+        let request = match Request::decode(request) {
             Ok(request) => request,
             Err(error) => {
                 let message = format!("cannot decode the request: {error}");
@@ -125,8 +126,9 @@ impl Inbox for PeerRequestHandler {
         }
         let (broker, shard) = (services.broker.clone(), services.shard.clone());
         let admin = services.admin.clone();
-        async move {
-            let reply = match request {
+        let span = request.start_span(parent, from);
+        let reply = span.run(async move {
+            match request {
                 Request::Probe { .. } => unreachable!("probes are handled above"),
                 Request::LeaderAndIsr(updates) => {
                     shard.deliver_update(from, NodeUpdate::LeaderAndIsr(updates));
@@ -181,7 +183,11 @@ impl Inbox for PeerRequestHandler {
                         .await;
                     index.map_or(Reply::NotLeader(None), Reply::HeldIndex)
                 }
-            };
+            }
+        });
+        async move {
+            let reply = reply.await;
+            reply.record_failure(&span);
             Ok(reply.encode())
         }
         .boxed()

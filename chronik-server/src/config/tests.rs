@@ -146,6 +146,29 @@ fn an_unknown_variable_is_a_warning() {
 }
 
 #[test]
+fn tracing_needs_a_plain_http_url_and_a_fraction() {
+    let file = |url: &str| format!("tracing.endpoint = \"{url}\"");
+    for (given, used) in [
+        ("http://collector:4318", "http://collector:4318/v1/traces"),
+        ("http://[::1]:4318/otlp", "http://[::1]:4318/otlp"),
+    ] {
+        let endpoint = accepted(&file(given)).tracing.endpoint;
+        assert_eq!(endpoint.expect("a URL").to_string(), used);
+    }
+    for (given, expected) in [
+        ("https://collector:4318", "TLS is not supported"),
+        ("http://me:pw@collector", "OTEL_EXPORTER_OTLP_HEADERS"),
+        ("collector:4318", "like http://localhost:4318"),
+        ("http://collector:0", "like http://localhost:4318"),
+        ("http://", "like http://localhost:4318"),
+    ] {
+        assert!(rejection(&file(given)).contains(expected), "{given}");
+    }
+    assert!(rejection("tracing.sample_ratio = 1.5").contains("between 0 and 1"));
+    assert!(rejection("tracing.sample_ratio = nan").contains("like 0.01"));
+}
+
+#[test]
 fn quantities_carry_units() {
     let config = accepted("[wal]\nsegment_size = \"64 MiB\"\nlinger_max = \"2ms\"\n");
     assert_eq!(config.wal.segment_size, Size(64 << 20));
@@ -388,6 +411,14 @@ fn docs_are_deterministic_and_cover_every_key() {
 }
 
 proptest! {
+    #[test]
+    fn an_accepted_collector_url_parses_to_itself(rest in "[a-c0-9:/@.%#? \\[\\]é]{0,16}") {
+        let parse = <CollectorUrl as value::Value>::parse;
+        if let Ok(url) = parse(&format!("http://{rest}")) {
+            prop_assert_eq!(parse(&url.to_string()), Ok(url));
+        }
+    }
+
     #[test]
     fn no_file_and_no_value_panics(file in any_file(), path in any_path(), text in "\\PC{0,24}") {
         let _ = load(&file, &[("CHRONIK_RAFT_TICK", &text)], &[(path, &text)]);

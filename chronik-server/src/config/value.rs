@@ -87,6 +87,10 @@ pub struct Endpoint {
     port: u16,
 }
 
+/// The URL to which traces are posted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CollectorUrl(String);
+
 /// Another node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Peer {
@@ -266,6 +270,12 @@ impl fmt::Display for Endpoint {
     }
 }
 
+impl fmt::Display for CollectorUrl {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
 impl fmt::Display for Peer {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}@{}", self.id, self.endpoint)
@@ -314,6 +324,25 @@ macro_rules! integer_value {
 }
 
 integer_value!(u16, u32, u64);
+
+impl Value for f64 {
+    const KIND: Kind = Kind {
+        name: "number",
+        placeholder: "NUMBER",
+        literal: Literal::Bare,
+    };
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        let number = text.parse().ok().filter(|number: &f64| number.is_finite());
+        number.ok_or(ValueError::Syntax {
+            expected: "a number like 0.01",
+        })
+    }
+
+    fn compare(&self, other: &Self) -> Option<Ordering> {
+        self.partial_cmp(other)
+    }
+}
 
 impl Value for Duration {
     const KIND: Kind = Kind {
@@ -403,6 +432,41 @@ impl Value for Endpoint {
             None => plain_host(host),
         };
         host.map(|host| Self { host, port }).ok_or(rejection)
+    }
+}
+
+impl Value for CollectorUrl {
+    const KIND: Kind = Kind {
+        name: "URL",
+        placeholder: "URL",
+        literal: Literal::Quoted,
+    };
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        let reject = |expected| Err(ValueError::Syntax { expected });
+        let syntax = "a URL like http://localhost:4318";
+        let Ok(mut url) = reqwest::Url::parse(text) else {
+            return reject(syntax);
+        };
+        if url.scheme() == "https" {
+            return reject(
+                "an http:// URL: TLS is not supported; export to a local collector, which can forward over TLS",
+            );
+        }
+        // The configuration is shown to operators and copied into support bundles.
+        if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
+            return reject(
+                "a URL without credentials or a query; put credentials into OTEL_EXPORTER_OTLP_HEADERS",
+            );
+        }
+        if url.path() == "/" {
+            url.set_path("/v1/traces");
+        }
+        let is_uri = url.as_str().parse::<hyper::Uri>().is_ok();
+        match url.scheme() == "http" && url.port() != Some(0) && is_uri {
+            true => Ok(Self(url.into())),
+            false => reject(syntax),
+        }
     }
 }
 

@@ -235,8 +235,12 @@ impl ConnectionState {
             self.active_at,
             frame.reservation,
         );
-        self.in_flight
-            .push(dispatch::start(context, body, &mut self.order));
+        let span = context.span().clone();
+        let mut reply = dispatch::start(context, body, &mut self.order);
+        if span.is_sampled() {
+            reply = Box::pin(span.run(reply));
+        }
+        self.in_flight.push(reply);
         Ok(())
     }
 

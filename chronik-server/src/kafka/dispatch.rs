@@ -107,10 +107,12 @@ macro_rules! apis {
             let committed = matches!(body, Body::OffsetFetch(_)).then(|| order.committed());
             match body {
                 Body::Metadata(_) if api::metadata::is_refresh_on_isolated_node(&context) => {
+                    context.span().fail("ISOLATED");
                     Box::pin(std::future::ready(Outcome::Close(CloseReason::Isolated)))
                 }
                 Body::Produce(request) => api::produce::start(context, request, order),
                 Body::Fetch(request) => {
+                    context.span().start_phase("fetch.queue");
                     let permit = order.queue();
                     Box::pin(async move { api::fetch::handle(context, request, permit.await).await })
                 }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use crate::broker::Broker;
 use crate::coordinator::CoordinatorHandle;
 use crate::telemetry::metrics::ErrorNumber;
+use crate::telemetry::traces::{ErrorName, Span};
 
 use super::KafkaContext;
 use super::budget::Reservation;
@@ -38,6 +39,7 @@ pub(super) struct RequestContext {
     api: ApiKey,
     header: Header,
     arrived_at: Instant,
+    span: Span,
     _reservation: Reservation,
 }
 
@@ -50,12 +52,14 @@ impl RequestContext {
         arrived_at: Instant,
         reservation: Reservation,
     ) -> Self {
+        let span = start_span(&client, api, &header, arrived_at);
         RequestContext {
             kafka,
             client,
             api,
             header,
             arrived_at,
+            span,
             _reservation: reservation,
         }
     }
@@ -76,6 +80,10 @@ impl RequestContext {
         self.arrived_at
     }
 
+    pub(super) fn span(&self) -> &Span {
+        &self.span
+    }
+
     pub(super) fn version(&self) -> i16 {
         self.header.version
     }
@@ -93,6 +101,7 @@ impl RequestContext {
         if error != ErrorCode::None {
             let errors = &self.kafka.metrics().kafka.errors;
             errors.at(ErrorNumber(error.number())).increment();
+            self.span.fail(ErrorName(&error));
         }
     }
 
@@ -112,4 +121,19 @@ impl Drop for RequestContext {
             .observe(self.arrived_at.elapsed());
         metrics.requests_in_flight.add(-1);
     }
+}
+
+fn start_span(client: &Client, api: ApiKey, header: &Header, arrived_at: Instant) -> Span {
+    let span = Span::for_request(format_args!("kafka/{api:?}"), arrived_at.into_std());
+    if span.is_sampled() {
+        span.set_text("messaging.system", "kafka");
+        span.set_text("messaging.operation.name", format_args!("{api:?}"));
+        if let Some(client_id) = &header.client_id {
+            span.set_text("messaging.client.id", client_id);
+        }
+        span.set_text("client.address", client.address.ip());
+        span.set_number("client.port", client.address.port());
+        span.set_number("chronik.api.version", header.version);
+    }
+    span
 }

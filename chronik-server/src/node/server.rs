@@ -40,6 +40,7 @@ use crate::storage::data_dir::{DataDir, DataDirError, Identity};
 use crate::storage::snapshot::Restored;
 use crate::telemetry::logging::LogControl;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::traces::Exporter;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
@@ -113,6 +114,10 @@ pub async fn run(
     let data_dir = Arc::new(data_dir);
     let (peer_context, transport) =
         PeerContext::new(&config, &identity, &listeners.addresses, caps, &metrics);
+    let cluster = peer_context.cluster_identity.subscribe();
+    let cluster_id = move || cluster.borrow().cluster_id.clone();
+    let traces =
+        Exporter::start(&config, metrics.clone(), cluster_id).map_err(ServerError::System)?;
     let mut discovery = Discovery::new(
         &config,
         data_dir.clone(),
@@ -256,6 +261,9 @@ pub async fn run(
         shard.stop().await;
         _ = tokio::task::spawn_blocking(move || started.thread.join()).await;
         closing.send_replace(true);
+        if let Some(traces) = traces {
+            traces.stop().await;
+        }
     };
     tokio::select! {
         () = drain => info!("stopped"),

@@ -53,7 +53,7 @@ pub(super) const CALLS: usize = 1024;
 /// Maximum number of requests of one peer that are handled concurrently.
 pub(super) const CALLS_SERVED: usize = 1024;
 /// Maximum size of a request or response.
-pub(super) const CALL_BYTES: usize = 32 << 20;
+pub(crate) const CALL_BYTES: usize = 32 << 20;
 /// Maximum number of responses queued for sending.
 pub(super) const RESPONSES: usize = 2048;
 /// Maximum number of liveness signals queued for the failure detector.

@@ -24,6 +24,7 @@ use super::snapshot_source::Captured;
 use crate::peer::{GroupMessage, Liveness};
 use crate::rpc::Quorum;
 use crate::telemetry::metrics::EventKind;
+use crate::telemetry::traces::PhaseStart;
 
 /// The closed list of events that a shard handles.
 #[derive(Debug)]
@@ -243,6 +244,8 @@ pub(crate) struct Append {
     pub(crate) acks: Acks,
     /// The batch is rejected in any other leader epoch.
     pub(crate) expected_epoch: Option<i32>,
+    /// For a traced request: when the shard took the batch from its inbox.
+    pub(crate) dequeued: PhaseStart,
     pub(crate) reply: oneshot::Sender<Result<Appended, AppendError>>,
 }
 

@@ -345,6 +345,7 @@ impl Shard {
 
     /// Queues a batch in its partition, which assigns its offset when it is drained.
     fn append(&mut self, append: Append) {
+        append.dequeued.note();
         let (bytes, max_bytes) = (append.batch.len(), self.settings.max_batch_bytes);
         let result = if bytes > max_bytes as usize {
             Err(AppendError::TooLarge { bytes, max_bytes })

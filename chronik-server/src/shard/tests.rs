@@ -95,6 +95,7 @@ fn append(replica: &mut Replica, producer: i64, sequence: i32, count: i32) {
             batch: bytes,
             acks: Acks::Leader,
             expected_epoch: None,
+            dequeued: Default::default(),
             reply,
         });
 }

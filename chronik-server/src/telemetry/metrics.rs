@@ -255,6 +255,16 @@ metrics_table! {
         damaged_replicas: Gauge = "chronik_wal_damaged_replicas";
     }
 
+    /// The export of traces.
+    trace: TraceMetrics {
+        /// Spans in requests that the collector accepted.
+        exported: Counter = "chronik_trace_spans_exported_total";
+        /// Spans that were lost because a request to the collector failed.
+        failed: Counter = "chronik_trace_spans_failed_total";
+        /// Spans that were dropped because the export queue was full.
+        dropped: Counter = "chronik_trace_spans_dropped_total";
+    }
+
     /// The process, sampled when the metrics are scraped.
     process: ProcessMetrics {
         /// CPU time used, user and system.

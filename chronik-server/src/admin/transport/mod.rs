@@ -8,6 +8,7 @@ mod http;
 mod methods;
 #[cfg(test)]
 mod tests;
+mod traces;
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -136,7 +137,7 @@ fn hold_until_sent(body: Body, busy: Busy) -> Body {
     }))
 }
 
-/// Authorizes and dispatches a request; gRPC and HTTP/JSON pass through the same check.
+/// Finds the method of a request and traces its call. Probes and scrapes are not traced.
 async fn respond(state: State, policy: &CrossSitePolicy, request: Request<Incoming>) -> Response {
     let headers = request.headers();
     let content_type = headers.get(CONTENT_TYPE);
@@ -146,6 +147,24 @@ async fn respond(state: State, policy: &CrossSitePolicy, request: Request<Incomi
         true => Method::at_grpc(path),
         false => Method::at(path),
     };
+    let span = method.map(|method| traces::start_span(method, is_grpc, headers));
+    let span = span.unwrap_or_default();
+    let response = span
+        .run(dispatch(state, policy, method, is_grpc, request))
+        .await;
+    traces::record_response(&span, is_grpc, &response);
+    response
+}
+
+/// Authorizes and dispatches a request; gRPC and HTTP/JSON pass through the same check.
+async fn dispatch(
+    state: State,
+    policy: &CrossSitePolicy,
+    method: Option<&Method>,
+    is_grpc: bool,
+    request: Request<Incoming>,
+) -> Response {
+    let headers = request.headers();
     let authorize = |method| AuthorizedCall::authorize(Caller::identify(headers), method, headers);
     let call = policy
         .check(&request)

@@ -10,6 +10,7 @@ use super::{batch, topic};
 use crate::broker::{
     Broker, FetchLimits, Fetched, GroupError, ReadError, ReadPartition, ReadSession, Source,
 };
+use crate::telemetry::traces::Span;
 
 const READ_BYTES: usize = 4 << 20;
 /// Retry interval for a partition whose leader is not ready; there is no notification when it is.
@@ -164,7 +165,7 @@ impl Loader<'_> {
         let mut results = self
             .broker
             .fetcher()
-            .fetch(vec![partition], limits, session)
+            .fetch(vec![partition], limits, session, &Span::default())
             .await;
         results.pop().expect("one result for one partition")
     }

@@ -23,6 +23,7 @@ use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 use crate::kafka::request_order::FetchPermit;
 use crate::telemetry::metrics::FetchPhase;
+use crate::telemetry::traces::ErrorName;
 pub(in crate::kafka) use request::FetchRequest;
 use request::{FetchPartition, FetchTopic, TopicKey};
 use response::{PartitionResponse, TopicResponse};
@@ -52,6 +53,7 @@ pub(in crate::kafka) async fn handle(
         && (request.session_id != 0 || request.session_epoch != 0);
     if continues_session {
         let error = ErrorCode::FetchSessionIdNotFound;
+        context.span().fail(ErrorName(&error));
         return Outcome::Respond(response::encode(
             context.header(),
             error,
@@ -61,7 +63,11 @@ pub(in crate::kafka) async fn handle(
         ));
     }
     let mut topics = fetch(&context, request, &mut permit.read_session).await;
+    context.span().start_phase("fetch.respond");
     let reservation = reserve_memory(&context, &mut topics);
+    if context.span().is_sampled() {
+        describe_response(&context, &topics);
+    }
     record_metrics(&context, &topics);
     let hints = topics
         .iter()
@@ -114,6 +120,22 @@ fn record_metrics(context: &RequestContext, topics: &[TopicResponse]) {
     }
 }
 
+fn describe_response(context: &RequestContext, topics: &[TopicResponse]) {
+    let span = context.span();
+    let rows = || topics.iter().flat_map(|topic| &topic.partitions);
+    if let [only] = topics {
+        if let Ok(topic) = find_topic(&context.broker().view(), &only.topic) {
+            span.set_text("messaging.destination.name", &topic.name);
+        }
+        if let [row] = &only.partitions[..] {
+            span.set_text("messaging.destination.partition.id", row.index);
+        }
+    }
+    span.set_number("chronik.partitions", rows().count());
+    let bytes: usize = rows().map(PartitionResponse::record_bytes).sum();
+    span.set_number("chronik.bytes", bytes);
+}
+
 async fn fetch(
     context: &RequestContext,
     request: FetchRequest,
@@ -161,7 +183,7 @@ async fn fetch(
     let mut fetched = context
         .broker()
         .fetcher()
-        .fetch(reads, limits, read_session)
+        .fetch(reads, limits, read_session, context.span())
         .await
         .into_iter();
     let mut response = |row: Row| match row {

@@ -26,6 +26,7 @@ use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 use crate::kafka::request_order::RequestOrder;
 use crate::telemetry::metrics::{Operation, ProducePhase};
+use crate::telemetry::traces::Span;
 pub(in crate::kafka) use request::ProduceRequest;
 use request::{PartitionData, TopicData};
 use response::{PartitionResponse, TopicResponse};
@@ -45,6 +46,7 @@ pub(in crate::kafka) fn start(
     request: ProduceRequest,
     order: &mut RequestOrder,
 ) -> Reply {
+    context.span().start_phase("produce.check");
     let timeout = Duration::from_millis(request.timeout_ms.clamp(0, MAX_TIMEOUT_MS) as u64);
     let deadline = Instant::now() + timeout;
     let acks = request.acks;
@@ -73,7 +75,11 @@ async fn respond(
     progress: Vec<Progress>,
     deadline: Instant,
 ) -> Outcome {
+    if context.span().is_sampled() {
+        describe_request(context.span(), acks, &topics, &progress);
+    }
     let responses = await_acks(&context, topics, progress, deadline).await;
+    context.span().start_phase("produce.respond");
     let latency = &context.kafka().metrics().produce.latency;
     latency
         .at(ProducePhase::Total)
@@ -90,6 +96,30 @@ async fn respond(
         true => Outcome::Silent,
         false => Outcome::Close(CloseReason::FailedWithoutAck),
     }
+}
+
+fn describe_request(span: &Span, acks: i16, topics: &[TopicRows], progress: &[Progress]) {
+    let (mut records, mut bytes) = (0, 0);
+    for row in progress {
+        if let Progress::Pending(pending) = row {
+            records += pending.records;
+            bytes += pending.bytes;
+        }
+    }
+    if let [(name, _)] = topics {
+        span.set_text("messaging.destination.name", name);
+    }
+    if let [
+        Progress::Pending(Pending { index, .. })
+        | Progress::Rejected(PartitionResponse { index, .. }),
+    ] = progress
+    {
+        span.set_text("messaging.destination.partition.id", index);
+    }
+    span.set_number("messaging.batch.message_count", records);
+    span.set_number("chronik.partitions", progress.len());
+    span.set_number("chronik.bytes", bytes);
+    span.set_number("chronik.acks", acks);
 }
 
 /// The state of a partition until its response is ready.
@@ -153,6 +183,8 @@ fn submit(context: &RequestContext, rows: Vec<Row>, now_ms: i64) -> Vec<Progress
         Err(response) => Progress::Rejected(response),
     });
     let progress = progress.collect();
+    context.span().start_phase("produce.queue");
+    appends.note_dequeue(context.span().add_phase("produce.commit"));
     context.broker().append(appends);
     let latency = &context.kafka().metrics().produce.latency;
     latency
