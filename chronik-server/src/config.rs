@@ -22,7 +22,7 @@ pub use definition::{Definition, Mutability, Section};
 pub use layers::{ConfigError, Loaded, Origin, Problem, Setting, Sources};
 pub use value::{
     AutoRebalance, Bootstrap, CollectorUrl, DiscoveryMode, Endpoint, IoMode, LogFilter, LogFormat,
-    Peer, Size, SnapshotCompression, ValueError,
+    PartitionSeries, Peer, Size, SnapshotCompression, ValueError,
 };
 
 config_table! {
@@ -200,6 +200,20 @@ config_table! {
         check_interval: Duration = "15s", range "100ms" to "1h", change Restart;
         /// Memory for the keys of one compaction pass; a partition with more keys in one full segment is not compacted.
         dedupe_buffer_bytes: Size = "64MiB", range "1MiB" to "64GiB", change Restart;
+    }
+
+    /// The number of series on `/metrics`; `chronik_metrics_omitted` reports what these limits leave out.
+    metrics: MetricLimits {
+        /// Maximum number of topics with series of their own, five each. Those with the most bytes stored, produced and consumed on this node are kept.
+        max_topics: u32 = "2000", range "0" to "100000", change Restart;
+        /// Which of the partitions that this node leads have series for their ISR size and follower lag: `problems` (the under-replicated ones), `all` or `none`. The metadata log always has them.
+        partitions: PartitionSeries = "problems", change Restart;
+        /// Maximum number of such partitions. Those that lack the most replicas, then those with the longest follower lag, are kept.
+        max_partitions: u32 = "500", range "0" to "100000", change Restart;
+        /// Maximum number of pairs of consumer group and topic with series for their lag; 0 turns the measurement off. Those with the most records of lag are kept. A group whose name is longer than 1024 bytes has none.
+        max_consumer_lags: u32 = "2000", range "0" to "100000", change Restart;
+        /// Time between two measurements of consumer lag. After a slow measurement the pause is ten times its duration, up to one minute.
+        consumer_lag_interval: Duration = "5s", range "100ms" to "1h", change Restart;
     }
 
     /// Logging to standard error.

@@ -9,6 +9,8 @@ use chronik_core::catalog::{Catalog, Node, Partition};
 use chronik_core::ids::{GroupUid, NodeId};
 use imbl::OrdMap;
 
+use crate::telemetry::metrics::Counter;
+
 /// Apache Kafka takes as long to notice that a broker is gone.
 const ADVERTISED_AFTER_FAILURE: Duration = Duration::from_secs(9);
 
@@ -30,6 +32,29 @@ pub struct GroupStatus {
     packed: AtomicU64,
     /// Nodes that the leader reports as out of sync. Almost always empty, and locked only briefly.
     lagging: Mutex<Vec<NodeId>>,
+    /// The followers that lack entries; empty unless this node is the leader.
+    follower_lags: Mutex<Vec<FollowerLag>>,
+    /// The size of this node's replica.
+    size_bytes: AtomicU64,
+    /// Client traffic on this node. It outlives the local replica, so the totals of a topic never decrease.
+    produced: Traffic,
+    fetched: Traffic,
+}
+
+/// How far a follower is behind its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FollowerLag {
+    pub(crate) node: NodeId,
+    pub(crate) entries: u64,
+    /// The age of the oldest of those entries.
+    pub(crate) age: Duration,
+}
+
+/// Bytes and records in one direction since the process started.
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) bytes: Counter,
+    pub(crate) records: Counter,
 }
 
 /// A leader and its epoch, as reported to clients.
@@ -150,12 +175,44 @@ impl GroupStatus {
         }
     }
 
+    pub(crate) fn follower_lags(&self) -> Vec<FollowerLag> {
+        let lags = self.follower_lags.lock();
+        lags.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_follower_lags(&self, lags: Vec<FollowerLag>) {
+        *(self.follower_lags.lock()).unwrap_or_else(PoisonError::into_inner) = lags;
+    }
+
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.size_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_size_bytes(&self, bytes: u64) {
+        self.size_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn produced(&self) -> &Traffic {
+        &self.produced
+    }
+
+    pub(crate) fn fetched(&self) -> &Traffic {
+        &self.fetched
+    }
+
     /// Only the owner of the group publishes.
     pub(crate) fn publish(&self, epoch: i32, node: Option<NodeId>) {
         let node = node.map_or(0, |node| node.0 + 1);
         let packed = (u64::from(epoch as u32) << 32)
             | u64::from(u32::try_from(node).expect("node ids fit 32 bits"));
         self.packed.store(packed, Ordering::Release);
+    }
+}
+
+impl Traffic {
+    pub(crate) fn add(&self, bytes: u64, records: u64) {
+        self.bytes.add(bytes);
+        self.records.add(records);
     }
 }
 

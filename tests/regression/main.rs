@@ -35,6 +35,7 @@ mod full_disk;
 mod hostile_clients;
 mod idempotent_producers;
 mod many_topics;
+mod metrics;
 mod mirror_maker;
 mod pipelining;
 mod produce_fetch;

@@ -28,7 +28,7 @@ const FROM_ALL: i16 = -1;
 #[ignore = "full: slow"]
 fn clients_of_three_libraries_rarely_get_not_leader_errors() {
     const BATCHES: u64 = 3_000;
-    const NOT_LEADER: &str = r#"chronik_kafka_errors_total{error="6"}"#;
+    const NOT_LEADER: &str = r#"chronik_kafka_errors_total{error="NOT_LEADER_OR_FOLLOWER"}"#;
     let dir = test_dir();
     let mut cluster = ChronikOptions::new(server(), dir.path())
         .cluster(ALL.len())

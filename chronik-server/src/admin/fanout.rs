@@ -164,7 +164,7 @@ impl Fanout {
         timeout: Duration,
         is_target: impl Fn(NodeId) -> bool,
     ) -> Result<Responses<C::Response>, AdminError> {
-        let liveness = self.inspect().await?.liveness;
+        let liveness = self.liveness().await?;
         let mut calls = Vec::new();
         for node in self.members() {
             if node == self.local_id() || !is_target(node) {

@@ -240,7 +240,7 @@ impl LocalNode {
         }
     }
 
-    fn disk(&self) -> Disk {
+    pub(super) fn disk(&self) -> Disk {
         let path = &self.info.data_dir;
         let (total_bytes, free_bytes, available_bytes) = rustix::fs::statvfs(path)
             .map(|stat| [stat.f_blocks, stat.f_bfree, stat.f_bavail].map(|n| n * stat.f_frsize))

@@ -12,6 +12,7 @@ mod local_node;
 mod names;
 mod readiness;
 mod service;
+mod statistics;
 mod transport;
 
 use std::sync::Arc;

@@ -126,6 +126,26 @@ impl Offsets {
         response.await.unwrap_or_else(|_| vec![None; count])
     }
 
+    /// Returns, in order, the newest record timestamp in the log entry at each offset, where there is one. It reads only
+    /// the log's index, never records.
+    pub async fn timestamps_at(&self, positions: Vec<(GroupUid, u64)>) -> Vec<Option<i64>> {
+        let count = positions.len();
+        if count == 0 {
+            return Vec::new();
+        }
+        let (reply, response) = oneshot::channel();
+        self.shard.send(Query::Locate { positions, reply });
+        let Ok(plans) = response.await else {
+            return vec![None; count];
+        };
+        let read = move || {
+            let timestamps = plans.iter().map(chronik_wal::Plan::first_timestamp);
+            timestamps.collect::<Vec<_>>()
+        };
+        let timestamps = tokio::task::spawn_blocking(read).await;
+        timestamps.unwrap_or_else(|_| vec![None; count])
+    }
+
     pub async fn producers(&self, group: GroupUid) -> Result<Vec<(i64, Producer)>, GroupError> {
         let (reply, response) = oneshot::channel();
         self.shard.send(Query::Producers { group, reply });

@@ -131,6 +131,17 @@ pub enum AutoRebalance {
     Replicas,
 }
 
+/// Which partitions have series of their own in the metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartitionSeries {
+    /// The under-replicated ones.
+    Problems,
+    /// All that the node leads.
+    All,
+    /// Only the metadata log.
+    None,
+}
+
 /// Where the addresses of other nodes come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiscoveryMode {
@@ -506,6 +517,7 @@ macro_rules! enum_value {
 enum_value!(IoMode, "auto, direct or buffered", "MODE", "auto" => Auto, "direct" => Direct, "buffered" => Buffered);
 enum_value!(Bootstrap, "majority or all", "NODES", "majority" => Majority, "all" => All);
 enum_value!(AutoRebalance, "off, leaders or replicas", "MODE", "off" => Off, "leaders" => Leaders, "replicas" => Replicas);
+enum_value!(PartitionSeries, "problems, all or none", "WHICH", "problems" => Problems, "all" => All, "none" => None);
 enum_value!(DiscoveryMode, "static or dns", "MODE", "static" => Static, "dns" => Dns);
 enum_value!(SnapshotCompression, "zstd, gzip or none", "CODEC", "zstd" => Zstd, "gzip" => Gzip, "none" => None);
 enum_value!(LogFormat, "auto, human or json", "FORMAT", "auto" => Auto, "human" => Human, "json" => Json);

@@ -165,8 +165,10 @@ pub async fn run(
         peers: peer_context.peers.clone(),
         coordinator: groups.clone(),
         snapshots,
+        metric_limits: config.metrics.clone(),
     });
     let watch = admin.clone().monitor_cluster(stopping.clone());
+    let consumer_lag = admin.clone().monitor_consumer_lag(stopping.clone());
     let rebalancer = Rebalancer::new(
         config.rebalance.clone(),
         admin.clone(),
@@ -216,6 +218,7 @@ pub async fn run(
     ));
     services.spawn(named("coordinator", coordinators.run(stopping.clone())));
     services.spawn(named("events", watch));
+    services.spawn(named("consumer-lag", consumer_lag));
     services.spawn(named("rebalancer", rebalancer.run(stopping.clone())));
     services.spawn(named("snapshots", snapshot_task.run(stopping.clone())));
     services.spawn(named("kafka-listener", async move {

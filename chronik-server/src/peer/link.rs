@@ -157,6 +157,7 @@ async fn run_failure_detector(
     let mut detector = FailureDetector::new(link.node(), failure_timeout, Instant::now());
     let mut breaker = Breaker::new();
     let mut is_congested = false;
+    shared.options().metrics.expose_peer(link.label());
     publish(shared, link, &breaker, is_congested);
     loop {
         let deadline = detector.deadline();
@@ -215,7 +216,10 @@ fn publish(shared: &Shared, link: &Link, breaker: &Breaker, is_congested: bool) 
     let set = |lane: Lane, state: State| {
         link.breakers[lane as usize].swap(state.number(), Ordering::Relaxed)
     };
-    set(Lane::Bulk, bulk);
+    if set(Lane::Bulk, bulk) == State::Closed.number() && bulk != State::Closed {
+        let trips = &shared.options().metrics.peer.breaker_trips;
+        trips.at(link.label()).increment();
+    }
     let before = set(Lane::Control, control);
     if before == State::Closed.number() && control != State::Closed {
         link.drop_queued(Lane::Control, shared);

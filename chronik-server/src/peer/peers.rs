@@ -19,7 +19,7 @@ use super::message::GroupMessage;
 use super::outbox::Batch;
 use super::transport::Links;
 use super::{Lane, Member};
-use crate::telemetry::metrics::{Metrics, PeerNode};
+use crate::telemetry::metrics::{Metrics, Operation, PeerNode};
 
 /// Why a message was rejected. It is lost; Raft resends what matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,8 +101,22 @@ impl Peers {
         request: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        self.send_request(to, RequestBody::Call(request), deadline)
-            .await
+        let started = Instant::now();
+        let result = self
+            .send_request(to, RequestBody::Call(request), deadline)
+            .await;
+        let (raft, io, peer) = (&self.metrics.raft, &self.metrics.io, PeerNode(to.0));
+        if result.is_ok() {
+            let elapsed = started.elapsed();
+            raft.rpc_latency.at(peer).observe(elapsed);
+            io.duration.at(Operation::PeerCall).observe(elapsed);
+        } else {
+            raft.rpc_errors.at(peer).increment();
+        }
+        if matches!(result, Err(CallError::TimedOut)) {
+            io.timeouts.at(Operation::PeerCall).increment();
+        }
+        result
     }
 
     /// The nodes that this one connects to.

@@ -127,6 +127,11 @@ pub(crate) enum Query {
         groups: Vec<GroupUid>,
         reply: oneshot::Sender<Vec<Option<Description>>>,
     },
+    /// A read plan for the entry at each of these offsets.
+    Locate {
+        positions: Vec<(GroupUid, u64)>,
+        reply: oneshot::Sender<Vec<chronik_wal::Plan>>,
+    },
     /// All state that is visible to operators.
     Inspect { reply: oneshot::Sender<Inspection> },
     /// The current state of the first few of these groups, for a snapshot.
@@ -223,7 +228,9 @@ impl Event {
                 ControlEvent::Stop { .. } => EventKind::Stop,
             },
             Event::Query(query) => match query {
-                Query::Describe { .. } | Query::Quorum { .. } => EventKind::Describe,
+                Query::Describe { .. } | Query::Locate { .. } | Query::Quorum { .. } => {
+                    EventKind::Describe
+                }
                 Query::Inspect { .. }
                 | Query::Capture { .. }
                 | Query::Liveness { .. }

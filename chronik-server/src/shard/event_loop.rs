@@ -68,6 +68,7 @@ struct Shard {
     checkpointer: Checkpointer,
     retention: Retention,
     compactor: Compactor,
+    reassignment_ages: gauges::ReassignmentAges,
     /// A buffer for the actions of one group, reused to avoid allocations.
     actions: Vec<Action<Ticket>>,
     /// Responses sent to clients at the end of the cycle.
@@ -319,6 +320,7 @@ impl Shard {
             Query::Describe { groups, reply } => {
                 _ = reply.send(reads::describe(&groups, replicas, index))
             }
+            Query::Locate { positions, reply } => _ = reply.send(reads::locate(&positions, index)),
             Query::Inspect { reply } => {
                 let has_slot = membership::has_free_slot(replicas, &self.is_alive());
                 let groups =
@@ -480,6 +482,10 @@ impl Shard {
             self.metadata.drop_abandoned_callers();
             self.shed_leadership();
             self.broadcast_updates();
+            gauges::publish_replicas(&self.replicas, self.log.index());
+            if let Some(catalog) = self.replicas.catalog() {
+                self.reassignment_ages.update(&self.metrics, catalog);
+            }
         }
         if tick.balance {
             self.step_elections(election::Event::BalanceLeaders);

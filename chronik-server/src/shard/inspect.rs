@@ -218,8 +218,9 @@ pub(crate) fn plan_transfer(
     if !is_alive(node) {
         return Err(TransferError::Unreachable(node));
     }
-    if to.lag_entries > MAX_TRANSFER_LAG {
-        let entries = to.lag_entries;
+    // The lag of a voter that has not responded yet is only a lower bound, so the match index decides.
+    let entries = view.last.saturating_sub(to.matched);
+    if entries > MAX_TRANSFER_LAG {
         return Err(TransferError::Lagging { node, entries });
     }
     if !transfer.is_dry_run && replica.group().check_transfer(to.replica.0).is_err() {
@@ -255,11 +256,12 @@ fn view(replica: &Replica, now: Instant) -> GroupView {
     let progress = peers.map(|peer| {
         let is_self = peer.replica == me;
         let matched = if is_self { last } else { peer.matched };
+        let lag = replica.follower_lag(now, &peer);
         Progress {
             replica: ReplicaId(peer.replica),
             matched,
-            lag_entries: last.saturating_sub(matched),
-            lag: replica.follower_lag(now, matched),
+            lag_entries: lag.entries,
+            lag: lag.age,
             is_active: peer.is_active,
             is_in_sync: group.is_in_sync(peer.replica),
         }

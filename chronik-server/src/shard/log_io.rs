@@ -27,7 +27,7 @@ use super::replica::{
 };
 use super::snapshot_source::StateLog;
 use super::tail_cache::TailCache;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::{Metrics, Operation};
 pub(crate) use catch_up_reader::CatchUpReader;
 use record_budget::RecordBudget;
 pub(crate) use sync_watch::SyncWatch;
@@ -319,6 +319,11 @@ impl LogIo {
 
     /// Counts tasks as durable. The wait of any remaining tasks for their own fsync starts now.
     pub(crate) fn on_synced(&mut self, tasks: usize) {
+        let io = &self.metrics.io;
+        match self.sync_watch.is_ok() {
+            true => (io.duration.at(Operation::WalSync)).observe(self.sync_watch.waited()),
+            false => io.timeouts.at(Operation::WalSync).increment(),
+        }
         self.unsynced -= tasks;
         self.sync_watch.restart(self.unsynced > 0);
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::producers::Producer;
 use chronik_core::raft::Peer;
-use chronik_wal::{From, Index};
+use chronik_wal::{From, Index, Plan};
 
 use super::damage::DamagedReplicas;
 use super::event::{
@@ -109,6 +109,11 @@ pub(crate) fn describe(
         })
     };
     groups.iter().map(describe).collect()
+}
+
+pub(crate) fn locate(positions: &[(GroupUid, u64)], index: &Index) -> Vec<Plan> {
+    let plan = |(group, offset): &(GroupUid, u64)| index.plan(group.0, From::Offset(*offset), 0);
+    positions.iter().map(plan).collect()
 }
 
 pub(crate) fn describe_quorum(replicas: &ReplicaTable) -> Option<Quorum> {

@@ -17,12 +17,12 @@ use chronik_core::catalog::Topic;
 use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
 use chronik_core::partition::Action;
 use chronik_core::raft::eraftpb::Message;
-use chronik_core::raft::{InvalidMessage, RaftGroup, Trim};
+use chronik_core::raft::{InvalidMessage, Peer, RaftGroup, Trim};
 
 use super::acks::Ticket;
 use super::event::Hint;
 use super::history::Change;
-use crate::metadata::GroupStatus;
+use crate::metadata::{FollowerLag, GroupStatus};
 pub(crate) use assignment::{Assignment, GroupName};
 pub(crate) use creation::{InitialState, ReplicaCreation};
 use lag_history::LagHistory;
@@ -187,9 +187,14 @@ impl Replica {
         self.last_election.as_ref()
     }
 
-    /// On a leader, the age of the oldest entry after `matched`.
-    pub(crate) fn follower_lag(&self, now: Instant, matched: u64) -> Duration {
-        self.lag_history.lag(now, matched)
+    /// On a leader, the entries that a peer is known to lack.
+    pub(crate) fn follower_lag(&self, now: Instant, peer: &Peer) -> FollowerLag {
+        let start = self.group().lag_start(peer);
+        FollowerLag {
+            node: ReplicaId(peer.replica).node(),
+            entries: self.group().last_index().saturating_sub(start),
+            age: self.lag_history.lag(now, start),
+        }
     }
 
     pub(crate) fn is_dirty(&self) -> bool {

@@ -1,8 +1,13 @@
 //! Every metric, named once. Recording is an atomic addition to a field found at compile time; text is made on demand.
+//!
+//! Series labeled with a topic, a partition or a consumer group are [`Sampled`]: their owner replaces the whole set, so
+//! series disappear with what they describe and a request never hashes a name. The registry crates find a labeled series
+//! by hashing under a lock, and would need the same sampling code to bound and remove series.
 
 pub mod docs;
 mod label;
 mod process;
+mod sampled;
 mod series;
 mod table;
 
@@ -15,11 +20,15 @@ use kafka_protocol::messages::ApiKey;
 
 pub use label::{
     Closing, Direction, ErrorNumber, EventKind, FetchPhase, Label, Listener, Operation, PeerNode,
-    ProducePhase, Queue, SegmentState, TopicPhase, Version,
+    ProducePhase, Queue, SegmentState, SeriesKind, TopicPhase, Version,
+};
+pub use sampled::{
+    FollowerLabels, GroupLabels, LabelSet, PartitionLabels, Sampled, SampledCounter, SampledGauge,
+    TopicLabels,
 };
 pub use series::{
     Counter, Family, Gauge, GaugeGuard, Milliseconds, Peak, Seconds, SecondsCounter,
-    SecondsSummary, State,
+    SecondsSummary, State, WallClock,
 };
 
 use table::metrics_table;
@@ -31,6 +40,14 @@ metrics_table! {
         build: Family<Version, Gauge> = "chronik_build_info";
         /// 1 while the node serves clients, 0 while it starts or stops.
         ready: Gauge = "chronik_ready";
+        /// The node's wall clock at the scrape, in seconds since the Unix epoch.
+        time: WallClock = "chronik_time_seconds";
+        /// Space that the node can still use on the file system of its data directory.
+        disk_free: Gauge = "chronik_disk_free_bytes";
+        /// Size of the file system of the data directory.
+        disk_size: Gauge = "chronik_disk_size_bytes";
+        /// Topics, partitions, or pairs of consumer group and topic that have no series because of the limits in the `metrics` section of the configuration.
+        omitted: Family<SeriesKind, Gauge> = "chronik_metrics_omitted";
     }
 
     /// The Kafka listener.
@@ -45,7 +62,7 @@ metrics_table! {
         requests: Family<ApiKey, Counter> = "chronik_kafka_requests_total";
         /// Time from the last byte of a request to its response, by API; includes the intentional wait of long polls.
         request_latency: Family<ApiKey, Seconds> = "chronik_kafka_request_latency_seconds";
-        /// Errors in responses, by Kafka error code; one response may carry several.
+        /// Errors in responses, by the name of the Kafka error code; one response may carry several.
         errors: Family<ErrorNumber, Counter> = "chronik_kafka_errors_total";
         /// Bytes read from and written to clients.
         bytes: Family<Direction, Counter> = "chronik_kafka_bytes_total";
@@ -107,6 +124,60 @@ metrics_table! {
         consumer_groups: Gauge = "chronik_consumer_groups";
     }
 
+    /// Traffic and size of each topic.
+    topic: TopicMetrics {
+        /// Bytes of the batches that this node accepted from producers.
+        bytes_in: SampledCounter<TopicLabels> = "chronik_topic_bytes_in_total";
+        /// Records that this node accepted from producers.
+        records_in: SampledCounter<TopicLabels> = "chronik_topic_records_in_total";
+        /// Bytes of the batches that this node returned to consumers.
+        bytes_out: SampledCounter<TopicLabels> = "chronik_topic_bytes_out_total";
+        /// Records in the batches that this node returned to consumers.
+        records_out: SampledCounter<TopicLabels> = "chronik_topic_records_out_total";
+        /// Size of the topic's replicas on this node.
+        size: SampledGauge<TopicLabels> = "chronik_topic_size_bytes";
+    }
+
+    /// Lag of the consumer groups that this node coordinates.
+    consumer: ConsumerMetrics {
+        /// Records after the committed offsets, summed over the partitions that have a committed offset and a reachable leader.
+        lag_records: SampledGauge<GroupLabels> = "chronik_consumer_lag_records";
+        /// Age of the oldest batch after the committed offsets, by its records' timestamps; 0 without lag.
+        lag_seconds: SampledGauge<GroupLabels> = "chronik_consumer_lag_seconds";
+    }
+
+    /// Availability and replication of partitions.
+    replication: ReplicationMetrics {
+        /// Partitions of the whole cluster for which this node knows no reachable leader. Every node reports it: aggregate with `max`.
+        offline: Gauge = "chronik_offline_partitions";
+        /// Partitions led by this node with fewer reachable in-sync replicas than their replication factor. Aggregate with `sum`.
+        under_replicated: Gauge = "chronik_under_replicated_partitions";
+        /// Partitions led by this node with too few reachable in-sync replicas for writes with acks=all. Aggregate with `sum`.
+        under_min_isr: Gauge = "chronik_under_min_isr_partitions";
+        /// Partitions of the whole cluster that are being reassigned. Aggregate with `max`.
+        reassigning: Gauge = "chronik_reassigning_partitions";
+        /// Time since this process learned of the oldest unfinished reassignment, paused or not; 0 if there is none. Aggregate with `max`.
+        oldest_reassignment: Gauge = "chronik_reassignment_oldest_seconds";
+        /// Reachable in-sync replicas, the leader included, of the partitions led by this node that `metrics.partitions` selects. The metadata leader always reports the metadata log, as topic `__metadata`.
+        isr_size: SampledGauge<PartitionLabels> = "chronik_raft_isr_size";
+        /// Entries that a follower of such a partition lacks. For a follower that has not responded to this leader, the entries since the election.
+        follower_lag_entries: SampledGauge<FollowerLabels> = "chronik_raft_follower_lag_entries";
+        /// Age of the oldest of those entries, counted from this leader's election at most.
+        follower_lag_ms: SampledGauge<FollowerLabels> = "chronik_raft_follower_lag_ms";
+    }
+
+    /// The metadata log.
+    metadata: MetadataMetrics {
+        /// 1 on the metadata leader, 0 on the other nodes.
+        leader: Gauge = "chronik_metadata_leader";
+        /// The Raft term of this node's replica.
+        term: Gauge = "chronik_metadata_term";
+        /// The commit index of this node's replica.
+        commit_index: Gauge = "chronik_metadata_commit_index";
+        /// 1 on the metadata leader while a voter is unreachable or out of sync, otherwise 0.
+        under_replicated: Gauge = "chronik_metadata_under_replicated";
+    }
+
     /// Operations that this node started by itself while it was the metadata leader.
     rebalance: RebalanceMetrics {
         /// Times that the metadata log or the internal topics were given more replicas because nodes had joined.
@@ -131,6 +202,12 @@ metrics_table! {
         follower_count: Gauge = "chronik_raft_follower_count";
         /// Elections won by replicas of this node.
         election_count: Counter = "chronik_raft_election_count";
+        /// Time for which this node knew no leader before it won an election; the detection of the failure comes before that.
+        election_latency: Milliseconds = "chronik_raft_election_latency_ms";
+        /// Time from a request to another node until its response: forwarded proposals, leader and ISR updates, and admin requests. Raft messages have no response of their own; see `chronik_peer_round_trip_seconds`.
+        rpc_latency: Family<PeerNode, Milliseconds> = "chronik_raft_rpc_latency_ms";
+        /// Requests to another node that timed out, were rejected or could not be sent.
+        rpc_errors: Family<PeerNode, Counter> = "chronik_raft_rpc_errors_total";
         /// Time from a proposal to its commit.
         commit_latency: Milliseconds = "chronik_raft_commit_latency_ms";
         /// Messages of other nodes that were dropped because batches in them were damaged.
@@ -187,6 +264,8 @@ metrics_table! {
         alive: Family<PeerNode, State> = "chronik_peer_alive";
         /// Circuit breaker state of a node: 0 closed, 1 half open, 2 open. No records are sent unless it is closed, and nothing at all if the node does not respond.
         breaker: Family<PeerNode, State> = "chronik_circuit_breaker_state";
+        /// Times that the circuit breaker of a node left the closed state.
+        breaker_trips: Family<PeerNode, Counter> = "chronik_circuit_breaker_trips_total";
     }
 
     /// Discovery of other nodes through DNS.
@@ -221,7 +300,7 @@ metrics_table! {
     io: IoMetrics {
         /// Duration of operations that completed in time.
         duration: Family<Operation, Seconds> = "chronik_io_duration_seconds";
-        /// Operations that timed out.
+        /// Operations that timed out. A `wal_sync` is never abandoned: it counts once it completes after more than `peer.failure_timeout`.
         timeouts: Family<Operation, Counter> = "chronik_io_timeouts_total";
     }
 
@@ -313,6 +392,9 @@ impl Metrics {
     pub fn render(&self) -> String {
         process::refresh(&self.process);
         self.node.build.at(Version).set(1);
+        for error in ErrorNumber::SERVER_SIDE {
+            self.kafka.errors.expose(error);
+        }
         let mut text = String::with_capacity(32 << 10);
         self.visit(&mut |definition, series| {
             let (name, help, kind) = (definition.name, definition.help, series.kind());
@@ -321,6 +403,14 @@ impl Metrics {
             series.render(name, "", &mut text);
         });
         text
+    }
+
+    /// Exposes the failure counters of a node from zero, so that `rate()` sees the first failure.
+    pub fn expose_peer(&self, peer: PeerNode) {
+        self.raft.rpc_errors.expose(peer);
+        self.peer.breaker_trips.expose(peer);
+        self.peer.dropped.expose(peer);
+        self.peer.disconnects.expose(peer);
     }
 }
 

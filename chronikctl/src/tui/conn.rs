@@ -109,7 +109,10 @@ async fn fetch_data(client: &Client) -> Result<Data, AdminError> {
         group: String::new(),
         all: true,
     }));
-    let list = client.with_timeout(topics.list(TopicListRequest { internal: true }));
+    let list = client.with_timeout(topics.list(TopicListRequest {
+        internal: true,
+        usage: false,
+    }));
     let operations =
         client.with_timeout(placement.operations(OperationsRequest { operation_id: None }));
     let (view, status, list, operations) = tokio::join!(view, status, list, operations);

@@ -242,7 +242,7 @@ pub const METHODS: &[Method] = &[
         "Topics",
         "List",
         "/v1/topics",
-        "All topics, with counts of leaderless and under-replicated partitions.",
+        "All topics, with counts of leaderless and under-replicated partitions, and optionally size and traffic.",
     ),
     read::<v1::TopicDescribeRequest, v1::Topic>(
         "Topics",

@@ -45,7 +45,7 @@ fn one_node_grows_to_three_and_survives_the_loss_of_the_first() {
     three.cluster.await_preferred_leaders(&ALL, TOPIC).unwrap();
     load.await_progress("grown");
     // A client would hide this error by retrying.
-    let not_enough_replicas = r#"chronik_kafka_errors_total{error="19"}"#;
+    let not_enough_replicas = r#"chronik_kafka_errors_total{error="NOT_ENOUGH_REPLICAS"}"#;
     assert_eq!(counter(three.cluster.node(1), not_enough_replicas), 0);
 
     three.cluster.node_mut(1).kill().unwrap();

@@ -46,6 +46,7 @@ peer_calls! {
     Transfer(TransferRequest) -> Transfer(Transfer);
     LeaderHold(LeaderHoldRequest) -> LeaderHold(LeaderHold);
     Producers(ProducersRequest) -> Producers(ProducerList);
+    Usage(NodeUsageRequest) -> Usage(NodeUsage);
     Trim(TrimRequest) -> Trimmed(Trimmed);
     OffsetBounds(OffsetBoundsRequest) -> OffsetBounds(OffsetBounds);
     Groups(GroupListRequest) -> Groups(GroupList);

@@ -12,7 +12,7 @@ use tokio::time::MissedTickBehavior;
 use crate::admin::events::{EventLog, PeerState};
 use crate::admin::fanout::{Fanout, reports_of};
 use crate::admin::health::{self, Reports};
-use crate::admin::names;
+use crate::admin::{names, statistics};
 use crate::broker::Broker;
 use crate::limits;
 use crate::peer::Peers;
@@ -119,6 +119,7 @@ impl ClusterService {
             health.reasons.insert(0, reason);
         }
         let metadata = groups.first();
+        let min_isr = self.broker.topics().default_min_insync_replicas();
         Ok(ClusterView {
             cluster_id,
             queried_node: self.fanout.local_id().0,
@@ -134,6 +135,7 @@ impl ClusterService {
             nodes,
             health: Some(health),
             worst_lag: health::worst_lag(&groups),
+            partition_counts: Some(statistics::count_partitions(&view, min_isr, |_, _, _| true)),
         })
     }
 

@@ -1,6 +1,7 @@
 //! The `Groups` service: describes, resets and deletes consumer groups, by way of each group's coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 use std::sync::Arc;
 
 use chronik_admin::v1::*;
@@ -20,11 +21,13 @@ use crate::admin::fanout::Fanout;
 use crate::admin::names;
 use crate::broker::Broker;
 use crate::coordinator::CoordinatorHandle;
-use crate::limits;
+use crate::{clock, limits};
 
 /// Generation of an offset commit that does not come from a member.
 const NO_GENERATION: i32 = -1;
 const NO_EPOCH: i32 = -1;
+/// Maximum number of committed offsets in one request to a leader; it bounds the time that its shard spends on it.
+const POSITIONS_PER_REQUEST: usize = 2000;
 
 pub(in crate::admin) struct GroupService {
     fanout: Arc<Fanout>,
@@ -88,7 +91,7 @@ impl GroupService {
             Some(node) => self.fanout.forward(node, request).await?,
             None => self.describe_local(&request.group).await?,
         };
-        self.compute_lag(&mut group).await;
+        self.compute_lag(slice::from_mut(&mut group)).await;
         Ok(group)
     }
 
@@ -175,7 +178,7 @@ impl GroupService {
             let message = format!("group {} has no matching committed offsets", request.group);
             return Err(AdminError::new(Code::NotFound, message).hint("specify a topic"));
         }
-        self.compute_lag(&mut group).await;
+        self.compute_lag(slice::from_mut(&mut group)).await;
         for offset in &mut group.offsets {
             offset.committed = resolve_target(offset, target)?;
         }
@@ -183,7 +186,7 @@ impl GroupService {
             self.commit_offsets(&group).await?;
             info!(request = request.request_id, group = %request.group, to = request.to, "consumer group offsets reset by an operator");
         }
-        self.compute_lag(&mut group).await;
+        self.compute_lag(slice::from_mut(&mut group)).await;
         group.dry_run = request.dry_run;
         Ok(group)
     }
@@ -217,23 +220,45 @@ impl GroupService {
         })
     }
 
-    /// Returns the offset bounds of the requested partitions that this node leads.
+    /// Returns the offset bounds of the requested partitions that this node leads, and the timestamps at the requested
+    /// positions in them.
     pub(super) async fn bounds_local(&self, request: &OffsetBoundsRequest) -> OffsetBounds {
         let ids: Vec<GroupUid> = request.group_ids.iter().copied().map(GroupUid).collect();
         let descriptions = self.broker.offsets().describe(ids.clone()).await;
-        let partitions = ids
+        let partitions: BTreeMap<u64, PartitionBounds> = ids
             .into_iter()
             .zip(descriptions)
             .filter_map(|(id, description)| {
                 let bounds = description.filter(|description| description.leads)?.bounds;
-                Some(PartitionBounds {
+                let bounds = PartitionBounds {
                     group_id: id.0,
                     start: bounds.start_offset,
                     end: bounds.high_watermark,
-                })
-            });
+                };
+                Some((id.0, bounds))
+            })
+            .collect();
+        let (behind, unconsumed): (Vec<LogPosition>, Vec<(GroupUid, u64)>) = request
+            .positions
+            .iter()
+            .filter_map(|position| {
+                let bounds = partitions.get(&position.group_id)?;
+                let next = position.offset.max(bounds.start);
+                let unconsumed = (GroupUid(position.group_id), next.unsigned_abs());
+                (next < bounds.end).then_some((*position, unconsumed))
+            })
+            .unzip();
+        let timestamps = self.broker.offsets().timestamps_at(unconsumed).await;
+        let positions = behind.into_iter().zip(timestamps);
+        let positions = positions.filter_map(|(position, timestamp)| {
+            Some(LogPosition {
+                timestamp_ms: timestamp?,
+                ..position
+            })
+        });
         OffsetBounds {
-            partitions: partitions.collect(),
+            positions: positions.collect(),
+            partitions: partitions.into_values().collect(),
         }
     }
 
@@ -250,55 +275,68 @@ impl GroupService {
     }
 
     /// Adds offset bounds and lag for those partitions whose leaders respond.
-    async fn compute_lag(&self, group: &mut Group) {
+    pub(super) async fn compute_lag(&self, groups: &mut [Group]) {
         let view = self.broker.view();
-        let raft_group = |offset: &GroupOffset| {
+        let position_of = |offset: &GroupOffset| {
             let topic = view.catalog.topic(&offset.topic)?;
-            Some(topic.partitions.get(offset.partition as usize)?.group)
+            let partition = topic.partitions.get(offset.partition as usize)?;
+            Some((partition.group.0, offset.committed))
         };
-        let partitions = group.offsets.iter().filter_map(raft_group).collect();
-        let bounds = self.fetch_bounds(partitions).await;
-        for offset in &mut group.offsets {
-            if let Some(bounds) = raft_group(offset).and_then(|id| bounds.get(&id)) {
-                set_bounds(offset, bounds);
+        let offsets = groups.iter().flat_map(|group| &group.offsets);
+        let positions: BTreeSet<(u64, i64)> = offsets.filter_map(position_of).collect();
+        let mut by_leader: BTreeMap<NodeId, Vec<LogPosition>> = BTreeMap::new();
+        for (group_id, offset) in positions {
+            if let Some(leader) = view.reachable_leader(GroupUid(group_id)).node {
+                by_leader.entry(leader).or_default().push(LogPosition {
+                    group_id,
+                    offset,
+                    timestamp_ms: 0,
+                });
             }
         }
-        group.lag = group.offsets.iter().filter_map(|offset| offset.lag).sum();
+        let requests = by_leader
+            .into_iter()
+            .map(|(leader, positions)| self.fetch_bounds(leader, positions));
+        let (mut bounds, mut timestamps) = (BTreeMap::new(), BTreeMap::new());
+        for response in futures_util::future::join_all(requests).await {
+            bounds.extend(response.partitions.into_iter().map(|it| (it.group_id, it)));
+            let positions = response.positions.into_iter();
+            timestamps.extend(positions.map(|it| ((it.group_id, it.offset), it.timestamp_ms)));
+        }
+        let now_ms = clock::wall_ms();
+        for group in groups {
+            for offset in &mut group.offsets {
+                if let Some(position) = position_of(offset)
+                    && let Some(bounds) = bounds.get(&position.0)
+                {
+                    set_bounds(offset, bounds);
+                    offset.lag_ms = lag_ms(offset, timestamps.get(&position).copied(), now_ms);
+                }
+            }
+            group.lag = group.offsets.iter().filter_map(|offset| offset.lag).sum();
+            group.lag_ms = group.offsets.iter().filter_map(|it| it.lag_ms).max();
+        }
     }
 
-    async fn fetch_bounds(
-        &self,
-        partitions: BTreeSet<GroupUid>,
-    ) -> BTreeMap<GroupUid, PartitionBounds> {
-        let view = self.broker.view();
-        let mut requests: BTreeMap<NodeId, OffsetBoundsRequest> = BTreeMap::new();
-        for partition in partitions {
-            if let Some(leader) = view.leader(partition).node {
-                requests
-                    .entry(leader)
-                    .or_default()
-                    .group_ids
-                    .push(partition.0);
-            }
+    /// Asks one leader for the bounds and timestamps of these positions, which are sorted by partition.
+    async fn fetch_bounds(&self, leader: NodeId, positions: Vec<LogPosition>) -> OffsetBounds {
+        let mut all = OffsetBounds::default();
+        for positions in positions.chunks(POSITIONS_PER_REQUEST) {
+            let mut request = OffsetBoundsRequest {
+                group_ids: positions.iter().map(|it| it.group_id).collect(),
+                positions: positions.to_vec(),
+            };
+            request.group_ids.dedup();
+            let response = match leader == self.fanout.local_id() {
+                true => Ok(self.bounds_local(&request).await),
+                false => self.fanout.forward(leader, request).await,
+            };
+            // The missing entries are enough to show a failure.
+            let Ok(response) = response else { break };
+            all.partitions.extend(response.partitions);
+            all.positions.extend(response.positions);
         }
-        let fetch = |(leader, request): (NodeId, OffsetBoundsRequest)| async move {
-            match leader == self.fanout.local_id() {
-                true => self.bounds_local(&request).await,
-                // The missing entries are enough to show a failure.
-                false => self
-                    .fanout
-                    .forward(leader, request)
-                    .await
-                    .unwrap_or_default(),
-            }
-        };
-        let responses = futures_util::future::join_all(requests.into_iter().map(fetch)).await;
-        let bounds = responses
-            .into_iter()
-            .flat_map(|response| response.partitions);
-        bounds
-            .map(|bounds| (GroupUid(bounds.group_id), bounds))
-            .collect()
+        all
     }
 
     async fn commit_offsets(&self, group: &Group) -> Result<(), AdminError> {
@@ -417,6 +455,14 @@ fn set_bounds(offset: &mut GroupOffset, bounds: &PartitionBounds) {
     offset.below_start = offset.committed < bounds.start;
 }
 
+/// Returns the age of the oldest unconsumed batch. A producer's clock may be ahead of this node's.
+fn lag_ms(offset: &GroupOffset, timestamp_ms: Option<i64>, now_ms: i64) -> Option<u64> {
+    match offset.lag? {
+        0 => Some(0),
+        _ => Some(now_ms.saturating_sub(timestamp_ms?).max(0).unsigned_abs()),
+    }
+}
+
 fn summarize_lag(group: &Group) -> GroupLag {
     let offsets = || group.offsets.iter();
     let behind = offsets().filter(|offset| offset.lag.is_some_and(|lag| lag > 0));
@@ -425,6 +471,7 @@ fn summarize_lag(group: &Group) -> GroupLag {
         state: group.state.clone(),
         members: group.members.len() as u64,
         lag: group.lag,
+        lag_ms: group.lag_ms,
         behind: behind.count() as u64,
         below_start: offsets().filter(|offset| offset.below_start).count() as u64,
         beyond_end: offsets()

@@ -10,6 +10,7 @@ mod node;
 mod placement;
 mod raft;
 mod rebalancer;
+mod sampler;
 mod snapshots;
 mod startup;
 mod topics;
@@ -31,6 +32,7 @@ use super::fanout::Fanout;
 use super::local_node::LocalNode;
 use crate::backup::Snapshots;
 use crate::broker::Broker;
+use crate::config::MetricLimits;
 use crate::coordinator::CoordinatorHandle;
 use crate::peer::Peers;
 use crate::shard::ShardRouter;
@@ -40,6 +42,7 @@ use groups::GroupService;
 use node::NodeService;
 use placement::PlacementService;
 use raft::RaftService;
+use sampler::MetricSampler;
 use snapshots::SnapshotService;
 use topics::TopicService;
 use upgrade::UpgradeService;
@@ -78,6 +81,7 @@ pub(crate) struct Components {
     pub(crate) peers: Peers,
     pub(crate) coordinator: CoordinatorHandle,
     pub(crate) snapshots: Snapshots,
+    pub(crate) metric_limits: MetricLimits,
 }
 
 /// All admin services of a running node.
@@ -93,6 +97,7 @@ pub(crate) struct AdminServices {
     configs: ConfigService,
     groups: GroupService,
     snapshots: SnapshotService,
+    sampler: MetricSampler,
 }
 
 macro_rules! accessors {
@@ -111,6 +116,7 @@ impl AdminServices {
             peers,
             coordinator,
             snapshots,
+            metric_limits,
         } = components;
         let fanout = Fanout::new(local.clone(), shard.clone(), broker.clone(), peers.clone());
         let fanout = Arc::new(fanout);
@@ -123,6 +129,7 @@ impl AdminServices {
             topics: TopicService::new(fanout.clone(), broker.clone()),
             configs: ConfigService::new(fanout.clone(), broker.clone(), local.clone()),
             groups: GroupService::new(fanout.clone(), broker.clone(), coordinator),
+            sampler: MetricSampler::new(metric_limits, broker.clone()),
             snapshots: SnapshotService::new(fanout.clone(), broker, snapshots),
             local,
             fanout,
@@ -138,12 +145,21 @@ impl AdminServices {
         topics: TopicService,
         configs: ConfigService,
         groups: GroupService,
-        snapshots: SnapshotService
+        snapshots: SnapshotService,
+        sampler: MetricSampler
     );
 
     /// Records cluster events and the other nodes' admin addresses until the node stops.
     pub(crate) async fn monitor_cluster(self: Arc<Self>, stopping: watch::Receiver<bool>) {
         self.cluster.monitor(stopping).await;
+    }
+
+    /// Keeps the metrics of consumer lag current until the node stops.
+    pub(crate) async fn monitor_consumer_lag(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+        tokio::select! {
+            () = self.sampler.measure_consumer_lag(&self.groups) => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+        }
     }
 
     /// Serves an encoded request that another node sends on an operator's behalf.
@@ -181,6 +197,7 @@ impl AdminServices {
             Request::Transfer(it) => Response::Transfer(raft.transfer_local(&it).await?),
             Request::LeaderHold(it) => Response::LeaderHold(raft.hold_local(&it)),
             Request::Producers(it) => Response::Producers(topics.producers_local(&it).await?),
+            Request::Usage(_) => Response::Usage(topics.usage_local()),
             Request::Trim(it) => Response::Trimmed(topics.trim_local(&it).await?),
             Request::OffsetBounds(it) => Response::OffsetBounds(groups.bounds_local(&it).await),
             Request::Groups(_) => Response::Groups(groups.list_local().await?),

@@ -11,6 +11,7 @@ use tracing::info;
 use crate::admin::errors::{PROPOSE_TIMEOUT, blocked, catalog_error, check_cluster, propose_error};
 use crate::admin::fanout::Fanout;
 use crate::admin::names::{find_partition, find_topic, raw_ids};
+use crate::admin::statistics;
 use crate::broker::{
     AddPartitionsError, Broker, CreateTopicError, ReadError, TopicSpec, TrimError, View,
 };
@@ -35,9 +36,32 @@ impl TopicService {
         let view = self.broker.view();
         let topics = view.catalog.topics.values();
         let topics = topics.filter(|topic| request.internal || !topic.internal);
-        Ok(TopicList {
+        let mut list = TopicList {
             topics: topics.map(|topic| summarize_topic(&view, topic)).collect(),
-        })
+            unreachable_nodes: Vec::new(),
+        };
+        if request.usage {
+            add_usage(&mut list.topics, &self.usage_local());
+            for (node, response) in self.fanout.broadcast(NodeUsageRequest {}).await? {
+                match response.result {
+                    Ok(usage) => add_usage(&mut list.topics, &usage),
+                    Err(_) => list.unreachable_nodes.push(node.0),
+                }
+            }
+        }
+        Ok(list)
+    }
+
+    /// Returns this node's share of the size and the traffic of every topic that has any.
+    pub(super) fn usage_local(&self) -> NodeUsage {
+        let view = self.broker.view();
+        let topics = view.catalog.topics.values().filter_map(|topic| {
+            let usage = statistics::local_usage(&view, topic);
+            (usage != TopicUsage::default()).then(|| (topic.id.to_string(), usage))
+        });
+        NodeUsage {
+            topics: topics.collect(),
+        }
     }
 
     pub(in crate::admin) async fn describe(
@@ -223,6 +247,19 @@ impl TopicService {
             end: end.unsigned_abs(),
             dry_run: request.dry_run,
         })
+    }
+}
+
+fn add_usage(topics: &mut [TopicSummary], node: &NodeUsage) {
+    for topic in topics {
+        let sum = topic.usage.get_or_insert_default();
+        if let Some(usage) = node.topics.get(&topic.topic_id) {
+            sum.size_bytes = sum.size_bytes.saturating_add(usage.size_bytes);
+            sum.bytes_in = sum.bytes_in.saturating_add(usage.bytes_in);
+            sum.records_in = sum.records_in.saturating_add(usage.records_in);
+            sum.bytes_out = sum.bytes_out.saturating_add(usage.bytes_out);
+            sum.records_out = sum.records_out.saturating_add(usage.records_out);
+        }
     }
 }
 

@@ -188,8 +188,18 @@ fn index() -> Response {
 async fn metrics(state: &State) -> Response {
     let metrics = state.metrics.clone();
     metrics.node.ready.set(state.local.readiness().ready.into());
-    // Process metrics come from files, and reading them may block.
-    match tokio::task::spawn_blocking(move || metrics.render()).await {
+    let (local, api) = (state.local.clone(), state.api.borrow().clone());
+    // Process and disk metrics come from the file system, and reading them may block.
+    let render = move || {
+        let disk = local.disk();
+        metrics.node.disk_free.set_unsigned(disk.available_bytes);
+        metrics.node.disk_size.set_unsigned(disk.total_bytes);
+        if let Ok(services) = api.services() {
+            services.sampler().sample();
+        }
+        metrics.render()
+    };
+    match tokio::task::spawn_blocking(render).await {
         Ok(lines) => text(
             StatusCode::OK,
             "text/plain; version=0.0.4; charset=utf-8",

@@ -6,6 +6,7 @@ mod response;
 #[cfg(test)]
 mod tests;
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -114,9 +115,17 @@ fn record_metrics(context: &RequestContext, topics: &[TopicResponse]) {
         .latency
         .at(FetchPhase::Total)
         .observe(context.arrived_at().elapsed());
+    let view = LazyCell::new(|| context.broker().view());
     for row in topics.iter().flat_map(|topic| &topic.partitions) {
-        metrics.bytes.add(row.record_bytes() as u64);
         context.count_error(row.error);
+        let bytes = row.record_bytes() as u64;
+        if bytes == 0 {
+            continue;
+        }
+        metrics.bytes.add(bytes);
+        if let Some(status) = row.group.and_then(|group| view.groups.get(&group)) {
+            status.fetched().add(bytes, row.record_count());
+        }
     }
 }
 
@@ -192,7 +201,10 @@ async fn fetch(
             let fetched = fetched.next().expect("one result per partition read");
             match return_to_leader(context, rack, group, &fetched) {
                 Some(leader) => PartitionResponse::redirect(index, broker_id(leader).0),
-                None => partition_response(context.version(), index, fetched),
+                None => PartitionResponse {
+                    group: Some(group),
+                    ..partition_response(context.version(), index, fetched)
+                },
             }
         }
     };

@@ -7,6 +7,7 @@ mod response;
 mod tests;
 mod validation;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -25,6 +26,7 @@ use crate::kafka::dispatch::{CloseReason, Outcome, Reply};
 use crate::kafka::error_code::ErrorCode;
 use crate::kafka::request_context::RequestContext;
 use crate::kafka::request_order::RequestOrder;
+use crate::metadata::{GroupStatus, View};
 use crate::telemetry::metrics::{Operation, ProducePhase};
 use crate::telemetry::traces::Span;
 pub(in crate::kafka) use request::ProduceRequest;
@@ -134,6 +136,7 @@ struct Pending {
     log_append_time_ms: i64,
     records: u64,
     bytes: u64,
+    status: Option<Arc<GroupStatus>>,
     append: PendingAppend,
 }
 
@@ -142,6 +145,7 @@ type TopicRows = (Box<str>, usize);
 
 /// Parameters that apply to the whole request.
 struct RequestParameters {
+    view: Arc<View>,
     rejection: Option<(ErrorCode, &'static str)>,
     version: i16,
     acks: i16,
@@ -151,6 +155,7 @@ struct RequestParameters {
 fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<TopicRows>, Vec<Row>) {
     let broker = context.broker();
     let parameters = RequestParameters {
+        view: broker.view(),
         rejection: rejection(&request),
         version: context.version(),
         acks: request.acks,
@@ -159,10 +164,8 @@ fn check_headers(context: &RequestContext, request: ProduceRequest) -> (Vec<Topi
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut rows = Vec::new();
     for TopicData { name, partitions } in request.topics {
-        let topic = broker.topic(&name);
-        let topic = topic
-            .as_ref()
-            .map(|topic| (topic, LogConfig::of(topic, min_insync_replicas)));
+        let topic = parameters.view.catalog.topic(&name);
+        let topic = topic.map(|topic| (topic, LogConfig::of(topic, min_insync_replicas)));
         topics.push((name, partitions.len()));
         rows.extend(partitions.into_iter().map(|data| match &topic {
             Some((topic, _)) if topic.internal => {
@@ -197,6 +200,7 @@ fn push_batch(appends: &mut Appends, batch: Batch, now_ms: i64) -> Progress {
     let Batch {
         index,
         group,
+        status,
         acks,
         config,
         header,
@@ -209,6 +213,7 @@ fn push_batch(appends: &mut Appends, batch: Batch, now_ms: i64) -> Progress {
             log_append_time_ms: if config.log_append_time { now_ms } else { -1 },
             records: header.record_count as u64,
             bytes: len,
+            status,
             append,
         }),
         Err(error) => Progress::Rejected(failed(index, &error)),
@@ -247,6 +252,7 @@ impl RequestParameters {
         Ok(Batch {
             index,
             group: partition.group,
+            status: self.view.groups.get(&partition.group).cloned(),
             acks,
             config: *config,
             header,
@@ -315,6 +321,9 @@ impl Pending {
                 metrics.produce.batches.increment();
                 metrics.produce.records.add(self.records);
                 metrics.produce.bytes.add(self.bytes);
+                if let Some(status) = &self.status {
+                    status.produced().add(self.bytes, self.records);
+                }
                 accepted(self.index, self.log_append_time_ms, appended)
             }
             Ok(Err(error)) => failed(self.index, &error),

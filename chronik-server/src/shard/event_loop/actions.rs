@@ -208,17 +208,19 @@ impl Shard {
         };
         let leader = (leadership.leader != 0).then(|| ReplicaId(leadership.leader).node());
         let is_new_term = replica.epoch() > replica.status().leader().epoch;
-        replica.on_leader_change(
-            self.elections
-                .history()
-                .record(group, leadership.term, leader),
-        );
+        let history = self.elections.history();
+        let change = history.record(group, leadership.term, leader);
+        let leaderless = change.leaderless;
+        replica.on_leader_change(change);
         let unknown = GroupEvent::LeaderUnknown { is_new_term };
         self.step_group_election(group, leader.map_or(unknown, GroupEvent::LeaderElected));
         self.metadata.notify_leader_change();
         match leader {
             Some(node) if node == self.settings.node => {
-                self.metrics.raft.election_count.increment()
+                self.metrics.raft.election_count.increment();
+                if let Some(leaderless) = leaderless {
+                    self.metrics.raft.election_latency.observe(leaderless);
+                }
             }
             Some(_) => self.metadata.stop_waiting_for_leader(group),
             None => {}
@@ -435,6 +437,7 @@ impl Shard {
         if let Some(partition) = replica.partition_mut() {
             partition.wake_all_fetches();
         }
+        replica.status().set_size_bytes(0);
         self.health.readiness().remove_replica(group);
         self.read_index.remove_group(group);
         self.commit_notifier.remove_group(group);

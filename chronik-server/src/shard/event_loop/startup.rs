@@ -187,6 +187,7 @@ pub(crate) fn start(start: Start) -> Result<Started, StartError> {
             sender.clone(),
             metrics.clone(),
         )?,
+        reassignment_ages: Default::default(),
         actions: Vec::new(),
         acks: Vec::new(),
         metrics: metrics.clone(),

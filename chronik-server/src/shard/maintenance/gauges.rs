@@ -1,9 +1,69 @@
-//! Copies the sizes of the replica table and the WAL's statistics into the metrics.
+//! Copies the state of the replicas and the WAL's statistics to where a scrape reads them without waiting for the shard.
 
-use chronik_wal::Stats;
+use std::collections::BTreeMap;
+use std::time::Instant;
 
-use crate::shard::replica::ReplicaTable;
+use chronik_core::catalog::Catalog;
+use chronik_core::ids::{GroupUid, NodeId, ReplicaId};
+use chronik_wal::{Index, Stats};
+
+use crate::shard::replica::{Replica, ReplicaTable};
 use crate::telemetry::metrics::{Metrics, Queue, SegmentState};
+
+/// Measures the age of reassignments, for which the catalog has no timestamp.
+#[derive(Default)]
+pub(crate) struct ReassignmentAges {
+    catalog_version: u64,
+    /// When each unfinished operation was first seen, by the catalog version at which it started.
+    first_seen: BTreeMap<u64, Instant>,
+}
+
+impl ReassignmentAges {
+    pub(crate) fn update(&mut self, metrics: &Metrics, catalog: &Catalog) {
+        let now = Instant::now();
+        if std::mem::replace(&mut self.catalog_version, catalog.version) != catalog.version {
+            let known = std::mem::take(&mut self.first_seen);
+            for (_, _, partition) in catalog.reassigning() {
+                let since = known.get(&partition.reassigned_at).copied().unwrap_or(now);
+                self.first_seen.insert(partition.reassigned_at, since);
+            }
+        }
+        let oldest = self.first_seen.values().min();
+        let seconds = oldest.map_or(0, |since| (now - *since).as_secs());
+        (metrics.replication.oldest_reassignment).set_unsigned(seconds);
+    }
+}
+
+/// Publishes the size of every replica, the lag of the followers of those that lead, and the ISR of the metadata log.
+pub(crate) fn publish_replicas(replicas: &ReplicaTable, index: &Index) {
+    let now = Instant::now();
+    for replica in replicas.iter() {
+        let peers = replica.group().peers();
+        let lags = peers.iter().map(|peer| replica.follower_lag(now, peer));
+        let status = replica.status();
+        status.set_follower_lags(lags.filter(|lag| lag.entries > 0).collect());
+        status.set_size_bytes(index.bytes(replica.uid().0));
+    }
+    if let Some(replica) = replicas.get(GroupUid::META) {
+        let lagging = lagging_metadata_voters(replica, replicas);
+        replica.status().set_lagging(&lagging);
+    }
+}
+
+/// Only the leader knows them; unlike the ISR of a partition, they are not broadcast.
+fn lagging_metadata_voters(metadata: &Replica, replicas: &ReplicaTable) -> Vec<NodeId> {
+    let group = metadata.group();
+    let Some(catalog) = replicas.catalog().filter(|_| group.is_leader()) else {
+        return Vec::new();
+    };
+    let mut lagging = catalog.meta_voters.clone();
+    for voter in group.members().voters.into_iter().map(ReplicaId) {
+        if group.is_in_sync(voter.0) && replicas.is_current_incarnation(voter) {
+            lagging.retain(|node| *node != voter.node());
+        }
+    }
+    lagging
+}
 
 pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) {
     let leaders = replicas
@@ -28,6 +88,12 @@ pub(crate) fn update(metrics: &Metrics, replicas: &ReplicaTable, stats: &Stats) 
             .catalog
             .partitions
             .set_len(catalog.partition_count());
+    }
+    if let Some(group) = replicas.get(GroupUid::META).map(Replica::group) {
+        let metadata = &metrics.metadata;
+        metadata.leader.set(group.is_leader().into());
+        metadata.term.set_unsigned(group.term());
+        metadata.commit_index.set_unsigned(group.committed());
     }
     let wal = &metrics.wal;
     wal.bytes.follow(stats.frame_bytes);

@@ -1,5 +1,6 @@
 //! The labels: closed lists, so that a series is found by its position.
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiKey;
 
 /// A label whose values are known when the program is compiled.
@@ -193,6 +194,20 @@ labels! {
         ResponseWrite = "response_write",
         /// Work in progress to end at shutdown.
         Drain = "drain",
+        /// A write to the log to become durable.
+        WalSync = "wal_sync",
+        /// Another node to respond to a request.
+        PeerCall = "peer_call",
+    }
+
+    /// Series whose number is limited by the configuration.
+    SeriesKind = "kind" {
+        /// One set per topic.
+        Topic = "topic",
+        /// One set per partition.
+        Partition = "partition",
+        /// One set per consumer group and topic.
+        ConsumerLag = "consumer_lag",
     }
 
     /// What a segment file is.
@@ -220,6 +235,20 @@ pub struct PeerNode(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version;
 
+impl ErrorNumber {
+    /// The errors that indicate a problem of the cluster. They are exposed from zero, so that `rate()` sees the first one.
+    pub(super) const SERVER_SIDE: [ErrorNumber; 8] = [
+        ErrorNumber(-1), // UNKNOWN_SERVER_ERROR
+        ErrorNumber(5),  // LEADER_NOT_AVAILABLE
+        ErrorNumber(6),  // NOT_LEADER_OR_FOLLOWER
+        ErrorNumber(7),  // REQUEST_TIMED_OUT
+        ErrorNumber(15), // COORDINATOR_NOT_AVAILABLE
+        ErrorNumber(19), // NOT_ENOUGH_REPLICAS
+        ErrorNumber(41), // NOT_CONTROLLER
+        ErrorNumber(56), // KAFKA_STORAGE_ERROR
+    ];
+}
+
 impl Label for ErrorNumber {
     const NAME: &'static str = "error";
     const COUNT: usize = 256;
@@ -232,12 +261,24 @@ impl Label for ErrorNumber {
     }
 
     fn text(position: usize) -> String {
-        match position {
-            0 => "-1".to_owned(),
-            last if last == Self::COUNT - 1 => "other".to_owned(),
-            position => (position - 1).to_string(),
+        let code = position as i16 - 1;
+        match ResponseError::try_from_code(code) {
+            _ if position == Self::COUNT - 1 => "other".to_owned(),
+            None | Some(ResponseError::Unknown(_)) => code.to_string(),
+            Some(error) => upper_snake_case(&format!("{error:?}")),
         }
     }
+}
+
+fn upper_snake_case(camel_case: &str) -> String {
+    let mut text = String::new();
+    for letter in camel_case.chars() {
+        if letter.is_ascii_uppercase() && !text.is_empty() {
+            text.push('_');
+        }
+        text.push(letter.to_ascii_uppercase());
+    }
+    text
 }
 
 impl Label for PeerNode {

@@ -2,20 +2,21 @@
 
 use std::fmt::Write as _;
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::time::Duration;
 
 use super::RELAXED;
 use super::label::Label;
+use crate::clock;
 
 /// What the text format and the documentation need from a metric.
 pub(super) trait Series {
     /// The type in the text format.
     fn kind(&self) -> &'static str;
 
-    /// The name of its label, if it has one.
-    fn label(&self) -> Option<&'static str> {
-        None
+    /// The names of its labels.
+    fn labels(&self) -> &'static [&'static str] {
+        &[]
     }
 
     /// Whether nothing was ever recorded.
@@ -49,6 +50,10 @@ pub struct Peak(AtomicU64);
 #[derive(Debug, Default)]
 pub struct SecondsCounter(AtomicU64);
 
+/// The wall clock at the time of the scrape.
+#[derive(Debug, Default)]
+pub struct WallClock;
+
 /// A distribution of durations, reported in seconds.
 pub type Seconds = Histogram<1>;
 
@@ -77,6 +82,8 @@ pub struct SecondsSummary {
 #[derive(Debug)]
 pub struct Family<L, M> {
     members: Box<[M]>,
+    /// The members of a sparse label that are shown before they count anything.
+    exposed: Box<[AtomicBool]>,
     label: PhantomData<fn(L)>,
 }
 
@@ -111,6 +118,11 @@ impl Gauge {
     /// Sets the value to a size or count.
     pub fn set_len(&self, len: usize) {
         self.set(i64::try_from(len).unwrap_or(i64::MAX));
+    }
+
+    /// Sets the value to an unsigned number.
+    pub fn set_unsigned(&self, value: u64) {
+        self.set(i64::try_from(value).unwrap_or(i64::MAX));
     }
 
     /// Adds `amount`, which may be negative.
@@ -212,12 +224,18 @@ impl<L: Label, M> Family<L, M> {
     pub fn at(&self, label: L) -> &M {
         &self.members[label.position()]
     }
+
+    /// Shows a member of a sparse label even while it is zero.
+    pub fn expose(&self, label: L) {
+        self.exposed[label.position()].store(true, RELAXED);
+    }
 }
 
 impl<L: Label, M: Default> Default for Family<L, M> {
     fn default() -> Self {
         Self {
             members: (0..L::COUNT).map(|_| M::default()).collect(),
+            exposed: (0..L::COUNT).map(|_| AtomicBool::new(false)).collect(),
             label: PhantomData,
         }
     }
@@ -262,6 +280,20 @@ impl Series for State {
 
     fn render(&self, name: &str, labels: &str, text: &mut String) {
         sample(text, name, labels, self.get());
+    }
+}
+
+impl Series for WallClock {
+    fn kind(&self) -> &'static str {
+        "gauge"
+    }
+
+    fn is_untouched(&self) -> bool {
+        false
+    }
+
+    fn render(&self, name: &str, labels: &str, text: &mut String) {
+        sample(text, name, labels, clock::wall_ms() as f64 / 1e3);
     }
 }
 
@@ -362,8 +394,8 @@ impl<L: Label, M: Series + Default> Series for Family<L, M> {
         M::default().kind()
     }
 
-    fn label(&self) -> Option<&'static str> {
-        Some(L::NAME)
+    fn labels(&self) -> &'static [&'static str] {
+        const { &[L::NAME] }
     }
 
     fn is_untouched(&self) -> bool {
@@ -372,7 +404,7 @@ impl<L: Label, M: Series + Default> Series for Family<L, M> {
 
     fn render(&self, name: &str, _labels: &str, text: &mut String) {
         for (position, member) in self.members.iter().enumerate() {
-            if L::IS_SPARSE && member.is_untouched() {
+            if L::IS_SPARSE && member.is_untouched() && !self.exposed[position].load(RELAXED) {
                 continue;
             }
             let labels = format!("{}=\"{}\"", L::NAME, L::text(position));
@@ -402,7 +434,7 @@ fn in_unit(microseconds: u64, per_second: u64) -> f64 {
     (microseconds as f64) * (per_second as f64) / 1e6
 }
 
-fn sample(text: &mut String, name: &str, labels: &str, value: impl std::fmt::Display) {
+pub(super) fn sample(text: &mut String, name: &str, labels: &str, value: impl std::fmt::Display) {
     // Writing to a string cannot fail.
     let _ = match labels {
         "" => writeln!(text, "{name} {value}"),

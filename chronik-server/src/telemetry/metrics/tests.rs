@@ -69,8 +69,9 @@ fn sparse_series_appear_once_they_count() {
     let text = metrics.render();
     for line in [
         "chronik_kafka_requests_total{api=\"Produce\"} 1\n",
-        "chronik_kafka_errors_total{error=\"6\"} 2\n",
-        "chronik_kafka_errors_total{error=\"-1\"} 1\n",
+        "chronik_kafka_errors_total{error=\"NOT_LEADER_OR_FOLLOWER\"} 2\n",
+        "chronik_kafka_errors_total{error=\"UNKNOWN_SERVER_ERROR\"} 1\n",
+        "chronik_kafka_errors_total{error=\"NOT_ENOUGH_REPLICAS\"} 0\n",
         "chronik_kafka_errors_total{error=\"other\"} 2\n",
         "chronik_queue_depth{queue=\"shard\"} 0\n",
     ] {
@@ -105,4 +106,18 @@ fn the_reference_is_the_same_every_time_and_mentions_every_metric() {
     Metrics::default().visit(&mut |definition, _| {
         assert!(docs::reference().contains(&format!("| `{}` |", definition.name)));
     });
+}
+
+#[test]
+fn sampled_series_are_escaped_and_replaced_as_a_whole() {
+    let metrics = Metrics::default();
+    let labels = GroupLabels {
+        group: "a\"b\\c\nd".into(),
+        topic: "orders".into(),
+    };
+    metrics.consumer.lag_records.replace([(labels, 7.0)]);
+    let line = r#"chronik_consumer_lag_records{group="a\"b\\c\nd",topic="orders"} 7"#;
+    assert!(metrics.render().lines().any(|shown| shown == line));
+    metrics.consumer.lag_records.replace([]);
+    assert!(!metrics.render().contains("orders"));
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use chronik_admin::client::Client;
+use chronik_admin::v1::GroupDescribeRequest;
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{
     ConsumerProtocolAssignment, DescribeGroupsRequest, FindCoordinatorRequest, GroupId,
@@ -14,7 +16,7 @@ use serde::Serialize;
 use crate::commands::topic::offset_bounds;
 use crate::exit::Failure;
 use crate::kafka::{Kafka, check, rejection, text};
-use crate::output::{Cell, Column, Report, Rows, Table, Tone};
+use crate::output::{Cell, Column, Report, Rows, Table, Tone, Warning, duration_ms};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -54,6 +56,8 @@ pub(crate) struct PartitionOffset {
     pub(crate) start: Option<i64>,
     pub(crate) end: Option<i64>,
     pub(crate) lag: Option<i64>,
+    /// Age of the oldest unconsumed batch. Absent without an admin API.
+    pub(crate) lag_ms: Option<u64>,
     /// Unconsumed records have been deleted.
     pub(crate) below_start: bool,
     pub(crate) member_id: Option<String>,
@@ -63,20 +67,52 @@ const FIND_COORDINATOR: i16 = 3;
 const DESCRIBE_GROUPS: i16 = 5;
 const OFFSET_FETCH: i16 = 7;
 
-const PARTITIONS: [Column; 7] = [
+/// The column that only the admin API fills.
+const LAG_TIME: &str = "behind";
+const PARTITIONS: [Column; 8] = [
     Column::text("topic"),
     Column::number("partition"),
     Column::number("committed"),
     Column::number("end"),
     Column::number("lag"),
+    Column::number(LAG_TIME),
     Column::text("member"),
     Column::text("note"),
 ];
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failure> {
     let mut kafka = session.verified_kafka().await?;
-    let group = read(&mut kafka, &args.group).await?;
-    Ok(report(&kafka.cluster_id, &group))
+    let mut group = read(&mut kafka, &args.group).await?;
+    let added = add_lag_times(session, &mut group).await;
+    let mut report = report(&kafka.cluster_id, &group);
+    report.warnings.extend(added.err());
+    Ok(report)
+}
+
+/// Adds the lag in time, which the Kafka protocol does not report.
+async fn add_lag_times(session: &Session, group: &mut GroupDescription) -> Result<(), Warning> {
+    if group.partitions.is_empty() || !session.settings.printer.shows(LAG_TIME) {
+        return Ok(());
+    }
+    let describe = |client: Client| {
+        let group = group.group.clone();
+        async move {
+            let mut groups = client.groups();
+            let call = groups.describe(GroupDescribeRequest { group });
+            client.with_timeout(call).await
+        }
+    };
+    let response = session.query(describe).await;
+    let (_, described) =
+        response.map_err(|failure| Warning::columns_empty(&[LAG_TIME], &failure))?;
+    let times: BTreeMap<(String, i32), u64> = (described.offsets.into_iter())
+        .filter_map(|it| Some(((it.topic, it.partition.cast_signed()), it.lag_ms?)))
+        .collect();
+    for position in &mut group.partitions {
+        let key = (position.topic.clone(), position.partition);
+        position.lag_ms = times.get(&key).copied();
+    }
+    Ok(())
 }
 
 /// Fetches the full description of one consumer group.
@@ -104,6 +140,7 @@ pub(crate) async fn read(kafka: &mut Kafka, name: &str) -> Result<GroupDescripti
                 start,
                 end,
                 lag: end.map(|end| (end - committed).max(0)),
+                lag_ms: None,
                 below_start: start.is_some_and(|start| committed < start),
                 member_id: owner.map(|owner| owner.member_id.clone()),
             });
@@ -222,6 +259,7 @@ fn report(cluster_id: &str, group: &GroupDescription) -> Report {
             position.committed.into(),
             Cell::maybe(position.end),
             Cell::maybe(position.lag),
+            Cell::maybe(position.lag_ms.map(duration_ms)),
             Cell::maybe(position.member_id.as_ref()),
             match position.below_start {
                 true => Cell::toned(Tone::Bad, "BELOW LOG START"),

@@ -19,14 +19,7 @@ pub(super) async fn groups(
     }
     match status::fetch(session, "", all).await {
         Ok((_, status)) => Ok(Some(status.groups)),
-        Err(failure) => Err(Warning {
-            code: "COLUMNS_EMPTY".to_owned(),
-            message: format!(
-                "no data for columns: {} ({})",
-                columns.join(", "),
-                failure.error.message
-            ),
-        }),
+        Err(failure) => Err(Warning::columns_empty(columns, &failure)),
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) use trim::Trimmed;
 pub(crate) enum Topic {
     /// Lists all topics
     #[command(
-        after_help = "Examples:\n  chronikctl topic list\n  chronikctl topic list -o tsv --columns topic --no-headers"
+        after_help = "Examples:\n  chronikctl topic list\n  chronikctl topic list --sort size\n  chronikctl topic list -o tsv --columns topic --no-headers"
     )]
     List(list::Args),
     /// Shows a topic's partitions, offsets and settings

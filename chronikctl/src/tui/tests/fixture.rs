@@ -165,6 +165,7 @@ pub(super) fn data(groups: u64, is_healthy: bool) -> Data {
                 replication_factor: 3,
                 ..TopicSummary::default()
             }],
+            ..TopicList::default()
         },
         operations: OperationList {
             operations: vec![Operation {

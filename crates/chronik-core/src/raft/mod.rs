@@ -329,6 +329,20 @@ impl RaftGroup {
         peers
     }
 
+    /// Returns the index after which a peer is known to lack the leader's entries.
+    ///
+    /// A new leader's match index for every peer is 0, which says nothing about the peer's log. Until a voter accepts an
+    /// append, the probed index is the best estimate: the last one before this term, lowered by each rejection.
+    pub fn lag_start(&self, peer: &Peer) -> u64 {
+        let tracker = self.node.raft.prs();
+        let is_unconfirmed = peer.matched == 0 && tracker.conf().voters().contains(peer.replica);
+        match tracker.get(peer.replica) {
+            _ if peer.replica == self.replica() => self.last_index(),
+            Some(progress) if is_unconfirmed => progress.next_idx.saturating_sub(1),
+            _ => peer.matched,
+        }
+    }
+
     /// Returns whether this replica may serve requests for the group: it is the leader, and its owner has been notified
     /// of everything ever committed. Raft itself knows this a moment earlier, when the state visible to readers is
     /// still stale.

@@ -78,6 +78,13 @@ impl Plan {
         self.parts.is_empty()
     }
 
+    /// Returns the newest record timestamp of the first entry that a read would return, without reading the entry. It
+    /// may read an index file, so call it where blocking is allowed.
+    pub fn first_timestamp(&self) -> Option<i64> {
+        let chosen = self.choose(None, &|_| 1, &mut Vec::new());
+        Some(chosen.first()?.rows.first()?.max_ts).filter(|ms| *ms >= 0)
+    }
+
     pub(crate) fn first_row(&self) -> Option<Row> {
         let Pick::Bytes { from, .. } = self.pick else {
             return None;

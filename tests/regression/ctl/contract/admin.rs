@@ -105,8 +105,9 @@ fn handle(cluster: &FakeCluster, node: u64, method: &Method, request: &AdminRequ
         "Raft.Transfer" => transfer(cluster, request.read()),
         "Raft.ChangeMember" => change_member(cluster, request.read()),
         "Raft.Recover" => recover(cluster, request.read()),
-        "Topics.List" => respond(TopicList::default()),
+        "Topics.List" => respond(topic_list(cluster, request.read())),
         "Configs.Diff" => respond(config_diff(cluster, request.read())),
+        "Groups.Describe" => respond(group()),
         "Groups.Lag" => respond(group_lags()),
         other => match method.service {
             "Placement" => placement::handle(cluster, other, request),
@@ -516,6 +517,41 @@ fn config_diff(cluster: &FakeCluster, request: ConfigDiffRequest) -> ConfigDiff 
             .collect(),
         nodes,
         settings,
+    }
+}
+
+fn topic_list(cluster: &FakeCluster, request: TopicListRequest) -> TopicList {
+    if !request.usage {
+        return TopicList::default();
+    }
+    let topic = |(name, size_bytes): (&str, u64)| TopicSummary {
+        name: name.to_owned(),
+        usage: Some(TopicUsage {
+            size_bytes,
+            ..TopicUsage::default()
+        }),
+        ..TopicSummary::default()
+    };
+    let sizes = [("audit", 4096), ("orders", 3 << 30), ("scratch", 0)];
+    let unreachable = NODES
+        .into_iter()
+        .filter(|node| !cluster.is_reachable(*node));
+    TopicList {
+        topics: sizes.map(topic).into(),
+        unreachable_nodes: unreachable.collect(),
+    }
+}
+
+fn group() -> Group {
+    let offset = GroupOffset {
+        topic: "orders".to_owned(),
+        lag_ms: Some(95_000),
+        ..GroupOffset::default()
+    };
+    Group {
+        group: "billing".to_owned(),
+        offsets: vec![offset],
+        ..Group::default()
     }
 }
 

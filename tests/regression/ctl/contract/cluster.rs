@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use chronik_admin::v1::{
     ClusterView, Disk, Health as Verdict, Lag, Leader, LeaderChanged, NodeRow, NodeStatus,
-    PeerLiveness, Progress, RaftGroup, RaftNode, RaftStatus, RaftView, Reason,
+    PartitionCounts, PeerLiveness, Progress, RaftGroup, RaftNode, RaftStatus, RaftView, Reason,
 };
 
 use super::environment::CLUSTER;
@@ -245,6 +245,11 @@ impl FakeCluster {
             partitions: 4,
             health: Some(self.verdict()),
             worst_lag,
+            partition_counts: Some(PartitionCounts {
+                offline: u64::from(self.health == Health::Degraded),
+                under_replicated: 3 * u64::from(self.health == Health::Degraded),
+                ..PartitionCounts::default()
+            }),
         }
     }
 

@@ -1,6 +1,8 @@
 //! Fetch responses of versions 4 to 17: a skeleton of fields with the stored batches chained in between, uncopied.
 
 use bytes::{Bytes, BytesMut};
+use chronik_core::ids::GroupUid;
+use chronik_records::batch;
 
 use super::request::TopicKey;
 use crate::kafka::api::redirect::{self, Endpoint, LeaderHint};
@@ -28,6 +30,8 @@ pub(super) struct PartitionResponse {
     pub(super) log_start_offset: i64,
     /// Whole batches in the order of their offsets.
     pub(super) records: Vec<Bytes>,
+    /// The Raft group that the records were read from.
+    pub(super) group: Option<GroupUid>,
     pub(super) leader: Option<LeaderHint>,
     /// The preferred read replica, which is closer to the client.
     pub(super) preferred: Option<i32>,
@@ -42,6 +46,7 @@ impl PartitionResponse {
             high_watermark: -1,
             log_start_offset: -1,
             records,
+            group: None,
             leader: None,
             preferred: None,
         }
@@ -57,6 +62,12 @@ impl PartitionResponse {
 
     pub(super) fn record_bytes(&self) -> usize {
         self.records.iter().map(Bytes::len).sum()
+    }
+
+    pub(super) fn record_count(&self) -> u64 {
+        let batches = self.records.iter().flat_map(|bytes| batch::each(bytes));
+        let counts = batches.flatten().map(|(header, _)| header.record_count);
+        counts.map(|count| count.max(0) as u64).sum()
     }
 }
 

@@ -1,5 +1,6 @@
 //! Validates the records of one produce request: inline if that is cheap, otherwise on the decompression threads.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -12,6 +13,7 @@ use super::response::PartitionResponse;
 use crate::broker::Acks;
 use crate::kafka::decompression::{Decompression, Lane};
 use crate::limits::SMALL_BATCH_BYTES;
+use crate::metadata::GroupStatus;
 
 /// A job starts no further batch after this long, so that a request with many batches takes turns with other requests.
 const TIME_SLICE: Duration = Duration::from_millis(2);
@@ -20,6 +22,8 @@ const TIME_SLICE: Duration = Duration::from_millis(2);
 pub(super) struct Batch {
     pub(super) index: i32,
     pub(super) group: GroupUid,
+    /// Counts the batch once it is accepted.
+    pub(super) status: Option<Arc<GroupStatus>>,
     pub(super) acks: Acks,
     pub(super) config: LogConfig,
     pub(super) header: BatchHeader,

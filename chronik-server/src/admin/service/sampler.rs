@@ -1,0 +1,257 @@
+//! Fills the metrics that are labeled with topics, partitions and consumer groups, within the configured limits.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use chronik_admin::v1::{Group, TopicUsage};
+use chronik_core::catalog::Topic;
+use chronik_core::ids::GroupUid;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
+
+use super::groups::GroupService;
+use crate::admin::statistics::{self, Replication};
+use crate::broker::{Broker, View};
+use crate::config::{MetricLimits, PartitionSeries};
+use crate::limits;
+use crate::metadata::FollowerLag;
+use crate::telemetry::metrics::{
+    FollowerLabels, GroupLabels, PartitionLabels, SeriesKind, TopicLabels,
+};
+
+/// The `topic` label of the metadata log.
+const METADATA_TOPIC: &str = "__metadata";
+/// Clients choose the names of groups, and with them the size of a scrape.
+const MAX_GROUP_NAME_BYTES: usize = 1024;
+/// A measurement of consumer lag is followed by a pause of this many times its duration.
+const PAUSE_FACTOR: u32 = 10;
+/// Limits both the duration of a measurement and the longer pause after it.
+const MAX_MEASUREMENT: Duration = Duration::from_secs(60);
+
+pub(in crate::admin) struct MetricSampler {
+    limits: MetricLimits,
+    broker: Broker,
+    /// Orders concurrent scrapes, so that an older sample of a counter never replaces a newer one.
+    sampling: Mutex<()>,
+}
+
+/// A partition that this node leads.
+struct LedPartition {
+    labels: PartitionLabels,
+    state: Replication,
+    lags: Vec<FollowerLag>,
+}
+
+/// The lag of a consumer group in one topic.
+#[derive(Clone, Copy, Default)]
+struct ConsumerLag {
+    records: u64,
+    ms: Option<u64>,
+}
+
+impl MetricSampler {
+    pub(super) fn new(limits: MetricLimits, broker: Broker) -> Self {
+        MetricSampler {
+            limits,
+            broker,
+            sampling: Mutex::new(()),
+        }
+    }
+
+    /// Updates the metrics of topics and partitions for a scrape. It visits every partition, so it belongs on a thread
+    /// that may block.
+    pub(in crate::admin) fn sample(&self) {
+        let _ordered = self.sampling.lock().unwrap_or_else(PoisonError::into_inner);
+        let view = self.broker.view();
+        self.sample_topics(&view);
+        self.sample_partitions(&view);
+    }
+
+    /// Measures the lag of the consumer groups that this node coordinates, again and again.
+    pub(super) async fn measure_consumer_lag(&self, groups: &GroupService) {
+        if self.limits.max_consumer_lags == 0 {
+            return std::future::pending().await;
+        }
+        let metrics = &self.broker.metrics().consumer;
+        loop {
+            let started = Instant::now();
+            let measured = timeout(MAX_MEASUREMENT, self.collect_lags(groups)).await;
+            // After a failure the series disappear, because old values would look current.
+            let (lags, omitted) = measured.unwrap_or_default();
+            let records = lags
+                .iter()
+                .map(|(labels, lag)| (labels.clone(), lag.records as f64));
+            metrics.lag_records.replace(records);
+            let seconds = lags
+                .into_iter()
+                .filter_map(|(labels, lag)| Some((labels, lag.ms? as f64 / 1e3)));
+            metrics.lag_seconds.replace(seconds);
+            self.report_omitted(SeriesKind::ConsumerLag, omitted);
+            let pause = (started.elapsed() * PAUSE_FACTOR).min(MAX_MEASUREMENT);
+            sleep(pause.max(self.limits.consumer_lag_interval)).await;
+        }
+    }
+
+    /// Returns the largest lags, and how many others there are.
+    async fn collect_lags(
+        &self,
+        groups: &GroupService,
+    ) -> (Vec<(GroupLabels, ConsumerLag)>, usize) {
+        let list = groups.list_local().await.unwrap_or_else(|error| {
+            debug!(%error, "cannot list the consumer groups; their lag is not reported");
+            Default::default()
+        });
+        let (mut lags, mut omitted) = (Vec::new(), 0);
+        for chunk in list.groups.chunks(limits::ADMIN_GROUPS_AT_ONCE) {
+            let mut described = Vec::with_capacity(chunk.len());
+            for summary in chunk {
+                // An error means that the group or its coordinator has gone away in the meantime.
+                described.extend(groups.describe_local(&summary.group).await);
+            }
+            groups.compute_lag(&mut described).await;
+            for group in &described {
+                let of_topics = lag_by_topic(group);
+                match group.group.len() <= MAX_GROUP_NAME_BYTES {
+                    true => lags.extend(of_topics),
+                    false => omitted += of_topics.len(),
+                }
+            }
+            omitted += keep_largest(&mut lags, self.limits.max_consumer_lags, |(_, lag)| {
+                lag.records
+            });
+        }
+        (lags, omitted)
+    }
+
+    fn sample_topics(&self, view: &View) {
+        let usage = |topic: &Arc<Topic>| (topic.name.clone(), statistics::local_usage(view, topic));
+        let mut topics: Vec<_> = view.catalog.topics.values().map(usage).collect();
+        let omitted = keep_largest(&mut topics, self.limits.max_topics, |(_, usage)| {
+            usage.size_bytes + usage.bytes_in + usage.bytes_out
+        });
+        self.report_omitted(SeriesKind::Topic, omitted);
+        let series = |value: fn(&TopicUsage) -> u64| {
+            topics.iter().map(move |(topic, usage)| {
+                let topic = topic.clone();
+                (TopicLabels { topic }, value(usage) as f64)
+            })
+        };
+        let metrics = &self.broker.metrics().topic;
+        metrics.bytes_in.replace(series(|it| it.bytes_in));
+        metrics.records_in.replace(series(|it| it.records_in));
+        metrics.bytes_out.replace(series(|it| it.bytes_out));
+        metrics.records_out.replace(series(|it| it.records_out));
+        metrics.size.replace(series(|it| it.size_bytes));
+    }
+
+    fn sample_partitions(&self, view: &View) {
+        let (me, metrics) = (self.broker.settings().node, self.broker.metrics());
+        let mut led = Vec::new();
+        let min_isr = self.broker.topics().default_min_insync_replicas();
+        let counts = statistics::count_partitions(view, min_isr, |topic, number, state| {
+            let has_series = match self.limits.partitions {
+                PartitionSeries::Problems => state.missing > 0,
+                PartitionSeries::All => true,
+                PartitionSeries::None => false,
+            };
+            // A second series with the labels of the metadata log would make the scrape invalid.
+            if state.leader == me && has_series && &*topic.name != METADATA_TOPIC {
+                let name = topic.name.clone();
+                led.push(LedPartition::new(view, name, number, state.clone()));
+            }
+            state.leader == me
+        });
+        let gauges = &metrics.replication;
+        gauges.offline.set_unsigned(counts.offline);
+        (gauges.under_replicated).set_unsigned(counts.under_replicated);
+        gauges.under_min_isr.set_unsigned(counts.under_min_isr);
+        gauges.reassigning.set_unsigned(counts.reassigning);
+        let omitted = keep_largest(&mut led, self.limits.max_partitions, |partition| {
+            let longest = partition.lags.iter().map(|lag| lag.age).max();
+            (partition.state.missing, longest)
+        });
+        self.report_omitted(SeriesKind::Partition, omitted);
+
+        let voters = &view.catalog.meta_voters;
+        let metadata = Replication::of(view, GroupUid::META, voters.clone(), voters.len());
+        let metadata = metadata.filter(|state| state.leader == me);
+        let is_short = metadata.as_ref().is_some_and(|state| state.missing > 0);
+        metrics.metadata.under_replicated.set(is_short.into());
+        led.extend(metadata.map(|state| LedPartition::new(view, METADATA_TOPIC.into(), 0, state)));
+
+        let sizes = led
+            .iter()
+            .map(|partition| (partition.labels.clone(), partition.state.in_sync as f64));
+        gauges.isr_size.replace(sizes);
+        let lags = |value: fn(&FollowerLag) -> u64| {
+            led.iter()
+                .flat_map(move |partition| partition.follower_series(value))
+        };
+        (gauges.follower_lag_entries).replace(lags(|lag| lag.entries));
+        (gauges.follower_lag_ms).replace(lags(|lag| lag.age.as_millis() as u64));
+    }
+
+    fn report_omitted(&self, kind: SeriesKind, count: usize) {
+        self.broker.metrics().node.omitted.at(kind).set_len(count);
+    }
+}
+
+impl LedPartition {
+    fn new(view: &View, topic: Arc<str>, partition: usize, state: Replication) -> LedPartition {
+        let status = view.groups.get(&state.group);
+        LedPartition {
+            labels: PartitionLabels { topic, partition },
+            lags: status.map_or_else(Vec::new, |status| status.follower_lags()),
+            state,
+        }
+    }
+
+    /// Returns one series per follower. A node that replaces its replica has two; the one further behind counts.
+    fn follower_series(
+        &self,
+        value: fn(&FollowerLag) -> u64,
+    ) -> impl Iterator<Item = (FollowerLabels, f64)> {
+        let replicas = self.state.replicas.iter();
+        let followers = replicas.filter(|node| **node != self.state.leader);
+        followers.map(move |node| {
+            let labels = FollowerLabels {
+                topic: self.labels.topic.clone(),
+                partition: self.labels.partition,
+                follower: node.0,
+            };
+            let lags = self.lags.iter().filter(|lag| lag.node == *node);
+            (labels, lags.map(value).max().unwrap_or(0) as f64)
+        })
+    }
+}
+
+/// Sums the known lag of a group's partitions by topic.
+fn lag_by_topic(group: &Group) -> Vec<(GroupLabels, ConsumerLag)> {
+    let mut topics: BTreeMap<&str, ConsumerLag> = BTreeMap::new();
+    for offset in &group.offsets {
+        if let Some(records) = offset.lag {
+            let lag = topics.entry(&offset.topic).or_default();
+            lag.records = lag.records.saturating_add(records);
+            lag.ms = lag.ms.max(offset.lag_ms);
+        }
+    }
+    let name: Arc<str> = group.group.as_str().into();
+    let labels = |topic: &str| GroupLabels {
+        group: name.clone(),
+        topic: topic.into(),
+    };
+    let topics = topics.into_iter();
+    topics.map(|(topic, lag)| (labels(topic), lag)).collect()
+}
+
+/// Keeps the `limit` largest items, the earlier one among equals. Returns how many were dropped.
+fn keep_largest<T, K: Ord>(items: &mut Vec<T>, limit: u32, size: impl Fn(&T) -> K) -> usize {
+    let dropped = items.len().saturating_sub(limit as usize);
+    if dropped > 0 {
+        items.sort_by_cached_key(|item| Reverse(size(item)));
+        items.truncate(limit as usize);
+    }
+    dropped
+}
