@@ -1,8 +1,10 @@
 //! Checks the command line against its catalogue: every listed command exists and has help text.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
 
-use clap::CommandFactory;
+use clap::{CommandFactory, Parser};
 use serde_json::{Value, json};
 
 use crate::cli::Cli;
@@ -44,17 +46,64 @@ fn every_command_has_a_catalog_entry_help_and_an_example() {
     }
 }
 
+/// Parses the arguments after `chronikctl`, up to what a shell would not pass on. A word in capitals stands for a value.
+fn check_arguments(arguments: &str) -> Result<(), clap::Error> {
+    let mut words = vec!["chronikctl".to_owned()];
+    for (place, part) in arguments.split('\'').enumerate() {
+        if place % 2 == 1 {
+            words.push(part.to_owned());
+            continue;
+        }
+        let passed = part.split(['|', ')', '>', '&', '#']).next().unwrap();
+        words.extend(passed.split_whitespace().map(fill_placeholders));
+        if passed != part {
+            break;
+        }
+    }
+    Cli::try_parse_from(words).map(drop)
+}
+
+fn fill_placeholders(word: &str) -> String {
+    let parts = word.split('/').map(|part| match part {
+        "TIME" => "2020-01-01T00:00:00Z",
+        "RATE" => "1MiB/s",
+        _ if !part.is_empty() && part.chars().all(|letter| letter.is_ascii_uppercase()) => "1",
+        _ => part,
+    });
+    parts.collect::<Vec<_>>().join("/")
+}
+
+/// Covers the commands in running text and in tables too, which no drill executes.
+#[test]
+fn every_command_in_a_runbook_parses() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/runbooks");
+    let (mut count, mut invalid) = (0, Vec::new());
+    for file in fs::read_dir(folder).unwrap() {
+        let path = file.unwrap().path();
+        let text = fs::read_to_string(&path).unwrap();
+        // Backticks enclose both inline code and code blocks.
+        let code = text.split('`').skip(1).step_by(2).flat_map(str::lines);
+        let lines = code.map(|line| line.trim().trim_start_matches("$ "));
+        for arguments in lines.filter_map(|line| line.strip_prefix("chronikctl ")) {
+            count += 1;
+            if let Err(error) = check_arguments(arguments) {
+                invalid.push(format!("{}: {arguments}: {error}", path.display()));
+            }
+        }
+    }
+    assert!(invalid.is_empty(), "{}", invalid.join("\n"));
+    assert!(count > 50, "only {count} commands were found");
+    assert!(check_arguments("node add").is_err());
+}
+
 #[test]
 fn every_example_parses() {
-    use clap::Parser;
     let document = help_json::document(&Cli::command());
     for command in document["commands"].as_array().unwrap() {
         for example in command["examples"].as_array().unwrap() {
             let example = example.as_str().unwrap();
-            let words = example.split_once("chronikctl").unwrap().1;
-            let words = words.split(['|', ')', '>', '&']).next().unwrap();
-            let line = std::iter::once("chronikctl").chain(words.split_whitespace());
-            Cli::try_parse_from(line).unwrap_or_else(|error| panic!("{example}: {error}"));
+            let arguments = example.split_once("chronikctl").unwrap().1;
+            check_arguments(arguments).unwrap_or_else(|error| panic!("{example}: {error}"));
         }
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! A runbook names its drill and shows commands with their output. `..` matches anything, and `# exit 10` gives an exit
 //! code other than success. The commands after the heading `Afterwards` are run once the fault is healed.
+//! A line `# in the drill, type: wipe 3` is typed into the drill, and stands for an action on a node's host.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
@@ -16,9 +17,10 @@ use chronik_local::{wait, workspace_dir};
 
 use crate::chaos::can_inject_disk_faults;
 use crate::ctl::{command, run};
-use crate::support::{TestDir, chaos, server, test_dir};
+use crate::support::{TestDir, chaos, chaos_server, server, test_dir};
 
 const DRILL: &str = "`chronik-chaos drill ";
+const DRILL_COMMAND: &str = "# in the drill, type: ";
 const AFTERWARDS: &str = "## Afterwards";
 const ANYTHING: &str = "..";
 /// Maximum time for which a command is retried until the cluster shows what the runbook says.
@@ -52,6 +54,32 @@ fn a_full_disk() {
     if can_inject_disk_faults() {
         follow("disk-full");
     }
+}
+
+#[test]
+#[ignore = "full: runbook drill"]
+fn a_lagging_replica() {
+    if can_inject_disk_faults() {
+        follow("lagging-replica");
+    }
+}
+
+#[test]
+#[ignore = "full: runbook drill"]
+fn a_node_replacement() {
+    follow("replace-node");
+}
+
+#[test]
+#[ignore = "full: runbook drill"]
+fn a_stuck_rebalance() {
+    follow("stuck-rebalance");
+}
+
+#[test]
+#[ignore = "full: runbook drill"]
+fn a_stuck_rolling_upgrade() {
+    follow_with("rolling-upgrade", &chaos_server());
 }
 
 #[test]
@@ -102,15 +130,20 @@ fn every_runbook_is_listed_and_followed() {
     for name in names {
         assert!(index.contains(&format!("({name})")), "{name} is not listed");
         let stem = name.trim_end_matches(".md");
-        assert!(this.contains(&format!("follow(\"{stem}\")")), "{name}");
+        let is_called = |function| this.contains(&format!("{function}(\"{stem}\""));
+        assert!(is_called("follow") || is_called("follow_with"), "{name}");
     }
 }
 
 fn follow(name: &str) {
+    follow_with(name, &server());
+}
+
+fn follow_with(name: &str, server: &Path) {
     let text = read(name);
     let (during, afterwards) = text.split_once(AFTERWARDS).expect("what to do afterwards");
     let dir = test_dir();
-    let mut drill = Drill::start(&text, &dir);
+    let mut drill = Drill::start(&text, server, &dir);
     drill.take(&steps(during), &dir);
     drill.heal();
     drill.take(&steps(afterwards), &dir);
@@ -132,7 +165,8 @@ fn steps(text: &str) -> Vec<Step> {
     for line in blocks.flat_map(|block| block.split("```").next().unwrap_or_default().lines()) {
         // A block may be indented inside a list.
         let line = line.trim();
-        match line.strip_prefix("$ ") {
+        let drill_command = line.starts_with(DRILL_COMMAND).then_some(line);
+        match line.strip_prefix("$ ").or(drill_command) {
             Some(typed) => {
                 let (typed, exit) = typed.split_once("# exit ").unwrap_or((typed, "0"));
                 steps.push(Step {
@@ -153,12 +187,12 @@ fn steps(text: &str) -> Vec<Step> {
 }
 
 impl Drill {
-    fn start(runbook: &str, dir: &TestDir) -> Drill {
+    fn start(runbook: &str, server: &Path, dir: &TestDir) -> Drill {
         let (_, rest) = runbook.split_once(DRILL).expect("the name of a drill");
         let (name, _) = rest.split_once('`').expect("the end of its name");
         let mut tool = Command::new(chaos())
             .args(["drill", name, "--server"])
-            .arg(server())
+            .arg(server)
             .arg("--out")
             .arg(dir.path().join("runs"))
             .stdin(Stdio::piped())
@@ -199,13 +233,21 @@ impl Drill {
         panic!("it did not print `{last}`: {}", lines.join("\n"));
     }
 
-    fn take(&self, steps: &[Step], dir: &TestDir) {
+    fn take(&mut self, steps: &[Step], dir: &TestDir) {
         for step in steps {
+            if let Some(command) = step.line.strip_prefix(DRILL_COMMAND) {
+                self.type_line(command);
+                let response = self.says.recv_timeout(OUTPUT_WITHIN).expect("a response");
+                assert!(response.starts_with("done: "), "{command}: {response}");
+                continue;
+            }
             let mut printed = String::new();
             let taken = wait::until("what the runbook shows", SHOWN_WITHIN, || {
                 let ended = run(&mut self.typed(&step.line, dir), dir);
                 printed = format!("exit {}\n{}{}", ended.code, ended.stdout, ended.stderr);
-                (ended.code == step.exit && is_shown(&step.shown, &ended.stdout)).then_some(())
+                // Notes, such as that a list is empty, are on standard error.
+                let output = ended.stdout + &ended.stderr;
+                (ended.code == step.exit && is_shown(&step.shown, &output)).then_some(())
             });
             assert!(taken.is_ok(), "$ {}\n{printed}", step.line);
         }
@@ -222,9 +264,13 @@ impl Drill {
         typed
     }
 
-    fn heal(&mut self) {
+    fn type_line(&mut self, line: &str) {
         let input = self.tool.stdin.as_mut().expect("its standard input");
-        input.write_all(b"heal\n").expect("it listens");
+        writeln!(input, "{line}").expect("it listens");
+    }
+
+    fn heal(&mut self) {
+        self.type_line("heal");
         self.lines_until("healed");
     }
 

@@ -3,6 +3,7 @@
 use super::launch::{launch, plan, show};
 use super::{CommandError, CommandResult};
 use crate::cli::RunOptions;
+use crate::nemesis::manual;
 use crate::output;
 use crate::run::{NetChoice, Plan};
 use crate::scenario::{BUILTIN, Scenario};
@@ -22,7 +23,10 @@ pub(crate) fn drill(name: Option<&str>, options: &RunOptions) -> CommandResult {
     }
     let scenario = Scenario::find(&known)?;
     output::line(format!("situation: {}", scenario.summary));
-    output::line("type `heal` to end the fault; close standard input to stop the cluster");
+    output::line(format!(
+        "type {}; close standard input to stop the cluster",
+        manual::USAGE
+    ));
     let options = RunOptions {
         net: NetChoice::Outside,
         ..options.clone()

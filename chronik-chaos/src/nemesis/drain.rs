@@ -2,16 +2,24 @@
 
 use std::net::SocketAddr;
 
-use chronik_local::probe;
+use chronik_local::{probe, wait};
 use serde_json::{Value, json};
 
+use super::operator::TIMEOUT;
 use super::{Active, NemesisError, Proof, World};
 use crate::workload::{cluster_view, replicas_on};
 
 pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
     let mut results = Vec::new();
     for number in active.victims.nodes.clone() {
-        results.push(world.on_client_host(|world| apply_plan(world, number, Mark::Drained)));
+        let throttle = active.with.bytes_per_second;
+        results.push(world.on_client_host(|world| {
+            let drain = || apply_plan(world, number, Mark::Drained, throttle);
+            // A throttled drain is the situation of a drill, so a slow node must not prevent it.
+            let started =
+                throttle.and_then(|_| wait::until("a drain", TIMEOUT, || drain().ok()).ok());
+            started.map_or_else(drain, Ok)
+        }));
     }
     // Whether the replicas moved is checked when the fault ends.
     if let Some(invalid) = results.into_iter().find_map(Result::err) {
@@ -24,8 +32,11 @@ pub(super) fn end(world: &mut World, active: &Active) -> Result<Option<Proof>, N
     let mut proofs = Vec::new();
     for number in active.victims.nodes.clone() {
         proofs.push(world.on_client_host(|world| {
+            if active.with.bytes_per_second.is_some() {
+                finish_unthrottled(world)?;
+            }
             let left = replicas_on(&world.target.bootstrap(), number);
-            apply_plan(world, number, Mark::Active)?;
+            apply_plan(world, number, Mark::Active, None)?;
             match left {
                 Some(0) => Ok(format!("no replica was left on n{number}")),
                 Some(left) => Err(format!("{left} replicas were still on n{number}")),
@@ -37,6 +48,23 @@ pub(super) fn end(world: &mut World, active: &Active) -> Result<Option<Proof>, N
     Ok(Some(proofs.map(|proofs| proofs.join(", "))))
 }
 
+/// Removes the throttle, and waits until no operation is left.
+fn finish_unthrottled(world: &World) -> Result<(), String> {
+    let admins = world.target.admin_addresses();
+    let mut listeners = admins.iter().copied().cycle();
+    let finished = wait::until("the end of the reassignments", TIMEOUT, || {
+        let listener = listeners.next()?;
+        let list = probe::http_ok(listener, "/v1/placement/operations")?;
+        let list: Value = serde_json::from_str(&list).ok()?;
+        if !list["throttle_bytes_per_second"].is_null() {
+            _ = post(listener, "/v1/placement/throttle", &json!({}));
+            return None;
+        }
+        list["operations"].as_array()?.is_empty().then_some(())
+    });
+    finished.map_err(|late| late.to_string())
+}
+
 /// The placement mark to set on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mark {
@@ -45,7 +73,12 @@ enum Mark {
 }
 
 /// Requests a reassignment plan from the cluster and submits it for execution.
-fn apply_plan(world: &World, number: u32, mark: Mark) -> Result<String, String> {
+fn apply_plan(
+    world: &World,
+    number: u32,
+    mark: Mark,
+    throttle: Option<u64>,
+) -> Result<String, String> {
     let admin = |node: u32| world.target.nodes[node as usize - 1].admin;
     let view = cluster_view(&world.target.bootstrap(), 0, None);
     // Prefer the metadata leader: the node itself may be the faulty one.
@@ -64,6 +97,9 @@ fn apply_plan(world: &World, number: u32, mark: Mark) -> Result<String, String> 
     let mut apply = json!({ "reassignments": plan["reassignments"], "request_id": format!("chaos-{goal}-{number}") });
     if is_drained {
         apply["mark"] = marked["mark"].clone();
+    }
+    if let Some(throttle) = throttle {
+        apply["throttle"] = json!({ "bytes_per_second": throttle });
     }
     post(listener, "/v1/placement/apply", &apply)
 }

@@ -9,10 +9,12 @@ mod filler;
 mod hang;
 mod limits;
 mod link;
+pub(crate) mod manual;
 mod operator;
 mod power;
 mod process;
 mod storm;
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -130,6 +132,7 @@ impl World {
             Fault::Kill => process::kill(self, &mut active)?,
             Fault::Stop => process::stop(self, &mut active)?,
             Fault::Restart => process::restart(self, &mut active)?,
+            Fault::Upgrade => upgrade::start(self, &mut active)?,
             Fault::Pause => process::pause(self, &mut active)?,
             Fault::Partition
             | Fault::Delay
@@ -163,6 +166,7 @@ impl World {
         let late = match active.fault {
             Fault::Kill | Fault::Stop => process::start_again(self, &active)?,
             Fault::Restart | Fault::Wipe | Fault::DuplicateId => None,
+            Fault::Upgrade => upgrade::finish(self)?,
             Fault::Pause => process::resume(self, &active)?,
             Fault::Partition
             | Fault::Delay

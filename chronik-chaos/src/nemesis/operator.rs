@@ -172,7 +172,7 @@ pub(super) fn join_proofs(proofs: Vec<Proof>) -> Proof {
     proofs.map(|proofs| proofs.join(", "))
 }
 
-fn start_and_await_ready(
+pub(super) fn start_and_await_ready(
     world: &mut World,
     number: u32,
 ) -> Result<Result<(), String>, NemesisError> {

@@ -10,7 +10,7 @@ use chronik_check::history::Action;
 use super::until::Until;
 use super::{RunError, Stage, TICK, file};
 use crate::history::Journal;
-use crate::nemesis::{Active, Victims, World};
+use crate::nemesis::{Active, Victims, World, manual};
 use crate::output::{self, Progress as Screen};
 use crate::scenario::{Cluster, Cut, Fault, NodeSet};
 use crate::schedule::{Edge, FaultTarget, Injection, Planned, When};
@@ -46,6 +46,9 @@ impl Driver<'_> {
                 output::line("ready");
                 is_announced = true;
             }
+            if let Some(command) = until.next_command() {
+                self.execute_command(&command)?;
+            }
             self.check_exits()?;
             self.screen.tick(
                 self.journal.clock.elapsed(),
@@ -54,6 +57,17 @@ impl Driver<'_> {
             );
             sleep(TICK);
         }
+        Ok(())
+    }
+
+    /// Executes a command typed into a drill, and prints one line about it.
+    fn execute_command(&mut self, command: &str) -> Result<(), RunError> {
+        let text = match self.change_world(|world| manual::execute(world, command))? {
+            Ok(effect) => format!("done: {effect}"),
+            Err(reason) => format!("failed: {reason}"),
+        };
+        self.journal.note("command", &format!("{command}: {text}"));
+        output::line(text);
         Ok(())
     }
 

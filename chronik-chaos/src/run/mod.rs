@@ -325,8 +325,12 @@ impl Stage {
         let network = self.world.network.as_ref();
         let finals =
             read_final(&clients, network, scenario.expect.final_max.0).map_err(RunError::Thread)?;
+        // Only a command typed into a drill keeps a node down beyond the heal.
+        let nodes = self.world.target.nodes.iter();
+        let nodes = nodes.filter(|node| node.is_running() || !node.is_held());
+        let nodes: Vec<_> = nodes.map(|node| (node.number, node.kafka)).collect();
         let behind = match plan.target.followers_serve() && finals.unreached.is_empty() {
-            true => read_replicas(&clients, network, &finals.reads, REPLICAS_TIMEOUT)
+            true => read_replicas(&clients, network, &nodes, &finals.reads, REPLICAS_TIMEOUT)
                 .map_err(RunError::Thread)?,
             false => Vec::new(),
         };

@@ -3,6 +3,7 @@
 use std::io::{self, BufRead};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ const END: u8 = 2;
 #[derive(Debug)]
 pub(super) enum Until {
     Time(Duration),
-    /// The state reached by the commands read from standard input so far.
-    Stdin(Arc<AtomicU8>),
+    /// The state that standard input has reached so far, and its other commands before `heal`.
+    Stdin(Arc<AtomicU8>, Receiver<String>),
 }
 
 impl Until {
@@ -27,11 +28,14 @@ impl Until {
     pub(super) fn from_stdin() -> io::Result<Until> {
         let phase = Arc::new(AtomicU8::new(HOLD));
         let listener = Arc::clone(&phase);
+        // Without a buffer, `heal` cannot overtake an earlier command.
+        let (sender, commands) = sync_channel(0);
         thread::Builder::new()
             .name("listener".into())
             .spawn(move || {
                 let lines = io::stdin().lock().lines().map_while(Result::ok);
-                if lines.into_iter().any(|line| line.trim() == "heal") {
+                let is_heal = |line: String| line.trim() == "heal" || sender.send(line).is_err();
+                if lines.into_iter().any(is_heal) {
                     listener.store(HEAL, Ordering::Relaxed);
                     // Ignore further input and wait for EOF.
                     io::stdin()
@@ -42,17 +46,24 @@ impl Until {
                 }
                 listener.store(END, Ordering::Relaxed);
             })?;
-        Ok(Until::Stdin(phase))
+        Ok(Until::Stdin(phase, commands))
     }
 
     pub(super) fn is_held(&self) -> bool {
-        matches!(self, Until::Stdin(_))
+        matches!(self, Until::Stdin(..))
+    }
+
+    pub(super) fn next_command(&self) -> Option<String> {
+        match self {
+            Until::Time(_) => None,
+            Until::Stdin(_, commands) => commands.try_recv().ok(),
+        }
     }
 
     pub(super) fn is_over(&self, elapsed: Duration) -> bool {
         match self {
             Until::Time(duration) => elapsed >= *duration,
-            Until::Stdin(phase) => phase.load(Ordering::Relaxed) != HOLD,
+            Until::Stdin(phase, _) => phase.load(Ordering::Relaxed) != HOLD,
         }
     }
 
@@ -60,7 +71,7 @@ impl Until {
     pub(super) fn is_ended(&self) -> bool {
         match self {
             Until::Time(_) => true,
-            Until::Stdin(phase) => phase.load(Ordering::Relaxed) == END,
+            Until::Stdin(phase, _) => phase.load(Ordering::Relaxed) == END,
         }
     }
 }

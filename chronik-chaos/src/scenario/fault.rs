@@ -40,6 +40,7 @@ faults! {
     Kill "kill" "SIGKILL; restarts the node when healed",
     Stop "stop" "SIGTERM; restarts the node when healed",
     Restart "restart" "rolling restart with SIGTERM",
+    Upgrade "upgrade" "restarts a node of the older version with the newer one; the other nodes follow when healed",
     Pause "pause" "SIGSTOP; SIGCONT when healed",
     Partition "partition" "drops packets between hosts, by direction",
     Delay "delay" "delays packets, with jitter",
@@ -76,6 +77,7 @@ pub(crate) struct Parameters {
     /// Percentage of packets, or of one CPU.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) percent: Option<f64>,
+    /// Bandwidth of a link, or the throttle of a drain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) bytes_per_second: Option<u64>,
     /// Disk writes per second.
@@ -150,7 +152,8 @@ impl Fault {
 
     /// Whether it relies on Chronik's admin port or files.
     pub(crate) fn needs_chronik(self, with: &Parameters) -> bool {
-        matches!(self, Fault::Wipe | Fault::Rollback | Fault::DuplicateId)
+        use Fault::{DuplicateId, Rollback, Upgrade, Wipe};
+        matches!(self, Wipe | Rollback | DuplicateId | Upgrade)
             || with.file.is_some()
             || with.filler == Some(Filler::Topic)
     }

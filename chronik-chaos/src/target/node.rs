@@ -157,6 +157,24 @@ impl Node {
         Ok(Node::managed(self.number, second, addresses, None))
     }
 
+    pub(crate) fn has_variable(&self, name: &str) -> bool {
+        match &self.control {
+            Control::Managed { launch, .. } => {
+                launch.environment.iter().any(|(key, _)| key == name)
+            }
+            Control::External(_) => false,
+        }
+    }
+
+    /// Sets or removes an environment variable, from the next start on.
+    pub(crate) fn set_variable(&mut self, name: &str, value: Option<&str>) {
+        if let Control::Managed { launch, .. } = &mut self.control {
+            launch.environment.retain(|(key, _)| key != name);
+            let variable = value.map(|value| (name.to_owned(), value.to_owned()));
+            launch.environment.extend(variable);
+        }
+    }
+
     pub(crate) fn pid(&self) -> Option<u32> {
         match &self.control {
             Control::Managed { process, .. } => process.as_ref().map(Process::pid),

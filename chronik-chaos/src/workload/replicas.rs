@@ -18,16 +18,17 @@ use crate::net::Network;
 const EVERY: u64 = 1_000;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Records the digests of all replicas; returns the replicas that did not catch up in time.
+/// Records the digests of all replicas on these nodes; returns the replicas that did not catch up in time.
 pub(crate) fn read_replicas(
     clients: &Clients,
     network: Option<&Network>,
+    nodes: &[(u32, SocketAddr)],
     reads: &[FinalRead],
     timeout: Duration,
 ) -> io::Result<Vec<String>> {
     let deadline = Instant::now() + timeout;
     let mut readers = Vec::new();
-    for (node, address) in (1..).zip(clients.bootstrap.iter().copied()) {
+    for (node, address) in nodes.iter().copied() {
         let (clients, reads) = (clients.clone(), reads.to_vec());
         let read = move || read_node(&clients, node, address, &reads, deadline);
         readers.push(spawn("replica", network, read)?);

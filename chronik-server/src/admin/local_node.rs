@@ -107,7 +107,7 @@ impl LocalNode {
         NodeStatus {
             node_id: info.node.0,
             incarnation: member.map_or(0, |member| member.incarnation),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: crate::telemetry::reported_version(),
             cluster_id: catalog
                 .map(|catalog| catalog.cluster_id.to_string())
                 .unwrap_or_default(),

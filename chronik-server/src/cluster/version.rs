@@ -39,7 +39,7 @@ pub(crate) async fn keep_registered(broker: Broker, incarnation: u64) {
     let own = NodeVersion {
         node: broker.settings().node,
         incarnation,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: crate::telemetry::reported_version(),
         levels: LevelRange::supported(),
     };
     let mut changes = broker.view_changes();

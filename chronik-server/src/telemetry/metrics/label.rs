@@ -308,7 +308,7 @@ impl Label for Version {
     }
 
     fn text(_position: usize) -> String {
-        env!("CARGO_PKG_VERSION").to_owned()
+        crate::telemetry::reported_version()
     }
 }
 

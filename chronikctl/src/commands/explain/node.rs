@@ -1,6 +1,6 @@
 //! `chronikctl explain node`: the node's own status, how the other nodes see it, and the affected Raft groups.
 
-use chronik_admin::v1::{ClusterView, NodeRow, NodeStatus, RaftStatus};
+use chronik_admin::v1::{ClusterView, NodeRow, NodeStatus, Progress, RaftStatus};
 
 use super::{Cause, Explanation, render};
 use crate::commands::node;
@@ -17,6 +17,8 @@ pub(crate) struct Args {
 
 /// The same threshold as in the health check.
 pub(crate) const DISK_FULL_PERCENT: u32 = 90;
+/// The same threshold as in the health check.
+const MAX_LAG_MS: u64 = 5_000;
 /// Maximum number of Raft groups named as examples.
 const MAX_EXAMPLES: usize = 5;
 
@@ -42,6 +44,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<Report, Failur
 fn causes(row: &NodeRow, view: &ClusterView, groups: &RaftStatus) -> Vec<Cause> {
     let mut causes = node_causes(row, view);
     causes.extend(out_of_sync(row, groups));
+    causes.extend(lagging(row, groups));
     causes
 }
 
@@ -129,26 +132,44 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
 
 /// Reports the Raft groups whose leaders see this node as out of sync.
 fn out_of_sync(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
-    let lagging = groups.groups.iter().filter_map(|group| {
+    replica_cause(row, groups, "OUT_OF_SYNC", "out of sync", |own| {
+        !own.in_sync
+    })
+}
+
+/// Reports the replicas that `health` calls lagging although they have not left the ISR yet.
+fn lagging(row: &NodeRow, groups: &RaftStatus) -> Option<Cause> {
+    let lags = |own: &Progress| row.reachable && own.in_sync && own.lag_ms > MAX_LAG_MS;
+    replica_cause(row, groups, "LAGGING", "lagging", lags)
+}
+
+fn replica_cause(
+    row: &NodeRow,
+    groups: &RaftStatus,
+    code: &str,
+    state: &str,
+    is_affected: impl Fn(&Progress) -> bool,
+) -> Option<Cause> {
+    let affected = groups.groups.iter().filter_map(|group| {
         let progress = leader(group)?.progress.iter();
-        let mut own = progress.filter(|peer| peer.node_id == row.node_id && !peer.in_sync);
+        let mut own = progress.filter(|peer| peer.node_id == row.node_id && is_affected(peer));
         Some((group, own.next()?.lag_entries))
     });
-    let lagging: Vec<_> = lagging.collect();
-    let first = lagging.first()?;
-    let examples = lagging.iter().take(MAX_EXAMPLES);
+    let affected: Vec<_> = affected.collect();
+    let first = affected.first()?;
+    let examples = affected.iter().take(MAX_EXAMPLES);
     let evidence = examples.map(|(group, entries)| {
         let name = &group.name;
         format!("its replica of {name} is {entries} entries behind")
     });
-    let count = plural(lagging.len() as u64, "replica");
-    let cause = Cause::new("OUT_OF_SYNC", format!("it has {count} out of sync")).with(evidence);
+    let count = plural(affected.len() as u64, "replica");
+    let cause = Cause::new(code, format!("it has {count} {state}")).with(evidence);
     Some(cause.next(format!("chronikctl explain partition {}", first.0.name)))
 }
 
 #[cfg(test)]
 mod tests {
-    use chronik_admin::v1::{PeerLiveness, Progress, RaftGroup, RaftView};
+    use chronik_admin::v1::{PeerLiveness, RaftGroup, RaftView};
 
     use super::*;
 
@@ -215,5 +236,38 @@ mod tests {
         let mut reachable_for_others = view;
         reachable_for_others.nodes[2].reachable = true;
         assert_eq!(cut_off(&reachable_for_others)[0].code, "PEER_UNREACHABLE");
+    }
+
+    #[test]
+    fn a_replica_that_lags_within_the_isr_is_a_finding() {
+        let row = NodeRow {
+            node_id: 3,
+            reachable: true,
+            ..NodeRow::default()
+        };
+        let cause_at = |lag_ms| {
+            let own = Progress {
+                node_id: 3,
+                in_sync: true,
+                lag_ms,
+                ..Progress::default()
+            };
+            let view = RaftView {
+                role: "leader".to_owned(),
+                progress: vec![own],
+                ..RaftView::default()
+            };
+            let group = RaftGroup {
+                views: vec![view],
+                ..RaftGroup::default()
+            };
+            let groups = RaftStatus {
+                groups: vec![group],
+                ..RaftStatus::default()
+            };
+            lagging(&row, &groups).map(|cause| cause.message)
+        };
+        assert_eq!(cause_at(9_000).unwrap(), "it has 1 replica lagging");
+        assert_eq!(cause_at(100), None);
     }
 }

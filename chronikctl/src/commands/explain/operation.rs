@@ -48,5 +48,28 @@ pub(super) fn reassignment_cause(operation: u64, one: &ReassignmentProgress) -> 
     }
     let message = format!("{} is being reassigned from {from} to {to}", one.group);
     let cause = Cause::new("REASSIGNING", message).with(evidence);
-    cause.next(format!("chronikctl wait operation {operation}"))
+    cause.next(next_step(operation, &one.waiting_for))
+}
+
+/// Waiting does not end a pause, nor a throttle that is lower than the write rate.
+fn next_step(operation: u64, waiting_for: &str) -> String {
+    if waiting_for.ends_with("is paused") {
+        format!("chronikctl rebalance resume {operation}")
+    } else if waiting_for.starts_with("throttled") {
+        "if the copy does not catch up: chronikctl rebalance throttle RATE".to_owned()
+    } else {
+        format!("chronikctl wait operation {operation}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_step_removes_the_cause() {
+        assert!(next_step(7, "operation 7 is paused").ends_with("rebalance resume 7"));
+        assert!(next_step(7, "throttled on node 1").contains("rebalance throttle"));
+        assert!(next_step(7, "").ends_with("wait operation 7"));
+    }
 }

@@ -1,0 +1,68 @@
+//! A rolling upgrade that stops half way. The older version is a `chaos` build whose feature level is capped at 1.
+
+use super::operator::{await_health, join_proofs, start_and_await_ready};
+use super::{Active, NemesisError, Proof, World};
+use crate::target::admin::read_metric;
+
+/// The variable of the setting `chaos.max_feature_level`, with which a scenario begins at the older version.
+const LEVEL_CAP: &str = "CHRONIK_CHAOS_MAX_FEATURE_LEVEL";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Version {
+    Older,
+    Newer,
+}
+
+pub(super) fn start(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
+    let mut proofs = Vec::new();
+    for number in active.victims.nodes.clone() {
+        let node = world.target.node(number);
+        if !node.has_variable(LEVEL_CAP) {
+            proofs.push(Err(format!("n{number} already ran the newer version")));
+            continue;
+        }
+        // Other builds ignore the cap.
+        let admin = node.admin;
+        let level = world.on_client_host(|_| read_metric(admin, "chronik_feature_level"));
+        if level.is_some_and(|level| level > 1) {
+            let (fault, what) = (active.fault, "a server built with the feature `chaos`");
+            return Err(NemesisError::Needs { fault, what });
+        }
+        proofs.push(restart_with(world, number, Version::Newer)?);
+    }
+    active.proof = Some(join_proofs(proofs));
+    Ok(())
+}
+
+/// Upgrades the remaining nodes, each while the cluster is healthy. It does not finalize.
+pub(super) fn finish(world: &mut World) -> Result<Option<Proof>, NemesisError> {
+    let nodes = world.target.nodes.iter();
+    let older = nodes.filter(|node| node.has_variable(LEVEL_CAP));
+    let older: Vec<u32> = older.map(|node| node.number).collect();
+    let mut proofs = Vec::new();
+    for number in older {
+        if let Err(reasons) = await_health(world, <[String]>::is_empty) {
+            let text = format!("n{number} was not upgraded: the cluster has {reasons}");
+            return Ok(Some(Err(world.report_liveness_failure(&text))));
+        }
+        proofs.push(restart_with(world, number, Version::Newer)?);
+    }
+    Ok((!proofs.is_empty()).then(|| join_proofs(proofs)))
+}
+
+/// Stops the node if it runs, starts it with this version and waits until it is ready.
+pub(super) fn restart_with(
+    world: &mut World,
+    number: u32,
+    version: Version,
+) -> Result<Proof, NemesisError> {
+    let (cap, name) = match version {
+        Version::Older => (Some("1"), "older"),
+        Version::Newer => (None, "newer"),
+    };
+    let node = world.target.node(number);
+    node.stop()?;
+    node.set_variable(LEVEL_CAP, cap);
+    let ready = start_and_await_ready(world, number)?;
+    Ok(ready.map(|()| format!("n{number} is ready with the {name} version")))
+}
