@@ -175,6 +175,7 @@ fn steps(text: &str) -> Vec<Step> {
                     shown: Vec::new(),
                 });
             }
+            None if line.is_empty() => {}
             None => steps
                 .last_mut()
                 .expect("a command comes first")

@@ -28,6 +28,8 @@ const MEMORY_LOW_PERCENT: u64 = 5;
 const WRITES_SLOW_S: f64 = 0.25;
 /// With fewer writes, the 99th percentile is a single write that may have been slow by chance.
 const WRITES_MIN: f64 = 200.0;
+/// A very slow disk completes few writes, but this much time in all of them is not chance.
+const WRITES_TOTAL_MIN_S: f64 = 15.0;
 
 /// Returns all problems and informational findings.
 pub(super) fn examine(evidence: &Evidence) -> Vec<Cause> {
@@ -459,7 +461,8 @@ fn check_process(node: u64, own: &NodeEvidence) -> Vec<Cause> {
     }
     let slow_s = own.metric("chronik_wal_sync_latency_seconds{quantile=\"0.99\"}");
     let writes = own.metric("chronik_wal_sync_latency_seconds_count");
-    if slow_s >= WRITES_SLOW_S && writes >= WRITES_MIN {
+    let total_s = own.metric("chronik_wal_sync_latency_seconds_sum");
+    if slow_s >= WRITES_SLOW_S && (writes >= WRITES_MIN || total_s >= WRITES_TOTAL_MIN_S) {
         let slow = duration_ms((slow_s * 1e3) as u64);
         let message = format!("node {node} has a p99 fsync latency of {slow} since it started");
         let cause = Cause::new("DISK_SLOW", message);
@@ -678,5 +681,23 @@ mod tests {
         assert!(causes.iter().all(|cause| !cause.next.is_empty()));
         evidence.history.changes = (1..=5).map(|at| change(at, "operator")).collect();
         assert!(!codes(&evidence).contains(&"ELECTION_STORM".to_owned()));
+    }
+
+    #[test]
+    fn a_disk_too_slow_for_many_writes_is_slow_but_one_slow_write_is_not() {
+        let is_slow = |total_s: u32| {
+            let own = NodeEvidence {
+                metrics: format!(
+                    "chronik_wal_sync_latency_seconds{{quantile=\"0.99\"}} 2\n\
+                     chronik_wal_sync_latency_seconds_sum {total_s}\n\
+                     chronik_wal_sync_latency_seconds_count 40\n"
+                ),
+                ..NodeEvidence::default()
+            };
+            let causes = check_process(3, &own);
+            causes.iter().any(|cause| cause.code == "DISK_SLOW")
+        };
+        assert!(is_slow(60));
+        assert!(!is_slow(2));
     }
 }

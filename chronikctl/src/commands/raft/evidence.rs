@@ -4,6 +4,9 @@ use chronik_admin::v1::{RaftGroup, RaftView};
 
 use crate::output::duration_ms;
 
+/// Under load a healthy follower lacks the newest entries, so a shorter lag is no evidence.
+const IN_FLIGHT_MS: u64 = 1_000;
+
 /// The view of the leader with the newest term.
 pub(crate) fn leader(group: &RaftGroup) -> Option<&RaftView> {
     let leaders = group.views.iter().filter(|view| view.role == "leader");
@@ -46,7 +49,10 @@ pub(crate) fn evidence(problem: &str, group: &RaftGroup) -> Vec<String> {
             leads.collect()
         }
         _ => {
-            let behind = progress.filter(|peer| !peer.in_sync || peer.lag_entries > 0);
+            let behind = progress.filter(|peer| {
+                let is_late = !peer.active || peer.lag_ms >= IN_FLIGHT_MS;
+                !peer.in_sync || (peer.lag_entries > 0 && is_late)
+            });
             let behind = behind.map(|peer| {
                 let (node, entries) = (peer.node_id, peer.lag_entries);
                 let active = if peer.active {
