@@ -128,7 +128,7 @@ pub(crate) enum Command {
     ///
     /// Prints the address of each node, then `ready` once the situation is established. A line `heal` on standard input
     /// ends the situation and prints `healed`; closing standard input stops the cluster, and the data it retained is
-    /// checked. Before `heal`, the lines `kill N`, `start N`, `wipe N`, `upgrade N` and `downgrade N` act on a node.
+    /// checked. Before `heal`, the lines `kill N`, `stop N`, `start N`, `wipe N`, `upgrade N` and `downgrade N` act on a node.
     Drill {
         /// Name of the drill; without one the drills are listed.
         name: Option<String>,

@@ -183,12 +183,8 @@ fn a_listed_node_with_a_join_address_does_not_count_towards_a_new_cluster() {
         _ => Vec::new(),
     });
     cluster.spawn(&[1, 2]).unwrap();
-    wait::until("node 1 to reject the probe", BOUND, || {
-        let log = std::fs::read_to_string(cluster.node(2).log()).ok()?;
-        log.contains("does not count towards").then_some(())
-    })
-    .unwrap();
-    await_reason(&cluster, &[2], "no response from nodes 1 and 3");
+    let reason = "node 1 refuses: the node has `cluster.join` or uses DNS, so it does not count";
+    await_reason(&cluster, &[2], reason);
     finish(cluster, &[]);
 }
 

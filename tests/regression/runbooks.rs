@@ -3,6 +3,8 @@
 //! A runbook names its drill and shows commands with their output. `..` matches anything, and `# exit 10` gives an exit
 //! code other than success. The commands after the heading `Afterwards` are run once the fault is healed.
 //! A line `# in the drill, type: wipe 3` is typed into the drill, and stands for an action on a node's host.
+//!
+//! The prompt `$` is the operator's machine, and `node2$` a shell on the host of node 2.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -34,6 +36,8 @@ const INCONCLUSIVE: i32 = 4;
 
 /// A command of a runbook.
 struct Step {
+    /// The node on whose host it is typed.
+    node: Option<usize>,
     line: String,
     exit: i32,
     /// Expected output, each on its own line, in this order.
@@ -46,6 +50,7 @@ struct Drill {
     says: Receiver<String>,
     admin: Vec<String>,
     kafka: Vec<String>,
+    logs: Vec<PathBuf>,
 }
 
 #[test]
@@ -116,6 +121,30 @@ fn a_node_out_of_memory() {
     }
 }
 
+#[test]
+#[ignore = "full: runbook drill"]
+fn a_lost_majority() {
+    follow("lost-majority");
+}
+
+#[test]
+#[ignore = "full: runbook drill"]
+fn a_damaged_log() {
+    follow("damaged-log");
+}
+
+#[test]
+#[ignore = "full: runbook drill"]
+fn a_skewed_clock() {
+    follow_with("clock-skew", &chaos_server());
+}
+
+#[test]
+#[ignore = "full: runbook drill"]
+fn a_cold_start_that_does_not_finish() {
+    follow("cold-start");
+}
+
 /// No runbook is missing from these tests or from the runbook index.
 #[test]
 fn every_runbook_is_listed_and_followed() {
@@ -165,11 +194,12 @@ fn steps(text: &str) -> Vec<Step> {
     for line in blocks.flat_map(|block| block.split("```").next().unwrap_or_default().lines()) {
         // A block may be indented inside a list.
         let line = line.trim();
-        let drill_command = line.starts_with(DRILL_COMMAND).then_some(line);
-        match line.strip_prefix("$ ").or(drill_command) {
-            Some(typed) => {
+        let drill_command = line.starts_with(DRILL_COMMAND).then_some((None, line));
+        match split_prompt(line).or(drill_command) {
+            Some((node, typed)) => {
                 let (typed, exit) = typed.split_once("# exit ").unwrap_or((typed, "0"));
                 steps.push(Step {
+                    node,
                     line: typed.trim().to_owned(),
                     exit: exit.trim().parse().expect("an exit code"),
                     shown: Vec::new(),
@@ -185,6 +215,24 @@ fn steps(text: &str) -> Vec<Step> {
     }
     assert!(!steps.is_empty(), "a runbook without a command");
     steps
+}
+
+/// Returns the node of a prompt and the command after it; `None` for a line of output.
+fn split_prompt(line: &str) -> Option<(Option<usize>, &str)> {
+    match line.split_once("$ ")? {
+        ("", typed) => Some((None, typed)),
+        (host, typed) => Some((Some(host.strip_prefix("node")?.parse().ok()?), typed)),
+    }
+}
+
+impl Step {
+    /// The line to type into the drill, which is the nodes' service manager.
+    fn drill_command(&self) -> Option<String> {
+        match (self.node, self.line.strip_prefix("systemctl ")) {
+            (Some(node), Some(rest)) => Some(format!("{} {node}", rest.strip_suffix(" chronik")?)),
+            _ => self.line.strip_prefix(DRILL_COMMAND).map(str::to_owned),
+        }
+    }
 }
 
 impl Drill {
@@ -211,10 +259,22 @@ impl Drill {
             says,
             admin: Vec::new(),
             kafka: Vec::new(),
+            logs: Vec::new(),
         };
         for line in drill.lines_until("ready") {
             let words: Vec<&str> = line.split(' ').collect();
-            if let ["node", _, "kafka", kafka, "admin", admin, ..] = words[..] {
+            if let [
+                "node",
+                _,
+                "kafka",
+                kafka,
+                "admin",
+                admin,
+                "log",
+                ref log @ ..,
+            ] = words[..]
+            {
+                drill.logs.push(log.join(" ").into());
                 drill.kafka.push(kafka.to_owned());
                 drill.admin.push(admin.to_owned());
             }
@@ -236,15 +296,19 @@ impl Drill {
 
     fn take(&mut self, steps: &[Step], dir: &TestDir) {
         for step in steps {
-            if let Some(command) = step.line.strip_prefix(DRILL_COMMAND) {
-                self.type_line(command);
+            if let Some(command) = step.drill_command() {
+                self.type_line(&command);
                 let response = self.says.recv_timeout(OUTPUT_WITHIN).expect("a response");
                 assert!(response.starts_with("done: "), "{command}: {response}");
                 continue;
             }
             let mut printed = String::new();
             let taken = wait::until("what the runbook shows", SHOWN_WITHIN, || {
-                let ended = run(&mut self.typed(&step.line, dir), dir);
+                let mut typed = match step.node {
+                    Some(node) => self.typed_on_node(node, &step.line),
+                    None => self.typed(&step.line, dir),
+                };
+                let ended = run(&mut typed, dir);
                 printed = format!("exit {}\n{}{}", ended.code, ended.stdout, ended.stderr);
                 // Notes, such as that a list is empty, are on standard error.
                 let output = ended.stdout + &ended.stderr;
@@ -262,6 +326,26 @@ impl Drill {
         typed.args(["--admin", &self.admin.join(",")]);
         typed.args(["--server", &self.kafka.join(",")]);
         typed.args(words.filter(|word| !word.is_empty()));
+        typed
+    }
+
+    /// Builds a shell command, with the node's settings, data directory and log in place of those of an installation.
+    fn typed_on_node(&self, node: usize, line: &str) -> Command {
+        let log = &self.logs[node - 1];
+        let line = line
+            .replace("--config /etc/chronik.toml ", "")
+            .replace("/var/lib/chronik", "data")
+            .replace("chronyc makestep", "echo 0 > clock-offset")
+            .replace("localhost:9292", &self.admin[node - 1]);
+        let mut typed = Command::new("sh");
+        typed
+            .arg("-c")
+            .arg(format!(
+                r#"exec 2>&1; . ./environment; PATH="$PROGRAMS:$PATH"; {line}"#
+            ))
+            .env("PROGRAMS", server().parent().unwrap_or(Path::new("")))
+            .current_dir(log.parent().expect("the node's directory"))
+            .stdin(Stdio::null());
         typed
     }
 

@@ -1,12 +1,12 @@
 //! `drill`: reproduces the failure that a runbook covers and keeps it active until the operator ends it.
 
-use super::launch::{launch, plan, show};
+use super::launch::{launch, plan, show, target};
 use super::{CommandError, CommandResult};
 use crate::cli::RunOptions;
 use crate::nemesis::manual;
 use crate::output;
 use crate::run::{NetChoice, Plan};
-use crate::scenario::{BUILTIN, Scenario};
+use crate::scenario::{BUILTIN, Fault, Scenario};
 
 /// Name prefix of drill scenarios.
 const PREFIX: &str = "drill-";
@@ -22,6 +22,12 @@ pub(crate) fn drill(name: Option<&str>, options: &RunOptions) -> CommandResult {
         )));
     }
     let scenario = Scenario::find(&known)?;
+    let has_clock_fault = scenario.faults().any(|fault| fault == Fault::Clock);
+    if has_clock_fault && !target(options)?.supports_clock_faults() {
+        return Err(CommandError::Usage(format!(
+            "the drill `{name}` shifts a node's clock; build the server with `--features chronik-server/chaos` and pass it with --server"
+        )));
+    }
     output::line(format!("situation: {}", scenario.summary));
     output::line(format!(
         "type {}; close standard input to stop the cluster",

@@ -4,7 +4,7 @@
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,8 +22,13 @@ const BITS: u32 = 8;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Stops the node, flips bits and restarts it. If it refuses to start, the original bytes are restored.
-pub(super) fn damage(world: &mut World, active: &mut Active) -> Result<(), NemesisError> {
+/// Stops the node, flips bits and restarts it. If it refuses to start, the original bytes are restored. Damage
+/// without an end is read at once, because only a read makes the node report it.
+pub(super) fn damage(
+    world: &mut World,
+    active: &mut Active,
+    lasts: Option<Duration>,
+) -> Result<(), NemesisError> {
     let mut proofs = Vec::new();
     let mut damaged = Vec::new();
     for number in active.victims.nodes.clone() {
@@ -41,8 +46,14 @@ pub(super) fn damage(world: &mut World, active: &mut Active) -> Result<(), Nemes
         let served = node.await_serving(world.network.as_ref(), START_TIMEOUT);
         proofs.push(Ok(match served {
             Ok(()) => {
-                damaged.push(number);
-                format!("n{number}: {}, and the node started", flipped.description)
+                let proof = format!("n{number}: {}, and the node started", flipped.description);
+                damaged.push((number, flipped));
+                if lasts.is_none() && active.with.file.is_some() {
+                    let (address, admin) = (node.kafka, node.admin);
+                    // The same read is judged when the fault is healed.
+                    let _ = world.on_client_host(|_| find_damage(address, admin, number));
+                }
+                proof
             }
             Err(_) => {
                 node.kill()?;
@@ -74,7 +85,11 @@ pub(super) fn replace_disk(
         return Ok(None);
     }
     let mut proofs = Vec::new();
-    for number in damaged {
+    for (number, flipped) in damaged {
+        if flipped.is_replaced() {
+            proofs.push(Ok(format!("n{number} no longer has the file")));
+            continue;
+        }
         if !world.target.node(*number).is_running() {
             proofs.push(Err(format!(
                 "n{number} is down, so its corruption was not checked"
@@ -166,13 +181,20 @@ fn find_damage(
 }
 
 /// The modified file and its original bytes.
-struct Flipped {
+#[derive(Debug)]
+pub(super) struct Flipped {
     path: PathBuf,
+    inode: u64,
     original: Vec<(u64, u8)>,
     description: String,
 }
 
 impl Flipped {
+    /// Whether the file is gone, as after the repair by the operator of a drill.
+    fn is_replaced(&self) -> bool {
+        !fs::metadata(&self.path).is_ok_and(|found| found.ino() == self.inode)
+    }
+
     fn restore(&self) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(&self.path)?;
         for (at, byte) in self.original.iter().rev() {
@@ -233,6 +255,7 @@ fn flip_bits(world: &mut World, dir: &Path, with: &Parameters) -> io::Result<Fli
     Ok(Flipped {
         description: format!("{bits} bits of {name} flipped"),
         path,
+        inode: file.metadata()?.ino(),
         original,
     })
 }

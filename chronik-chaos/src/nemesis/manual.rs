@@ -4,12 +4,12 @@ use super::operator::{start_and_await_ready, wipe_node};
 use super::upgrade::{Version, restart_with};
 use super::{NemesisError, Proof, World};
 
-pub(crate) const USAGE: &str =
-    "`heal`, or one of `kill`, `start`, `wipe`, `upgrade` and `downgrade` followed by a node id";
+pub(crate) const USAGE: &str = "`heal`, or one of `kill`, `stop`, `start`, `wipe`, `upgrade` and `downgrade` followed by a node id";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verb {
     Kill,
+    Stop,
     Start,
     Wipe,
     Install(Version),
@@ -30,6 +30,10 @@ pub(crate) fn execute(world: &mut World, line: &str) -> Result<Proof, NemesisErr
             node.hold();
             Ok(Ok(format!("n{number} {}", node.kill()?)))
         }
+        Verb::Stop => Ok(Ok(format!(
+            "n{number} {}",
+            world.target.node(number).stop()?
+        ))),
         Verb::Start => {
             let ready = start_and_await_ready(world, number)?;
             Ok(ready.map(|()| format!("n{number} is ready")))
@@ -43,6 +47,7 @@ fn parse(line: &str, nodes: usize) -> Option<(Verb, u32)> {
     let (verb, number) = line.trim().split_once(' ')?;
     let verb = match verb {
         "kill" => Verb::Kill,
+        "stop" => Verb::Stop,
         "start" => Verb::Start,
         "wipe" => Verb::Wipe,
         "upgrade" => Verb::Install(Version::Newer),

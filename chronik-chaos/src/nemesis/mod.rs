@@ -3,6 +3,7 @@
 mod churn;
 mod clock;
 mod corrupt;
+mod data_loss;
 mod disk;
 mod drain;
 mod filler;
@@ -27,7 +28,7 @@ use crate::contain::{Cgroup, UndoLog};
 use crate::net::{Counts, Network};
 use crate::scenario::{Cut, Fault, Parameters};
 use crate::seed::Rng;
-use crate::target::Target;
+use crate::target::{Target, TargetError};
 
 /// Everything that faults can touch.
 #[derive(Debug)]
@@ -74,7 +75,7 @@ enum FaultState {
     Churn(churn::Churn),
     Threads(Vec<hang::SuspendedThread>),
     /// Nodes that run with damaged files.
-    Damaged(Vec<u32>),
+    Damaged(Vec<(u32, corrupt::Flipped)>),
 }
 
 /// `Ok` describes the evidence of the effect, `Err` why there seems to be none.
@@ -94,6 +95,8 @@ pub(crate) enum NemesisError {
     },
     #[error(transparent)]
     Local(#[from] LocalError),
+    #[error(transparent)]
+    Target(#[from] TargetError),
 }
 
 impl World {
@@ -146,8 +149,10 @@ impl World {
             Fault::SlowDisk => disk::slow(self, &mut active)?,
             Fault::DeadDisk => disk::kill(self, &mut active)?,
             Fault::HungDisk => hang::start(self, &mut active)?,
-            Fault::CorruptAtRest => corrupt::damage(self, &mut active)?,
+            Fault::CorruptAtRest => corrupt::damage(self, &mut active, lasts)?,
             Fault::Wipe => operator::wipe(self, &mut active)?,
+            Fault::LostDisk => data_loss::lose_disk(self, &mut active)?,
+            Fault::WrongDisk => data_loss::swap_disk(self, &mut active)?,
             Fault::Rollback => operator::take_copy(self, &mut active)?,
             Fault::DuplicateId => operator::duplicate_id(self, &mut active)?,
             Fault::Cpu => limits::cpu(self, &mut active)?,
@@ -181,6 +186,8 @@ impl World {
             Fault::DeadDisk => disk::revive(self, &active)?,
             Fault::HungDisk => hang::end(active),
             Fault::CorruptAtRest => corrupt::replace_disk(self, &active)?,
+            Fault::LostDisk => data_loss::start_empty(self, &active)?,
+            Fault::WrongDisk => data_loss::restore_disk(self, &active)?,
             Fault::Rollback => operator::roll_back(self, &active)?,
             Fault::Files => limits::lift_files(&active)?,
             Fault::Drain => drain::end(self, &active)?,

@@ -198,7 +198,7 @@ fn count_rolled_back(data: &Path) -> usize {
 }
 
 /// Removes what the node wrote, and counts it. The directory may be a mount point with hidden files of this tool.
-fn empty_directory(directory: &Path) -> io::Result<usize> {
+pub(super) fn empty_directory(directory: &Path) -> io::Result<usize> {
     let mut removed = 0;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -214,7 +214,7 @@ fn empty_directory(directory: &Path) -> io::Result<usize> {
     Ok(removed)
 }
 
-fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     let copied = Command::new("cp")
         .arg("-a")
         .arg(from.join("."))

@@ -42,7 +42,7 @@ impl Driver<'_> {
         while !until.is_over(self.journal.clock.elapsed()) && !self.is_decided() {
             self.heal_due()?;
             self.inject_due()?;
-            if until.is_held() && !is_announced && !self.active.is_empty() {
+            if until.is_held() && !is_announced && self.is_situation_established() {
                 output::line("ready");
                 is_announced = true;
             }
@@ -56,6 +56,22 @@ impl Driver<'_> {
                 self.active.len(),
             );
             sleep(TICK);
+        }
+        Ok(())
+    }
+
+    /// Whether a fault is active and no step still has to follow another.
+    fn is_situation_established(&self) -> bool {
+        let follows = |planned: &Planned| matches!(planned.when, When::After { .. });
+        !self.active.is_empty() && !self.planned.iter().any(follows)
+    }
+
+    /// Starts the nodes that the operator of a drill has left stopped.
+    pub(super) fn start_stopped_nodes(&mut self) -> Result<(), TargetError> {
+        let world = &mut self.stage.world;
+        let nodes = world.target.nodes.iter_mut();
+        for node in nodes.filter(|node| !node.is_running() && !node.is_held()) {
+            node.start(world.network.as_ref())?;
         }
         Ok(())
     }
@@ -78,7 +94,14 @@ impl Driver<'_> {
 
     fn inject_due(&mut self) -> Result<(), RunError> {
         let now = self.journal.clock.elapsed();
-        let due = |planned: &Planned| self.time_of(&planned.when).is_some_and(|time| time <= now);
+        let due = |planned: &Planned| {
+            let time = self.time_of(&planned.when).filter(|time| *time <= now);
+            // Once every partition has committed without the disks lost so far, the other nodes have all records.
+            time.is_some_and(|time| {
+                let time_ns = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+                planned.fault != Fault::LostDisk || self.progress.all_acked_after(time_ns)
+            })
+        };
         let Some(index) = self.planned.iter().position(due) else {
             return Ok(());
         };

@@ -277,7 +277,7 @@ impl Stage {
         };
         let until = match plan.holds {
             true => {
-                self.print_addresses();
+                self.describe_nodes()?;
                 Until::from_stdin().map_err(RunError::Thread)?
             }
             false => Until::time(scenario.duration.0),
@@ -304,6 +304,9 @@ impl Stage {
             return Err(fault);
         }
         let healed_ns = driver.heal_all()?;
+        if until.is_held() {
+            driver.start_stopped_nodes()?;
+        }
         let recovered = driver.await_recovery(healed_ns, scenario.expect.recover_max.0)?;
         let group_is_back = driver.await_group(healed_ns, scenario.expect.recover_max.0)?;
         driver.monitor_until(|lasted| lasted >= COOL_DOWN)?;
@@ -355,9 +358,15 @@ impl Stage {
         })
     }
 
-    /// Prints the node addresses, for an operator or program that inspects them during a fault.
-    fn print_addresses(&self) {
+    /// Prints the node addresses and writes their settings, for an operator or program that works on them during a fault.
+    fn describe_nodes(&self) -> Result<(), RunError> {
         for node in &self.world.target.nodes {
+            if let Some(dir) = node.dir() {
+                let path = dir.join("environment");
+                let lines = node.environment().into_iter();
+                let lines = lines.map(|(name, value)| format!("export {name}='{value}'\n"));
+                fs::write(&path, lines.collect::<String>()).map_err(file("write", &path))?;
+            }
             output::line(format!(
                 "node {} kafka {} admin {} log {}",
                 node.number,
@@ -366,6 +375,7 @@ impl Stage {
                 node.log().unwrap_or(Path::new("-")).display()
             ));
         }
+        Ok(())
     }
 
     /// Records exits that no fault caused, and errors in the nodes' logs.
@@ -395,7 +405,14 @@ impl Stage {
                 is_of_disk && injection.nodes.contains(&number)
             });
             let log = node.log().unwrap_or(Path::new(""));
-            let lines = log_check::unexpected(log, &[]).unwrap_or_default();
+            // Both sides of a connection between two clusters log an error.
+            let is_mixed = injections.iter().any(|one| one.fault == Fault::WrongDisk);
+            let expected: &[&str] = if is_mixed {
+                &["clusters never mix"]
+            } else {
+                &[]
+            };
+            let lines = log_check::unexpected(log, expected).unwrap_or_default();
             let is_panic = |text: &str| text.contains("panicked") || text.contains("panic: ");
             // A failing disk justifies an error, but never a panic.
             let findings = lines

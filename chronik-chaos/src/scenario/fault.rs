@@ -56,6 +56,8 @@ faults! {
     HungDisk "hung_disk" "writes neither complete nor fail",
     CorruptAtRest "corrupt_at_rest" "flips bits in a data file of a stopped node; wipes the node when healed",
     Wipe "wipe" "SIGKILL and restart without data, node by node as soon as /readyz is 200",
+    LostDisk "lost_disk" "SIGKILL and loss of all data; when healed, recovers a lost majority and starts the node empty",
+    WrongDisk "wrong_disk" "restarts the node with a data directory of another cluster; with its own when healed",
     Rollback "rollback" "copies the data directory, and restores the old copy when healed",
     DuplicateId "duplicate_id" "a second process with the node's id and an empty directory",
     Cpu "cpu" "limits CPU time",
@@ -152,9 +154,11 @@ impl Fault {
 
     /// Whether it relies on Chronik's admin port or files.
     pub(crate) fn needs_chronik(self, with: &Parameters) -> bool {
-        use Fault::{DuplicateId, Rollback, Upgrade, Wipe};
-        matches!(self, Wipe | Rollback | DuplicateId | Upgrade)
-            || with.file.is_some()
+        use Fault::{DuplicateId, LostDisk, Rollback, Upgrade, Wipe, WrongDisk};
+        matches!(
+            self,
+            Wipe | Rollback | DuplicateId | Upgrade | LostDisk | WrongDisk
+        ) || with.file.is_some()
             || with.filler == Some(Filler::Topic)
     }
 

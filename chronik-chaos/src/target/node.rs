@@ -115,6 +115,24 @@ impl Node {
             .join("data")
     }
 
+    /// The node's settings as environment variables, for the commands that work on a stopped node.
+    pub(crate) fn environment(&self) -> Vec<(String, String)> {
+        let Control::Managed { launch, .. } = &self.control else {
+            return Vec::new();
+        };
+        let own = [
+            (
+                "CHRONIK_NODE_DATA_DIR",
+                self.data_dir().display().to_string(),
+            ),
+            ("CHRONIK_KAFKA_LISTEN", self.kafka.to_string()),
+            ("CHRONIK_PEER_LISTEN", self.peer.to_string()),
+            ("CHRONIK_ADMIN_LISTEN", self.admin.to_string()),
+        ];
+        let own = own.map(|(name, value)| (name.to_owned(), value));
+        launch.environment.iter().cloned().chain(own).collect()
+    }
+
     /// A node with the same id and settings on the same host, with an empty directory and ports of its own.
     pub(crate) fn duplicate(&self) -> Result<Node, LocalError> {
         let Control::Managed { launch, .. } = &self.control else {

@@ -15,7 +15,7 @@ use chronik_core::ids::{GroupUid, NodeId};
 use super::history;
 use super::names::{Assignment, node_list, plural};
 pub(super) use lost_majority::{LeaderlessLogs, find_node_that_reaches, log_end_to_proto};
-pub(super) use only_copy::find_only_copy;
+pub(super) use only_copy::{find_only_copy, find_other_cluster};
 pub(super) use replication::check_replication;
 
 /// The report of every member, or an error message where there is none.

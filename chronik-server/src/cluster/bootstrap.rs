@@ -84,7 +84,7 @@ impl<'a> Bootstrapper<'a> {
         let mut majority_since = None;
         let mut logged_at: Option<Instant> = None;
         loop {
-            let states = self.probe_peers().await;
+            let (states, rejections) = self.probe_peers().await;
             if let Some(joined) = self.try_join(&identity, &states).await? {
                 return Ok(joined);
             }
@@ -98,7 +98,13 @@ impl<'a> Bootstrapper<'a> {
                 }
                 Decision::Wait => majority_since = None,
             }
-            let reason = self.waiting_reason(&identity, &states);
+            let reason = match rejections.is_empty() {
+                true => self.waiting_reason(&identity, &states),
+                false => format!(
+                    "the node has no data and waits for its cluster: {}",
+                    rejections.join("; ")
+                ),
+            };
             self.wait(reason, &mut logged_at).await;
         }
     }
@@ -224,7 +230,8 @@ impl<'a> Bootstrapper<'a> {
             .map(|peer| NodeId(peer.id.into()))
     }
 
-    async fn probe_peers(&self) -> BTreeMap<NodeId, BootstrapState> {
+    /// Returns the states of the peers, and the reasons of those that refuse to form a cluster with this node.
+    async fn probe_peers(&self) -> (BTreeMap<NodeId, BootstrapState>, Vec<String>) {
         let probe = Request::Probe {
             peers: peers_hash(self.config),
         };
@@ -233,15 +240,17 @@ impl<'a> Bootstrapper<'a> {
             let reply = probe.send(self.peers, node, PROBE_TIMEOUT).await;
             (node, reply)
         });
-        let mut states = BTreeMap::new();
+        let (mut states, mut rejections) = (BTreeMap::new(), Vec::new());
         for (node, reply) in futures_util::future::join_all(probes).await {
             match reply {
                 Some(Reply::BootstrapState(state)) => _ = states.insert(node, state),
-                Some(Reply::Rejected(reason)) => warn!(%node, "{reason}"),
+                Some(Reply::Rejected(reason)) => {
+                    rejections.push(format!("node {node} refuses: {reason}"))
+                }
                 _ => {}
             }
         }
-        states
+        (states, rejections)
     }
 
     /// Asks the peers that already belong to a cluster to admit this node with a new incarnation number.

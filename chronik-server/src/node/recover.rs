@@ -95,7 +95,7 @@ Examples:
   chronik-server --config chronik.toml recover apply recovery.plan --accept-data-loss --lost-nodes 1,2
       on each surviving node, with the final file; it can be repeated
 
-See docs/recovery.md.";
+See docs/runbooks/lost-majority.md.";
 
 pub(super) fn command() -> Command {
     let file = Arg::new("file")

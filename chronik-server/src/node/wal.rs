@@ -69,7 +69,7 @@ enum Cause {
     Log(#[from] OpenError),
     #[error("cannot write the output")]
     Output(#[from] io::Error),
-    #[error("the data directory is damaged; see docs/damaged-data.md")]
+    #[error("the data directory is damaged; see docs/runbooks/damaged-log.md")]
     Damaged,
     #[error(
         "the output may be incomplete, because the data directory is damaged; see docs/damaged-data.md"

@@ -1,4 +1,4 @@
-//! Recognises a cluster in which a majority of the nodes has lost its data, and names the nodes that still have it.
+//! Recognises nodes without the cluster's data: a majority that has lost it, and nodes that have another cluster's.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,8 +47,32 @@ pub(in crate::admin) fn find_only_copy(
         count: holders.len() as u64,
         message: format!("{keep} {holds} of the data of cluster {original}: {lost} {state}"),
         hint: format!(
-            "do not wipe {keep}: back up the data directory, then use `chronik-server recover plan` (docs/recovery.md)"
+            "do not wipe {keep}: back up the data directory, then use `chronik-server recover plan` (docs/runbooks/lost-majority.md)"
         ),
         items: holders.iter().map(|(node, _)| node.to_string()).collect(),
+    })
+}
+
+/// Reports the members that are unreachable because their data directory belongs to another cluster.
+pub(in crate::admin) fn find_other_cluster(
+    nodes: &[NodeRow],
+    foreign: &BTreeMap<NodeId, Arc<str>>,
+) -> Option<Reason> {
+    let unreachable = nodes.iter().filter(|row| !row.reachable);
+    let found: Vec<(u64, &Arc<str>)> = unreachable
+        .filter_map(|row| Some((row.node_id, foreign.get(&NodeId(row.node_id))?)))
+        .collect();
+    let (first, _) = found.first()?;
+    let clauses = found
+        .iter()
+        .map(|(node, id)| format!("node {node} has the data of another cluster, {id}"));
+    Some(Reason {
+        code: "OTHER_CLUSTER".to_owned(),
+        count: found.len() as u64,
+        message: clauses.collect::<Vec<_>>().join("; "),
+        hint: format!(
+            "check `node.data_dir` and the mounts of node {first} (docs/runbooks/cold-start.md)"
+        ),
+        items: found.iter().map(|(node, _)| node.to_string()).collect(),
     })
 }

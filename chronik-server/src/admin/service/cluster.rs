@@ -114,7 +114,8 @@ impl ClusterService {
         let mut health = health::assess_cluster(request, &cluster_id, &nodes, &groups);
         health::check_replication(catalog, &mut health);
         let foreign = self.peers.foreign_clusters();
-        if let Some(reason) = health::find_only_copy(&cluster_id, &nodes, &foreign) {
+        let only_copy = health::find_only_copy(&cluster_id, &nodes, &foreign);
+        if let Some(reason) = only_copy.or_else(|| health::find_other_cluster(&nodes, &foreign)) {
             health.healthy = false;
             health.reasons.insert(0, reason);
         }

@@ -55,8 +55,8 @@ fn check_nodes(evidence: &Evidence) -> Vec<Cause> {
     let view = &evidence.view;
     let mut causes = Vec::new();
     let reasons = view.health.iter().flat_map(|health| &health.reasons);
-    for reason in reasons.filter(|reason| reason.code == "ONLY_COPY") {
-        causes.push(Cause::new("ONLY_COPY", reason.message.clone()).next(reason.hint.clone()));
+    for reason in reasons.filter(|reason| ["ONLY_COPY", "OTHER_CLUSTER"].contains(&&*reason.code)) {
+        causes.push(Cause::new(&reason.code, reason.message.clone()).next(reason.hint.clone()));
     }
     let all = view
         .health
@@ -70,7 +70,7 @@ fn check_nodes(evidence: &Evidence) -> Vec<Cause> {
     }
     if view.cluster_id.is_empty() {
         let cause = Cause::new("NO_CLUSTER", "the queried node has not joined a cluster");
-        causes.push(cause.next("chronikctl status"));
+        causes.push(cause.next("chronikctl status (docs/runbooks/cold-start.md)"));
     }
     for row in &view.nodes {
         let name = format!("node {}", row.node_id);
@@ -96,19 +96,6 @@ fn check_nodes(evidence: &Evidence) -> Vec<Cause> {
                 .next("reduce the retention of large topics, or add disk space")
         }));
     }
-    let ids = view.nodes.iter().filter_map(|row| row.status.as_ref());
-    // Without a cluster id, a node cannot tell which cluster is the foreign one.
-    let ids = ids.filter(|status| !status.cluster_id.is_empty() && !view.cluster_id.is_empty());
-    let foreign = ids.filter(|status| status.cluster_id != view.cluster_id);
-    causes.extend(foreign.map(|status| {
-        let message = format!("node {} belongs to another cluster", status.node_id);
-        Cause::new("OTHER_CLUSTER", message)
-            .with([format!(
-                "its cluster id is {}, expected {}",
-                status.cluster_id, view.cluster_id
-            )])
-            .next("check its node.data_dir")
-    }));
     causes
 }
 
@@ -140,6 +127,9 @@ fn check_raft_groups(of: &Evidence) -> Vec<Cause> {
             .with(shown)
             .next(match problem {
                 "MAJORITY_LOST" => explain::remedy_for_lost_majority(first),
+                "DAMAGED" => {
+                    format!("chronikctl explain partition {first} (docs/runbooks/damaged-log.md)")
+                }
                 _ => format!("chronikctl explain partition {first}"),
             })
     };
@@ -301,7 +291,7 @@ fn check_clocks(of: &Evidence) -> Vec<Cause> {
         return Vec::new();
     }
     let cause = Cause::new("CLOCK_SKEW", message);
-    vec![cause.next("check NTP on both machines; chronikctl check clock")]
+    vec![cause.next("check NTP on both machines (docs/runbooks/clock-skew.md)")]
 }
 
 fn check_configs(of: &Evidence) -> Vec<Cause> {
@@ -519,7 +509,7 @@ fn percent(part: u64, whole: u64) -> u64 {
 mod tests {
     use chronik_admin::v1::{
         Clocks, LeaderChanged, LogDigest, LogSummary, NodeClock, NodeRow, NodeStatus, Progress,
-        SettingDiff, System,
+        Reason, SettingDiff, System,
     };
 
     use super::*;
@@ -603,7 +593,10 @@ mod tests {
             ..Progress::default()
         }];
         evidence.raft.groups = vec![stale_group];
-        evidence.view.nodes[1].status.as_mut().unwrap().cluster_id = "c-2".to_owned();
+        evidence.view.health.get_or_insert_default().reasons = vec![Reason {
+            code: "OTHER_CLUSTER".to_owned(),
+            ..Reason::default()
+        }];
         assert_eq!(
             codes(&evidence),
             ["OTHER_CLUSTER", "STALE_TERM", "STALE_INCARNATION"]

@@ -95,7 +95,9 @@ fn self_reported_causes(status: &NodeStatus, view: &ClusterView) -> Vec<Cause> {
     if !status.ready {
         let cause = Cause::new("NODE_NOT_READY", "it is not ready");
         let cause = cause.with(status.reasons.iter().cloned());
-        causes.push(cause.next("chronikctl wait healthy"));
+        causes.push(
+            cause.next("chronikctl wait healthy; if it stays so, see docs/runbooks/cold-start.md"),
+        );
     }
     if status.leaderless > 0 {
         let groups = plural(status.leaderless, "Raft group");

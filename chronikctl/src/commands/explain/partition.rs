@@ -92,7 +92,7 @@ fn causes(group: &RaftGroup, view: &ClusterView, operations: &[Operation]) -> Ve
 
 pub(crate) fn remedy_for_lost_majority(group: &str) -> String {
     let command = match group {
-        META => "chronik-server recover plan FILE (docs/recovery.md)".to_owned(),
+        META => "chronik-server recover plan FILE (docs/runbooks/lost-majority.md)".to_owned(),
         _ => format!("chronikctl partition recover {group} --dry-run"),
     };
     format!("start the nodes that are down; if their data is gone: {command}")
@@ -113,11 +113,11 @@ fn remedy_for_damage(group: &RaftGroup) -> String {
     let damaged = group.views.iter().find(|view| view.damage.is_some());
     match damaged.filter(|_| is_leader_undamaged) {
         Some(view) => format!(
-            "replace the replica on node {}; see docs/damaged-data.md",
+            "replace the replica on node {}; see docs/runbooks/damaged-log.md",
             view.node_id
         ),
         None => {
-            "no undamaged replica is leader: keep every data directory; see docs/damaged-data.md"
+            "no undamaged replica is leader: keep every data directory; see docs/runbooks/damaged-log.md"
                 .to_owned()
         }
     }

@@ -32,7 +32,7 @@ pub(super) fn plan(
     if logs.get(GroupUid::META).is_some() {
         let message = "the metadata log has no leader, so no partition can be recovered online";
         return Err(AdminError::new(Code::NoLeader, message).hint(
-            "start the nodes that are down; if a majority is lost, use `chronik-server recover plan` (docs/recovery.md)",
+            "start the nodes that are down; if a majority is lost, use `chronik-server recover plan` (docs/runbooks/lost-majority.md)",
         ));
     }
     check_missing_nodes_are_down(view, reports, Instant::now())?;
