@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use tokio::time::Instant;
 
@@ -101,7 +102,9 @@ impl RequestContext {
         if error != ErrorCode::None {
             let errors = &self.kafka.metrics().kafka.errors;
             errors.at(ErrorNumber(error.number())).increment();
-            self.span.fail(ErrorName(&error));
+            if let Some(named) = ResponseError::try_from_code(error.number()) {
+                self.span.fail(ErrorName(&named));
+            }
         }
     }
 
