@@ -3,6 +3,8 @@
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiKey;
 
+use crate::telemetry::traces::ErrorName;
+
 /// A label whose values are known when the program is compiled.
 pub trait Label: Copy {
     /// Its name.
@@ -265,20 +267,9 @@ impl Label for ErrorNumber {
         match ResponseError::try_from_code(code) {
             _ if position == Self::COUNT - 1 => "other".to_owned(),
             None | Some(ResponseError::Unknown(_)) => code.to_string(),
-            Some(error) => upper_snake_case(&format!("{error:?}")),
+            Some(error) => ErrorName(&error).to_string(),
         }
     }
-}
-
-fn upper_snake_case(camel_case: &str) -> String {
-    let mut text = String::new();
-    for letter in camel_case.chars() {
-        if letter.is_ascii_uppercase() && !text.is_empty() {
-            text.push('_');
-        }
-        text.push(letter.to_ascii_uppercase());
-    }
-    text
 }
 
 impl Label for PeerNode {
